@@ -41,9 +41,9 @@ pub(crate) struct Clients {
     /// The allowed networks; `None` allows every client.
     networks: Option<Vec<IpNet>>,
     nodes: ArcSwap<Nodes>,
-    kernel: Mutex<Kernel>,
+    kernel: Mutex<KernelLookup>,
     /// Whether a refusal has been logged.
-    reported: AtomicBool,
+    has_logged_refusal: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ impl Clients {
             networks,
             nodes: ArcSwap::default(),
             kernel: Mutex::default(),
-            reported: AtomicBool::new(false),
+            has_logged_refusal: AtomicBool::new(false),
         }
     }
 
@@ -88,9 +88,9 @@ impl Clients {
     }
 
     /// Counts a refusal and logs the first one, because earlier versions served all hosts.
-    pub(crate) fn refused(&self, client: IpAddr) {
+    pub(crate) fn record_refusal(&self, client: IpAddr) {
         metrics::counter!("svcnet_dns_strangers_refused_total").increment(1);
-        if !self.reported.swap(true, Ordering::Relaxed) {
+        if !self.has_logged_refusal.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 src.addr = %client,
                 "refusing DNS queries from outside the cluster; allow more networks with --dns-allow"
@@ -132,7 +132,7 @@ fn node_networks(node: &Node) -> Option<NodeNetworks> {
 
 /// Classifies clients by the kernel's routes and links.
 #[derive(Default)]
-struct Kernel {
+struct KernelLookup {
     rtnl: Option<Rtnl>,
     verdicts: HashMap<IpAddr, bool>,
     verdicts_since: Option<Instant>,
@@ -141,7 +141,7 @@ struct Kernel {
     links_since: Option<Instant>,
 }
 
-impl Kernel {
+impl KernelLookup {
     fn is_on_this_host(&mut self, client: IpAddr, nodes: &Nodes) -> bool {
         if is_expired(self.verdicts_since, VERDICT_TTL) {
             self.verdicts.clear();
@@ -181,7 +181,7 @@ impl Kernel {
         };
 
         if !self.links.contains_key(&link) {
-            self.links = inner_links(rtnl, nodes)?;
+            self.links = container_links(rtnl, nodes)?;
             self.links_since = Some(Instant::now());
         }
 
@@ -194,7 +194,7 @@ fn is_expired(since: Option<Instant>, ttl: Duration) -> bool {
 }
 
 /// Whether each link connects only to containers on this host.
-fn inner_links(rtnl: &mut Rtnl, nodes: &Nodes) -> Result<HashMap<u32, bool>, rt::Error> {
+fn container_links(rtnl: &mut Rtnl, nodes: &Nodes) -> Result<HashMap<u32, bool>, rt::Error> {
     let links = rtnl.links()?;
 
     let mut uplinks = HashSet::new();
@@ -212,8 +212,8 @@ fn inner_links(rtnl: &mut Rtnl, nodes: &Nodes) -> Result<HashMap<u32, bool>, rt:
     Ok(links
         .iter()
         .map(|link| {
-            let is_inner = !uplinks.contains(&link.index) && is_container_link(link, &links);
-            (link.index, is_inner)
+            let is_container_only = !uplinks.contains(&link.index) && is_container_link(link, &links);
+            (link.index, is_container_only)
         })
         .collect())
 }

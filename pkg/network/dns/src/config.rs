@@ -115,11 +115,13 @@ mod tests {
             addresses: vec!["0.0.0.0".parse().unwrap()],
             ..Config::default()
         };
+
         let error = config.check().unwrap_err().to_string();
         assert!(
             error.contains("cluster domain") && error.contains("0.0.0.0"),
             "{error}"
         );
+
         Config::default().check().unwrap();
     }
 }

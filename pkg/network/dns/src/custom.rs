@@ -28,26 +28,26 @@ const MESSAGE_CHARS_MAX: usize = 400;
 type Files = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq)]
-struct Source {
+struct ConfigMapData {
     uid: String,
-    files: Result<Files, NotText>,
+    files: Result<Files, EncodingError>,
 }
 
 /// A key of `binaryData` whose value cannot be decoded.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("{0} is not text: save it as UTF-8")]
-struct NotText(String);
+struct EncodingError(String);
 
 pub(crate) struct CustomEntries {
     context: Context,
-    saved: CacheFile,
+    cache_file: CacheFile,
     changes: Receiver<Change<ConfigMap>>,
     apex: Name,
     own_addresses: Vec<SocketAddr>,
     publisher: Publisher,
     /// Stops the health checks of the current entries' resolvers.
     health_checks: CancellationToken,
-    in_effect: Files,
+    applied_files: Files,
     summary: Option<String>,
     ignored: Vec<String>,
 }
@@ -61,13 +61,13 @@ impl CustomEntries {
         };
         Self {
             context: context.clone(),
-            saved: context.cache().file("dns-entries.json"),
+            cache_file: context.cache().file("dns-entries.json"),
             changes: context.informers.subscribe(scope),
             apex: config.cluster_domain.clone(),
             own_addresses: config.listen(),
             publisher,
             health_checks: CancellationToken::new(),
-            in_effect: Files::new(),
+            applied_files: Files::new(),
             summary: None,
             ignored: Vec::new(),
         }
@@ -75,7 +75,7 @@ impl CustomEntries {
 
     /// Applies the saved entries of the previous process.
     pub(crate) async fn restore(&mut self) {
-        let saved = self.saved.read();
+        let saved = self.cache_file.read();
         let Some(files) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()) else {
             return;
         };
@@ -96,13 +96,13 @@ impl CustomEntries {
 
         while let Some(change) = self.changes.recv().await {
             let was_synced = index.is_synced();
-            let is_changed = !index.take(change, |map| Some(Source::of(map))).is_empty();
+            let is_changed = !index.take(change, |map| Some(ConfigMapData::of(map))).is_empty();
             if (was_synced && !is_changed) || index.is_unknown(&key) {
                 continue;
             }
 
             let (uid, files) = match index.get(&key).cloned() {
-                Some(Source { uid, files }) => (uid, files),
+                Some(ConfigMapData { uid, files }) => (uid, files),
                 None => (String::new(), Ok(Files::new())),
             };
             let result = match files {
@@ -135,11 +135,12 @@ impl CustomEntries {
 
     async fn apply(&mut self, files: Files) -> anyhow::Result<()> {
         let apex = self.apex.clone();
-        let own = self.own_addresses.clone();
+        let own_addresses = self.own_addresses.clone();
         // Compiling many regular expressions takes a while.
-        let (parsed, files) =
-            svcnet_runtime::task::spawn_blocking(move || (Entries::parse(&files, &apex, &own), files))
-                .await?;
+        let (parsed, files) = svcnet_runtime::task::spawn_blocking(move || {
+            (Entries::parse(&files, &apex, &own_addresses), files)
+        })
+        .await?;
         let (entries, ignored) = parsed?;
 
         let entries = if files.is_empty() { None } else { Some(entries) };
@@ -149,23 +150,23 @@ impl CustomEntries {
         self.health_checks.cancel();
         self.health_checks = self.context.shutdown.child_token();
         self.publisher.publish_entries(entries, &self.health_checks);
-        self.in_effect = files;
+        self.applied_files = files;
         self.ignored = ignored;
 
         Ok(())
     }
 
     async fn apply_and_save(&mut self, files: Files) -> anyhow::Result<()> {
-        if files == self.in_effect {
+        if files == self.applied_files {
             return Ok(());
         }
         self.apply(files).await?;
 
-        if self.in_effect.is_empty() {
-            self.saved.remove();
+        if self.applied_files.is_empty() {
+            self.cache_file.remove();
         } else {
-            self.saved
-                .store(serde_json::to_vec(&self.in_effect).unwrap_or_default());
+            self.cache_file
+                .store(serde_json::to_vec(&self.applied_files).unwrap_or_default());
         }
         Ok(())
     }
@@ -212,7 +213,7 @@ fn problem(id: ProblemId, key: &ObjectKey, text: &str, suffix: &str) -> Problem 
     )
 }
 
-impl Source {
+impl ConfigMapData {
     /// Reads both `data` and `binaryData`, into which `kubectl create configmap --from-file` puts files that
     /// are not UTF-8.
     fn of(map: &ConfigMap) -> Self {
@@ -222,7 +223,7 @@ impl Source {
             .flatten()
             .map(|(key, text)| Ok((key.clone(), text.clone())));
         let binary = map.binary_data.iter().flatten().map(|(key, bytes)| {
-            let text = svcnet_text::decode(&bytes.0).map_err(|_| NotText(key.clone()))?;
+            let text = svcnet_text::decode(&bytes.0).map_err(|_| EncodingError(key.clone()))?;
             Ok((key.clone(), text.to_string()))
         });
 

@@ -71,7 +71,7 @@ impl Watches {
         shutdown: CancellationToken,
     ) {
         let mut view = View::default();
-        readiness.waiting(READINESS_STEP.to_string());
+        readiness.mark_pending(READINESS_STEP.to_string());
 
         loop {
             let is_open = tokio::select! {
@@ -177,7 +177,7 @@ fn publish(
     publisher.publish(zone);
 
     if newly_synced {
-        readiness.done(READINESS_STEP);
+        readiness.mark_done(READINESS_STEP);
         tracing::info!(services, "cluster zone complete");
     }
 
@@ -234,7 +234,7 @@ mod tests {
         }
     }
 
-    async fn until(publisher: &Publisher, name: &str, expected: Rcode) {
+    async fn wait_for_rcode(publisher: &Publisher, name: &str, expected: Rcode) {
         let deadline = Instant::now() + std::time::Duration::from_secs(60);
         while rcode(publisher, name) != expected {
             assert!(Instant::now() < deadline, "{name} never became {expected:?}");
@@ -255,38 +255,42 @@ mod tests {
             pods: Some(pods),
             synced_watches: SyncedWatches::default(),
         };
+
         let publisher = Server::new(Config::default()).publisher();
         let health = svcnet_runtime::Health::default();
         let readiness = Readiness::new(health.component("dns"));
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(feed.run(publisher.clone(), readiness, shutdown.clone()));
+        let task = tokio::spawn(feed.run(publisher.clone(), readiness, shutdown.clone()));
 
         service_sender
             .send(Change::Reset(vec![service("web"), service("old")]))
             .await
             .unwrap();
-        until(&publisher, "web", Rcode::NoError).await;
+        wait_for_rcode(&publisher, "web", Rcode::NoError).await;
         assert_eq!(rcode(&publisher, "gone"), Rcode::ServFail, "it may exist");
         assert!(!health.report().0);
+
         slice_sender.send(Change::Reset(Vec::new())).await.unwrap();
         namespace_sender.send(Change::Reset(Vec::new())).await.unwrap();
         pod_sender.send(Change::Reset(Vec::new())).await.unwrap();
-        until(&publisher, "gone", Rcode::NxDomain).await;
+        wait_for_rcode(&publisher, "gone", Rcode::NxDomain).await;
         while !health.report().0 {
             tokio::task::yield_now().await;
         }
 
         service_sender.send(Change::Apply(service("new"))).await.unwrap();
-        until(&publisher, "new", Rcode::NoError).await;
+        wait_for_rcode(&publisher, "new", Rcode::NoError).await;
         service_sender.send(Change::Delete(service("new"))).await.unwrap();
-        until(&publisher, "new", Rcode::NxDomain).await;
+        wait_for_rcode(&publisher, "new", Rcode::NxDomain).await;
+
         service_sender
             .send(Change::Reset(vec![service("web")]))
             .await
             .unwrap();
-        until(&publisher, "old", Rcode::NxDomain).await;
+        wait_for_rcode(&publisher, "old", Rcode::NxDomain).await;
         assert_eq!(rcode(&publisher, "web"), Rcode::NoError);
+
         shutdown.cancel();
-        running.await.unwrap();
+        task.await.unwrap();
     }
 }

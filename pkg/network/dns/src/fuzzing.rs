@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::config::PodRecords;
 use crate::entries::{Entries, Resolution};
-use crate::forward::{External, Response, Source};
+use crate::forward::{ExternalQuery, Response, Source};
 use crate::name::Name;
 use crate::wire::{Query, Rcode, RecordType, Refusal, Reply, TCP_MAX, encode, encode_header_only};
 use crate::zone::{Question, Settings, Verdict, View, Zone};
@@ -23,41 +23,65 @@ use crate::zone::{Question, Settings, Verdict, View, Zone};
 fn zone() -> &'static Zone {
     static ZONE: OnceLock<Zone> = OnceLock::new();
     ZONE.get_or_init(|| {
-        let meta = |name: &str| json!({"namespace": "default", "name": name});
-        let service = |name: &str, spec: Value| -> Service {
-            serde_json::from_value(json!({"metadata": meta(name), "spec": spec})).unwrap()
-        };
-        let mut view = View::default();
-        let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": "default"}})).unwrap();
-        view.apply_namespace(&namespace);
-        let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
-        for (name, spec) in [
-            ("web", json!({"clusterIP": "10.96.0.20", "clusterIPs": ["10.96.0.20", "fd00:96::20"], "ports": ports})),
-            ("db", json!({"clusterIP": "None", "clusterIPs": ["None"], "ports": ports})),
-            ("out", json!({"type": "ExternalName", "externalName": "www.example.com"})),
-            ("alias", json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local"})),
-        ] {
-            view.apply_service(&service(name, spec));
-        }
-        let addresses: Vec<Value> =
-            (1..60).map(|i| json!({"addresses": [format!("10.244.1.{i}")], "hostname": format!("db-{i}")})).collect();
-        let slice: EndpointSlice = serde_json::from_value(json!({
-            "metadata": {"namespace": "default", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}},
-            "addressType": "IPv4", "endpoints": addresses,
-            "ports": [{"name": "http", "port": 80, "protocol": "TCP"}, {"name": "dns", "port": 53, "protocol": "UDP"}],
-        }))
-        .unwrap();
-        view.apply_slice(&slice);
-        let settings = Settings {
+        let zone = Zone::empty(Settings {
             apex: "cluster.local".parse().unwrap(),
             ttl: 30,
             servers: ["10.96.0.10".parse().unwrap()].into(),
             pods: PodRecords::Verified,
-        };
-        let zone = Zone::empty(settings);
-        let plan = view.plan(&zone);
+        });
+        let plan = view().plan(&zone);
         zone.with(plan, 7).into_synced()
     })
+}
+
+fn view() -> View {
+    let mut view = View::default();
+    let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": "default"}})).unwrap();
+    view.apply_namespace(&namespace);
+
+    let ports = json!([
+        {"name": "http", "port": 80, "protocol": "TCP"},
+        {"name": "dns", "port": 53, "protocol": "UDP"},
+    ]);
+    for (name, spec) in [
+        (
+            "web",
+            json!({"clusterIP": "10.96.0.20", "clusterIPs": ["10.96.0.20", "fd00:96::20"], "ports": ports}),
+        ),
+        (
+            "db",
+            json!({"clusterIP": "None", "clusterIPs": ["None"], "ports": ports}),
+        ),
+        (
+            "out",
+            json!({"type": "ExternalName", "externalName": "www.example.com"}),
+        ),
+        (
+            "alias",
+            json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local"}),
+        ),
+    ] {
+        view.apply_service(&service(name, spec));
+    }
+
+    let endpoints: Vec<Value> = (1..60)
+        .map(|i| json!({"addresses": [format!("10.244.1.{i}")], "hostname": format!("db-{i}")}))
+        .collect();
+    let slice: EndpointSlice = serde_json::from_value(json!({
+        "metadata": {"namespace": "default", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}},
+        "addressType": "IPv4",
+        "endpoints": endpoints,
+        "ports": ports,
+    }))
+    .unwrap();
+    view.apply_slice(&slice);
+
+    view
+}
+
+fn service(name: &str, spec: Value) -> Service {
+    let service = json!({"metadata": {"namespace": "default", "name": name}, "spec": spec});
+    serde_json::from_value(service).unwrap()
 }
 
 /// Parses and answers a client's message.
@@ -72,6 +96,7 @@ pub fn client(data: &[u8]) {
             return;
         }
     };
+
     let question = Question {
         name: query.name(),
         record_type: query.record_type,
@@ -86,8 +111,8 @@ pub fn client(data: &[u8]) {
             };
             encode(&query, reply, limit, &mut out);
             assert!(out.len() <= limit, "{} bytes exceed {limit}", out.len());
-            let read = Message::from_vec(&out).expect("a valid reply");
-            assert_eq!((read.metadata.id, read.queries.len()), (query.id(), 1));
+            let parsed = Message::from_vec(&out).expect("a valid reply");
+            assert_eq!((parsed.metadata.id, parsed.queries.len()), (query.id(), 1));
         }
     }
 }
@@ -101,11 +126,13 @@ pub fn upstream(data: &[u8]) {
     let Some((counts, rest)) = rest.split_first_chunk::<6>() else {
         return;
     };
-    let asked =
+
+    let query_bytes =
         b"\x00\x07\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01\x03www\x07example\x03com\x00\x00\x01\x00\x01\
                   \x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00";
-    let query = Query::parse(asked).expect("a question");
-    let mut message = asked[..2].to_vec();
+    let query = Query::parse(query_bytes).expect("a question");
+
+    let mut message = query_bytes[..2].to_vec();
     message.extend([flags[0] & 0x07 | 0x80, flags[1], 0, 1]);
     message.extend(counts);
     message.extend(query.raw_question());
@@ -113,6 +140,7 @@ pub fn upstream(data: &[u8]) {
     let Some(response) = Response::parse(message, Instant::now()) else {
         return;
     };
+
     let alias: crate::name::Name = "out.default.svc.cluster.local".parse().unwrap();
     let question = Question {
         name: alias.wire(),
@@ -122,16 +150,17 @@ pub fn upstream(data: &[u8]) {
     let Verdict::Ours { answer, .. } = zone().answer(question) else {
         panic!("a name of the cluster")
     };
+
     let outcome = Ok(response.into());
     for (protocol, limit) in [(Protocol::Udp, query.udp_limit()), (Protocol::Tcp, TCP_MAX)] {
         for aliases in [None, Some(answer.clone())] {
             let client = ([10, 244, 1, 2], 40000).into();
-            let source = Source::Known(outcome.clone());
-            let external = External::new(&query, client, protocol, aliases, source).expect("a question");
+            let source = Source::Ready(outcome.clone());
+            let external = ExternalQuery::new(&query, client, protocol, aliases, source).expect("a question");
             let (reply, rcode) = external.reply().now_or_never().flatten().expect("a reply");
             assert!(reply.len() <= limit);
-            let again = Response::parse(reply, Instant::now()).expect("a valid reply");
-            assert_eq!(again.rcode, rcode);
+            let reparsed = Response::parse(reply, Instant::now()).expect("a valid reply");
+            assert_eq!(reparsed.rcode, rcode);
             assert_eq!(outcome.as_ref().map(|response| response.rcode), Ok(rcode));
         }
     }
@@ -142,6 +171,7 @@ pub fn corefile(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (name, text) = text.split_once('\n').unwrap_or_default();
     let name: Name = name.parse().unwrap_or_else(|_| Name::root());
+
     for key in ["a.server", "a.override"] {
         let files = [(key.to_string(), text.to_string())].into();
         let Ok((entries, _)) = Entries::parse(&files, zone().apex(), &[]) else {
@@ -156,6 +186,7 @@ pub fn corefile(data: &[u8]) {
             ]
             .concat();
             let query = Query::parse(&message).expect("a valid query");
+
             let question = Question {
                 name: name.wire(),
                 record_type,

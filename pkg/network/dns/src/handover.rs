@@ -121,14 +121,14 @@ fn hold(source: &UnixStream) -> io::Result<()> {
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
     handover: Option<Handover>,
-    held: Mutex<svcnet_handover::Inherited>,
+    sockets: Mutex<svcnet_handover::Inherited>,
 }
 
 impl Inherited {
     pub(crate) fn new(handover: Option<Handover>) -> Self {
         Self {
             handover,
-            held: Mutex::default(),
+            sockets: Mutex::default(),
         }
     }
 
@@ -141,19 +141,19 @@ impl Inherited {
 
     /// The sockets of an address that `is_wanted` accepts.
     pub(crate) fn claim(&self, is_wanted: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
-        let mut held = self.held.lock();
+        let mut sockets = self.sockets.lock();
         if let Some(taken) = self.handover.as_ref().and_then(|handover| handover.part.take()) {
-            *held = taken;
+            *sockets = taken;
         }
-        drop(held);
+        drop(sockets);
         self.claim_taken(is_wanted)
     }
 
     /// Like [`claim`](Self::claim), but only among the sockets that have already been taken.
     pub(crate) fn claim_taken(&self, is_wanted: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
-        let mut held = self.held.lock();
-        let address = held.addresses().find(is_wanted)?;
-        Sockets::claim(&mut held, address)
+        let mut sockets = self.sockets.lock();
+        let address = sockets.addresses().find(is_wanted)?;
+        Sockets::claim(&mut sockets, address)
     }
 }
 
@@ -186,8 +186,9 @@ mod tests {
         for client in &clients {
             client.send_to(b"query", address).unwrap();
         }
+
         let inherited = Inherited::new(Some(handover));
-        let sockets = inherited.claim(|held| *held == address).unwrap();
+        let sockets = inherited.claim(|bound| *bound == address).unwrap();
         holder.join().unwrap();
 
         assert_eq!(sockets.udp.len(), 2);
@@ -203,10 +204,10 @@ mod tests {
     #[test]
     fn sockets_are_closed_on_request() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = kept.local_addr().unwrap();
-        let holder = hold_in_thread(&Handover::new(dir.path(), []), &[kept.as_fd()]);
-        drop(kept);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap();
+        let holder = hold_in_thread(&Handover::new(dir.path(), []), &[listener.as_fd()]);
+        drop(listener);
         assert!(TcpListener::bind(port).is_err());
 
         close_kept(dir.path());

@@ -11,44 +11,44 @@ use svcnet_sync::Mutex;
 pub(crate) struct Readiness {
     component: Component,
     /// Steps and their state.
-    missing: Arc<Mutex<BTreeMap<String, String>>>,
+    pending_steps: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl Readiness {
     pub(crate) fn new(component: Component) -> Self {
         Self {
             component,
-            missing: Arc::default(),
+            pending_steps: Arc::default(),
         }
     }
 
-    pub(crate) fn waiting(&self, step: String) {
-        self.update(|missing| {
-            missing.insert(step, "pending".to_string());
+    pub(crate) fn mark_pending(&self, step: String) {
+        self.update(|pending_steps| {
+            pending_steps.insert(step, "pending".to_string());
         });
     }
 
     /// Records that a step failed and is being retried.
-    pub(crate) fn failed(&self, step: &str, reason: String) {
-        self.update(|missing| {
-            missing.insert(step.to_string(), reason);
+    pub(crate) fn mark_failed(&self, step: &str, reason: String) {
+        self.update(|pending_steps| {
+            pending_steps.insert(step.to_string(), reason);
         });
     }
 
-    pub(crate) fn done(&self, step: &str) {
-        self.update(|missing| {
-            missing.remove(step);
+    pub(crate) fn mark_done(&self, step: &str) {
+        self.update(|pending_steps| {
+            pending_steps.remove(step);
         });
     }
 
     fn update(&self, change: impl FnOnce(&mut BTreeMap<String, String>)) {
-        let mut missing = self.missing.lock();
-        change(&mut missing);
+        let mut pending_steps = self.pending_steps.lock();
+        change(&mut pending_steps);
 
-        if missing.is_empty() {
+        if pending_steps.is_empty() {
             self.component.ready();
         } else {
-            let reasons: Vec<String> = missing
+            let reasons: Vec<String> = pending_steps
                 .iter()
                 .map(|(step, state)| format!("{step}: {state}"))
                 .collect();
@@ -65,19 +65,22 @@ mod tests {
     fn the_server_is_ready_after_the_last_step() {
         let health = svcnet_runtime::Health::default();
         let readiness = Readiness::new(health.component("dns"));
-        readiness.waiting("listening on 10.96.0.10:53".to_string());
-        readiness.waiting("the first lists".to_string());
-        readiness.failed(
+
+        readiness.mark_pending("listening on 10.96.0.10:53".to_string());
+        readiness.mark_pending("the first lists".to_string());
+        readiness.mark_failed(
             "listening on 10.96.0.10:53",
             "in use by dnsmasq (pid 7)".to_string(),
         );
+
         let (ready, text) = health.report();
         assert!(
             !ready && text.contains("10.96.0.10:53: in use by dnsmasq (pid 7); the first lists: pending"),
             "{text}"
         );
-        readiness.done("the first lists");
-        readiness.done("listening on 10.96.0.10:53");
+
+        readiness.mark_done("the first lists");
+        readiness.mark_done("listening on 10.96.0.10:53");
         assert!(health.report().0);
     }
 }

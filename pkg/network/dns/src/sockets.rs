@@ -61,6 +61,7 @@ mod tests {
                 .iter()
                 .all(|socket| socket.local_addr().unwrap() == address)
         );
+
         let Err(error) = bind(address, 2) else {
             panic!("bound twice")
         };
@@ -70,6 +71,7 @@ mod tests {
             "{error}"
         );
         assert!(error.to_string().contains(&expected), "{error}");
+
         drop(first);
         assert!(bind(address, 1).is_ok());
     }

@@ -18,7 +18,7 @@ pub(crate) enum Domain {
 
 /// Kind of a cached answer, in CoreDNS's terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cached {
+pub(crate) enum CacheHit {
     Success,
     /// A negative response.
     Denial,
@@ -67,7 +67,7 @@ pub(crate) struct Counters {
     requests: [[BufferedCounter; TYPES.len() + 1]; 2],
     responses: [[BufferedCounter; RCODES.len()]; 2],
     dropped: BufferedCounter,
-    /// Cache hits, indexed by [`Cached`].
+    /// Cache hits, indexed by [`CacheHit`].
     cache_hits: [BufferedCounter; 2],
     cache_misses: BufferedCounter,
     /// The zone of the last response.
@@ -114,23 +114,23 @@ impl Counters {
         }
     }
 
-    pub(crate) fn request(&mut self, domain: Domain, record_type: RecordType) {
-        let at = TYPES
+    pub(crate) fn record_request(&mut self, domain: Domain, record_type: RecordType) {
+        let index = TYPES
             .iter()
             .position(|t| *t == record_type)
             .unwrap_or(TYPES.len());
-        self.requests[domain as usize][at].pending += 1;
+        self.requests[domain as usize][index].pending += 1;
     }
 
-    pub(crate) fn response(&mut self, domain: Domain, rcode: Rcode) {
-        let at = RCODES.iter().position(|r| *r == rcode).unwrap_or_default();
-        self.responses[domain as usize][at].pending += 1;
+    pub(crate) fn record_response(&mut self, domain: Domain, rcode: Rcode) {
+        let index = RCODES.iter().position(|r| *r == rcode).unwrap_or_default();
+        self.responses[domain as usize][index].pending += 1;
         self.untimed[domain as usize] += 1;
         self.last = domain;
     }
 
     /// Records the lengths of the last query and its response.
-    pub(crate) fn sizes(&mut self, request: usize, response: usize) {
+    pub(crate) fn record_sizes(&mut self, request: usize, response: usize) {
         let domain = self.last as usize;
         self.request_sizes[domain].record(request as f64, 1);
         self.response_sizes[domain].record(response as f64, 1);
@@ -144,7 +144,7 @@ impl Counters {
     }
 
     /// Records a response that had to wait for an upstream.
-    pub(crate) fn finished(
+    pub(crate) fn record_forwarded(
         &mut self,
         domain: Domain,
         rcode: Rcode,
@@ -152,30 +152,30 @@ impl Counters {
         response: usize,
         time: Duration,
     ) {
-        self.response(domain, rcode);
-        self.sizes(request, response);
+        self.record_response(domain, rcode);
+        self.record_sizes(request, response);
         self.record_duration(time);
         self.flush();
     }
 
     /// Records a cache hit or miss.
-    pub(crate) fn cache(&mut self, found: Option<Cached>) {
+    pub(crate) fn record_cache_lookup(&mut self, found: Option<CacheHit>) {
         match found {
             Some(cached) => self.cache_hits[cached as usize].pending += 1,
             None => self.cache_misses.pending += 1,
         }
     }
 
-    pub(crate) fn dropped(&mut self) {
+    pub(crate) fn record_dropped(&mut self) {
         self.dropped.pending += 1;
     }
 
     pub(crate) fn flush(&mut self) {
         let proto = self.protocol.as_str();
         for (domain, counters) in self.requests.iter_mut().enumerate() {
-            for (at, buffered) in counters.iter_mut().enumerate() {
+            for (index, buffered) in counters.iter_mut().enumerate() {
                 buffered.flush(|| {
-                    let kind = TYPES.get(at).and_then(|t| t.mnemonic()).unwrap_or("other");
+                    let kind = TYPES.get(index).and_then(|t| t.mnemonic()).unwrap_or("other");
                     let zone = zone(domain, &self.cluster);
                     counter!("coredns_dns_requests_total", "server" => self.server.clone(), "zone" => zone, "proto" => proto,
                         "family" => self.family, "type" => kind)
@@ -184,9 +184,9 @@ impl Counters {
         }
 
         for (domain, counters) in self.responses.iter_mut().enumerate() {
-            for (at, buffered) in counters.iter_mut().enumerate() {
+            for (index, buffered) in counters.iter_mut().enumerate() {
                 buffered.flush(|| {
-                    let rcode = RCODES.get(at).map_or("", |r| r.as_str());
+                    let rcode = RCODES.get(index).map_or("", |r| r.as_str());
                     let zone = zone(domain, &self.cluster);
                     counter!("coredns_dns_responses_total", "server" => self.server.clone(), "zone" => zone, "rcode" => rcode)
                 });
@@ -236,17 +236,17 @@ fn zone(domain: usize, cluster: &str) -> String {
     }
 }
 
-pub(crate) fn cache_entries(positive: usize, negative: usize) {
+pub(crate) fn set_cache_entries(positive: usize, negative: usize) {
     for (kind, count) in [("success", positive), ("denial", negative)] {
         metrics::gauge!("coredns_cache_entries", "type" => kind, "zones" => ".").set(count as f64);
     }
 }
 
 /// Records a query that exceeded the limit on pending queries.
-pub(crate) fn rejected() {
+pub(crate) fn record_rejection() {
     counter!("coredns_forward_max_concurrent_rejects_total").increment(1);
 }
 
-pub(crate) fn all_down() {
+pub(crate) fn record_all_down() {
     counter!("coredns_forward_healthcheck_broken_total").increment(1);
 }

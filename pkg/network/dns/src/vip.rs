@@ -42,7 +42,7 @@ impl Vip {
     }
 
     /// Waits until the node has a cluster DNS address. Returns at once for other addresses.
-    pub(crate) async fn assigned(&self, address: IpAddr) {
+    pub(crate) async fn wait_until_assigned(&self, address: IpAddr) {
         if self.addresses.contains(&address) {
             // Fails only without a sender, which `self` holds.
             _ = self.assigned.subscribe().wait_for(|assigned| *assigned).await;
@@ -54,25 +54,26 @@ impl Vip {
     pub(crate) async fn maintain(&self, readiness: Readiness, shutdown: CancellationToken) {
         let Some(link) = &self.link else { return };
         let step = format!("the cluster DNS address on {link}");
-        readiness.waiting(step.clone());
+        readiness.mark_pending(step.clone());
         let mut backoff = Backoff::default();
 
         loop {
-            let assigning = async {
+            let assignment = async {
                 // Subscribe first, to notice a removal right after the check.
                 let monitor =
                     ChangeMonitor::open(&[Group::Address, Group::Link, Group::Route].map(Topic::Of))?;
                 assign(link, &self.addresses).await?;
                 anyhow::Ok(monitor)
             };
-            let delay = match assigning.await {
+            let delay = match assignment.await {
                 Ok(monitor) => {
                     self.assigned.send_replace(true);
-                    readiness.done(&step);
+                    readiness.mark_done(&step);
                     backoff.reset();
+
                     tokio::select! {
                         () = shutdown.cancelled() => return,
-                        () = self.changed(monitor) => {}
+                        () = self.wait_for_change(monitor) => {}
                         () = tokio::time::sleep(CHECK_INTERVAL) => {}
                     }
                     continue;
@@ -80,7 +81,7 @@ impl Vip {
                 Err(error) => {
                     let reason = error.to_string();
                     let delay = backoff.failed("cannot add the cluster DNS address, retrying", &reason);
-                    readiness.failed(&step, reason);
+                    readiness.mark_failed(&step, reason);
                     delay
                 }
             };
@@ -93,7 +94,7 @@ impl Vip {
     }
 
     /// Waits for an event that may have removed an address.
-    async fn changed(&self, mut monitor: ChangeMonitor) {
+    async fn wait_for_change(&self, mut monitor: ChangeMonitor) {
         loop {
             let Ok(events) = monitor.next().await else { return };
             if events.iter().any(|event| self.is_affected_by(event)) {
@@ -127,7 +128,7 @@ async fn assign(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
         tracing::info!(link, "set the link up for the cluster DNS address");
     }
 
-    for address in missing(found.index, addresses, &rtnl.addresses(Some(found.index)).await?) {
+    for address in missing_addresses(found.index, addresses, &rtnl.addresses(Some(found.index)).await?) {
         rtnl.replace_address(address).await?;
         tracing::info!(link, address = %address.net, "added the cluster DNS address");
     }
@@ -141,7 +142,7 @@ async fn assign(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn missing(link: u32, desired: &[IpAddr], observed: &[Address]) -> Vec<Address> {
+fn missing_addresses(link: u32, desired: &[IpAddr], observed: &[Address]) -> Vec<Address> {
     desired
         .iter()
         .map(|&address| Address {
@@ -159,11 +160,12 @@ mod tests {
     #[test]
     fn only_missing_addresses_are_added() {
         let desired: Vec<IpAddr> = vec!["10.96.0.10".parse().unwrap(), "fd00:96::a".parse().unwrap()];
-        let all = missing(1, &desired, &[]);
+        let all = missing_addresses(1, &desired, &[]);
         let texts: Vec<String> = all.iter().map(|address| address.net.to_string()).collect();
         assert_eq!(texts, ["10.96.0.10/32", "fd00:96::a/128"]);
-        assert_eq!(missing(1, &desired, &all), []);
+
+        assert_eq!(missing_addresses(1, &desired, &all), []);
         // The same address on another link does not count.
-        assert_eq!(missing(2, &desired, &all).len(), 2);
+        assert_eq!(missing_addresses(2, &desired, &all).len(), 2);
     }
 }

@@ -37,10 +37,10 @@ pub(super) enum Target {
 }
 
 impl Forward {
-    /// Parses the directive. `own` holds this server's addresses.
+    /// Parses the directive. `own_addresses` holds this server's addresses.
     pub(super) fn parse(
         directive: &Directive,
-        own: &[SocketAddr],
+        own_addresses: &[SocketAddr],
         ignored: &mut Vec<Diagnostic>,
     ) -> Result<Self, Diagnostic> {
         let [from, targets @ ..] = &directive.args[..] else {
@@ -57,7 +57,7 @@ impl Forward {
             }
         }
 
-        let to = target(directive, targets, own)?;
+        let to = target(directive, targets, own_addresses)?;
         if to == Target::Unsupported {
             let text =
                 "only plain DNS to addresses or to /etc/resolv.conf is supported, so these queries fail";
@@ -68,7 +68,7 @@ impl Forward {
     }
 
     pub(super) fn matches(&self, name: &[u8]) -> bool {
-        zones::containing(&self.from, name).is_some() && zones::containing(&self.except, name).is_none()
+        zones::longest_match(&self.from, name).is_some() && zones::longest_match(&self.except, name).is_none()
     }
 }
 
@@ -78,7 +78,11 @@ fn usage(directive: &Directive) -> Diagnostic {
     ))
 }
 
-fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result<Target, Diagnostic> {
+fn target(
+    directive: &Directive,
+    words: &[String],
+    own_addresses: &[SocketAddr],
+) -> Result<Target, Diagnostic> {
     if words.is_empty() || words.len() > UPSTREAMS_MAX {
         return Err(usage(directive));
     }
@@ -108,7 +112,7 @@ fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result
     let localhost = SocketAddr::from(([127, 0, 0, 1], PORT));
     let is_own = addresses
         .iter()
-        .any(|address| own.contains(address) || *address == localhost);
+        .any(|address| own_addresses.contains(address) || *address == localhost);
 
     Ok(if is_own {
         Target::Own

@@ -87,7 +87,7 @@ impl Hosts {
 
         for HostEntry { address, names } in &entries {
             for name in names {
-                if !served.is_empty() && zones::containing(served, name.wire()).is_none() {
+                if !served.is_empty() && zones::longest_match(served, name.wire()).is_none() {
                     continue;
                 }
 
@@ -161,8 +161,8 @@ impl Hosts {
         }
 
         // Like CoreDNS, return SERVFAIL, because there is no SOA record to send with an NXDOMAIN.
-        if zones::containing(&self.zones, name).is_some()
-            && zones::containing(&self.fallthrough, name).is_none()
+        if zones::longest_match(&self.zones, name).is_some()
+            && zones::longest_match(&self.fallthrough, name).is_none()
         {
             return Some(Answer::empty(Rcode::ServFail, false));
         }

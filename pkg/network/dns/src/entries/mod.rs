@@ -31,7 +31,7 @@ pub(crate) use self::resolve::{Resolution, Resolvers};
 use self::rewrite::Rewrite;
 use self::syntax::{Diagnostic, Directive};
 use self::template::Template;
-use self::zones::Text;
+use self::zones::NameText;
 use crate::name::Name;
 
 /// The limit on `rewrite`, `template` and `forward` directives. Those of a block are tried one by one.
@@ -59,7 +59,7 @@ pub(crate) struct Entries {
     by_zone: HashMap<Box<[u8]>, usize>,
     /// The different lists of resolvers.
     resolvers: Vec<Vec<SocketAddr>>,
-    cluster_names: Affected,
+    cluster_names: NameFilter,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ struct Block {
 
 /// The cluster names that an entry may apply to. All others skip the entries, however many there are.
 #[derive(Debug)]
-enum Affected {
+enum NameFilter {
     None,
     Matching(Regex),
     Any,
@@ -81,21 +81,21 @@ enum Affected {
 
 struct Parser<'a> {
     files: &'a BTreeMap<String, String>,
-    own: &'a [SocketAddr],
+    own_addresses: &'a [SocketAddr],
     ignored: Vec<Diagnostic>,
     /// The keys that were read.
-    used: BTreeSet<String>,
-    rules: usize,
+    used_keys: BTreeSet<String>,
+    rule_count: usize,
     patterns: Patterns,
 }
 
 impl Entries {
-    /// Returns the entries, and a message for each line that has no effect. `own` are the addresses of this
-    /// server.
+    /// Returns the entries, and a message for each line that has no effect. `own_addresses` are the
+    /// addresses of this server.
     pub(crate) fn parse(
         files: &BTreeMap<String, String>,
         apex: &Name,
-        own: &[SocketAddr],
+        own_addresses: &[SocketAddr],
     ) -> anyhow::Result<(Self, Vec<String>)> {
         let mut entries = Self {
             apex: apex.clone(),
@@ -103,15 +103,15 @@ impl Entries {
             blocks: Vec::new(),
             by_zone: HashMap::new(),
             resolvers: Vec::new(),
-            cluster_names: Affected::Any,
+            cluster_names: NameFilter::Any,
         };
         entries.default.serves_cluster = true;
         let mut parser = Parser {
             files,
-            own,
+            own_addresses,
             ignored: Vec::new(),
-            used: BTreeSet::new(),
-            rules: 0,
+            used_keys: BTreeSet::new(),
+            rule_count: 0,
             patterns: Patterns::default(),
         };
 
@@ -128,7 +128,7 @@ impl Entries {
             );
         }
         for key in files.keys() {
-            if !parser.used.contains(key) {
+            if !parser.used_keys.contains(key) {
                 ignored.push(format!(
                     "{key} has no effect: keys must end in .server or .override"
                 ));
@@ -151,7 +151,7 @@ impl Entries {
             return Ok(());
         }
 
-        parser.used.insert(key.to_string());
+        parser.used_keys.insert(key.to_string());
         Ok(())
     }
 
@@ -217,13 +217,13 @@ impl Entries {
         Ok(())
     }
 
-    fn affected_cluster_names(&self) -> Affected {
+    fn affected_cluster_names(&self) -> NameFilter {
         let has_zone_below_apex = self
             .by_zone
             .keys()
             .any(|zone| **zone != *self.apex.wire() && zones::is_within(zone, &self.apex));
         if has_zone_below_apex || self.default.hosts.has_name_in(&self.apex) {
-            return Affected::Any;
+            return NameFilter::Any;
         }
 
         let apex = self.apex.to_string();
@@ -243,12 +243,12 @@ impl Entries {
             .collect();
 
         if patterns.is_empty() {
-            return Affected::None;
+            return NameFilter::None;
         }
 
         match RegexBuilder::new(&patterns.join("|")).unicode(false).build() {
-            Ok(combined) => Affected::Matching(combined),
-            Err(_) => Affected::Any,
+            Ok(combined) => NameFilter::Matching(combined),
+            Err(_) => NameFilter::Any,
         }
     }
 
@@ -259,9 +259,9 @@ impl Entries {
         }
 
         match &self.cluster_names {
-            Affected::None => false,
-            Affected::Matching(names) => names.is_match(Text::of(name).as_str().as_bytes()),
-            Affected::Any => true,
+            NameFilter::None => false,
+            NameFilter::Matching(names) => names.is_match(NameText::of(name).as_str().as_bytes()),
+            NameFilter::Any => true,
         }
     }
 
@@ -299,9 +299,9 @@ impl Parser<'_> {
 
         for directive in directives {
             if matches!(directive.name.as_str(), "rewrite" | "template" | "forward") {
-                self.rules += 1;
+                self.rule_count += 1;
             }
-            if self.rules > RULES_MAX {
+            if self.rule_count > RULES_MAX {
                 return Err(directive.diagnostic(format_args!(
                     "there are more than {RULES_MAX} rules: use `hosts` for single names"
                 )));
@@ -322,10 +322,12 @@ impl Parser<'_> {
                 "hosts" => {
                     block.hosts.add(directive, zones, self.files, ignored)?;
                     if let Some(key) = hosts::file_key(directive) {
-                        self.used.insert(key.to_string());
+                        self.used_keys.insert(key.to_string());
                     }
                 }
-                "forward" => block.forwards.push(Forward::parse(directive, self.own, ignored)?),
+                "forward" => block
+                    .forwards
+                    .push(Forward::parse(directive, self.own_addresses, ignored)?),
                 "kubernetes" if !zones.is_empty() => block.serves_cluster = true,
                 name if BUILT_IN_DIRECTIVES.contains(&name) => {}
                 _ => ignored.push(directive.ignored()),

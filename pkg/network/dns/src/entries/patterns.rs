@@ -37,7 +37,7 @@ impl Patterns {
 
 /// The pattern for the crate `regex`, which combines many of them into one automaton. Names are ASCII, so
 /// nothing is lost.
-pub(super) fn combinable(regex: &Regex) -> String {
+pub(super) fn to_regex_syntax(regex: &Regex) -> String {
     // The translation cannot fail, because the pattern has been parsed before. An empty pattern is a safe
     // fallback: it matches all names.
     ByteSyntax::without_groups(regex.as_str()).map_or_else(|_| String::new(), |syntax| syntax.text)

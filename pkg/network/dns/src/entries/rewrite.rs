@@ -3,9 +3,9 @@
 
 use svcnet_regex::Regex;
 
-use super::patterns::{Patterns, combinable};
+use super::patterns::{Patterns, to_regex_syntax};
 use super::syntax::{Diagnostic, Directive};
-use super::zones::{self, Text};
+use super::zones::{self, NameText};
 use crate::name::{Name, NameError};
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Rewrite {
             Pattern::Exact(_) | Pattern::Suffix(_) => None,
             Pattern::Prefix(prefix) => Some(format!("^{}", regex::escape(prefix))),
             Pattern::Substring(part) => Some(regex::escape(part)),
-            Pattern::Regex(regex) => Some(combinable(regex)),
+            Pattern::Regex(regex) => Some(to_regex_syntax(regex)),
         }
     }
 
@@ -129,13 +129,13 @@ fn absolute(name: &str) -> String {
 /// The rewritten name; `None` if no rule matches.
 pub(super) fn apply(rules: &[Rewrite], name: &[u8]) -> Result<Option<Name>, NameError> {
     let mut rewritten: Option<Name> = None;
-    let mut text = Text::of(name);
+    let mut text = NameText::of(name);
     for rule in rules {
         let Some(new) = rule.apply(text.as_str()) else {
             continue;
         };
         let new: Name = new.parse()?;
-        text = Text::of(new.wire());
+        text = NameText::of(new.wire());
         rewritten = Some(new);
         if !rule.continues {
             break;

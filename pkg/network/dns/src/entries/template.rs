@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use svcnet_regex::{Captures, Regex};
 
-use super::patterns::{Patterns, combinable};
+use super::patterns::{Patterns, to_regex_syntax};
 use super::syntax::{Diagnostic, Directive};
-use super::zones::{self, Text};
+use super::zones::{self, NameText};
 use crate::name::Name;
 use crate::wire::{Answer, Data, Owner, Rcode, Record, RecordType, Soa};
 
@@ -168,7 +168,7 @@ impl Template {
         } else if self.patterns.is_empty() {
             vec![String::new()]
         } else {
-            self.patterns.iter().map(combinable).collect()
+            self.patterns.iter().map(to_regex_syntax).collect()
         }
     }
 
@@ -179,17 +179,17 @@ impl Template {
         if !type_matches {
             return Outcome::Continue;
         }
-        let Some(zone) = zones::containing(&self.zones, name) else {
+        let Some(zone) = zones::longest_match(&self.zones, name) else {
             return Outcome::Continue;
         };
 
-        let text = Text::of(name);
+        let text = NameText::of(name);
         let captures = self
             .patterns
             .iter()
             .find_map(|pattern| pattern.captures(text.as_str()));
         if captures.is_none() && !self.patterns.is_empty() {
-            return match zones::containing(&self.fallthrough, name) {
+            return match zones::longest_match(&self.fallthrough, name) {
                 Some(_) => Outcome::Continue,
                 None => Outcome::NoMatch,
             };
@@ -318,7 +318,7 @@ fn record(line: &str, question: &[u8]) -> Option<Record> {
         _ => return None,
     };
 
-    let is_question = owner.wire() == question || owner.to_string() == Text::of(question).as_str();
+    let is_question = owner.wire() == question || owner.to_string() == NameText::of(question).as_str();
     let owner = if is_question {
         Owner::Question
     } else {

@@ -15,7 +15,7 @@ fn parse(files: &[(&str, &str)]) -> Result<(Entries, Vec<String>), String> {
         .map_err(|error| error.to_string())
 }
 
-fn valid(key: &str, text: &str) -> Entries {
+fn parse_valid(key: &str, text: &str) -> Entries {
     let (entries, ignored) = parse(&[(key, text)]).unwrap();
     assert_eq!(ignored, [""; 0]);
     entries
@@ -33,6 +33,7 @@ fn zone() -> Zone {
         let service = json!({"metadata": {"namespace": "default", "name": name}, "spec": spec});
         view.apply_service(&serde_json::from_value::<Service>(service).unwrap());
     }
+
     let empty = Zone::empty(Settings {
         apex: Config::default().cluster_domain,
         ttl: 30,
@@ -43,13 +44,14 @@ fn zone() -> Zone {
 }
 
 /// The resolution as one line.
-fn ask(entries: &Entries, name: &str, record_type: RecordType) -> String {
+fn resolve(entries: &Entries, name: &str, record_type: RecordType) -> String {
     let name: Name = name.parse().unwrap();
     let question = Question {
         name: name.wire(),
         record_type,
         rotation: 0,
     };
+
     let text = match entries.resolve(&zone(), question) {
         Resolution::Local(answer, _) => answer.to_string(),
         Resolution::Forward {
@@ -67,8 +69,12 @@ fn ask(entries: &Entries, name: &str, record_type: RecordType) -> String {
     text.replace('\n', "; ")
 }
 
-fn a(entries: &Entries, name: &str) -> String {
-    ask(entries, name, RecordType::A)
+fn resolve_a(entries: &Entries, name: &str) -> String {
+    resolve(entries, name, RecordType::A)
+}
+
+fn may_apply(entries: &Entries, name: &str) -> bool {
+    entries.may_apply(name.parse::<Name>().unwrap().wire())
 }
 
 const WEB: &str = "web.default.svc.cluster.local";
@@ -76,47 +82,61 @@ const WEB_ANSWER: &str = "NOERROR; @ 30 A 10.96.0.20";
 
 #[test]
 fn hosts_answer_names_addresses_and_external_name_targets() {
-    let entries = valid(
+    let entries = parse_valid(
         "a.override",
         "hosts {\n192.168.1.20 NAS.home.test\nfd00::20 nas.home.test\nttl 60\n}",
     );
-    assert_eq!(a(&entries, "nas.home.test"), "NOERROR; @ 60 A 192.168.1.20");
+
     assert_eq!(
-        ask(&entries, "nas.home.test", RecordType::AAAA),
+        resolve_a(&entries, "nas.home.test"),
+        "NOERROR; @ 60 A 192.168.1.20"
+    );
+    assert_eq!(
+        resolve(&entries, "nas.home.test", RecordType::AAAA),
         "NOERROR; @ 60 AAAA fd00::20"
     );
-    assert_eq!(ask(&entries, "nas.home.test", RecordType::MX), "NOERROR");
+    assert_eq!(resolve(&entries, "nas.home.test", RecordType::MX), "NOERROR");
     assert_eq!(
-        ask(&entries, "20.1.168.192.in-addr.arpa", RecordType::PTR),
+        resolve(&entries, "20.1.168.192.in-addr.arpa", RecordType::PTR),
         "NOERROR; @ 60 PTR nas.home.test."
     );
-    assert_eq!(a(&entries, "other.home.test"), "other.home.test. to default");
     assert_eq!(
-        a(&entries, "nas.default.svc.cluster.local"),
+        resolve_a(&entries, "other.home.test"),
+        "other.home.test. to default"
+    );
+    assert_eq!(
+        resolve_a(&entries, "nas.default.svc.cluster.local"),
         "NOERROR; @ 30 CNAME nas.home.test.; nas.home.test. 60 A 192.168.1.20"
     );
 }
 
 #[test]
 fn the_block_with_the_longest_zone_decides() {
-    let entries = valid(
+    let entries = parse_valid(
         "a.server",
         "corp.test:53 10.1.0.0/15 {\nerrors\ncache 30\nforward . 10.0.0.53 10.0.0.54:5353 {\nexcept old.corp.test\n}\n}
          lab.corp.test { hosts { 10.0.1.1 a.lab.corp.test } }
          local {\nforward . 10.0.0.55\n}",
     );
+
     assert_eq!(
-        a(&entries, "x.corp.test"),
+        resolve_a(&entries, "x.corp.test"),
         "x.corp.test. to [10.0.0.53:53, 10.0.0.54:5353]"
     );
-    assert!(ask(&entries, "4.3.0.10.in-addr.arpa", RecordType::PTR).contains("10.0.0.53"));
-    assert_eq!(a(&entries, "xcorp.test"), "xcorp.test. to default");
-    assert_eq!(a(&entries, "x.old.corp.test"), "SERVFAIL");
-    assert_eq!(a(&entries, "a.lab.corp.test"), "NOERROR; @ 3600 A 10.0.1.1");
-    assert_eq!(a(&entries, "b.lab.corp.test"), "SERVFAIL");
-    assert_eq!(a(&entries, "printer.local"), "printer.local. to [10.0.0.55:53]");
+    assert!(resolve(&entries, "4.3.0.10.in-addr.arpa", RecordType::PTR).contains("10.0.0.53"));
+    assert_eq!(resolve_a(&entries, "xcorp.test"), "xcorp.test. to default");
+    assert_eq!(resolve_a(&entries, "x.old.corp.test"), "SERVFAIL");
     assert_eq!(
-        a(&entries, WEB),
+        resolve_a(&entries, "a.lab.corp.test"),
+        "NOERROR; @ 3600 A 10.0.1.1"
+    );
+    assert_eq!(resolve_a(&entries, "b.lab.corp.test"), "SERVFAIL");
+    assert_eq!(
+        resolve_a(&entries, "printer.local"),
+        "printer.local. to [10.0.0.55:53]"
+    );
+    assert_eq!(
+        resolve_a(&entries, WEB),
         WEB_ANSWER,
         "a block for a parent zone does not capture the cluster"
     );
@@ -124,7 +144,7 @@ fn the_block_with_the_longest_zone_decides() {
 
 #[test]
 fn rewritten_names_are_answered_under_the_queried_name() {
-    let entries = valid(
+    let entries = parse_valid(
         "a.override",
         r"rewrite name shop.test web.default.svc.cluster.local
           rewrite continue name prefix old- new-
@@ -135,23 +155,24 @@ fn rewritten_names_are_answered_under_the_queried_name() {
           }
           rewrite name substring -x- -y-",
     );
+
     for name in ["shop.test", "web.apps.test", "web.default.k8s.test"] {
-        assert_eq!(a(&entries, name), WEB_ANSWER, "{name}");
+        assert_eq!(resolve_a(&entries, name), WEB_ANSWER, "{name}");
     }
-    assert_eq!(a(&entries, "old-x-a.test"), "new-y-a.test. to default");
-    assert!(a(&entries, "none.apps.test").starts_with("NXDOMAIN"));
+    assert_eq!(resolve_a(&entries, "old-x-a.test"), "new-y-a.test. to default");
+    assert!(resolve_a(&entries, "none.apps.test").starts_with("NXDOMAIN"));
     let long = format!("{0}.{0}.{0}.{1}.apps.test", "a".repeat(63), "a".repeat(50));
-    assert_eq!(a(&entries, &long), "SERVFAIL", "the result is too long");
+    assert_eq!(resolve_a(&entries, &long), "SERVFAIL", "the result is too long");
 }
 
 #[test]
 fn hosts_of_a_block_serve_only_its_zones() {
-    let entries = valid(
+    let entries = parse_valid(
         "a.server",
         "a.test {\nrewrite name x.a.test x.b.test\nhosts {\n10.0.0.1 x.b.test y.a.test\n}\nforward . 10.0.0.53\n}",
     );
-    assert_eq!(a(&entries, "y.a.test"), "NOERROR; @ 3600 A 10.0.0.1");
-    assert_eq!(a(&entries, "x.a.test"), "x.b.test. to [10.0.0.53:53]");
+    assert_eq!(resolve_a(&entries, "y.a.test"), "NOERROR; @ 3600 A 10.0.0.1");
+    assert_eq!(resolve_a(&entries, "x.a.test"), "x.b.test. to [10.0.0.53:53]");
 }
 
 #[test]
@@ -161,17 +182,17 @@ fn a_block_reaches_the_cluster_zone_only_if_it_says_so() {
         ("forward . 10.96.0.10", WEB_ANSWER),
         ("errors", "SERVFAIL"),
     ] {
-        let entries = valid(
+        let entries = parse_valid(
             "a.server",
             &format!("shop.test {{\nrewrite name shop.test {WEB}\n{last}\n}}"),
         );
-        assert_eq!(a(&entries, "shop.test"), expected, "{last}");
+        assert_eq!(resolve_a(&entries, "shop.test"), expected, "{last}");
     }
 }
 
 #[test]
 fn templates_compute_records() {
-    let entries = valid(
+    let entries = parse_valid(
         "a.override",
         r#"template IN A ip.test {
              match ^ip-(?P<b>[0-9]+)-([0-9]+)[.]ip[.]test[.]$
@@ -187,16 +208,17 @@ fn templates_compute_records() {
              rcode NOERROR
            }"#,
     );
-    assert_eq!(a(&entries, "ip-1-2.ip.test"), "NOERROR; @ 60 A 10.0.1.2");
-    assert_eq!(a(&entries, "ip-1-256.ip.test"), "SERVFAIL");
-    assert_eq!(a(&entries, "other.ip.test"), "SERVFAIL", "no fallthrough");
+
+    assert_eq!(resolve_a(&entries, "ip-1-2.ip.test"), "NOERROR; @ 60 A 10.0.1.2");
+    assert_eq!(resolve_a(&entries, "ip-1-256.ip.test"), "SERVFAIL");
+    assert_eq!(resolve_a(&entries, "other.ip.test"), "SERVFAIL", "no fallthrough");
     assert_eq!(
-        a(&entries, "a.b.apps.test"),
+        resolve_a(&entries, "a.b.apps.test"),
         format!("NOERROR; @ 3600 CNAME {WEB}.; {WEB}. 30 A 10.96.0.20")
     );
-    assert_eq!(a(&entries, "a.loop.test"), "SERVFAIL");
-    assert_eq!(ask(&entries, "example.com", RecordType::AAAA), "NOERROR");
-    assert_eq!(a(&entries, "example.com"), "example.com. to default");
+    assert_eq!(resolve_a(&entries, "a.loop.test"), "SERVFAIL");
+    assert_eq!(resolve(&entries, "example.com", RecordType::AAAA), "NOERROR");
+    assert_eq!(resolve_a(&entries, "example.com"), "example.com. to default");
 }
 
 #[test]
@@ -207,16 +229,16 @@ fn cluster_names_skip_all_entries_that_cannot_match_them() {
              rewrite name regex (?P<a>.*)\\.x{n}\\.test {{1}}.test\ntemplate IN A t{n}.test {{\nrcode NXDOMAIN\n}}\n"
         )
     });
-    let entries = valid("a.override", &rules.collect::<String>());
-    let applies = |name: &str| entries.may_apply(name.parse::<Name>().unwrap().wire());
-    assert!(!applies(WEB));
-    assert!(applies("h1.test") && applies("a.x7.test.default.svc.cluster.local"));
+    let entries = parse_valid("a.override", &rules.collect::<String>());
+
+    assert!(!may_apply(&entries, WEB));
+    assert!(may_apply(&entries, "h1.test") && may_apply(&entries, "a.x7.test.default.svc.cluster.local"));
 
     for text in [
         format!("rewrite name {WEB} a.test"),
         format!("hosts {{\n10.0.0.1 {WEB}\n}}"),
     ] {
-        assert!(valid("a.override", &text).may_apply(WEB.parse::<Name>().unwrap().wire()));
+        assert!(may_apply(&parse_valid("a.override", &text), WEB));
     }
 }
 
@@ -224,18 +246,25 @@ fn cluster_names_skip_all_entries_that_cannot_match_them() {
 fn patterns_have_the_syntax_of_go() {
     for label in [r"[\w-]{1,63}", r"[\w-.]+", r"\pL{1,200}", r"\Qweb\E"] {
         let rule = format!(r"rewrite name regex ^({label})\.old\.svc\.(.*)\.$ {{1}}.default.svc.{{2}}");
-        let entries = valid("a.override", &rule);
-        let applies = |name: &str| entries.may_apply(name.parse::<Name>().unwrap().wire());
-        assert!(applies("web.old.svc.cluster.local") && !applies(WEB), "{label}");
-        assert_eq!(a(&entries, "web.old.svc.cluster.local"), WEB_ANSWER, "{label}");
+        let entries = parse_valid("a.override", &rule);
+        assert!(
+            may_apply(&entries, "web.old.svc.cluster.local") && !may_apply(&entries, WEB),
+            "{label}"
+        );
+        assert_eq!(
+            resolve_a(&entries, "web.old.svc.cluster.local"),
+            WEB_ANSWER,
+            "{label}"
+        );
     }
 }
 
 #[test]
 fn the_size_of_all_patterns_is_limited() {
-    let rules = |count: usize| format!("rewrite name regex {} a\n", "a{1000}".repeat(20)).repeat(count);
-    valid("a.override", &rules(2));
-    let error = parse(&[("a.override", &rules(100))]).unwrap_err();
+    let rule = format!("rewrite name regex {} a\n", "a{1000}".repeat(20));
+    parse_valid("a.override", &rule.repeat(2));
+
+    let error = parse(&[("a.override", &rule.repeat(100))]).unwrap_err();
     assert!(error.contains("all together to 16 MiB"), "{error}");
 }
 
@@ -255,9 +284,10 @@ fn each_line_without_effect_is_reported() {
         ("Corefile", ""),
     ])
     .unwrap();
-    let places = ignored.iter().map(|text| text.split(':').next().unwrap());
+
+    let locations = ignored.iter().map(|text| text.split(':').next().unwrap());
     assert_eq!(
-        Vec::from_iter(places),
+        Vec::from_iter(locations),
         [
             "a.override, line 1",
             "a.override, line 2",
@@ -267,12 +297,13 @@ fn each_line_without_effect_is_reported() {
             "Corefile has no effect"
         ]
     );
+
     assert_eq!(
-        a(&entries, "a.test"),
+        resolve_a(&entries, "a.test"),
         "SERVFAIL",
         "never in plain text, and never to other resolvers"
     );
-    assert_eq!(a(&entries, "c.test"), "NOERROR; @ 3600 A 10.0.0.1");
+    assert_eq!(resolve_a(&entries, "c.test"), "NOERROR; @ 3600 A 10.0.0.1");
 }
 
 #[test]
@@ -326,11 +357,11 @@ fn errors_have_the_line_and_a_remedy() {
 
 #[test]
 fn files_from_windows_editors_are_read() {
-    let entries = valid(
+    let entries = parse_valid(
         "a.server",
         "\u{feff}a.test:53\t{\r\n\thosts {\r\n\t\t10.0.0.1\u{a0}a.test \r\n\t}\r\n}\r\n",
     );
-    assert_eq!(a(&entries, "a.test"), "NOERROR; @ 3600 A 10.0.0.1");
+    assert_eq!(resolve_a(&entries, "a.test"), "NOERROR; @ 3600 A 10.0.0.1");
 }
 
 #[test]
@@ -338,8 +369,8 @@ fn all_line_ends_give_the_same_entries() {
     let text =
         "# hosts of the LAN\nhosts {\n192.0.2.1 nas.home.test\n192.0.2.2 tv.home.test\nfallthrough\n}\n";
     for end in ["\n", "\r\n", "\r"] {
-        let entries = valid("lan.override", &text.replace('\n', end));
-        let answer = ask(&entries, "tv.home.test", RecordType::A);
+        let entries = parse_valid("lan.override", &text.replace('\n', end));
+        let answer = resolve(&entries, "tv.home.test", RecordType::A);
         assert!(answer.contains("192.0.2.2"), "{end:?}: {answer}");
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn is_within(name: &[u8], zone: &Name) -> bool {
 }
 
 /// The longest of the zones that contains the name.
-pub(super) fn containing<'a>(zones: &'a [Name], name: &[u8]) -> Option<&'a Name> {
+pub(super) fn longest_match<'a>(zones: &'a [Name], name: &[u8]) -> Option<&'a Name> {
     zones
         .iter()
         .filter(|zone| is_within(name, zone))
@@ -95,12 +95,12 @@ pub(super) fn reverse(address: IpAddr, labels: usize) -> Name {
 }
 
 /// A name as text with a trailing dot, without an allocation.
-pub(super) struct Text {
+pub(super) struct NameText {
     bytes: [u8; NAME_MAX],
     len: usize,
 }
 
-impl Text {
+impl NameText {
     /// Converts a wire-format name. Bytes that could change the structure of a rendered record or name are
     /// replaced with `?`.
     pub(super) fn of(name: &[u8]) -> Self {

@@ -32,6 +32,12 @@ struct Entry {
     used: bool,
 }
 
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct EntryCounts {
+    pub(crate) positive: usize,
+    pub(crate) negative: usize,
+}
+
 impl Cache {
     pub(crate) fn get(&self, lookup: &Lookup, now: Instant) -> Option<Arc<Response>> {
         let mut entries = self.0.lock();
@@ -62,15 +68,18 @@ impl Cache {
         }
     }
 
-    /// The number of positive and of negative responses, including expired ones.
-    pub(crate) fn count(&self) -> (usize, usize) {
+    /// The number of responses, including expired ones.
+    pub(crate) fn count(&self) -> EntryCounts {
         let entries = self.0.lock();
         let negative = entries
             .by_lookup
             .values()
             .filter(|entry| entry.response.is_negative)
             .count();
-        (entries.by_lookup.len() - negative, negative)
+        EntryCounts {
+            positive: entries.by_lookup.len() - negative,
+            negative,
+        }
     }
 
     /// Frees expired responses, but only once they make up a quarter of the cache, because queries block on
@@ -125,19 +134,26 @@ mod tests {
         let answer = Arc::new(Response::parse(answer.to_vec(), now).unwrap());
         let used = Lookup::plain(b"\x04used\x00", RecordType::A);
         cache.put(used.clone(), answer.clone(), now);
+
         for number in 0..3 * ENTRIES_MAX as u32 {
             assert!(cache.get(&used, now).is_some());
             let name = [&[4], &number.to_be_bytes()[..], &[0]].concat();
             cache.put(Lookup::plain(&name, RecordType::A), answer.clone(), now);
         }
-        assert_eq!(cache.count(), (ENTRIES_MAX, 0));
+
+        let full = EntryCounts {
+            positive: ENTRIES_MAX,
+            negative: 0,
+        };
+        assert_eq!(cache.count(), full);
         assert!(
             cache.get(&used, now + Duration::from_secs(60)).is_none(),
             "expired"
         );
 
         cache.remove_expired(now + Duration::from_secs(59));
-        assert_eq!(cache.count(), (ENTRIES_MAX, 0));
+        assert_eq!(cache.count(), full);
+
         cache.remove_expired(now + Duration::from_secs(60));
         let entries = cache.0.lock();
         assert_eq!((entries.by_lookup.capacity(), entries.order.capacity()), (0, 0));

@@ -43,31 +43,31 @@ impl ExchangeError {
 
 /// Queries an upstream and returns its response.
 pub(crate) async fn exchange(upstream: &Upstream, lookup: &Lookup) -> Result<Vec<u8>, ExchangeError> {
-    let answer = query(upstream, lookup, true).await?;
+    let response = query(upstream, lookup, true).await?;
     // A server that predates EDNS answers FORMERR or NOTIMP without an OPT record (RFC 6891, 7).
-    let rcode = answer.get(3).map(|flags| flags & 0xf);
-    let additional_count = u16_at(&answer, 10);
+    let rcode = response.get(3).map(|flags| flags & 0xf);
+    let additional_count = u16_at(&response, 10);
     if matches!(rcode, Some(FORMERR | NOTIMP)) && additional_count == Some(0) {
         return query(upstream, lookup, false).await;
     }
 
-    Ok(answer)
+    Ok(response)
 }
 
 async fn query(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u8>, ExchangeError> {
     // A random ID and source port make responses hard to forge.
     let message = lookup.message(rand::random(), edns);
-    let question = HEADER + lookup.question().len();
-    let answer = with_timeout(over_udp(upstream, &message, question)).await?;
+    let question_end = HEADER + lookup.question().len();
+    let response = with_timeout(over_udp(upstream, &message, question_end)).await?;
 
-    if answer[2] & TC == 0 {
-        return Ok(answer);
+    if response[2] & TC == 0 {
+        return Ok(response);
     }
 
     // If TCP is filtered, the client gets the truncated response.
-    Ok(with_timeout(over_tcp(upstream, &message, question))
+    Ok(with_timeout(over_tcp(upstream, &message, question_end))
         .await
-        .unwrap_or(answer))
+        .unwrap_or(response))
 }
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, ExchangeError>>) -> Result<T, ExchangeError> {
@@ -78,55 +78,63 @@ async fn with_timeout<T>(work: impl Future<Output = Result<T, ExchangeError>>) -
 
 /// Sends a query over UDP. Each query has its own socket, and so a random port. The socket is connected, so
 /// the kernel drops datagrams from other hosts, and reports a closed port immediately.
-async fn over_udp(upstream: &Upstream, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
+async fn over_udp(
+    upstream: &Upstream,
+    message: &[u8],
+    question_end: usize,
+) -> Result<Vec<u8>, ExchangeError> {
     let any: IpAddr = match upstream.address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
 
-    upstream.metrics.connected(Protocol::Udp);
+    upstream.metrics.record_connection(Protocol::Udp);
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(upstream.address).await?;
     socket.send(message).await?;
 
-    let mut answer = vec![0; DATAGRAM_MAX];
+    let mut response = vec![0; DATAGRAM_MAX];
     loop {
-        let length = socket.recv(&mut answer).await?;
+        let length = socket.recv(&mut response).await?;
         // Skip late, forged or mismatched datagrams: the right one may follow.
-        if is_response_to(&answer[..length], message, question) {
-            answer.truncate(length);
-            return Ok(answer);
+        if is_response_to(&response[..length], message, question_end) {
+            response.truncate(length);
+            return Ok(response);
         }
     }
 }
 
-async fn over_tcp(upstream: &Upstream, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
-    upstream.metrics.connected(Protocol::Tcp);
+async fn over_tcp(
+    upstream: &Upstream,
+    message: &[u8],
+    question_end: usize,
+) -> Result<Vec<u8>, ExchangeError> {
+    upstream.metrics.record_connection(Protocol::Tcp);
     let mut stream = TcpStream::connect(upstream.address).await?;
     let framed = [&(message.len() as u16).to_be_bytes(), message].concat();
     stream.write_all(&framed).await?;
 
-    let mut answer = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut answer).await?;
+    let mut response = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut response).await?;
 
-    if is_response_to(&answer, message, question) {
-        Ok(answer)
+    if is_response_to(&response, message, question_end) {
+        Ok(response)
     } else {
         Err(ExchangeError::Malformed)
     }
 }
 
 /// Whether a message is a response with the ID and the question of `query`, whose question section ends at
-/// `question`.
-fn is_response_to(answer: &[u8], query: &[u8], question: usize) -> bool {
-    if answer.len() < question {
+/// `question_end`.
+fn is_response_to(response: &[u8], query: &[u8], question_end: usize) -> bool {
+    if response.len() < question_end {
         return false;
     }
 
-    let has_same_id = answer[..2] == query[..2];
+    let has_same_id = response[..2] == query[..2];
     // QR is set, and the opcode is QUERY.
-    let is_response = answer[2] & 0xf8 == 0x80;
-    let has_same_question = answer[4..6] == query[4..6]
-        && answer[HEADER..question].eq_ignore_ascii_case(&query[HEADER..question]);
+    let is_response = response[2] & 0xf8 == 0x80;
+    let has_same_question = response[4..6] == query[4..6]
+        && response[HEADER..question_end].eq_ignore_ascii_case(&query[HEADER..question_end]);
     has_same_id && is_response && has_same_question
 }

@@ -37,31 +37,31 @@ pub(crate) struct UpstreamListStatus {
 impl Forwarder {
     /// Reads the list of upstreams, after which queries can be forwarded.
     pub(crate) fn start(&self) -> UpstreamListStatus {
-        let mut loaded = UpstreamListStatus::default();
-        self.load(&mut loaded);
-        loaded
+        let mut status = UpstreamListStatus::default();
+        self.load_upstreams(&mut status);
+        status
     }
 
     /// Monitors the list and the health of the upstreams until shutdown.
-    pub(crate) async fn monitor(&self, mut loaded: UpstreamListStatus, shutdown: CancellationToken) {
+    pub(crate) async fn monitor(&self, mut status: UpstreamListStatus, shutdown: CancellationToken) {
         let mut reread = svcnet_runtime::ticks::every(REREAD_INTERVAL);
-        let mut loops = tokio::time::interval(LOOP_INTERVAL);
-        loops.tick().await;
+        let mut loop_probes = tokio::time::interval(LOOP_INTERVAL);
+        loop_probes.tick().await;
         let mut backoff = Backoff::new(PROBE_MIN, PROBE_MAX);
         let mut probe_at = Instant::now();
 
         loop {
-            let down = self.0.upstreams.load().iter().any(|upstream| upstream.is_down());
+            let any_down = self.0.upstreams.load().iter().any(|upstream| upstream.is_down());
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                _ = reread.tick(), if self.is_default() => self.load(&mut loaded),
-                _ = loops.tick() => self.probe(Upstream::is_looping, Self::probe_loop),
+                _ = reread.tick(), if self.is_default() => self.load_upstreams(&mut status),
+                _ = loop_probes.tick() => self.probe(Upstream::is_looping, Self::probe_loop),
                 () = self.0.upstream_failed.notified() => {
                     self.probe(Upstream::is_down, Self::probe_loop);
                     backoff.reset();
                     probe_at = Instant::now() + backoff.next_delay();
                 }
-                () = tokio::time::sleep_until(probe_at), if down => {
+                () = tokio::time::sleep_until(probe_at), if any_down => {
                     probe_at = Instant::now() + backoff.next_delay();
                     self.probe(|upstream| upstream.is_down() && !upstream.is_looping(), Self::probe_health);
                 }
@@ -69,8 +69,8 @@ impl Forwarder {
 
             if self.is_default() {
                 self.0.cache.remove_expired(std::time::Instant::now());
-                let (positive, negative) = self.0.cache.count();
-                stats::cache_entries(positive, negative);
+                let counts = self.0.cache.count();
+                stats::set_cache_entries(counts.positive, counts.negative);
             }
         }
     }
@@ -80,18 +80,18 @@ impl Forwarder {
         self.0.id == 0
     }
 
-    fn load(&self, loaded: &mut UpstreamListStatus) {
+    fn load_upstreams(&self, status: &mut UpstreamListStatus) {
         let desired = match &self.0.configured {
             Some(configured) => configured.clone(),
             None => match ResolvConf::read(&self.0.resolv_conf) {
                 Ok(conf) => resolv_conf::upstreams(&conf, &self.0.own_addresses, link_index),
                 Err(error) => {
-                    if loaded.error != Some(error.kind()) {
-                        loaded.error = Some(error.kind());
+                    if status.error != Some(error.kind()) {
+                        status.error = Some(error.kind());
                         let path = self.0.resolv_conf.display();
                         tracing::warn!(%path, %error, "cannot read the node's resolvers");
                     }
-                    if loaded.has_loaded {
+                    if status.has_loaded {
                         // The file may be in the middle of a rewrite: keep the last list.
                         return;
                     }
@@ -101,10 +101,10 @@ impl Forwarder {
         };
 
         let current = self.0.upstreams.load_full();
-        if loaded.has_loaded && current.iter().map(|upstream| &upstream.address).eq(&desired) {
+        if status.has_loaded && current.iter().map(|upstream| &upstream.address).eq(&desired) {
             return;
         }
-        loaded.has_loaded = true;
+        status.has_loaded = true;
 
         if desired.is_empty() {
             tracing::warn!(
@@ -143,7 +143,7 @@ impl Forwarder {
     async fn probe_health(self, upstream: Arc<Upstream>) {
         match exchange(&upstream, &Lookup::plain(&[0], RecordType::NS)).await {
             Ok(_) => upstream.record_success(),
-            Err(_) => upstream.metrics.probe_failed(),
+            Err(_) => upstream.metrics.record_probe_failure(),
         }
     }
 
@@ -151,11 +151,11 @@ impl Forwarder {
     async fn probe_loop(self, upstream: Arc<Upstream>) {
         let was_looping = upstream.clear_looping();
         let lookup = Lookup::plain(upstream.probe_name().wire(), RecordType::HINFO);
-        let answer = exchange(&upstream, &lookup).await;
+        let response = exchange(&upstream, &lookup).await;
         if !was_looping || upstream.is_looping() {
             return;
         }
-        if answer.is_ok() {
+        if response.is_ok() {
             tracing::info!(dst.addr = %upstream.address, "upstream resolver no longer forwards to this server");
         } else {
             // A timeout does not prove that the loop is gone.

@@ -33,7 +33,7 @@ use crate::wire::Query;
 use cache::Cache;
 use exchange::exchange;
 use lookup::Lookup;
-pub(crate) use request_handler::{External, Source};
+pub(crate) use request_handler::{ExternalQuery, Source};
 pub(crate) use response::Response;
 use upstream::Upstream;
 
@@ -44,14 +44,14 @@ pub(crate) enum Failure {
     /// All upstreams forward to this server.
     Loop,
     AllDown,
-    NoAnswer,
+    NoResponse,
     /// The limit on pending queries is reached, for this client or for all.
     Busy,
 }
 
 impl Failure {
     /// An extended DNS error (RFC 8914).
-    fn option(self) -> EdnsOption {
+    fn to_edns_option(self) -> EdnsOption {
         let (code, text) = match self {
             Self::NoUpstream => (NO_REACHABLE_AUTHORITY, "no upstream resolver is configured"),
             Self::Loop => (
@@ -59,7 +59,7 @@ impl Failure {
                 "the upstream resolvers forward to this server",
             ),
             Self::AllDown => (NO_REACHABLE_AUTHORITY, "all upstream resolvers are down"),
-            Self::NoAnswer => (NO_REACHABLE_AUTHORITY, "no upstream resolver responded"),
+            Self::NoResponse => (NO_REACHABLE_AUTHORITY, "no upstream resolver responded"),
             Self::Busy => (OTHER_ERROR, "too many queries are waiting for upstream resolvers"),
         };
 
@@ -150,13 +150,13 @@ impl Forwarder {
         }
 
         self.0.pending.take(client).ok_or_else(|| {
-            stats::rejected();
+            stats::record_rejection();
             Failure::Busy
         })
     }
 
     /// Waits until no query is pending.
-    pub(crate) async fn idle(&self) {
+    pub(crate) async fn wait_until_idle(&self) {
         self.0.pending.all_free().await;
     }
 
@@ -191,7 +191,7 @@ impl Forwarder {
             .await
             .ok()
             .and_then(|outcome| outcome.clone())
-            .unwrap_or(Err(Failure::NoAnswer))
+            .unwrap_or(Err(Failure::NoResponse))
     }
 
     /// Joins the query in flight, or starts one. It runs in its own task, so that a client that disconnects
@@ -243,33 +243,33 @@ impl Forwarder {
             match response {
                 Some(response) if response.is_conclusive() => return Ok(response),
                 Some(response) => last = Ok(response),
-                None => last = last.or(Err(Failure::NoAnswer)),
+                None => last = last.or(Err(Failure::NoResponse)),
             }
         }
 
         if matches!(last, Err(Failure::AllDown)) {
-            stats::all_down();
+            stats::record_all_down();
         }
         last
     }
 
     async fn query_upstream(&self, upstream: &Upstream, lookup: &Lookup) -> Option<Arc<Response>> {
         let started = Instant::now();
-        let answer = exchange(upstream, lookup).await;
+        let result = exchange(upstream, lookup).await;
         let elapsed = started.elapsed();
 
-        match answer {
+        match result {
             Ok(bytes) => {
                 upstream.record_success();
                 let response = Response::parse(bytes, Instant::now());
                 let rcode = response
                     .as_ref()
                     .map_or("malformed", |response| response.rcode.as_str());
-                upstream.metrics.forwarded(rcode, elapsed);
+                upstream.metrics.record_query(rcode, elapsed);
                 response.map(Arc::new)
             }
             Err(error) => {
-                upstream.metrics.forwarded(error.as_str(), elapsed);
+                upstream.metrics.record_query(error.as_str(), elapsed);
 
                 tracing::debug!(dst.addr = %upstream.address, %error, "no response from an upstream resolver");
                 if upstream.record_failure() {

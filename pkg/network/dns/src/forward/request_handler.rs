@@ -22,7 +22,7 @@ use crate::wire::{self, Answer, HEADER, Query, Rcode, Reply, TCP_MAX};
 /// The source of the answer to a query.
 pub(crate) enum Source {
     /// The cache, or a failure that is already certain.
-    Known(Outcome),
+    Ready(Outcome),
     /// The upstreams, with a permit for a pending query.
     Upstreams(
         Forwarder,
@@ -32,7 +32,7 @@ pub(crate) enum Source {
 }
 
 /// One query for a name outside the cluster.
-pub(crate) struct External {
+pub(crate) struct ExternalQuery {
     request: Request,
     /// The start of the reply: EDNS, and the CNAME records of ExternalName Services that point to the name.
     reply: Message,
@@ -40,7 +40,7 @@ pub(crate) struct External {
     source: Source,
 }
 
-impl External {
+impl ExternalQuery {
     pub(crate) fn new(
         query: &Query<'_>,
         client: SocketAddr,
@@ -89,14 +89,14 @@ impl External {
 }
 
 #[async_trait]
-impl RequestHandler for External {
+impl RequestHandler for ExternalQuery {
     async fn handle_request<R: ResponseHandler, T: Time>(
         &self,
         request: &Request,
         mut client: R,
     ) -> ResponseInfo {
         let outcome = match &self.source {
-            Source::Known(outcome) => outcome.clone(),
+            Source::Ready(outcome) => outcome.clone(),
             Source::Upstreams(forwarder, lookup, _) => forwarder.resolve(lookup.clone()).await,
         };
 
@@ -110,7 +110,7 @@ impl RequestHandler for External {
                     _ => ResponseCode::ServFail,
                 };
                 if let Some(edns) = &mut reply.edns {
-                    edns.options_mut().insert(failure.option());
+                    edns.options_mut().insert(failure.to_edns_option());
                 }
             }
         }

@@ -8,14 +8,14 @@ use hickory_proto::rr::{RData, Record};
 use crate::wire::Rcode;
 
 /// Maximum cache lifetime of a positive response, in seconds.
-const POSITIVE_MAX: u32 = 3600;
+const POSITIVE_TTL_MAX: u32 = 3600;
 /// Maximum cache lifetime of a negative response, in seconds.
-const NEGATIVE_MAX: u32 = 1800;
+const NEGATIVE_TTL_MAX: u32 = 1800;
 /// Cache lifetime of a negative response that has no SOA record to specify one.
-const NEGATIVE_DEFAULT: u32 = 5;
+const NEGATIVE_TTL_DEFAULT: u32 = 5;
 /// Cache lifetime of failures: long enough to protect a broken upstream, and short enough for clients to
 /// notice its recovery.
-const FAILURE: u32 = 5;
+const FAILURE_TTL: u32 = 5;
 
 /// An upstream's response. It stays in wire format, because parsed records take many times the memory.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Response {
     /// same name in any letter case, for an alias that points to it, or for a name that was rewritten to it.
     pub(crate) fn add_to(&self, reply: &mut Message) {
         // This cannot fail: the message was parsed before.
-        let Ok(answer) = Message::from_vec(&self.bytes) else {
+        let Ok(upstream_response) = Message::from_vec(&self.bytes) else {
             return;
         };
 
@@ -66,13 +66,13 @@ impl Response {
             _ => None,
         });
         let expected = alias.or(reply.queries.first().map(Question::name)).cloned();
-        let queried = answer.queries.first().map(Question::name);
+        let queried = upstream_response.queries.first().map(Question::name);
         let is_rewritten = queried != expected.as_ref();
 
         let sections = [
-            (answer.answers, &mut reply.answers),
-            (answer.authorities, &mut reply.authorities),
-            (answer.additionals, &mut reply.additionals),
+            (upstream_response.answers, &mut reply.answers),
+            (upstream_response.authorities, &mut reply.authorities),
+            (upstream_response.additionals, &mut reply.additionals),
         ];
         for (records, section) in sections {
             section.reserve(records.len());
@@ -88,11 +88,11 @@ impl Response {
             }
         }
 
-        reply.metadata.authentic_data = answer.metadata.authentic_data && !is_rewritten;
-        reply.metadata.truncation = answer.metadata.truncation;
+        reply.metadata.authentic_data = upstream_response.metadata.authentic_data && !is_rewritten;
+        reply.metadata.truncation = upstream_response.metadata.truncation;
         // Extended codes concern only the exchange with the upstream. Their low bits alone have another
         // meaning: BADVERS (16) would become NOERROR (RFC 6891, 6.1.3).
-        reply.metadata.response_code = match answer.metadata.response_code {
+        reply.metadata.response_code = match upstream_response.metadata.response_code {
             code if code.high() == 0 => code,
             _ => ResponseCode::ServFail,
         };
@@ -133,14 +133,14 @@ fn lifetime(message: &Message) -> u32 {
         RData::SOA(soa) => Some(ttl(record).min(soa.minimum)),
         _ => None,
     });
-    let negative = soa_ttl.unwrap_or(NEGATIVE_DEFAULT).min(NEGATIVE_MAX);
+    let negative = soa_ttl.unwrap_or(NEGATIVE_TTL_DEFAULT).min(NEGATIVE_TTL_MAX);
 
     match (message.metadata.response_code, positive) {
-        (ResponseCode::NoError, Some(ttl)) => ttl.min(POSITIVE_MAX),
+        (ResponseCode::NoError, Some(ttl)) => ttl.min(POSITIVE_TTL_MAX),
         // An alias whose target does not exist: neither part may outlive its TTL.
         (ResponseCode::NXDomain, Some(ttl)) => ttl.min(negative),
         (ResponseCode::NoError | ResponseCode::NXDomain, None) => negative,
-        (ResponseCode::ServFail, _) => FAILURE,
+        (ResponseCode::ServFail, _) => FAILURE_TTL,
         _ => 0,
     }
 }
@@ -154,7 +154,7 @@ mod tests {
     use hickory_proto::rr::rdata::SOA;
     use hickory_server::net::xfer::Protocol;
 
-    use super::super::{External, Source};
+    use super::super::{ExternalQuery, Source};
     use super::*;
     use crate::wire::{Edns, Query};
 
@@ -164,14 +164,20 @@ mod tests {
         let mut message = Message::from_vec(QUESTION).unwrap().into_response();
         message.metadata.response_code = code;
         let name: Name = "big.".parse().unwrap();
-        message.answers.extend(ttls.iter().zip(0..).map(|(&ttl, number)| {
+
+        for (&ttl, number) in ttls.iter().zip(0..) {
             let address = Ipv4Addr::new(192, 0, 2, number);
-            Record::from_rdata(name.clone(), ttl, RData::A(address.into()))
-        }));
-        message.authorities.extend(soa_minimum.map(|minimum| {
+            message
+                .answers
+                .push(Record::from_rdata(name.clone(), ttl, RData::A(address.into())));
+        }
+        if let Some(minimum) = soa_minimum {
             let soa = SOA::new(name.clone(), name.clone(), 1, 0, 0, 0, minimum);
-            Record::from_rdata(name.clone(), u32::MAX / 2, RData::SOA(soa))
-        }));
+            message
+                .authorities
+                .push(Record::from_rdata(name, u32::MAX / 2, RData::SOA(soa)));
+        }
+
         Response::parse(message.to_vec().unwrap(), Instant::now()).unwrap()
     }
 
@@ -194,30 +200,46 @@ mod tests {
         }
     }
 
+    /// Relays a response with `count` records to a client, and returns the reply.
+    fn relay(count: usize, protocol: Protocol, payload: Option<u16>) -> Message {
+        let mut query = Query::parse(QUESTION).unwrap();
+        query.edns = payload.map(|payload| Edns {
+            payload,
+            dnssec_ok: true,
+            version: 0,
+        });
+
+        let upstream_response = response(ResponseCode::NoError, &vec![60; count], None);
+        let client = ([10, 244, 1, 2], 40000).into();
+        let external = ExternalQuery::new(
+            &query,
+            client,
+            protocol,
+            None,
+            Source::Ready(Ok(upstream_response.into())),
+        )
+        .unwrap();
+        let (bytes, _) = external.reply().now_or_never().unwrap().unwrap();
+        assert!(protocol == Protocol::Tcp || bytes.len() <= query.udp_limit());
+
+        let message = Message::from_vec(&bytes).unwrap();
+        let dnssec_ok = message.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
+        assert_eq!(dnssec_ok, payload.map(|_| true));
+        message
+    }
+
     #[test]
     fn a_client_gets_the_records_that_fit() {
-        let reply = |count, protocol, payload: Option<u16>| {
-            let mut query = Query::parse(QUESTION).unwrap();
-            query.edns = payload.map(|payload| Edns {
-                payload,
-                dnssec_ok: true,
-                version: 0,
-            });
-            let answer = response(ResponseCode::NoError, &vec![60; count], None);
-            let client = ([10, 244, 1, 2], 40000).into();
-            let external =
-                External::new(&query, client, protocol, None, Source::Known(Ok(answer.into()))).unwrap();
-            let (bytes, _) = external.reply().now_or_never().unwrap().unwrap();
-            assert!(protocol == Protocol::Tcp || bytes.len() <= query.udp_limit());
-            let message = Message::from_vec(&bytes).unwrap();
-            let dnssec_ok = message.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
-            assert_eq!(dnssec_ok, payload.map(|_| true));
-            (message.answers.len(), message.metadata.truncation)
-        };
-        assert_eq!(reply(100, Protocol::Udp, None), (30, true));
-        assert_eq!(reply(100, Protocol::Udp, Some(512)), (29, true));
-        assert_eq!(reply(100, Protocol::Udp, Some(4096)), (74, true));
-        assert_eq!(reply(100, Protocol::Tcp, None), (100, false));
-        assert_eq!(reply(3, Protocol::Udp, None), (3, false));
+        for (count, protocol, payload, expected_count, is_truncated) in [
+            (100, Protocol::Udp, None, 30, true),
+            (100, Protocol::Udp, Some(512), 29, true),
+            (100, Protocol::Udp, Some(4096), 74, true),
+            (100, Protocol::Tcp, None, 100, false),
+            (3, Protocol::Udp, None, 3, false),
+        ] {
+            let reply = relay(count, protocol, payload);
+            assert_eq!(reply.answers.len(), expected_count, "{protocol} {payload:?}");
+            assert_eq!(reply.metadata.truncation, is_truncated, "{protocol} {payload:?}");
+        }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Upstream {
     failures: AtomicU32,
     looping: AtomicBool,
     /// Whether a query is in flight while all upstreams are down.
-    trying: AtomicBool,
+    attempt_in_flight: AtomicBool,
     /// The first label of this upstream's loop probes.
     nonce: [u8; 16],
 }
@@ -39,7 +39,7 @@ impl Upstream {
             metrics: UpstreamMetrics::of(address),
             failures: AtomicU32::new(0),
             looping: AtomicBool::new(false),
-            trying: AtomicBool::new(false),
+            attempt_in_flight: AtomicBool::new(false),
             nonce: random.map(|byte| b"0123456789abcdef"[usize::from(byte % 16)]),
         }
     }
@@ -65,12 +65,12 @@ impl Upstream {
             return false;
         }
 
-        let is_being_tried = self.trying.swap(true, Relaxed);
-        !is_being_tried
+        let was_in_flight = self.attempt_in_flight.swap(true, Relaxed);
+        !was_in_flight
     }
 
     pub(crate) fn end_attempt(&self) {
-        self.trying.store(false, Relaxed);
+        self.attempt_in_flight.store(false, Relaxed);
     }
 
     pub(crate) fn record_success(&self) {
@@ -120,11 +120,14 @@ mod tests {
         let upstream = Upstream::new("192.0.2.1:53".parse().unwrap());
         assert!(!upstream.record_failure());
         assert!(upstream.begin_attempt(false));
+
         assert!(upstream.record_failure());
         assert!(!upstream.record_failure(), "reported once");
         assert!(!upstream.begin_attempt(false));
+
         assert!(upstream.begin_attempt(true));
         assert!(!upstream.begin_attempt(true), "one try at a time");
+
         upstream.end_attempt();
         upstream.record_success();
         assert!(upstream.begin_attempt(false));
@@ -135,6 +138,7 @@ mod tests {
         let [a, b] = ["192.0.2.1:53", "192.0.2.2:53"].map(|address| Upstream::new(address.parse().unwrap()));
         let name = a.probe_name();
         assert!(is_loop_probe(name.wire()) && a.is_probe(name.wire()) && !b.is_probe(name.wire()));
+
         assert!(a.mark_looping() && !a.mark_looping());
         assert!(!a.begin_attempt(true));
         assert!(a.clear_looping());

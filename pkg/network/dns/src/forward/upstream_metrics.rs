@@ -48,7 +48,7 @@ impl UpstreamMetrics {
     }
 
     /// Records a query. `rcode` is the response code or the reason for a failure.
-    pub(super) fn forwarded(&self, rcode: &'static str, time: Duration) {
+    pub(super) fn record_query(&self, rcode: &'static str, time: Duration) {
         let to = ("to", self.to.as_str());
         self.requests
             .get_or_init(|| counter("coredns_forward_requests_total", &[to]))
@@ -71,7 +71,7 @@ impl UpstreamMetrics {
     }
 
     /// Records a connection. Connections are never reused, hence always a cache miss.
-    pub(super) fn connected(&self, protocol: Protocol) {
+    pub(super) fn record_connection(&self, protocol: Protocol) {
         let connections = match protocol {
             Protocol::Udp => &self.udp_connections,
             _ => &self.tcp_connections,
@@ -83,7 +83,7 @@ impl UpstreamMetrics {
             .increment(1);
     }
 
-    pub(super) fn probe_failed(&self) {
+    pub(super) fn record_probe_failure(&self) {
         let to = ("to", self.to.as_str());
         let counters = self.probe_failures.get_or_init(|| {
             [
@@ -112,9 +112,9 @@ mod tests {
     fn series_outlive_a_forwarder_but_not_their_upstream() {
         let address = "192.0.2.77:53".parse().unwrap();
         let old = UpstreamMetrics::of(address);
-        old.forwarded("NOERROR", Duration::ZERO);
-        old.connected(Protocol::Udp);
-        old.probe_failed();
+        old.record_query("NOERROR", Duration::ZERO);
+        old.record_connection(Protocol::Udp);
+        old.record_probe_failure();
 
         let new = UpstreamMetrics::of(address);
         drop(old);

@@ -30,8 +30,8 @@ impl Binder {
         loop {
             let this = self.clone();
             // This blocks while the previous process's keeper responds.
-            let tried = tokio::task::spawn_blocking(move || this.try_listen(address)).await;
-            let reason = match tried {
+            let result = tokio::task::spawn_blocking(move || this.try_listen(address)).await;
+            let reason = match result {
                 Ok(Ok(sockets)) => {
                     self.maintain_redirect(address, &sockets);
                     return Some(sockets);
@@ -41,7 +41,8 @@ impl Binder {
             };
 
             let delay = backoff.failed(&format!("cannot listen on {address}, retrying"), &reason);
-            self.readiness.failed(&format!("listening on {address}"), reason);
+            self.readiness
+                .mark_failed(&format!("listening on {address}"), reason);
             tokio::select! {
                 () = self.shutdown.cancelled() => return None,
                 () = tokio::time::sleep(delay) => {}
@@ -50,10 +51,10 @@ impl Binder {
     }
 
     /// Claims the sockets of an address if they were inherited along with those of another address.
-    pub(super) fn unclaimed(&self, address: SocketAddr) -> Option<Sockets> {
-        self.inherited.claim_taken(|held| *held == address).or_else(|| {
+    pub(super) fn claim_remaining(&self, address: SocketAddr) -> Option<Sockets> {
+        self.inherited.claim_taken(|bound| *bound == address).or_else(|| {
             // The port may be redirected.
-            self.inherited.claim_taken(|held| held.ip() == address.ip())
+            self.inherited.claim_taken(|bound| bound.ip() == address.ip())
         })
     }
 
@@ -74,7 +75,7 @@ impl Binder {
     }
 
     fn try_listen(&self, address: SocketAddr) -> anyhow::Result<Sockets> {
-        if let Some(sockets) = self.inherited.claim(|held| *held == address) {
+        if let Some(sockets) = self.inherited.claim(|bound| *bound == address) {
             return Ok(sockets);
         }
 
@@ -114,7 +115,7 @@ impl Binder {
     fn listen_redirected(&self, address: SocketAddr) -> anyhow::Result<(Sockets, u16)> {
         let inherited = self
             .inherited
-            .claim(|held| held.ip() == address.ip() && held.port() != address.port());
+            .claim(|bound| bound.ip() == address.ip() && bound.port() != address.port());
         let sockets = match inherited {
             Some(sockets) => sockets,
             None => bind(SocketAddr::new(address.ip(), 0), self.threads)?,

@@ -40,7 +40,7 @@ use crate::zone::{Settings, Zone};
 
 use listen::Binder;
 pub use redirect::TABLE as NFT_TABLE;
-use respond::Custom;
+use respond::CustomResolver;
 pub(crate) use respond::Handler;
 use stopped::ReleasedSockets;
 
@@ -102,7 +102,7 @@ impl Server {
         });
 
         for address in self.config.listen() {
-            readiness.waiting(format!("listening on {address}"));
+            readiness.mark_pending(format!("listening on {address}"));
         }
 
         let mut background = JoinSet::new();
@@ -125,7 +125,7 @@ impl Server {
             servers.spawn(async move {
                 tokio::select! {
                     () = binder.shutdown.cancelled() => return None,
-                    () = vip.assigned(address.ip()) => {}
+                    () = vip.wait_until_assigned(address.ip()) => {}
                 }
 
                 if binder.inherited.is_offered() {
@@ -138,7 +138,7 @@ impl Server {
                 }
 
                 let sockets = binder.listen(address).await?;
-                binder.readiness.done(&format!("listening on {address}"));
+                binder.readiness.mark_done(&format!("listening on {address}"));
                 tracing::info!(src.addr = %address, threads = sockets.udp.len(), "answering DNS");
                 Some(serve(handler, sockets, address, &binder.shutdown).await)
             });
@@ -150,7 +150,7 @@ impl Server {
         // others claimed theirs, pass those on too.
         for address in self.config.listen() {
             let is_served = stopped.iter().any(|sockets| sockets.address == address);
-            if !is_served && let Some(sockets) = binder.unclaimed(address) {
+            if !is_served && let Some(sockets) = binder.claim_remaining(address) {
                 stopped.push(serve(self.handler.clone(), sockets, address, &shutdown).await);
             }
         }
@@ -177,7 +177,7 @@ impl Publisher {
 
     /// Replaces the custom entries. The health checks of their resolvers run until `stop` is cancelled.
     pub(crate) fn publish_entries(&self, entries: Option<Entries>, stop: &CancellationToken) {
-        let custom = entries.map(|entries| Arc::new(Custom::new(entries.into(), &self.0.forwarder)));
+        let custom = entries.map(|entries| Arc::new(CustomResolver::new(entries.into(), &self.0.forwarder)));
         if let Some(custom) = &custom {
             custom.start(stop);
         }
@@ -252,6 +252,7 @@ mod tests {
             ..Config::default()
         });
         server.handler.synced.send_replace(true);
+
         let shutdown = CancellationToken::new();
         let stop = async {
             old.released().await;

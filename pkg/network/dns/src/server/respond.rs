@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use crate::clients::Clients;
 use crate::entries::{Entries, Resolution, Resolvers};
-use crate::forward::{External, Forwarder, Source};
-use crate::stats::{Cached, Counters, Domain};
+use crate::forward::{ExternalQuery, Forwarder, Source};
+use crate::stats::{CacheHit, Counters, Domain};
 use crate::wire::{
     self, Answer, CLASS_IN, Extended, Query, Rcode, RecordType, Refusal, Reply, TCP_MAX, encode,
     encode_header_only,
@@ -25,17 +25,17 @@ pub(crate) struct Handler {
     /// Whether the zone is complete.
     pub(crate) synced: watch::Sender<bool>,
     pub(crate) forwarder: Forwarder,
-    pub(crate) custom: ArcSwapOption<Custom>,
+    pub(crate) custom: ArcSwapOption<CustomResolver>,
     pub(crate) clients: Arc<Clients>,
 }
 
-pub(crate) struct Custom {
+pub(crate) struct CustomResolver {
     pub(crate) entries: Arc<Entries>,
     /// One for each of the entries' lists of resolvers.
     pub(crate) forwarders: Vec<Forwarder>,
 }
 
-impl Custom {
+impl CustomResolver {
     pub(crate) fn new(entries: Arc<Entries>, default: &Forwarder) -> Self {
         let forwarders = entries
             .resolvers()
@@ -74,28 +74,28 @@ pub(super) enum Outcome {
     Reply,
     /// The message gets no reply.
     Drop,
-    /// [`Pending::finish`] sends the reply.
-    Pending(Box<Pending>),
+    /// [`PendingQuery::finish`] sends the reply.
+    Pending(Box<PendingQuery>),
 }
 
 /// A query that is waiting for an upstream.
-pub(super) struct Pending {
-    external: External,
+pub(super) struct PendingQuery {
+    external: ExternalQuery,
     protocol: Protocol,
     domain: Domain,
     /// Length of the query.
     length: usize,
-    since: Instant,
+    started: Instant,
 }
 
-impl Pending {
+impl PendingQuery {
     /// Waits for the upstream, passes the reply to `send`, and counts it for the server's address.
     pub(super) async fn finish(self, handler: Arc<Handler>, address: SocketAddr, send: impl FnOnce(Vec<u8>)) {
         if let Some((reply, rcode)) = self.external.reply().await {
             let length = reply.len();
             send(reply);
             let mut counters = Counters::new(address, handler.zone_name(), self.protocol);
-            counters.finished(self.domain, rcode, self.length, length, self.since.elapsed());
+            counters.record_forwarded(self.domain, rcode, self.length, length, self.started.elapsed());
         }
     }
 }
@@ -129,7 +129,7 @@ impl Handler {
             Err(refusal) => return refuse(refusal, message, counters, out),
         };
 
-        if self.refuses(&query, client, counters, out) {
+        if self.try_refuse(&query, client, counters, out) {
             return Outcome::Reply;
         }
 
@@ -193,11 +193,11 @@ impl Handler {
         } else {
             Domain::Other
         };
-        counters.request(domain, query.record_type);
-        counters.response(domain, answer.rcode);
+        counters.record_request(domain, query.record_type);
+        counters.record_response(domain, answer.rcode);
         tracing::trace!(?query, ?reason, "answered from the zone");
 
-        let extended = extended(reason);
+        let extended = extended_error(reason);
         let reply = Reply {
             answer: &answer,
             extended: extended.as_ref(),
@@ -208,13 +208,19 @@ impl Handler {
 
     /// Writes a refusal if the client or its query is not served, and returns whether it did.
     #[inline]
-    fn refuses(&self, query: &Query<'_>, client: Client, counters: &mut Counters, out: &mut Vec<u8>) -> bool {
+    fn try_refuse(
+        &self,
+        query: &Query<'_>,
+        client: Client,
+        counters: &mut Counters,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let Some((rcode, extended)) = self.refusal(query, client.address.ip()) else {
             return false;
         };
 
-        counters.request(Domain::Other, query.record_type);
-        counters.response(Domain::Other, rcode);
+        counters.record_request(Domain::Other, query.record_type);
+        counters.record_response(Domain::Other, rcode);
 
         let reply = Reply {
             answer: &Answer::empty(rcode, false),
@@ -226,7 +232,7 @@ impl Handler {
 
     fn upstream<'a>(
         &'a self,
-        custom: Option<&'a Custom>,
+        custom: Option<&'a CustomResolver>,
         resolvers: Resolvers,
         aliases: Option<Answer>,
         name: &'a [u8],
@@ -253,7 +259,7 @@ impl Handler {
         }
 
         let (rcode, code, text) = if !self.clients.allows(client) {
-            self.clients.refused(client);
+            self.clients.record_refusal(client);
             (
                 Rcode::Refused,
                 PROHIBITED,
@@ -298,33 +304,33 @@ impl Handler {
             Domain::Other
         };
 
-        counters.request(domain, query.record_type);
-        counters.cache(match &cached {
-            Some(response) if response.is_negative => Some(Cached::Denial),
-            Some(_) => Some(Cached::Success),
+        counters.record_request(domain, query.record_type);
+        counters.record_cache_lookup(match &cached {
+            Some(response) if response.is_negative => Some(CacheHit::Denial),
+            Some(_) => Some(CacheHit::Success),
             None => None,
         });
 
         let source = match cached {
-            Some(response) => Source::Known(Ok(response)),
+            Some(response) => Source::Ready(Ok(response)),
             None => match forwarder.admit(client.address.ip()) {
                 Ok(permit) => Source::Upstreams(forwarder.clone(), lookup, permit),
-                Err(failure) => Source::Known(Err(failure)),
+                Err(failure) => Source::Ready(Err(failure)),
             },
         };
         let is_pending = matches!(source, Source::Upstreams(..));
 
-        let Ok(external) = External::new(query, client.address, client.protocol, aliases, source) else {
+        let Ok(external) = ExternalQuery::new(query, client.address, client.protocol, aliases, source) else {
             return Outcome::Drop;
         };
 
         if is_pending {
-            return Outcome::Pending(Box::new(Pending {
+            return Outcome::Pending(Box::new(PendingQuery {
                 external,
                 protocol: client.protocol,
                 domain,
                 length: query.bytes().len(),
-                since: Instant::now(),
+                started: Instant::now(),
             }));
         }
 
@@ -332,7 +338,7 @@ impl Handler {
             return Outcome::Drop;
         };
 
-        counters.response(domain, rcode);
+        counters.record_response(domain, rcode);
         out.extend_from_slice(&reply);
         Outcome::Reply
     }
@@ -351,7 +357,7 @@ fn limit(query: &Query<'_>, protocol: Protocol) -> usize {
     }
 }
 
-fn extended(reason: Reason) -> Option<Extended> {
+fn extended_error(reason: Reason) -> Option<Extended> {
     let (code, text) = match reason {
         Reason::NotSynced => (NOT_READY, "the cluster's Services are not known yet"),
         Reason::AliasLoop => (OTHER, "ExternalName Services form a loop"),
@@ -363,26 +369,26 @@ fn extended(reason: Reason) -> Option<Extended> {
 fn refuse(refusal: Refusal, message: &[u8], counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
     let rcode = match refusal {
         Refusal::Ignore => {
-            counters.dropped();
+            counters.record_dropped();
             return Outcome::Drop;
         }
         Refusal::Malformed => Rcode::FormErr,
         Refusal::Opcode => Rcode::NotImp,
     };
 
-    counters.request(Domain::Other, RecordType(0));
-    counters.response(Domain::Other, rcode);
+    counters.record_request(Domain::Other, RecordType(0));
+    counters.record_response(Domain::Other, rcode);
     encode_header_only(message, rcode, out);
     Outcome::Reply
 }
 
 /// Replies to a message that exceeds the receive buffer.
-pub(super) fn too_long(message: &[u8], counters: &mut Counters, out: &mut Vec<u8>) {
+pub(super) fn reject_oversized(message: &[u8], counters: &mut Counters, out: &mut Vec<u8>) {
     let is_query = message.len() >= wire::HEADER && message[2] & 0x80 == 0;
     if is_query {
         refuse(Refusal::Malformed, message, counters, out);
     } else {
-        counters.dropped();
+        counters.record_dropped();
     }
 }
 
@@ -395,7 +401,7 @@ mod tests {
     use crate::config::Config;
     use crate::server::Server;
 
-    fn replied(message: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
+    fn reply_to(message: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let server = Server::new(Config {
             upstreams: Some(Vec::new()),
             ..Config::default()
@@ -407,6 +413,7 @@ mod tests {
             address: ([10, 244, 1, 2], 40000).into(),
             protocol,
         };
+
         match server
             .handler
             .respond(&zone, message, client, &mut counters, &mut out)
@@ -424,21 +431,22 @@ mod tests {
     #[test]
     fn responses_get_no_reply() {
         let mut message = QUESTION.to_vec();
-        assert!(replied(&message, Protocol::Udp).is_some());
+        assert!(reply_to(&message, Protocol::Udp).is_some());
+
         message[2] |= 0x80;
         assert_eq!(
-            replied(&message, Protocol::Udp),
+            reply_to(&message, Protocol::Udp),
             None,
             "two servers would answer each other forever"
         );
-        assert_eq!(replied(&message[..11], Protocol::Udp), None);
+        assert_eq!(reply_to(&message[..11], Protocol::Udp), None);
     }
 
     proptest! {
         #[test]
         fn replies_to_any_message_are_valid(
             changes in prop::collection::vec((0..QUESTION.len(), any::<u8>()), 0..8),
-            cut in 0..QUESTION.len(),
+            truncation in 0..QUESTION.len(),
             tail in prop::collection::vec(any::<u8>(), 0..40),
             tcp in any::<bool>(),
         ) {
@@ -446,10 +454,11 @@ mod tests {
             for (at, byte) in changes {
                 message[at] = byte;
             }
-            message.truncate(QUESTION.len() - cut * usize::from(cut % 3 == 0));
-            message.extend_from_slice(&tail[..tail.len() * (cut % 2)]);
+            message.truncate(QUESTION.len() - truncation * usize::from(truncation % 3 == 0));
+            message.extend_from_slice(&tail[..tail.len() * (truncation % 2)]);
+
             let protocol = if tcp { Protocol::Tcp } else { Protocol::Udp };
-            if let Some(reply) = replied(&message, protocol) {
+            if let Some(reply) = reply_to(&message, protocol) {
                 prop_assert!(tcp || reply.len() <= wire::UDP_MAX);
                 prop_assert_eq!(&reply[..2], &message[..2]);
                 prop_assert!(reply[2] & 0x80 != 0);

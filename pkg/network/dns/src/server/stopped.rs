@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Custom, Handler, tcp, udp};
+use super::{CustomResolver, Handler, tcp, udp};
 use crate::config::Config;
 use crate::forward::Forwarder;
 
@@ -72,7 +72,7 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
         let custom = handler
             .custom
             .load_full()
-            .map(|custom| Arc::new(Custom::new(custom.entries.clone(), &forwarder)));
+            .map(|custom| Arc::new(CustomResolver::new(custom.entries.clone(), &forwarder)));
         let handler = Handler {
             zone: ArcSwap::new(handler.zone.load_full()),
             synced: watch::Sender::new(true),
@@ -130,13 +130,13 @@ async fn serve_until_released(
 }
 
 async fn complete_pending(handler: &Handler, connections: &[tcp::Connections]) {
-    let answered = async {
-        handler.forwarder.idle().await;
+    let drained = async {
+        handler.forwarder.wait_until_idle().await;
         for connections in connections {
             connections.closed().await;
         }
     };
-    if tokio::time::timeout(PENDING_TIMEOUT, answered).await.is_err() {
+    if tokio::time::timeout(PENDING_TIMEOUT, drained).await.is_err() {
         tracing::debug!("stopped while queries were waiting for upstream resolvers");
     }
 }

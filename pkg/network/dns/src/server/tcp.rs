@@ -67,26 +67,26 @@ async fn serve_connection(handler: Arc<Handler>, mut connection: Connection, add
 
     while let Some(message) = connection.next_query().await {
         let started = Instant::now();
-        let mut answer = Vec::new();
+        let mut reply = Vec::new();
         let zone = handler.zone.load_full();
         let from = Client {
             address: connection.client(),
             protocol: Protocol::Tcp,
         };
-        let outcome = handler.respond(&zone, &message, from, &mut counters, &mut answer);
+        let outcome = handler.respond(&zone, &message, from, &mut counters, &mut reply);
 
         if let Outcome::Reply = outcome {
-            counters.sizes(message.len(), answer.len());
+            counters.record_sizes(message.len(), reply.len());
         }
         counters.record_duration(started.elapsed());
         counters.flush();
 
         match outcome {
             Outcome::Drop => break,
-            Outcome::Reply => connection.reply(answer),
-            Outcome::Pending(question) => {
+            Outcome::Reply => connection.reply(reply),
+            Outcome::Pending(pending) => {
                 let send = connection.reply_sender();
-                connection.spawn(question.finish(handler.clone(), address, send));
+                connection.spawn(pending.finish(handler.clone(), address, send));
             }
         }
     }

@@ -14,7 +14,7 @@ use svcnet_netlink::udp::Batch;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::respond::{Client, Handler, Outcome, Pending, too_long};
+use super::respond::{Client, Handler, Outcome, PendingQuery, reject_oversized};
 use crate::stats::Counters;
 
 /// Receive buffer size for one query. Real queries are far shorter.
@@ -37,7 +37,7 @@ pub(super) fn spawn(
         let listener = Listener::new(handler, socket.clone(), address, shutdown);
         let spawned = std::thread::Builder::new()
             .name("dns".to_string())
-            .spawn(move || listener.keep_running());
+            .spawn(move || listener.run_supervised());
         match spawned {
             Ok(thread) => threads.push(thread),
             Err(error) => tracing::error!(%error, "cannot start a thread"),
@@ -55,7 +55,10 @@ pub(super) async fn serve_in_task(
     shutdown: CancellationToken,
 ) {
     let mut listener = Listener::new(&handler, socket.clone(), address, &shutdown);
-    svcnet_dns_transport::udp::serve(&socket, DATAGRAM_MAX, &shutdown, |batch| listener.answer(batch)).await;
+    svcnet_dns_transport::udp::serve(&socket, DATAGRAM_MAX, &shutdown, |batch| {
+        listener.respond_to_batch(batch)
+    })
+    .await;
 }
 
 impl Threads {
@@ -97,7 +100,7 @@ impl Listener {
 
     /// Runs the loop, and resumes it after a panic, which loses one batch. Otherwise the kernel would keep
     /// sending clients to an unread socket.
-    fn keep_running(mut self) {
+    fn run_supervised(mut self) {
         while std::panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {
             tracing::error!("panic while answering DNS queries: some queries were dropped");
             metrics::counter!("coredns_panics_total").increment(1);
@@ -113,17 +116,17 @@ impl Listener {
                 std::thread::sleep(Duration::from_millis(100));
                 continue;
             }
-            self.answer(&mut batch);
+            self.respond_to_batch(&mut batch);
         }
     }
 
-    fn answer(&mut self, batch: &mut Batch) {
+    fn respond_to_batch(&mut self, batch: &mut Batch) {
         let started = Instant::now();
         let zone = self.handler.zone.load();
         for datagram in batch.iter_mut() {
             let counters = &mut self.counters;
             if datagram.cut {
-                too_long(datagram.bytes, counters, datagram.reply);
+                reject_oversized(datagram.bytes, counters, datagram.reply);
                 continue;
             }
 
@@ -136,7 +139,7 @@ impl Listener {
                 .handler
                 .respond(&zone, datagram.bytes, client, counters, datagram.reply)
             {
-                Outcome::Reply => counters.sizes(datagram.bytes.len(), datagram.reply.len()),
+                Outcome::Reply => counters.record_sizes(datagram.bytes.len(), datagram.reply.len()),
                 Outcome::Drop => {}
                 Outcome::Pending(pending) => self.finish(peer, pending),
             }
@@ -148,7 +151,7 @@ impl Listener {
     }
 
     /// Replies in a task, once an upstream has responded.
-    fn finish(&self, peer: SocketAddr, pending: Box<Pending>) {
+    fn finish(&self, peer: SocketAddr, pending: Box<PendingQuery>) {
         let socket = self.socket.clone();
         // The send does not block: if the send buffer is full, the reply is dropped.
         self.runtime

@@ -37,14 +37,14 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
     let opt = query
         .edns
         .map(|edns| opt_record(answer.rcode, edns.dnssec_ok, extended));
-    let room = limit.saturating_sub(opt.as_ref().map_or(0, Vec::len));
+    let records_limit = limit.saturating_sub(opt.as_ref().map_or(0, Vec::len));
 
     let mut writer = Writer {
         out,
         question: query.name(),
         written: HashMap::new(),
     };
-    let mut full = false;
+    let mut is_full = false;
     let sections = [
         (ANCOUNT, &answer.records),
         (NSCOUNT, &answer.authority),
@@ -54,15 +54,15 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
     for (field, records) in sections {
         let mut count = 0_u16;
         for record in records {
-            if full {
+            if is_full {
                 break;
             }
 
             let start = writer.out.len();
             writer.record(record);
-            if writer.out.len() > room || count == u16::MAX - 1 {
+            if writer.out.len() > records_limit || count == u16::MAX - 1 {
                 writer.out.truncate(start);
-                full = true;
+                is_full = true;
                 if field != ARCOUNT {
                     writer.out[2] |= (flags::TC >> 8) as u8;
                 }
@@ -118,8 +118,8 @@ fn append_opt(opt: &[u8], out: &mut Vec<u8>) {
 
 /// Starts a reply to a message with this ID and these flags. All counts are zero.
 fn begin(id: u16, query_flags: u16, rcode: Rcode, out: &mut Vec<u8>) {
-    let kept = query_flags & (flags::OPCODE | flags::RD | flags::CD);
-    let word = flags::QR | flags::RA | kept | u16::from(rcode as u8 & 0xf);
+    let echoed = query_flags & (flags::OPCODE | flags::RD | flags::CD);
+    let word = flags::QR | flags::RA | echoed | u16::from(rcode as u8 & 0xf);
 
     out.clear();
     out.extend_from_slice(&id.to_be_bytes());
@@ -157,7 +157,7 @@ impl Writer<'_> {
                     self.out.extend_from_slice(&word.to_be_bytes());
                 }
                 // The SRV target is never compressed (RFC 2782), but later names may point to it.
-                self.remember(target.wire(), self.out.len());
+                self.record_offset(target.wire(), self.out.len());
                 self.out.extend_from_slice(target.wire());
             }
             Data::Txt(text) => {
@@ -172,9 +172,9 @@ impl Writer<'_> {
     }
 
     fn soa(&mut self, soa: &Soa) {
-        // No record follows a SOA, so its names need not be remembered.
-        self.name_once(&soa.server);
-        self.name_once(&soa.mailbox);
+        // No record follows a SOA, so its names need no offsets.
+        self.name_unrecorded(&soa.server);
+        self.name_unrecorded(&soa.mailbox);
         let [refresh, retry, expire] = Soa::TIMES;
         for number in [soa.serial, refresh, retry, expire, soa.minimum] {
             self.out.extend_from_slice(&number.to_be_bytes());
@@ -184,24 +184,27 @@ impl Writer<'_> {
     /// Writes a name. A suffix that is already in the message becomes a compression pointer.
     fn name(&mut self, name: &Name) {
         let start = self.out.len();
-        let new = self.name_once(name);
+        let new = self.name_unrecorded(name);
 
         let wire = name.wire();
         let mut at = 0;
         while at < new {
-            self.remember(&wire[at..], start + at);
+            self.record_offset(&wire[at..], start + at);
             at += 1 + usize::from(wire[at]);
         }
     }
 
-    /// Like [`name`](Self::name), without remembering the offset. Returns the number of bytes before the
+    /// Like [`name`](Self::name), without recording the offset. Returns the number of bytes before the
     /// pointer.
-    fn name_once(&mut self, name: &Name) -> usize {
+    fn name_unrecorded(&mut self, name: &Name) -> usize {
         let wire = name.wire();
         let mut at = 0;
         while wire[at] != 0 {
             let rest = &wire[at..];
-            if let Some(offset) = self.in_question(rest).or_else(|| self.written.get(rest).copied()) {
+            if let Some(offset) = self
+                .offset_in_question(rest)
+                .or_else(|| self.written.get(rest).copied())
+            {
                 self.out.extend_from_slice(&wire[..at]);
                 self.out.extend_from_slice(&(offset | 0xc000).to_be_bytes());
                 return at;
@@ -213,15 +216,15 @@ impl Writer<'_> {
         at
     }
 
-    /// Remembers an uncompressed name at `offset`.
-    fn remember(&mut self, wire: &[u8], offset: usize) {
+    /// Records the offset of an uncompressed name, for later compression pointers.
+    fn record_offset(&mut self, wire: &[u8], offset: usize) {
         if offset < 0x4000 && !self.written.contains_key(wire) {
             self.written.insert(wire.to_vec(), offset as u16);
         }
     }
 
     /// Offset of the name as a suffix of the question.
-    fn in_question(&self, wire: &[u8]) -> Option<u16> {
+    fn offset_in_question(&self, wire: &[u8]) -> Option<u16> {
         let start = self.question.len().checked_sub(wire.len())?;
         if &self.question[start..] != wire {
             return None;

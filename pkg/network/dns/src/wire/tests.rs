@@ -1,16 +1,19 @@
-//! Messages of this codec are read by hickory, and the other way round.
+//! Checks this codec against hickory, in both directions.
 
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query as Asked, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name as TheirName, RecordType as TheirType};
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query as HickoryQuery, ResponseCode};
+use hickory_proto::rr::{DNSClass, Name as HickoryName, RecordType as HickoryType};
 use proptest::prelude::*;
 
 use super::*;
 use crate::name::Name;
 
-fn question(name: &str, record_type: TheirType, edns: Option<u16>) -> Vec<u8> {
+fn encode_query(name: &str, record_type: HickoryType, edns: Option<u16>) -> Vec<u8> {
     let mut message = Message::new(4711, MessageType::Query, OpCode::Query);
     message.metadata.recursion_desired = true;
-    message.add_query(Asked::query(TheirName::from_ascii(name).unwrap(), record_type));
+    message.add_query(HickoryQuery::query(
+        HickoryName::from_ascii(name).unwrap(),
+        record_type,
+    ));
     if let Some(payload) = edns {
         let mut edns = Edns::new();
         edns.set_max_payload(payload);
@@ -27,7 +30,7 @@ fn a_record(owner: Owner, last: u8) -> Record {
     }
 }
 
-fn written(query: &[u8], answer: &Answer, limit: usize) -> Message {
+fn round_trip(query: &[u8], answer: &Answer, limit: usize) -> Message {
     let query = Query::parse(query).unwrap();
     let mut out = Vec::new();
     encode(
@@ -39,13 +42,14 @@ fn written(query: &[u8], answer: &Answer, limit: usize) -> Message {
         limit,
         &mut out,
     );
+
     assert!(out.len() <= limit);
     Message::from_vec(&out).unwrap()
 }
 
 #[test]
 fn questions_parse() {
-    let bytes = question("WWW.Example.com.", TheirType::AAAA, Some(4096));
+    let bytes = encode_query("WWW.Example.com.", HickoryType::AAAA, Some(4096));
     let query = Query::parse(&bytes).unwrap();
     assert_eq!(query.name(), b"\x03www\x07example\x03com\x00");
     assert_eq!(
@@ -61,41 +65,44 @@ fn questions_parse() {
         })
     );
     assert_eq!(query.udp_limit(), UDP_MAX);
+
     assert_eq!(
-        Query::parse(&question("a.", TheirType::A, None))
+        Query::parse(&encode_query("a.", HickoryType::A, None))
             .unwrap()
             .udp_limit(),
         512
     );
     assert_eq!(
-        Query::parse(&question("a.", TheirType::A, Some(10)))
+        Query::parse(&encode_query("a.", HickoryType::A, Some(10)))
             .unwrap()
             .udp_limit(),
         512
     );
 }
 
+/// Why a valid query is rejected after a change to its bytes.
+fn refusal_after(change: fn(&mut Vec<u8>)) -> Refusal {
+    let mut bytes = encode_query("www.example.com.", HickoryType::A, Some(1232));
+    change(&mut bytes);
+    Query::parse(&bytes).unwrap_err()
+}
+
 #[test]
 fn invalid_questions_are_rejected() {
-    let good = question("www.example.com.", TheirType::A, Some(1232));
-    let changed = |change: fn(&mut Vec<u8>)| {
-        let mut bytes = good.clone();
-        change(&mut bytes);
-        Query::parse(&bytes).map(|_| ()).unwrap_err()
-    };
-    assert_eq!(changed(|b| b.truncate(11)), Refusal::Ignore);
-    assert_eq!(changed(|b| b[2] |= 0x80), Refusal::Ignore);
-    assert_eq!(changed(|b| b[2] |= 0x28), Refusal::Opcode);
-    assert_eq!(changed(|b| b[5] = 0), Refusal::Malformed);
-    assert_eq!(changed(|b| b[5] = 2), Refusal::Malformed);
-    assert_eq!(changed(|b| b.truncate(12)), Refusal::Malformed);
-    assert_eq!(changed(|b| b.truncate(30)), Refusal::Malformed);
-    assert_eq!(changed(|b| b[12] = 0xc0), Refusal::Malformed);
-    assert_eq!(changed(|b| b[12] = 64), Refusal::Malformed);
-    assert_eq!(changed(|b| b[11] = 2), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b.truncate(11)), Refusal::Ignore);
+    assert_eq!(refusal_after(|b| b[2] |= 0x80), Refusal::Ignore);
+    assert_eq!(refusal_after(|b| b[2] |= 0x28), Refusal::Opcode);
+    assert_eq!(refusal_after(|b| b[5] = 0), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b[5] = 2), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b.truncate(12)), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b.truncate(30)), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b[12] = 0xc0), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b[12] = 64), Refusal::Malformed);
+    assert_eq!(refusal_after(|b| b[11] = 2), Refusal::Malformed);
+
     // Two OPT records.
     assert_eq!(
-        changed(|b| {
+        refusal_after(|b| {
             b[11] = 2;
             b.extend_from_slice(&[0, 0, 41, 4, 0, 0, 0, 0, 0, 0, 0]);
         }),
@@ -103,8 +110,16 @@ fn invalid_questions_are_rejected() {
     );
 }
 
+fn record(data: Data) -> Record {
+    Record {
+        owner: Owner::Question,
+        ttl: 30,
+        data,
+    }
+}
+
 /// An answer with a record of each kind.
-fn one_of_each() -> Answer {
+fn answer_with_all_types() -> Answer {
     let zone: Name = "cluster.local".parse().unwrap();
     let host: Name = "db-0.db.prod.svc.cluster.local".parse().unwrap();
     let soa = Soa {
@@ -114,11 +129,7 @@ fn one_of_each() -> Answer {
         serial: 7,
         minimum: 30,
     };
-    let record = |data| Record {
-        owner: Owner::Question,
-        ttl: 30,
-        data,
-    };
+
     Answer {
         records: vec![
             a_record(Owner::Question, 1),
@@ -145,18 +156,20 @@ fn one_of_each() -> Answer {
 
 #[test]
 fn hickory_reads_every_type_of_record() {
-    let answer = one_of_each();
-    let message = written(
-        &question("DB.prod.svc.Cluster.local.", TheirType::A, Some(1232)),
+    let answer = answer_with_all_types();
+    let message = round_trip(
+        &encode_query("DB.prod.svc.Cluster.local.", HickoryType::A, Some(1232)),
         &answer,
         UDP_MAX,
     );
+
     assert!(message.metadata.authoritative && message.metadata.recursion_available);
     assert_eq!(
         message.queries[0].name().to_ascii(),
         "DB.prod.svc.Cluster.local.",
         "the client's own case"
     );
+
     let texts: Vec<String> = message.answers.iter().map(|r| r.data.to_string()).collect();
     assert_eq!(
         texts,
@@ -176,6 +189,7 @@ fn hickory_reads_every_type_of_record() {
             .iter()
             .all(|r| r.ttl == 30 && r.dns_class == DNSClass::IN)
     );
+
     assert_eq!(message.authorities[0].name.to_ascii(), "Cluster.local.");
     assert!(
         message.authorities[0]
@@ -199,9 +213,10 @@ fn long_answers_are_truncated_and_flagged() {
         records: (0..200).map(|last| a_record(Owner::Question, last)).collect(),
         ..Answer::empty(Rcode::NoError, true)
     };
+
     for (edns, limit, count) in [(None, 512, 29), (Some(1232), UDP_MAX, 73)] {
-        let message = written(
-            &question("db.prod.svc.cluster.local.", TheirType::A, edns),
+        let message = round_trip(
+            &encode_query("db.prod.svc.cluster.local.", HickoryType::A, edns),
             &answer,
             limit,
         );
@@ -209,19 +224,21 @@ fn long_answers_are_truncated_and_flagged() {
         assert_eq!(message.answers.len(), count);
         assert_eq!(message.edns.is_some(), edns.is_some());
     }
-    let whole = written(
-        &question("db.prod.svc.cluster.local.", TheirType::A, None),
+
+    let complete = round_trip(
+        &encode_query("db.prod.svc.cluster.local.", HickoryType::A, None),
         &answer,
         TCP_MAX,
     );
-    assert!(!whole.metadata.truncation && whole.answers.len() == 200);
+    assert!(!complete.metadata.truncation && complete.answers.len() == 200);
+
     // Additional records are omitted without the TC flag.
     let answer = Answer {
         additional: answer.records,
         ..Answer::empty(Rcode::NoError, true)
     };
-    let message = written(
-        &question("db.prod.svc.cluster.local.", TheirType::A, None),
+    let message = round_trip(
+        &encode_query("db.prod.svc.cluster.local.", HickoryType::A, None),
         &answer,
         512,
     );
@@ -234,10 +251,11 @@ fn extended_errors_require_edns() {
         code: 22,
         text: "no upstream.",
     };
-    let bytes = question("a.", TheirType::A, Some(1232));
+    let bytes = encode_query("a.", HickoryType::A, Some(1232));
     let query = Query::parse(&bytes).unwrap();
     let mut out = Vec::new();
     let answer = Answer::empty(Rcode::BadVers, false);
+
     encode(
         &query,
         Reply {
@@ -250,6 +268,7 @@ fn extended_errors_require_edns() {
     let message = Message::from_vec(&out).unwrap();
     assert_eq!(u16::from(message.metadata.response_code), 16);
     assert!(out.ends_with(b"\x00\x0f\x00\x0e\x00\x16no upstream."));
+
     let mut out = Vec::new();
     encode_header_only(&bytes, Rcode::FormErr, &mut out);
     let message = Message::from_vec(&out).unwrap();
@@ -270,13 +289,15 @@ proptest! {
     fn no_mutation_panics(
         at in prop::collection::vec((0..80_usize, any::<u8>()), 0..6), cut in 0..80_usize, edns in any::<bool>()
     ) {
-        let mut bytes = question("_http._tcp.web.default.svc.cluster.local.", TheirType::SRV, edns.then_some(1232));
+        let name = "_http._tcp.web.default.svc.cluster.local.";
+        let mut bytes = encode_query(name, HickoryType::SRV, edns.then_some(1232));
         bytes.truncate(bytes.len() - cut.min(bytes.len()));
         for (at, byte) in at {
-            if let Some(place) = bytes.get_mut(at) {
-                *place = byte;
+            if let Some(target) = bytes.get_mut(at) {
+                *target = byte;
             }
         }
+
         if let Ok(query) = Query::parse(&bytes) {
             let answer = Answer {
                 records: vec![a_record(Owner::Question, 1), a_record(Owner::Name("x.cluster.local".parse().unwrap()), 2)],

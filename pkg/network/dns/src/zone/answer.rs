@@ -116,6 +116,7 @@ impl Zone {
     ) -> Verdict {
         let queried = question.record_type;
         let before = answer.records.len();
+
         match node {
             Node::Apex => self.answer_apex(queried, &owner, &mut answer),
             Node::Version if matches_type(queried, RecordType::TXT) => {
@@ -159,11 +160,11 @@ impl Zone {
             return authoritative(answer, Reason::Found);
         }
 
-        let certain = matches!(
+        let is_static_name = matches!(
             node,
             Node::Apex | Node::Version | Node::Server | Node::EmptyNonTerminal
         );
-        if !self.synced && !certain {
+        if !self.synced && !is_static_name {
             return self.not_synced();
         }
         self.negative(answer, Rcode::NoError, Reason::NoSuchType)
@@ -279,7 +280,7 @@ impl Zone {
         };
 
         let mut answer = Answer::empty(Rcode::NoError, true);
-        for name in entry.best() {
+        for name in entry.preferred_names() {
             let name = match name {
                 AddressName::Service(key) => self.service_name(key),
                 AddressName::Hostname(key, hostname) => self.endpoint_name(key, address, Some(hostname)),

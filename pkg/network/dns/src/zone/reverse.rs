@@ -37,7 +37,7 @@ type SliceSet = HashSet<*const SliceFacts>;
 
 impl AddressEntry {
     /// The names of the highest precedence.
-    pub(super) fn best(&self) -> impl Iterator<Item = &AddressName> {
+    pub(super) fn preferred_names(&self) -> impl Iterator<Item = &AddressName> {
         let kind = self.names.first().map(std::mem::discriminant);
         self.names
             .iter()
@@ -53,7 +53,7 @@ impl Entry for AddressEntry {
 
 /// The changes to the index that follow from changes to Services.
 pub(super) fn changes(zone: &Zone, services: &[Change<ServiceEntry>]) -> Vec<Change<AddressEntry>> {
-    let mut touched = BTreeMap::<[u8; 16], BTreeSet<AddressName>>::new();
+    let mut changed = BTreeMap::<[u8; 16], BTreeSet<AddressName>>::new();
     for change in services {
         let (key, after) = match change {
             Change::Put(entry) => (entry.key(), Some(&**entry)),
@@ -64,20 +64,20 @@ pub(super) fn changes(zone: &Zone, services: &[Change<ServiceEntry>]) -> Vec<Cha
         let (removed, added) = difference(before, after);
 
         for (address, name) in removed {
-            let names = touched
+            let names = changed
                 .entry(address)
                 .or_insert_with(|| observed_names(zone, &address));
             names.remove(&name);
         }
         for (address, name) in added {
-            let names = touched
+            let names = changed
                 .entry(address)
                 .or_insert_with(|| observed_names(zone, &address));
             names.insert(name);
         }
     }
 
-    touched
+    changed
         .into_iter()
         .map(|(address, names)| {
             if names.is_empty() {

@@ -94,8 +94,8 @@ impl<V: Entry> Table<V> {
             let mut entries = shards[number].to_vec();
             length -= entries.len();
             for change in group {
-                let place = entries.binary_search_by(|entry| entry.key().cmp(change.key()));
-                match (place, change) {
+                let position = entries.binary_search_by(|entry| entry.key().cmp(change.key()));
+                match (position, change) {
                     (Ok(at), Change::Put(value)) => entries[at] = value.clone(),
                     (Err(at), Change::Put(value)) => entries.insert(at, value.clone()),
                     (Ok(at), Change::Remove(_)) => {
@@ -175,11 +175,12 @@ mod tests {
                         None => model.remove(&key),
                     };
                 }
+
                 table = table.with(changes);
                 prop_assert_eq!(table.len(), model.len());
                 for (table, model) in [(&table, &model), (&before, &model_before)] {
-                    let held: BTreeMap<_, _> = table.iter().map(|p| (p.0.clone(), p.1)).collect();
-                    prop_assert_eq!(&held, model);
+                    let observed: BTreeMap<_, _> = table.iter().map(|p| (p.0.clone(), p.1)).collect();
+                    prop_assert_eq!(&observed, model);
                     for (key, value) in model {
                         prop_assert_eq!(table.get(key).map(|p| p.1), Some(*value));
                     }

@@ -1,6 +1,6 @@
 //! Another program takes port 53 while the server is stopped.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -10,11 +10,11 @@ use hickory_proto::rr::RecordType;
 use svcnet_dns::{Config, NFT_TABLE};
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, Rule, Ruleset, Socket, Table};
 
-use crate::fixture::{Running, config, isolated, question, until};
+use crate::fixture::{TestServer, config, encode_query, eventually, in_netns};
 
 const WEB: &str = "web.default.svc.cluster.local.";
 
-/// Has port 53 of all addresses, accepts TCP connections, and answers nothing.
+/// Binds port 53 on all addresses, accepts TCP connections, and never responds.
 const OTHER_PROGRAM: &str = "import socket
 held = []
 for family, address in ((socket.AF_INET, '0.0.0.0'), (socket.AF_INET6, '::')):
@@ -40,6 +40,7 @@ impl OtherProgram {
             .stdout(Stdio::piped())
             .spawn()
             .expect("python3 is installed");
+
         let mut ready = [0; 5];
         let output = child.stdout.as_mut().unwrap();
         output.read_exact(&mut ready).unwrap();
@@ -64,44 +65,49 @@ fn track_connections() {
     }
 }
 
-/// Asks until there is an answer, always through the same socket.
-fn is_answered(client: &UdpSocket) {
+/// Starts a server on port 53 of these cluster DNS addresses.
+fn start_server(addresses: &[IpAddr]) -> TestServer {
+    TestServer::start(Config {
+        addresses: addresses.to_vec(),
+        extra_listen: Vec::new(),
+        bind_interface: "lo".parse().ok(),
+        ..config(&[])
+    })
+}
+
+/// Connects a new UDP socket, as soon as the server has added its address.
+fn connect(server: SocketAddr) -> UdpSocket {
+    let any = if server.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
+    let client = UdpSocket::bind(any).unwrap();
+    client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    eventually("the server has its address", || client.connect(server).is_ok());
+    client
+}
+
+/// Repeats a query on the same socket until it is answered.
+fn wait_for_answer(client: &UdpSocket) {
     let mut buffer = [0; 512];
-    until(&format!("{client:?} gets an answer"), || {
+    eventually(&format!("{client:?} gets an answer"), || {
         // Fails after an ICMP error for the previous query.
-        _ = client.send(&question(7, WEB, RecordType::A));
-        let length = client.recv(&mut buffer).ok()?;
+        _ = client.send(&encode_query(7, WEB, RecordType::A));
+        let Ok(length) = client.recv(&mut buffer) else {
+            return false;
+        };
         let message = Message::from_vec(&buffer[..length]).unwrap();
-        (message.answers.len() == 1).then_some(())
+        message.answers.len() == 1
     });
 }
 
 #[test]
 fn clients_that_keep_their_socket_are_answered_again() {
-    isolated(|| {
+    in_netns(|| {
         track_connections();
         let addresses: Vec<IpAddr> = vec!["10.96.0.10".parse().unwrap(), "fd00:96::a".parse().unwrap()];
-        let start = || {
-            Running::start(Config {
-                addresses: addresses.clone(),
-                extra_listen: Vec::new(),
-                bind_interface: "lo".parse().ok(),
-                ..config(&[])
-            })
-        };
-        let mut server = start();
+
+        let mut server = start_server(&addresses);
         let servers: Vec<SocketAddr> = addresses.iter().map(|ip| SocketAddr::new(*ip, 53)).collect();
-        let clients: Vec<UdpSocket> = servers
-            .iter()
-            .map(|server| {
-                let any = if server.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
-                let client = UdpSocket::bind(any).unwrap();
-                client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-                until("the server has its address", || client.connect(server).ok());
-                client
-            })
-            .collect();
-        clients.iter().for_each(is_answered);
+        let clients: Vec<UdpSocket> = servers.iter().copied().map(connect).collect();
+        clients.iter().for_each(wait_for_answer);
 
         server.stop();
         let other = OtherProgram::start();
@@ -109,67 +115,56 @@ fn clients_that_keep_their_socket_are_answered_again() {
         for (client, server) in clients.iter().zip(&servers) {
             // Late responses to repeated queries.
             while client.recv(&mut [0; 512]).is_ok() {}
-            _ = client.send(&question(7, WEB, RecordType::A));
+            _ = client.send(&encode_query(7, WEB, RecordType::A));
             assert!(client.recv(&mut [0; 512]).is_err());
             connections.push(TcpStream::connect(server).unwrap());
         }
-        let mut server = start();
-        clients.iter().for_each(is_answered);
+
+        let mut server = start_server(&addresses);
+        clients.iter().for_each(wait_for_answer);
+
         for connection in &mut connections {
             connection
                 .set_read_timeout(Some(Duration::from_millis(200)))
                 .unwrap();
-            until("the connection to the other program ends", || {
+            eventually("the connection to the other program ends", || {
                 let sent = connection.write_all(&[0]);
                 let received = connection.read(&mut [0]);
-                let is_over = |error: &std::io::Error| error.kind() != std::io::ErrorKind::WouldBlock;
-                (sent.is_err() || received.as_ref().is_err_and(is_over)).then_some(())
+                sent.is_err() || received.is_err_and(|error| error.kind() != ErrorKind::WouldBlock)
             });
         }
 
         // The server uses port 53 itself from its next start on.
         server.stop();
         drop(other);
-        let _server = start();
-        clients.iter().for_each(is_answered);
+        let _server = start_server(&addresses);
+        clients.iter().for_each(wait_for_answer);
     });
 }
 
 #[test]
 fn the_redirect_is_restored_after_another_program_changes_it() {
-    isolated(|| {
+    in_netns(|| {
         let addresses: Vec<IpAddr> = vec!["10.96.0.10".parse().unwrap(), "fd00:96::a".parse().unwrap()];
         let _other = OtherProgram::start();
-        let _server = Running::start(Config {
-            addresses: addresses.clone(),
-            extra_listen: Vec::new(),
-            bind_interface: "lo".parse().ok(),
-            ..config(&[])
-        });
+        let _server = start_server(&addresses);
 
-        for (address, any, family) in [(addresses[0], "0.0.0.0:0", "ip"), (addresses[1], "[::]:0", "ip6")] {
-            // A new socket each time, because connection tracking would keep the translation of an earlier
-            // one.
-            let new_client_is_answered = || {
-                let client = UdpSocket::bind(any).unwrap();
-                client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-                until("the server has its address", || {
-                    client.connect((address, 53)).ok()
-                });
-                is_answered(&client);
-            };
-            new_client_is_answered();
-            for damage in [
+        for (address, family) in [(addresses[0], "ip"), (addresses[1], "ip6")] {
+            let server = SocketAddr::new(address, 53);
+            wait_for_answer(&connect(server));
+
+            for fault in [
                 format!("flush map {family} {NFT_TABLE} ports"),
                 format!("flush chain {family} {NFT_TABLE} output"),
                 format!("delete table {family} {NFT_TABLE}"),
                 "flush ruleset".to_string(),
             ] {
                 assert!(
-                    Command::new("nft").arg(&damage).status().unwrap().success(),
-                    "{damage}"
+                    Command::new("nft").arg(&fault).status().unwrap().success(),
+                    "{fault}"
                 );
-                new_client_is_answered();
+                // Use a new socket, because conntrack would keep the translation of an earlier one.
+                wait_for_answer(&connect(server));
             }
         }
     });

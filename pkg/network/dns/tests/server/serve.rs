@@ -4,24 +4,27 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use hickory_proto::op::Message;
+use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
 use svcnet_dns::Config;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 
-use crate::fixture::{Running, SERVER, answers, ask, config, dig, dig_at, isolated, question, until};
+use crate::fixture::{
+    SERVER, TestServer, config, dig, dig_at, dig_until, encode_query, eventually, in_netns, poll_until,
+    query_udp, resolve,
+};
 
 const WEB: &str = "web.default.svc.cluster.local.";
 
 #[test]
 fn dig_resolves_cluster_names() {
-    isolated(|| {
-        let _server = Running::start(config(&[]));
-        assert_eq!(
-            answers(WEB, RecordType::A),
-            ("No Error".to_string(), vec!["10.96.0.20".to_string()])
-        );
+    in_netns(|| {
+        let _server = TestServer::start(config(&[]));
+        let resolution = resolve(WEB, RecordType::A);
+        assert_eq!(resolution.rcode, ResponseCode::NoError);
+        assert_eq!(resolution.records, ["10.96.0.20"]);
+
         for transport in ["+notcp", "+tcp"] {
             let output = dig(&[transport, "WEB.default.svc.cluster.local"]);
             assert!(
@@ -33,16 +36,19 @@ fn dig_resolves_cluster_names() {
                 "{output}"
             );
         }
+
         let output = dig(&["AAAA", WEB]);
         assert!(
             output.contains("status: NOERROR") && output.contains("IN SOA ns.dns.cluster.local."),
             "{output}"
         );
+
         let output = dig(&["gone.default.svc.cluster.local"]);
         assert!(
             output.contains("status: NXDOMAIN") && output.contains("IN SOA"),
             "{output}"
         );
+
         let output = dig(&["SRV", "_http._tcp.web.default.svc.cluster.local"]);
         assert!(
             output.contains("SRV 0 100 80 web.default.svc.cluster.local."),
@@ -52,19 +58,25 @@ fn dig_resolves_cluster_names() {
             output.contains("ADDITIONAL: 2") && output.contains("A 10.96.0.20"),
             "{output}"
         );
+
         let output = dig(&["-x", "10.96.0.20", "+short"]);
         assert_eq!(output.trim(), WEB);
+
         let output = dig(&["TXT", "dns-version.cluster.local", "+short"]);
         assert_eq!(output.trim(), "\"1.1.0\"");
+
         let output = dig(&["CH", "TXT", "version.bind"]);
         assert!(output.contains("status: REFUSED"), "{output}");
+
         let output = dig(&["AXFR", "cluster.local"]);
         assert!(output.contains("Transfer failed"), "{output}");
+
         let output = dig(&["+edns=1", "+noednsnegotiation", WEB]);
         assert!(
             output.contains("status: BADVERS") && output.contains("version: 0"),
             "{output}"
         );
+
         let output = dig(&["+opcode=NOTIFY", WEB]);
         assert!(output.contains("status: NOTIMP"), "{output}");
     });
@@ -72,24 +84,28 @@ fn dig_resolves_cluster_names() {
 
 #[test]
 fn long_answers_are_truncated_and_repeated_over_tcp() {
-    isolated(|| {
-        let _server = Running::start(config(&[]));
+    in_netns(|| {
+        let _server = TestServer::start(config(&[]));
         let name = "many.default.svc.cluster.local.";
-        answers(name, RecordType::A);
-        let cut = dig(&["+ignore", "+noedns", name]);
-        assert!(cut.contains("flags: qr aa tc rd ra"), "{cut}");
-        let whole = dig(&["+short", name]);
-        assert_eq!(whole.lines().count(), 100, "dig retries over TCP");
+        resolve(name, RecordType::A);
+
+        let truncated = dig(&["+ignore", "+noedns", name]);
+        assert!(truncated.contains("flags: qr aa tc rd ra"), "{truncated}");
+
+        let complete = dig(&["+short", name]);
+        assert_eq!(complete.lines().count(), 100, "dig retries over TCP");
     });
 }
 
 #[test]
 fn invalid_messages_do_not_stop_the_server() {
-    isolated(|| {
-        let _server = Running::start(config(&[]));
-        answers(WEB, RecordType::A);
+    in_netns(|| {
+        let _server = TestServer::start(config(&[]));
+        resolve(WEB, RecordType::A);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.connect(SERVER).unwrap();
+
+        // Send pseudo-random datagrams (xorshift64).
         let mut state = 0x2545_f491_4f6c_dd1d_u64;
         for _ in 0..2000 {
             let mut bytes = Vec::new();
@@ -104,54 +120,60 @@ fn invalid_messages_do_not_stop_the_server() {
         }
         // Longer than the buffer for a query.
         socket.send(&[0; 9000]).unwrap();
-        let good = question(99, WEB, RecordType::A);
+
+        let valid_query = encode_query(99, WEB, RecordType::A);
         let mut buffer = [0; 4096];
         socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-        until("a valid question is answered", || {
-            socket.send(&good).unwrap();
-            let length = socket.recv(&mut buffer).ok()?;
-            let message = Message::from_vec(&buffer[..length]).ok()?;
-            (message.metadata.id == 99 && message.answers.len() == 1).then_some(())
+        eventually("a valid question is answered", || {
+            socket.send(&valid_query).unwrap();
+            let Ok(length) = socket.recv(&mut buffer) else {
+                return false;
+            };
+            Message::from_vec(&buffer[..length])
+                .is_ok_and(|message| message.metadata.id == 99 && message.answers.len() == 1)
         });
+
         // A message without a full header closes a connection.
         let mut stream = TcpStream::connect(SERVER).unwrap();
         stream.write_all(&[0, 3, 1, 2, 3]).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         assert_eq!(stream.read(&mut buffer).unwrap(), 0);
-        assert!(ask(WEB, RecordType::A).is_some());
+        assert!(query_udp(WEB, RecordType::A).is_some());
     });
 }
 
 #[test]
 fn many_questions_share_a_connection() {
-    isolated(|| {
-        let _server = Running::start(config(&[]));
-        answers(WEB, RecordType::A);
+    in_netns(|| {
+        let _server = TestServer::start(config(&[]));
+        resolve(WEB, RecordType::A);
         let mut stream = TcpStream::connect(SERVER).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+
         let mut sent = Vec::new();
         for id in 0..200_u16 {
-            let message = question(id, WEB, RecordType::A);
+            let message = encode_query(id, WEB, RecordType::A);
             sent.extend_from_slice(&(message.len() as u16).to_be_bytes());
             sent.extend_from_slice(&message);
         }
         stream.write_all(&sent).unwrap();
-        let mut seen = Vec::new();
+
+        let mut ids = Vec::new();
         for _ in 0..200 {
             let mut length = [0; 2];
             stream.read_exact(&mut length).unwrap();
             let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
             stream.read_exact(&mut answer).unwrap();
-            seen.push(Message::from_vec(&answer).unwrap().metadata.id);
+            ids.push(Message::from_vec(&answer).unwrap().metadata.id);
         }
-        seen.sort_unstable();
-        assert_eq!(seen, (0..200).collect::<Vec<u16>>());
+        ids.sort_unstable();
+        assert_eq!(ids, (0..200).collect::<Vec<u16>>());
     });
 }
 
 #[test]
 fn the_cluster_addresses_are_added_and_restored() {
-    isolated(|| {
+    in_netns(|| {
         let addresses: Vec<IpAddr> = vec!["10.96.0.10".parse().unwrap(), "fd00:96::a".parse().unwrap()];
         let server = Config {
             addresses: addresses.clone(),
@@ -159,12 +181,14 @@ fn the_cluster_addresses_are_added_and_restored() {
             bind_interface: "lo".parse().ok(),
             ..config(&[])
         };
-        let mut server = Running::start(server);
+        let mut server = TestServer::start(server);
+
         for address in &addresses {
-            until(&format!("{address} answers"), || {
-                (dig_at(*address, &["+short", WEB]).trim() == "10.96.0.20").then_some(())
+            eventually(&format!("{address} answers"), || {
+                dig_at(*address, &["+short", WEB]).trim() == "10.96.0.20"
             });
         }
+
         let mut rtnl = Rtnl::open().unwrap();
         let lo = rtnl.link("lo").unwrap().unwrap().index;
         for address in &addresses {
@@ -173,11 +197,12 @@ fn the_cluster_addresses_are_added_and_restored() {
                 net: (*address).into(),
             };
             rtnl.delete_address(removed).unwrap();
-            until("the address is restored", || {
-                rtnl.addresses(Some(lo)).unwrap().contains(&removed).then_some(())
+            eventually("the address is restored", || {
+                rtnl.addresses(Some(lo)).unwrap().contains(&removed)
             });
             assert_eq!(dig_at(*address, &["+short", WEB]).trim(), "10.96.0.20");
         }
+
         server.stop();
         assert_eq!(
             rtnl.addresses(Some(lo))
@@ -192,29 +217,35 @@ fn the_cluster_addresses_are_added_and_restored() {
 
 #[test]
 fn the_server_waits_for_a_busy_port() {
-    isolated(|| {
+    in_netns(|| {
         let holder = UdpSocket::bind("0.0.0.0:53").unwrap();
-        let mut server = Running::start(config(&[]));
+        let mut server = TestServer::start(config(&[]));
         holder.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+
         // The other program receives the query: the server has no socket for a more specific address.
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
-        client.send_to(&question(1, WEB, RecordType::A), SERVER).unwrap();
+        client
+            .send_to(&encode_query(1, WEB, RecordType::A), SERVER)
+            .unwrap();
         assert!(holder.recv(&mut [0; 512]).is_ok());
+
         drop(holder);
-        assert_eq!(answers_soon(), ["10.96.0.20"]);
+        assert_eq!(resolve_with_retries(), ["10.96.0.20"]);
+
         // A second server waits until the first one exits.
-        let mut second = Running::start(config(&[]));
+        let mut second = TestServer::start(config(&[]));
         std::thread::sleep(Duration::from_millis(300));
         server.stop();
-        assert_eq!(answers_soon(), ["10.96.0.20"]);
+        assert_eq!(resolve_with_retries(), ["10.96.0.20"]);
+
         second.stop();
         assert!(UdpSocket::bind(SERVER).is_ok(), "the port is free again");
     });
 }
 
-/// Like [`answers`], but repeats the query, which is lost before the server listens.
-fn answers_soon() -> Vec<String> {
-    until("an answer", || {
+/// Like [`resolve`], but repeats the query, which is lost before the server listens.
+fn resolve_with_retries() -> Vec<String> {
+    poll_until("an answer", || {
         let output = dig(&["+short", "+time=1", WEB]);
         (output.trim() == "10.96.0.20").then(|| vec![output.trim().to_string()])
     })
@@ -222,16 +253,16 @@ fn answers_soon() -> Vec<String> {
 
 #[test]
 fn no_name_is_denied_before_the_first_lists() {
-    isolated(|| {
-        let server = Running::start(config(&[]));
+    in_netns(|| {
+        let server = TestServer::start(config(&[]));
         let complete = server.publisher.current();
         let empty = svcnet_dns::Server::new(config(&[])).publisher().current();
+
         server.publisher.publish((*empty).clone());
-        let output = until("an answer", || {
-            Some(dig(&[WEB])).filter(|output| output.contains("status: SERVFAIL"))
-        });
+        let output = dig_until("status: SERVFAIL", &[WEB]);
         assert!(output.contains("EDE: 14 (Not Ready)"), "{output}");
+
         server.publisher.publish((*complete).clone());
-        assert_eq!(answers_soon(), ["10.96.0.20"]);
+        assert_eq!(resolve_with_retries(), ["10.96.0.20"]);
     });
 }

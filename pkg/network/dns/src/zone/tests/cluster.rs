@@ -50,7 +50,11 @@ pub(super) fn external(namespace: &str, name: &str, target: &str) -> Service {
 fn service_port(text: &str) -> ServicePort {
     let parts: Vec<&str> = text.split('/').collect();
     ServicePort {
-        name: Some(parts[0].to_string()).filter(|name| !name.is_empty()),
+        name: if parts[0].is_empty() {
+            None
+        } else {
+            Some(parts[0].to_string())
+        },
         protocol: Some(parts[1].to_string()),
         port: parts[2].parse().unwrap(),
         ..ServicePort::default()
@@ -148,6 +152,7 @@ pub(super) fn example() -> Zone {
     for name in ["default", "kube-system", "prod", "empty"] {
         view.apply_namespace(&namespace(name));
     }
+
     let dual = ["10.96.0.80", "fd00:96::80"];
     for object in [
         service("default", "kubernetes", &["10.96.0.1"], &["https/TCP/443"]),
@@ -167,9 +172,11 @@ pub(super) fn example() -> Zone {
     ] {
         view.apply_service(&object);
     }
+
     let mut early = service("prod", "early", &["None"], &[]);
     early.spec.as_mut().unwrap().publish_not_ready_addresses = Some(true);
     view.apply_service(&early);
+
     for object in [
         slice(
             "default",
@@ -204,13 +211,15 @@ pub(super) fn example() -> Zone {
     ] {
         view.apply_slice(&object);
     }
+
     view.apply_pod(&pod("default", "web-a", &["10.244.1.2", "fd00:244::12"]));
+
     let zone = Zone::empty(settings());
     let plan = view.plan(&zone);
     zone.with(plan, 7).into_synced()
 }
 
-pub(super) fn ask(zone: &Zone, name: &str, record_type: RecordType) -> Verdict {
+pub(super) fn query(zone: &Zone, name: &str, record_type: RecordType) -> Verdict {
     let name: crate::name::Name = name.parse().unwrap();
     zone.answer(Question {
         name: name.wire(),
@@ -221,7 +230,7 @@ pub(super) fn ask(zone: &Zone, name: &str, record_type: RecordType) -> Verdict {
 
 /// The answer as text, `elsewhere` for names outside the zone.
 pub(super) fn answer_text(zone: &Zone, name: &str, record_type: RecordType) -> String {
-    match ask(zone, name, record_type) {
+    match query(zone, name, record_type) {
         Verdict::Elsewhere => "elsewhere".to_string(),
         Verdict::Ours {
             answer,

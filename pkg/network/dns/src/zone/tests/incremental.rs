@@ -12,11 +12,17 @@ use super::cluster::{external, namespace, pod, service, settings, slice};
 use crate::zone::table::{Entry, Table};
 use crate::zone::{View, Zone};
 
+/// A change to the cluster. Namespaces and names are indexes into [`NAMESPACES`] and [`NAMES`]. A variant or
+/// an address mask of 0 deletes the object.
 #[derive(Debug, Clone)]
 enum Step {
+    /// Namespace, name, and the variant for [`service_variant`].
     Service(usize, usize, u8),
+    /// Namespace, name, the name of the Service, and an address mask.
     Slice(usize, usize, usize, u8),
+    /// Namespace, name, and an address mask.
     Pod(usize, usize, u8),
+    /// The namespace, and whether it exists.
     Namespace(usize, bool),
     Publish,
     Relist,
@@ -35,10 +41,12 @@ const ADDRESSES: [&str; 6] = [
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        4 => (0..2_usize, 0..3_usize, 0..8_u8).prop_map(|(ns, name, what)| Step::Service(ns, name, what)),
-        4 => (0..2_usize, 0..3_usize, 0..3_usize, 0..64_u8).prop_map(|(ns, name, of, bits)| Step::Slice(ns, name, of, bits)),
-        2 => (0..2_usize, 0..3_usize, 0..16_u8).prop_map(|(ns, name, bits)| Step::Pod(ns, name, bits)),
-        1 => (0..2_usize, any::<bool>()).prop_map(|(ns, there)| Step::Namespace(ns, there)),
+        4 => (0..2_usize, 0..3_usize, 0..8_u8)
+            .prop_map(|(ns, name, variant)| Step::Service(ns, name, variant)),
+        4 => (0..2_usize, 0..3_usize, 0..3_usize, 0..64_u8)
+            .prop_map(|(ns, name, owner, mask)| Step::Slice(ns, name, owner, mask)),
+        2 => (0..2_usize, 0..3_usize, 0..16_u8).prop_map(|(ns, name, mask)| Step::Pod(ns, name, mask)),
+        1 => (0..2_usize, any::<bool>()).prop_map(|(ns, exists)| Step::Namespace(ns, exists)),
         2 => Just(Step::Publish),
         1 => Just(Step::Relist),
     ]
@@ -53,9 +61,10 @@ struct Objects {
     namespaces: BTreeMap<usize, Namespace>,
 }
 
-fn some_service(ns: usize, name: usize, what: u8) -> Service {
-    let (ns, name) = (NAMESPACES[ns], NAMES[name]);
-    match what {
+fn service_variant(ns: usize, name: usize, variant: u8) -> Service {
+    let ns = NAMESPACES[ns];
+    let name = NAMES[name];
+    match variant {
         1 => external(ns, name, "c.one.svc.cluster.local"),
         2 | 3 => service(ns, name, &["None"], &["http/TCP/80"]),
         4 => service(ns, name, &["10.96.0.1", "fd00:96::1"], &["http/TCP/80"]),
@@ -63,62 +72,65 @@ fn some_service(ns: usize, name: usize, what: u8) -> Service {
     }
 }
 
-fn chosen(bits: u8) -> Vec<&'static str> {
+fn addresses_in_mask(mask: u8) -> Vec<&'static str> {
     ADDRESSES
         .iter()
         .enumerate()
-        .filter(|(at, _)| bits & (1 << at) != 0)
+        .filter(|(at, _)| mask & (1 << at) != 0)
         .map(|(_, address)| *address)
         .collect()
 }
 
 impl Objects {
     /// Changes the objects and the view.
-    fn take(&mut self, step: &Step, view: &mut View) {
+    fn apply(&mut self, step: &Step, view: &mut View) {
         match *step {
             Step::Service(ns, name, 0) => {
                 if let Some(object) = self.services.remove(&(ns, name)) {
                     view.delete_service(&object);
                 }
             }
-            Step::Service(ns, name, what) => {
-                let object = some_service(ns, name, what);
+            Step::Service(ns, name, variant) => {
+                let object = service_variant(ns, name, variant);
                 view.apply_service(&object);
                 self.services.insert((ns, name), object);
             }
+
             Step::Slice(ns, name, _, 0) => {
                 if let Some(object) = self.slices.remove(&(ns, name)) {
                     view.delete_slice(&object);
                 }
             }
-            Step::Slice(ns, name, of, bits) => {
+            Step::Slice(ns, name, owner, mask) => {
                 let object = slice(
                     NAMESPACES[ns],
-                    NAMES[of],
+                    NAMES[owner],
                     NAMES[name],
-                    &chosen(bits),
+                    &addresses_in_mask(mask),
                     &["http/TCP/8080"],
                 );
                 view.apply_slice(&object);
                 self.slices.insert((ns, name), object);
             }
+
             Step::Pod(ns, name, 0) => {
                 if let Some(object) = self.pods.remove(&(ns, name)) {
                     view.delete_pod(&object);
                 }
             }
-            Step::Pod(ns, name, bits) => {
-                let mut object = pod(NAMESPACES[ns], NAMES[name], &chosen(bits));
-                // Also names of Services, and another one.
-                let aliases = [None, Some("a"), Some("B, x"), Some("x,y.z")][usize::from(bits) % 4];
+            Step::Pod(ns, name, mask) => {
+                let mut object = pod(NAMESPACES[ns], NAMES[name], &addresses_in_mask(mask));
+                // Some aliases collide with the names of Services.
+                let aliases = [None, Some("a"), Some("B, x"), Some("x,y.z")][usize::from(mask) % 4];
                 object.metadata.annotations =
                     aliases.map(|list| [(ANNOTATION_ALIASES.to_string(), list.to_string())].into());
                 view.apply_pod(&object);
                 self.pods.insert((ns, name), object);
             }
-            Step::Namespace(ns, there) => {
+
+            Step::Namespace(ns, exists) => {
                 let object = namespace(NAMESPACES[ns]);
-                if there {
+                if exists {
                     view.apply_namespace(&object);
                     self.namespaces.insert(ns, object);
                 } else {
@@ -127,11 +139,11 @@ impl Objects {
                 }
             }
             Step::Publish => {}
-            Step::Relist => self.list(view),
+            Step::Relist => self.relist(view),
         }
     }
 
-    fn list(&self, view: &mut View) {
+    fn relist(&self, view: &mut View) {
         view.reset_services(self.services.values());
         view.reset_slices(self.slices.values());
         view.reset_pods(self.pods.values());
@@ -164,23 +176,28 @@ proptest! {
         let mut objects = Objects::default();
         let mut view = View::default();
         let mut zone = Zone::empty(settings());
+
         for step in &steps {
-            objects.take(step, &mut view);
+            objects.apply(step, &mut view);
             if matches!(step, Step::Publish) {
                 let plan = view.plan(&zone);
                 zone = zone.with(plan, 1);
             }
         }
+
         let plan = view.plan(&zone);
         zone = zone.with(plan, 1);
+
         let mut fresh_view = View::default();
-        objects.list(&mut fresh_view);
+        objects.relist(&mut fresh_view);
         let empty = Zone::empty(settings());
         let plan = fresh_view.plan(&empty);
         let fresh = empty.with(plan, 1);
+
         assert_same(&zone, &fresh);
+
         // Applying the same objects again changes nothing.
-        objects.list(&mut view);
+        objects.relist(&mut view);
         let plan = view.plan(&zone);
         prop_assert!(plan.is_empty(), "{plan}");
     }
@@ -192,11 +209,13 @@ fn a_plan_prints() {
     view.apply_service(&service("default", "web", &["10.96.0.20"], &[]));
     view.apply_pod(&pod("default", "web-a", &["10.244.1.2"]));
     let zone = Zone::empty(settings());
+
     let plan = view.plan(&zone);
     assert_eq!(
         plan.to_string(),
         "put service web.default.\nput namespace default.\nput pod 10.244.1.2 default.\n"
     );
+
     let zone = zone.with(plan, 1);
     view.delete_service(&service("default", "web", &["10.96.0.20"], &[]));
     let plan = view.plan(&zone);

@@ -1,6 +1,6 @@
 //! Expected answers by section of the Kubernetes DNS specification.
 
-use super::cluster::{answer_text, ask, example, namespace, service, settings, slice};
+use super::cluster::{answer_text, example, namespace, query, service, settings, slice};
 use crate::config::PodRecords;
 use crate::wire::{Rcode, RecordType};
 use crate::zone::{Missing, Reason, Settings, Verdict, View, Zone};
@@ -8,7 +8,7 @@ use crate::zone::{Missing, Reason, Settings, Verdict, View, Zone};
 const SOA: &str =
     "authority cluster.local. 30 SOA ns.dns.cluster.local. hostmaster.cluster.local. 7 7200 1800 86400 30";
 
-fn check(questions: &[(&str, RecordType, &str)]) {
+fn assert_answers(questions: &[(&str, RecordType, &str)]) {
     let zone = example();
     for (name, record_type, expected) in questions {
         assert_eq!(
@@ -19,7 +19,7 @@ fn check(questions: &[(&str, RecordType, &str)]) {
     }
 }
 
-fn none(name: &str, record_type: RecordType) {
+fn assert_nxdomain(name: &str, record_type: RecordType) {
     assert_eq!(
         answer_text(&example(), name, record_type),
         format!("NXDOMAIN\n{SOA}"),
@@ -27,7 +27,7 @@ fn none(name: &str, record_type: RecordType) {
     );
 }
 
-fn no_data(name: &str, record_type: RecordType) {
+fn assert_nodata(name: &str, record_type: RecordType) {
     assert_eq!(
         answer_text(&example(), name, record_type),
         format!("NOERROR\n{SOA}"),
@@ -37,18 +37,18 @@ fn no_data(name: &str, record_type: RecordType) {
 
 #[test]
 fn schema_version() {
-    check(&[(
+    assert_answers(&[(
         "dns-version.cluster.local",
         RecordType::TXT,
         "NOERROR\n@ 30 TXT \"1.1.0\"",
     )]);
-    no_data("dns-version.cluster.local", RecordType::A);
-    none("x.dns-version.cluster.local", RecordType::TXT);
+    assert_nodata("dns-version.cluster.local", RecordType::A);
+    assert_nxdomain("x.dns-version.cluster.local", RecordType::TXT);
 }
 
 #[test]
 fn the_zone_itself() {
-    check(&[
+    assert_answers(&[
         (
             "cluster.local",
             RecordType::SOA,
@@ -65,16 +65,16 @@ fn the_zone_itself() {
             "NOERROR\n@ 30 A 10.96.0.10",
         ),
     ]);
-    no_data("cluster.local", RecordType::A);
-    no_data("dns.cluster.local", RecordType::A);
-    no_data("ns.dns.cluster.local", RecordType::AAAA);
-    none("www.cluster.local", RecordType::A);
-    none("www.example.com.cluster.local", RecordType::A);
+    assert_nodata("cluster.local", RecordType::A);
+    assert_nodata("dns.cluster.local", RecordType::A);
+    assert_nodata("ns.dns.cluster.local", RecordType::AAAA);
+    assert_nxdomain("www.cluster.local", RecordType::A);
+    assert_nxdomain("www.example.com.cluster.local", RecordType::A);
 }
 
 #[test]
 fn cluster_ip_services() {
-    check(&[
+    assert_answers(&[
         (
             "kubernetes.default.svc.cluster.local",
             RecordType::A,
@@ -139,35 +139,35 @@ fn cluster_ip_services() {
 
 #[test]
 fn cluster_ip_services_have_no_other_names() {
-    no_data("web.default.svc.cluster.local", RecordType::AAAA);
-    no_data("web.default.svc.cluster.local", RecordType::MX);
-    no_data("unallocated.default.svc.cluster.local", RecordType::A);
-    no_data("_http._tcp.web.default.svc.cluster.local", RecordType::A);
-    no_data("_tcp.web.default.svc.cluster.local", RecordType::SRV);
-    none("_sctp.web.default.svc.cluster.local", RecordType::SRV);
-    none("_http._udp.web.default.svc.cluster.local", RecordType::SRV);
-    none("_none._tcp.web.default.svc.cluster.local", RecordType::SRV);
-    none("http._tcp.web.default.svc.cluster.local", RecordType::SRV);
-    none("10-244-9-9.web.default.svc.cluster.local", RecordType::A);
-    none("10-244-2-2.web.default.svc.cluster.local", RecordType::A);
-    none("a._http._tcp.web.default.svc.cluster.local", RecordType::SRV);
-    none("gone.default.svc.cluster.local", RecordType::A);
-    none("web.prod.svc.cluster.local", RecordType::A);
+    assert_nodata("web.default.svc.cluster.local", RecordType::AAAA);
+    assert_nodata("web.default.svc.cluster.local", RecordType::MX);
+    assert_nodata("unallocated.default.svc.cluster.local", RecordType::A);
+    assert_nodata("_http._tcp.web.default.svc.cluster.local", RecordType::A);
+    assert_nodata("_tcp.web.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("_sctp.web.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("_http._udp.web.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("_none._tcp.web.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("http._tcp.web.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("10-244-9-9.web.default.svc.cluster.local", RecordType::A);
+    assert_nxdomain("10-244-2-2.web.default.svc.cluster.local", RecordType::A);
+    assert_nxdomain("a._http._tcp.web.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("gone.default.svc.cluster.local", RecordType::A);
+    assert_nxdomain("web.prod.svc.cluster.local", RecordType::A);
 }
 
 #[test]
 fn empty_nonterminals_exist() {
     for name in ["svc", "pod", "default.svc", "empty.svc", "default.pod"] {
-        no_data(&format!("{name}.cluster.local"), RecordType::A);
+        assert_nodata(&format!("{name}.cluster.local"), RecordType::A);
     }
-    none("nowhere.svc.cluster.local", RecordType::A);
-    none("web.nowhere.svc.cluster.local", RecordType::A);
-    none("nowhere.pod.cluster.local", RecordType::A);
+    assert_nxdomain("nowhere.svc.cluster.local", RecordType::A);
+    assert_nxdomain("web.nowhere.svc.cluster.local", RecordType::A);
+    assert_nxdomain("nowhere.pod.cluster.local", RecordType::A);
 }
 
 #[test]
 fn headless_services() {
-    check(&[
+    assert_answers(&[
         (
             "db.prod.svc.cluster.local",
             RecordType::A,
@@ -219,14 +219,15 @@ fn headless_services() {
             "NOERROR\n@ 30 PTR 10-244-3-3.db.prod.svc.cluster.local.",
         ),
     ]);
-    no_data("db.prod.svc.cluster.local", RecordType::AAAA);
-    no_data("six.prod.svc.cluster.local", RecordType::A);
-    none("starting.prod.svc.cluster.local", RecordType::A);
-    none("_http._tcp.starting.prod.svc.cluster.local", RecordType::SRV);
-    none("10-244-1-4.starting.prod.svc.cluster.local", RecordType::A);
-    none("10-244-3-4.db.prod.svc.cluster.local", RecordType::A);
+
+    assert_nodata("db.prod.svc.cluster.local", RecordType::AAAA);
+    assert_nodata("six.prod.svc.cluster.local", RecordType::A);
+    assert_nxdomain("starting.prod.svc.cluster.local", RecordType::A);
+    assert_nxdomain("_http._tcp.starting.prod.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("10-244-1-4.starting.prod.svc.cluster.local", RecordType::A);
+    assert_nxdomain("10-244-3-4.db.prod.svc.cluster.local", RecordType::A);
     // An endpoint with a hostname has no other name.
-    none("10-244-1-3.db.prod.svc.cluster.local", RecordType::A);
+    assert_nxdomain("10-244-1-3.db.prod.svc.cluster.local", RecordType::A);
 }
 
 #[test]
@@ -237,7 +238,8 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
     for (name, addresses) in [("web", &both[..]), ("other", &both[..1]), ("db", &["None"])] {
         view.apply_service(&service("default", name, addresses, &["http/TCP/80"]));
     }
-    for (of, name, endpoints) in [
+
+    for (owner, name, endpoints) in [
         (
             "web",
             "web-4",
@@ -247,12 +249,14 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
         ("other", "other-1", &["10.244.1.7"]),
         ("db", "db-1", &["10.244.1.8 named db-0"]),
     ] {
-        view.apply_slice(&slice("default", of, name, endpoints, &["http/TCP/80"]));
+        view.apply_slice(&slice("default", owner, name, endpoints, &["http/TCP/80"]));
     }
+
     let zone = Zone::empty(settings());
     let plan = view.plan(&zone);
     let zone = zone.with(plan, 1).into_synced();
-    let six = format!("7.{}4.4.2.0.0.0.d.f.ip6.arpa", "0.".repeat(23));
+
+    let ipv6_reverse = format!("7.{}4.4.2.0.0.0.d.f.ip6.arpa", "0.".repeat(23));
     for (reverse, names, address) in [
         (
             "7.1.244.10.in-addr.arpa",
@@ -261,7 +265,7 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
         ),
         // One name that matches the forward records of a StatefulSet.
         ("8.1.244.10.in-addr.arpa", &["db-0.db"], "A 10.244.1.8"),
-        (six.as_str(), &["fd00-244--7.web"], "AAAA fd00:244::7"),
+        (ipv6_reverse.as_str(), &["fd00-244--7.web"], "AAAA fd00:244::7"),
     ] {
         let records = names
             .iter()
@@ -277,30 +281,34 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
             assert_eq!(answer, format!("NOERROR\n@ 30 {address}"));
         }
     }
+
     assert_eq!(
         answer_text(&zone, "9.1.244.10.in-addr.arpa", RecordType::PTR),
         "elsewhere"
     );
 }
 
+/// The first of the three records of the headless Service `db`.
+fn first_record(zone: &Zone, rotation: u32) -> String {
+    let name: crate::name::Name = "db.prod.svc.cluster.local".parse().unwrap();
+    let question = crate::zone::Question {
+        name: name.wire(),
+        record_type: RecordType::A,
+        rotation,
+    };
+    let Verdict::Ours { answer, .. } = zone.answer(question) else {
+        panic!("ours")
+    };
+
+    assert_eq!(answer.records.len(), 3);
+    answer.records[0].data.to_string()
+}
+
 #[test]
 fn addresses_rotate() {
     let zone = example();
-    let name: crate::name::Name = "db.prod.svc.cluster.local".parse().unwrap();
-    let first = |rotation| {
-        let question = crate::zone::Question {
-            name: name.wire(),
-            record_type: RecordType::A,
-            rotation,
-        };
-        let Verdict::Ours { answer, .. } = zone.answer(question) else {
-            panic!("ours")
-        };
-        assert_eq!(answer.records.len(), 3);
-        answer.records[0].data.to_string()
-    };
     assert_eq!(
-        [first(0), first(1), first(2), first(3)],
+        [0, 1, 2, 3].map(|rotation| first_record(&zone, rotation)),
         ["A 10.244.1.3", "A 10.244.2.3", "A 10.244.3.3", "A 10.244.1.3"]
     );
 }
@@ -308,7 +316,7 @@ fn addresses_rotate() {
 #[test]
 fn external_names() {
     let alias = "web.default.svc.cluster.local.";
-    check(&[
+    assert_answers(&[
         (
             "out.default.svc.cluster.local",
             RecordType::A,
@@ -344,14 +352,14 @@ fn external_names() {
         ),
         ("ping.default.svc.cluster.local", RecordType::A, "SERVFAIL"),
     ]);
-    none("sub.out.default.svc.cluster.local", RecordType::A);
-    none("_http._tcp.out.default.svc.cluster.local", RecordType::SRV);
-    none("broken.default.svc.cluster.local", RecordType::A);
+    assert_nxdomain("sub.out.default.svc.cluster.local", RecordType::A);
+    assert_nxdomain("_http._tcp.out.default.svc.cluster.local", RecordType::SRV);
+    assert_nxdomain("broken.default.svc.cluster.local", RecordType::A);
 }
 
 #[test]
 fn pods() {
-    check(&[
+    assert_answers(&[
         (
             "10-244-1-2.default.pod.cluster.local",
             RecordType::A,
@@ -363,12 +371,12 @@ fn pods() {
             "NOERROR\n@ 30 AAAA fd00:244::12",
         ),
     ]);
-    no_data("10-244-1-2.default.pod.cluster.local", RecordType::AAAA);
-    none("10-244-1-2.prod.pod.cluster.local", RecordType::A);
-    none("10-244-1-9.default.pod.cluster.local", RecordType::A);
-    none("10-244-1-2.nowhere.pod.cluster.local", RecordType::A);
-    none("nonsense.default.pod.cluster.local", RecordType::A);
-    none("a.10-244-1-2.default.pod.cluster.local", RecordType::A);
+    assert_nodata("10-244-1-2.default.pod.cluster.local", RecordType::AAAA);
+    assert_nxdomain("10-244-1-2.prod.pod.cluster.local", RecordType::A);
+    assert_nxdomain("10-244-1-9.default.pod.cluster.local", RecordType::A);
+    assert_nxdomain("10-244-1-2.nowhere.pod.cluster.local", RecordType::A);
+    assert_nxdomain("nonsense.default.pod.cluster.local", RecordType::A);
+    assert_nxdomain("a.10-244-1-2.default.pod.cluster.local", RecordType::A);
 }
 
 /// As with `pods insecure` in CoreDNS, the setting of kubeadm.
@@ -382,6 +390,7 @@ fn pod_names_exist_for_every_address() {
     view.apply_namespace(&namespace("default"));
     let empty = Zone::empty(insecure);
     let zone = empty.with(view.plan(&empty), 1).into_synced();
+
     for (name, record_type, expected) in [
         ("9-9-9-9.default", RecordType::A, "NOERROR\n@ 30 A 9.9.9.9"),
         (
@@ -411,6 +420,7 @@ fn names_outside_the_zone_are_not_answered() {
         assert_eq!(answer_text(&zone, name, RecordType::PTR), "elsewhere", "{name}");
         assert_eq!(answer_text(&zone, name, RecordType::A), "elsewhere", "{name}");
     }
+
     // `cluster.local` within one label is not the zone.
     let mut name = b"\x10x\x07cluster\x05local".to_vec();
     name[0] = (name.len() - 1) as u8;
@@ -437,7 +447,7 @@ fn denials_have_reasons() {
         ("x.out.default.svc.cluster.local", Missing::BelowAlias),
         ("broken.default.svc.cluster.local", Missing::BrokenAlias),
     ] {
-        let Verdict::Ours { reason, .. } = ask(&zone, name, RecordType::A) else {
+        let Verdict::Ours { reason, .. } = query(&zone, name, RecordType::A) else {
             panic!("{name} is ours")
         };
         assert_eq!(reason, Reason::Missing(expected), "{name}");
@@ -452,7 +462,7 @@ fn no_name_is_denied_before_the_zone_is_complete() {
         "default.svc.cluster.local",
         "1-2-3-4.default.pod.cluster.local",
     ] {
-        let Verdict::Ours { answer, reason, .. } = ask(&zone, name, RecordType::A) else {
+        let Verdict::Ours { answer, reason, .. } = query(&zone, name, RecordType::A) else {
             panic!("{name} is ours")
         };
         assert_eq!(
@@ -461,6 +471,7 @@ fn no_name_is_denied_before_the_zone_is_complete() {
             "{name}"
         );
     }
+
     assert_eq!(
         answer_text(&zone, "1.0.96.10.in-addr.arpa", RecordType::PTR),
         "SERVFAIL"
