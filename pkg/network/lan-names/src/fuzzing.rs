@@ -23,6 +23,7 @@ pub fn lan_names(data: &[u8]) {
         entries: [("*.apps.lab.test".to_string(), entry)].into(),
         ..Names::default()
     };
+
     if let Some(reply) = Zone::new("lab.test", Some(&names)).respond(data, true) {
         assert!(reply.len() <= 1232);
         Message::from_vec(&reply).expect("a valid reply");
@@ -32,7 +33,8 @@ pub fn lan_names(data: &[u8]) {
         return;
     };
     for steps in 0..6 {
-        let (mut responder, mut now) = (Responder::default(), Instant::now());
+        let mut responder = Responder::default();
+        let mut now = Instant::now();
         responder.set_names(
             [("shop.local".to_string(), addresses.clone())].into(),
             |_| true,
@@ -42,6 +44,7 @@ pub fn lan_names(data: &[u8]) {
             responder.poll(now);
             now += Duration::from_secs(1);
         }
+
         let replies =
             [PORT, 40000].map(|port| responder.receive(&message, ([10, 0, 0, 2], port).into(), now));
         for reply in replies.into_iter().flatten().chain(responder.poll(now)) {

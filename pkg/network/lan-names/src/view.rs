@@ -18,9 +18,9 @@ pub(crate) struct Names {
     /// The names whose holders have no address. They exist nevertheless, so that no wildcard applies to them.
     pub(crate) without_addresses: Vec<String>,
     /// For each object, its first refused name under `.local`, and its first one in the zone.
-    pub(crate) refused: Vec<Refused>,
+    pub(crate) refused: Vec<RefusedName>,
     /// The addresses of this node.
-    pub(crate) own: Vec<IpAddr>,
+    pub(crate) node_addresses: Vec<IpAddr>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -39,7 +39,7 @@ pub(crate) struct Owner {
 
 /// A name that does not resolve to an object that requests it.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Refused {
+pub(crate) struct RefusedName {
     pub(crate) service: NameService,
     pub(crate) object: ObjectReference,
     pub(crate) problem: Problem,
@@ -59,7 +59,7 @@ pub(crate) enum Event {
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
-    own: Option<Vec<IpAddr>>,
+    node_addresses: Option<Vec<IpAddr>>,
     tracker: Tracker,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
 
 impl View {
     pub(crate) fn is_synced(&self) -> bool {
-        self.own.is_some() && self.tracker.is_synced()
+        self.node_addresses.is_some() && self.tracker.is_synced()
     }
 
     /// Returns whether the names may have changed.
@@ -84,8 +84,8 @@ impl View {
                 };
 
                 let addresses = Some(node::internal_ips(own_node).collect());
-                let differs = self.own != addresses;
-                self.own = addresses;
+                let differs = self.node_addresses != addresses;
+                self.node_addresses = addresses;
                 differs
             }
             Event::Names(event) => self.tracker.observe(event),
@@ -115,13 +115,13 @@ impl View {
         Names {
             without_addresses,
             entries,
-            refused: refused(&holders, service_of),
-            own: self.own.clone().unwrap_or_default(),
+            refused: refused_names(&holders, service_of),
+            node_addresses: self.node_addresses.clone().unwrap_or_default(),
         }
     }
 }
 
-fn refused(holders: &Holders, service_of: impl Fn(&str) -> Option<NameService>) -> Vec<Refused> {
+fn refused_names(holders: &Holders, service_of: impl Fn(&str) -> Option<NameService>) -> Vec<RefusedName> {
     let mut refused = Vec::new();
     for (claimant, request) in holders.requests() {
         for service in [NameService::Mdns, NameService::Zone] {
@@ -131,7 +131,7 @@ fn refused(holders: &Holders, service_of: impl Fn(&str) -> Option<NameService>) 
                 .find_map(|(name, _)| problem(name, claimant, holders.check_address(name, claimant).err()?));
             if let Some(problem) = problem {
                 let object = request.reference(claimant);
-                refused.push(Refused {
+                refused.push(RefusedName {
                     service,
                     object,
                     problem,

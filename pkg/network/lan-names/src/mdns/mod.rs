@@ -19,7 +19,7 @@ use svcnet_runtime::{Context, if_any};
 use tokio::sync::{mpsc, watch};
 
 use self::responder::{Addresses, Responder};
-use self::socket::{Received, Sockets};
+use self::socket::{ReceivedMessage, Sockets};
 use crate::records::{PROBLEMS_MAX, refusals};
 use crate::view::{Entry, NameService, Names, Owner};
 
@@ -45,7 +45,7 @@ struct Mdns<'a> {
     context: &'a Context,
     names: Arc<Names>,
     links: BTreeMap<LinkId, ServedLink>,
-    received: mpsc::Sender<Received>,
+    received: mpsc::Sender<ReceivedMessage>,
     error: Option<String>,
     reported: Feature,
 }
@@ -69,7 +69,7 @@ pub(crate) async fn run(
     let mut monitor = Monitor::open(&[Group::Link, Group::Address]).ok();
     let mut backoff = Backoff::default();
     let mut retry_at = None;
-    let mut unicast_at = Instant::now();
+    let mut next_unicast_at = Instant::now();
 
     loop {
         let deadline = mdns
@@ -78,7 +78,7 @@ pub(crate) async fn run(
             .filter_map(|link| link.responder.deadline())
             .min();
         tokio::select! {
-            Some(Received { message, link_index, from }) = received.recv() => {
+            Some(ReceivedMessage { message, link_index, from }) = received.recv() => {
                 let now = Instant::now();
                 let found = mdns.links.iter_mut().find(|(id, _)| id.index == link_index);
                 let Some((_, ServedLink { responder, sockets })) = found else {
@@ -86,9 +86,10 @@ pub(crate) async fn run(
                 };
 
                 if let Some(reply) = responder.receive(&message, from, now)
-                    && now >= unicast_at
+                    && now >= next_unicast_at
                 {
-                    unicast_at = unicast_at.max(now - UNICAST_BURST * UNICAST_INTERVAL) + UNICAST_INTERVAL;
+                    let burst_start = now - UNICAST_BURST * UNICAST_INTERVAL;
+                    next_unicast_at = next_unicast_at.max(burst_start) + UNICAST_INTERVAL;
                     sockets.send(&reply, Some(from));
                 }
                 if responder.deadline() > deadline {
@@ -103,12 +104,16 @@ pub(crate) async fn run(
             }
             Ok(()) = names.changed() => mdns.names = names.borrow_and_update().clone().unwrap_or_default(),
             Ok(()) = announced.changed() => {}
-            () = if_any(monitor.as_mut().map(links_changed)) => {}
+            () = if_any(monitor.as_mut().map(wait_for_link_change)) => {}
             () = sleep_until_deadline(retry_at) => {}
         }
 
-        let held = announced.borrow_and_update().clone();
-        mdns.error = mdns.update(held).await.err().map(|error| format!("{error:#}"));
+        let local_addresses = announced.borrow_and_update().clone();
+        mdns.error = mdns
+            .update(local_addresses)
+            .await
+            .err()
+            .map(|error| format!("{error:#}"));
         retry_at = mdns
             .error
             .as_ref()
@@ -128,7 +133,7 @@ fn is_bridge_port_event(event: &Event) -> bool {
 }
 
 /// Waits for a change of links or addresses. Ignores the links of pods.
-async fn links_changed(monitor: &mut Monitor) {
+async fn wait_for_link_change(monitor: &mut Monitor) {
     loop {
         match monitor.next().await {
             Ok(events) if events.iter().all(is_bridge_port_event) => {}
@@ -151,15 +156,15 @@ fn local_names(names: &Names) -> impl Iterator<Item = (&String, &Entry)> {
 /// address outside all networks is routed, and is assigned to the links with the node's own addresses.
 fn desired(
     names: &Names,
-    held: &Addresses,
+    local_addresses: &Addresses,
     networks: &[(LinkId, Address)],
 ) -> BTreeMap<LinkId, BTreeMap<String, Addresses>> {
     let mut desired = BTreeMap::<LinkId, BTreeMap<String, Addresses>>::new();
     for (name, entry) in local_names(names) {
-        for address in entry.addresses.intersection(held) {
+        for address in entry.addresses.intersection(local_addresses) {
             let mut links = links_of(networks, &[*address]);
             if links.is_empty() {
-                links = links_of(networks, &names.own);
+                links = links_of(networks, &names.node_addresses);
             }
 
             for link in links {
@@ -184,8 +189,8 @@ fn links_of<'a>(networks: &'a [(LinkId, Address)], addresses: &[IpAddr]) -> Vec<
 }
 
 impl Mdns<'_> {
-    async fn update(&mut self, mut held: Addresses) -> anyhow::Result<()> {
-        held.extend(&self.names.own);
+    async fn update(&mut self, mut local_addresses: Addresses) -> anyhow::Result<()> {
+        local_addresses.extend(&self.names.node_addresses);
         let mut rtnl = Rtnl::shared()?;
         let mut links = rtnl.links().await?;
         links.retain(|link| {
@@ -204,7 +209,7 @@ impl Mdns<'_> {
                 ));
             }
         }
-        let mut desired = desired(&self.names, &held, &networks);
+        let mut desired = desired(&self.names, &local_addresses, &networks);
 
         let now = Instant::now();
         let entries = &self.names.entries;

@@ -31,11 +31,11 @@ pub(crate) type Addresses = BTreeSet<IpAddr>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Responder {
-    names: BTreeMap<String, Published>,
+    names: BTreeMap<String, NameState>,
 }
 
 #[derive(Debug)]
-struct Published {
+struct NameState {
     addresses: Addresses,
     phase: Phase,
     /// When to send the next probe or response.
@@ -65,9 +65,9 @@ impl Responder {
     ) -> Vec<Message> {
         let mut before = std::mem::take(&mut self.names);
         for (name, addresses) in names {
-            let published = match before.remove(&name) {
+            let state = match before.remove(&name) {
                 Some(same) if same.addresses == addresses => same,
-                old => Published {
+                old => NameState {
                     addresses,
                     // A changed record is announced without probing (section 8.4).
                     phase: if old.is_some_and(|old| old.is_usable()) {
@@ -80,25 +80,25 @@ impl Responder {
                     conflict: None,
                 },
             };
-            self.names.insert(name, published);
+            self.names.insert(name, state);
         }
 
         before
             .iter()
-            .filter(|(name, published)| published.is_usable() && !exists(name))
-            .map(|(name, published)| published.response(name, 0))
+            .filter(|(name, state)| state.is_usable() && !exists(name))
+            .map(|(name, state)| state.response(name, 0))
             .collect()
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.names.values().filter_map(|published| published.due).min()
+        self.names.values().filter_map(|state| state.due).min()
     }
 
     /// The names in use.
     pub(crate) fn published(&self) -> impl Iterator<Item = &String> {
         self.names
             .iter()
-            .filter(|(_, published)| published.is_usable())
+            .filter(|(_, state)| state.is_usable())
             .map(|(name, _)| name)
     }
 
@@ -106,15 +106,15 @@ impl Responder {
     pub(crate) fn conflicts(&self) -> impl Iterator<Item = (&String, IpAddr)> {
         self.names
             .iter()
-            .filter_map(|(name, published)| Some((name, published.conflict?)))
+            .filter_map(|(name, state)| Some((name, state.conflict?)))
     }
 
     /// The multicasts that are due.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Message> {
         self.names
             .iter_mut()
-            .filter(|(_, published)| published.due.is_some_and(|due| due <= now))
-            .map(|(name, published)| published.advance(name, now))
+            .filter(|(_, state)| state.due.is_some_and(|due| due <= now))
+            .map(|(name, state)| state.advance(name, now))
             .collect()
     }
 
@@ -135,23 +135,23 @@ impl Responder {
     }
 
     fn receive_response(&mut self, message: &Message, from: IpAddr, now: Instant) {
-        for (name, theirs) in addresses(message.answers.iter().chain(&message.additionals), 1) {
-            let Some(published) = self.names.get_mut(&name) else {
+        for (name, remote) in addresses(message.answers.iter().chain(&message.additionals), 1) {
+            let Some(state) = self.names.get_mut(&name) else {
                 continue;
             };
-            if !published.conflicts_with(&theirs) {
+            if !state.conflicts_with(&remote) {
                 continue;
             }
 
-            match published.phase {
+            match state.phase {
                 // The response may be outdated: the probes decide (section 9).
                 Phase::Announcing | Phase::Established => {
-                    published.restart(published.not_before(RESPONSE_INTERVAL, now))
+                    state.restart_probing(state.not_before(RESPONSE_INTERVAL, now))
                 }
                 Phase::Probing(0) => {}
                 Phase::Probing(_) => {
-                    published.conflict = Some(from);
-                    published.restart(now + CONFLICT_RETRY);
+                    state.conflict = Some(from);
+                    state.restart_probing(now + CONFLICT_RETRY);
                 }
             }
         }
@@ -163,15 +163,15 @@ impl Responder {
 
         for question in &message.queries {
             let name = records::key(&question.name);
-            let Some(published) = self.names.get_mut(&name) else {
+            let Some(state) = self.names.get_mut(&name) else {
                 continue;
             };
             let proposed = proposed.get(&name);
 
-            if published.is_usable() {
+            if state.is_usable() {
                 if known
                     .get(&name)
-                    .is_some_and(|known| published.is_known(question, known))
+                    .is_some_and(|known| state.is_known(question, known))
                 {
                     continue;
                 }
@@ -181,13 +181,13 @@ impl Responder {
                 } else {
                     RESPONSE_INTERVAL
                 };
-                let at = published.not_before(interval, now);
-                published.due = Some(published.due.map_or(at, |due| due.min(at)));
-            } else if published.phase != Phase::Probing(0)
-                && proposed.is_some_and(|theirs| *theirs > published.addresses)
+                let at = state.not_before(interval, now);
+                state.due = Some(state.due.map_or(at, |due| due.min(at)));
+            } else if state.phase != Phase::Probing(0)
+                && proposed.is_some_and(|remote| *remote > state.addresses)
             {
                 // Of two hosts that probe at once, the one with the later records wins (section 8.2).
-                published.restart(now + RESPONSE_INTERVAL);
+                state.restart_probing(now + RESPONSE_INTERVAL);
             }
         }
     }
@@ -196,15 +196,15 @@ impl Responder {
         let [question] = &query.queries[..] else {
             return None;
         };
-        let published = self
+        let state = self
             .names
             .get(&records::key(&question.name))
-            .filter(|published| published.is_usable())?;
+            .filter(|state| state.is_usable())?;
 
         let mut reply = Message::response(query.metadata.id, OpCode::Query);
         reply.metadata.authoritative = true;
         reply.queries.push(question.clone());
-        for address in published.answers(question) {
+        for address in state.answers(question) {
             reply
                 .answers
                 .push(address_record(&question.name, LEGACY_TTL, address));
@@ -213,12 +213,12 @@ impl Responder {
     }
 }
 
-impl Published {
+impl NameState {
     fn is_usable(&self) -> bool {
         !matches!(self.phase, Phase::Probing(_))
     }
 
-    fn restart(&mut self, at: Instant) {
+    fn restart_probing(&mut self, at: Instant) {
         self.phase = Phase::Probing(0);
         self.due = Some(at);
     }
@@ -242,13 +242,13 @@ impl Published {
     }
 
     /// Whether another host has different addresses of a family that this name has too.
-    fn conflicts_with(&self, theirs: &Addresses) -> bool {
+    fn conflicts_with(&self, remote: &Addresses) -> bool {
         [IpAddr::is_ipv4, IpAddr::is_ipv6]
             .into_iter()
             .any(|is_of_family| {
-                let own: Vec<IpAddr> = self.addresses.iter().copied().filter(is_of_family).collect();
-                let theirs: Vec<IpAddr> = theirs.iter().copied().filter(is_of_family).collect();
-                !own.is_empty() && !theirs.is_empty() && own != theirs
+                let local: Vec<IpAddr> = self.addresses.iter().copied().filter(is_of_family).collect();
+                let remote: Vec<IpAddr> = remote.iter().copied().filter(is_of_family).collect();
+                !local.is_empty() && !remote.is_empty() && local != remote
             })
     }
 
@@ -322,12 +322,12 @@ impl Published {
 }
 
 fn is_queried(question: &Query, address: IpAddr) -> bool {
-    let own = if address.is_ipv4() {
+    let local = if address.is_ipv4() {
         RecordType::A
     } else {
         RecordType::AAAA
     };
-    [own, RecordType::ANY].contains(&question.query_type)
+    [local, RecordType::ANY].contains(&question.query_type)
 }
 
 /// The addresses by name, of the records with at least this TTL.
@@ -358,7 +358,12 @@ mod tests {
     }
 
     /// Runs responders on one link, through the wire format. Returns the number of messages.
-    fn run(responders: &mut [Responder], now: &mut Instant, seconds: u32, noise: Option<&Message>) -> usize {
+    fn run(
+        responders: &mut [Responder],
+        now: &mut Instant,
+        seconds: u32,
+        injected: Option<&Message>,
+    ) -> usize {
         let mut count = 0;
         for _ in 0..seconds * 100 {
             *now += Duration::from_millis(10);
@@ -367,7 +372,7 @@ mod tests {
                 .flat_map(|responder| responder.poll(*now))
                 .collect();
             count += sent.len();
-            for message in sent.iter().chain(noise) {
+            for message in sent.iter().chain(injected) {
                 let message = Message::from_vec(&message.to_vec().unwrap()).unwrap();
                 for responder in &mut *responders {
                     responder.receive(&message, ([10, 0, 0, 99], PORT).into(), *now);
@@ -400,6 +405,7 @@ mod tests {
         let mut now = Instant::now();
         let mut link = vec![responder(1, now)];
         run(&mut link, &mut now, 3, None);
+
         link.extend([responder(2, now), responder(1, now)]);
         run(&mut link, &mut now, 30, None);
         assert_eq!(
@@ -432,6 +438,7 @@ mod tests {
             .queries
             .push(Query::query(records::name(NAME), RecordType::A));
         assert_eq!(run(&mut link, &mut now, 10, Some(&query)), 10);
+
         run(&mut link, &mut now, 2, None);
         query
             .answers

@@ -23,7 +23,7 @@ const HOP_LIMIT: u32 = 255;
 /// The maximum length of a message (RFC 6762, section 17).
 const LENGTH_MAX: usize = 9000;
 
-pub(super) struct Received {
+pub(super) struct ReceivedMessage {
     pub(super) message: Message,
     pub(super) link_index: u32,
     pub(super) from: SocketAddr,
@@ -38,7 +38,7 @@ pub(super) struct Sockets {
 
 impl Sockets {
     /// Joins the groups of both address families. One is enough, because the link may lack the other.
-    pub(super) fn open(index: u32, name: &str, received: &mpsc::Sender<Received>) -> io::Result<Self> {
+    pub(super) fn open(index: u32, name: &str, received: &mpsc::Sender<ReceivedMessage>) -> io::Result<Self> {
         let groups = [
             SocketAddr::from((GROUP_V4, PORT)),
             SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
@@ -92,7 +92,7 @@ fn join(group: SocketAddr, index: u32, name: &str) -> io::Result<UdpSocket> {
 }
 
 /// Forwards the messages of a socket to the queue. While the queue is full, the kernel drops packets.
-async fn read(socket: Arc<UdpSocket>, link_index: u32, queue: mpsc::Sender<Received>) {
+async fn read(socket: Arc<UdpSocket>, link_index: u32, queue: mpsc::Sender<ReceivedMessage>) {
     let mut buffer = vec![0; LENGTH_MAX];
     loop {
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
@@ -103,7 +103,7 @@ async fn read(socket: Arc<UdpSocket>, link_index: u32, queue: mpsc::Sender<Recei
             continue;
         };
 
-        let received = Received {
+        let received = ReceivedMessage {
             message,
             link_index,
             from,

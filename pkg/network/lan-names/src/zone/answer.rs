@@ -33,9 +33,9 @@ pub(crate) fn is_within(name: &str, apex: &str) -> bool {
 
 fn existing_names(apex: &str, names: &Names) -> BTreeMap<String, BTreeSet<IpAddr>> {
     let mut all = BTreeMap::from([(apex.to_string(), BTreeSet::new())]);
-    let held = names.entries.keys().chain(&names.without_addresses);
+    let claimed = names.entries.keys().chain(&names.without_addresses);
 
-    for name in held.filter(|name| is_within(name, apex)) {
+    for name in claimed.filter(|name| is_within(name, apex)) {
         for existing in ancestors(name).take_while(|ancestor| *ancestor != apex) {
             all.entry(existing.to_string()).or_default();
         }
@@ -148,15 +148,31 @@ mod tests {
     use super::*;
     use crate::view::{Entry, Owner};
 
-    #[test]
-    fn names_exist_as_in_a_zone_file() {
-        let entry = |count: u8| Entry {
-            addresses: (1..=count).map(|last| [10, 0, 0, last].into()).collect(),
+    fn entry(address_count: u8) -> Entry {
+        Entry {
+            addresses: (1..=address_count).map(|last| [10, 0, 0, last].into()).collect(),
             owner: Owner {
                 kind: "Ingress",
                 key: String::new(),
             },
-        };
+        }
+    }
+
+    /// Sends a query for A records over UDP, and returns the reply.
+    fn query(zone: &Zone, name: &str) -> Message {
+        let mut query = Message::query();
+        query
+            .queries
+            .push(Query::query(records::name(name), RecordType::A));
+
+        let bytes = zone.respond(&query.to_vec().unwrap(), true).unwrap();
+        let reply = Message::from_vec(&bytes).unwrap();
+        assert!(!reply.metadata.recursion_available);
+        reply
+    }
+
+    #[test]
+    fn names_exist_as_in_a_zone_file() {
         let entries = [
             ("a.b.lab.test", 1),
             ("*.apps.lab.test", 2),
@@ -170,34 +186,25 @@ mod tests {
             without_addresses: vec!["idle.apps.lab.test".to_string()],
             ..Names::default()
         };
-        let ask = |zone: &Zone, name: &str| {
-            let mut query = Message::query();
-            query
-                .queries
-                .push(Query::query(records::name(name), RecordType::A));
-            let reply = Message::from_vec(&zone.respond(&query.to_vec().unwrap(), true).unwrap()).unwrap();
-            assert!(!reply.metadata.recursion_available);
-            (
-                reply.metadata.response_code,
-                reply.answers.len(),
-                reply.metadata.truncation,
-            )
-        };
-
         let zone = Zone::new("lab.test", Some(&names));
-        assert_eq!(ask(&zone, "A.b.lab.test"), (ResponseCode::NoError, 1, false));
-        assert_eq!(ask(&zone, "b.lab.test"), (ResponseCode::NoError, 0, false));
-        assert_eq!(ask(&zone, "c.b.lab.test"), (ResponseCode::NXDomain, 0, false));
-        assert_eq!(ask(&zone, "x.y.apps.lab.test"), (ResponseCode::NoError, 2, false));
-        assert_eq!(
-            ask(&zone, "idle.apps.lab.test"),
-            (ResponseCode::NoError, 0, false)
-        );
-        assert_eq!(ask(&zone, "big.lab.test"), (ResponseCode::NoError, 0, true));
-        assert_eq!(ask(&zone, "other.test"), (ResponseCode::Refused, 0, false));
-        assert_eq!(
-            ask(&Zone::new("lab.test", None), "a.b.lab.test").0,
-            ResponseCode::ServFail
-        );
+
+        for (name, rcode, answer_count, is_truncated) in [
+            ("A.b.lab.test", ResponseCode::NoError, 1, false),
+            ("b.lab.test", ResponseCode::NoError, 0, false),
+            ("c.b.lab.test", ResponseCode::NXDomain, 0, false),
+            ("x.y.apps.lab.test", ResponseCode::NoError, 2, false),
+            ("idle.apps.lab.test", ResponseCode::NoError, 0, false),
+            ("big.lab.test", ResponseCode::NoError, 0, true),
+            ("other.test", ResponseCode::Refused, 0, false),
+        ] {
+            let reply = query(&zone, name);
+            assert_eq!(reply.metadata.response_code, rcode, "{name}");
+            assert_eq!(reply.answers.len(), answer_count, "{name}");
+            assert_eq!(reply.metadata.truncation, is_truncated, "{name}");
+        }
+
+        let unsynced = Zone::new("lab.test", None);
+        let reply = query(&unsynced, "a.b.lab.test");
+        assert_eq!(reply.metadata.response_code, ResponseCode::ServFail);
     }
 }

@@ -67,7 +67,7 @@ pub(crate) async fn run(
         };
 
         let zone = Zone::new(&apex, Some(&names));
-        let error = server.serve(zone, &names.own).await.err();
+        let error = server.serve(zone, &names.node_addresses).await.err();
         retry = error
             .as_ref()
             .map(|error| backoff.failed("cannot serve the LAN zone, retrying", &error.to_string()));

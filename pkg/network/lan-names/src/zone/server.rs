@@ -28,12 +28,12 @@ const ERROR_DELAY: Duration = Duration::from_millis(100);
 
 /// The sockets by address. Each address is bound separately, because a wildcard socket may reply from the
 /// wrong source address.
-type Bound = BTreeMap<IpAddr, Arc<Sockets>>;
+type SocketsByAddress = BTreeMap<IpAddr, Arc<Sockets>>;
 
 pub(crate) struct Server {
     handover: Handover,
     zone: watch::Sender<Zone>,
-    bound: watch::Sender<Bound>,
+    bound: watch::Sender<SocketsByAddress>,
     has_started: bool,
 }
 
@@ -114,7 +114,7 @@ fn open(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Sockets> {
 }
 
 /// Serves the bound sockets until they are released, and then completes the open connections.
-async fn run(handover: Handover, mut bound: watch::Receiver<Bound>, zone: watch::Receiver<Zone>) {
+async fn run(handover: Handover, mut bound: watch::Receiver<SocketsByAddress>, zone: watch::Receiver<Zone>) {
     let mut tasks = JoinSet::new();
     let mut is_released = false;
     while !is_released {
