@@ -20,6 +20,13 @@ pub(crate) struct Macs {
     pub(crate) source: Mac,
 }
 
+/// The addresses of the outer IP header of a VXLAN packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Tunnel {
+    pub(crate) source: Ipv4Addr,
+    pub(crate) destination: Ipv4Addr,
+}
+
 /// A packet that left the node by the normal path and made its flow reach the threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Observation {
@@ -35,8 +42,8 @@ pub(crate) struct Observation {
 pub(crate) struct Ingress {
     pub(crate) link: u32,
     pub(crate) macs: Macs,
-    /// The peer's address and this node's, if the cache may decapsulate the packets itself.
-    pub(crate) tunnel: Option<(Ipv4Addr, Ipv4Addr)>,
+    /// The outer addresses, if the cache may decapsulate the packets itself.
+    pub(crate) tunnel: Option<Tunnel>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,11 +156,11 @@ impl Frame {
         self.macs_at(Self::INNER)
     }
 
-    /// Source and destination of the outer IP header.
-    pub(crate) fn tunnel(&self) -> (Ipv4Addr, Ipv4Addr) {
-        let source = field::<4>(&self.0, Self::ADDRESSES);
-        let destination = field::<4>(&self.0, Self::ADDRESSES + 4);
-        (source.into(), destination.into())
+    pub(crate) fn tunnel(&self) -> Tunnel {
+        Tunnel {
+            source: field::<4>(&self.0, Self::ADDRESSES).into(),
+            destination: field::<4>(&self.0, Self::ADDRESSES + 4).into(),
+        }
     }
 
     fn macs_at(&self, offset: usize) -> Macs {
@@ -162,20 +169,30 @@ impl Frame {
             source: field(&self.0, offset + 6),
         }
     }
+}
 
-    #[cfg(test)]
-    pub(crate) fn of(macs: Macs, tunnel: Option<((Ipv4Addr, Ipv4Addr), Macs)>) -> Self {
-        let mut bytes = [0; 68];
-        let mut write = |offset: usize, parts: [&[u8]; 2]| {
-            let both = parts.concat();
-            bytes[offset..offset + both.len()].copy_from_slice(&both);
-        };
-        write(Self::ETHERNET, [&macs.destination, &macs.source]);
-        if let Some(((source, destination), inner)) = tunnel {
-            write(Self::ADDRESSES, [&source.octets(), &destination.octets()]);
-            write(Self::INNER, [&inner.destination, &inner.source]);
-        }
-        Self(bytes)
+#[cfg(test)]
+impl Frame {
+    pub(crate) fn plain(macs: Macs) -> Self {
+        let mut frame = Self([0; 68]);
+        frame.write_pair(Self::ETHERNET, &macs.destination, &macs.source);
+        frame
+    }
+
+    pub(crate) fn encapsulated(outer: Macs, tunnel: Tunnel, inner: Macs) -> Self {
+        let mut frame = Self::plain(outer);
+        frame.write_pair(
+            Self::ADDRESSES,
+            &tunnel.source.octets(),
+            &tunnel.destination.octets(),
+        );
+        frame.write_pair(Self::INNER, &inner.destination, &inner.source);
+        frame
+    }
+
+    fn write_pair(&mut self, offset: usize, first: &[u8], second: &[u8]) {
+        let both = [first, second].concat();
+        self.0[offset..offset + both.len()].copy_from_slice(&both);
     }
 }
 
@@ -203,8 +220,10 @@ impl Flow {
             Exit::Link => (1, observed.link),
             Exit::Encapsulated => (2, observed.link),
         };
-        let none = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::UNSPECIFIED);
-        let (peer, local) = ingress.tunnel.unwrap_or(none);
+        let tunnel = ingress.tunnel.unwrap_or(Tunnel {
+            source: Ipv4Addr::UNSPECIFIED,
+            destination: Ipv4Addr::UNSPECIFIED,
+        });
 
         join(&[
             &[0; Self::EXIT],
@@ -212,8 +231,8 @@ impl Flow {
             &ingress.link.to_ne_bytes(),
             &out_link.to_ne_bytes(),
             &observed.link.to_ne_bytes(),
-            &peer.octets(),
-            &local.octets(),
+            &tunnel.source.octets(),
+            &tunnel.destination.octets(),
             &ingress.macs.destination,
             &ingress.macs.source,
             &encode_tuple(&observed.tuple),

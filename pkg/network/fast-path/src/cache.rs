@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::Config;
 use crate::abi::{Exit, Flow, Observation, Usage};
 use crate::epoch::Epoch;
-use crate::plan::{self, Connection, Encapsulation, Ends, Renewal};
+use crate::plan::{self, Connection, Encapsulation, Locations, Renewal};
 use crate::programs::{self, Observations, Program, Programs};
 use crate::view::{Links, Locator};
 
@@ -37,11 +37,11 @@ pub(crate) struct Cache {
     links: Links,
     /// The ruleset generation at the last renewal.
     generation: u32,
-    own_headers: OwnHeaders,
+    encapsulation_scope: EncapsulationScope,
     /// Requests another self-test.
     retest: Arc<Notify>,
     /// The flows, by the tuple of their arriving packets.
-    flows: HashMap<Tuple, Cached>,
+    flows: HashMap<Tuple, FlowEntry>,
     /// Maps the tuple of leaving packets to that of arriving packets.
     exits: HashMap<Tuple, Tuple>,
     /// Open TCP connections that have left the cache, by their original tuple.
@@ -50,17 +50,17 @@ pub(crate) struct Cache {
 
 /// The flows whose VXLAN header the cache may write itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OwnHeaders {
+pub(crate) enum EncapsulationScope {
     Untested,
     /// Only the flows from the self-test's socket.
     Testing(SocketAddr),
     All,
 }
 
-pub(crate) struct Cached {
+pub(crate) struct FlowEntry {
     pub(crate) flow: Flow,
     pub(crate) connection: Connection,
-    ends: Ends,
+    locations: Locations,
     usage: Usage,
     last_used: Instant,
     /// Whether the last renewal found a shortened conntrack timeout, and left it.
@@ -73,7 +73,7 @@ pub(crate) struct Cached {
 struct PlannedFlow {
     flow: Flow,
     entry: Entry,
-    ends: Ends,
+    locations: Locations,
 }
 
 impl Cache {
@@ -94,17 +94,17 @@ impl Cache {
             epoch,
             links: Links::default(),
             generation: 0,
-            own_headers: OwnHeaders::Untested,
+            encapsulation_scope: EncapsulationScope::Untested,
             retest,
             flows: HashMap::new(),
             exits: HashMap::new(),
             evicted: HashSet::new(),
         };
-        cache.relocate()?;
+        cache.refresh_locations()?;
         Ok((cache, observations))
     }
 
-    pub(crate) fn flows(&self) -> impl ExactSizeIterator<Item = &Cached> {
+    pub(crate) fn flows(&self) -> impl ExactSizeIterator<Item = &FlowEntry> {
         self.flows.values()
     }
 
@@ -125,7 +125,7 @@ impl Cache {
     }
 
     /// The traffic of a flow that the cache has encapsulated itself.
-    pub(crate) fn encapsulated(&self, tuple: &Tuple) -> Usage {
+    pub(crate) fn encapsulated_usage(&self, tuple: &Tuple) -> Usage {
         match self.flows.get(tuple) {
             Some(cached) if cached.flow.exit == Exit::Encapsulated => self.usage(tuple),
             _ => Usage::default(),
@@ -135,12 +135,12 @@ impl Cache {
     /// Whether the location of any flow depends on the neighbour entry of an address.
     pub(crate) fn uses_neighbour(&self, address: IpAddr) -> bool {
         self.flows()
-            .flat_map(|cached| [&cached.ends.from, &cached.ends.to])
+            .flat_map(|cached| [&cached.locations.from, &cached.locations.to])
             .any(|end| end.neighbours().any(|neighbour| neighbour == address))
     }
 
-    pub(crate) fn set_own_headers(&mut self, own_headers: OwnHeaders) {
-        self.own_headers = own_headers;
+    pub(crate) fn set_encapsulation_scope(&mut self, encapsulation_scope: EncapsulationScope) {
+        self.encapsulation_scope = encapsulation_scope;
         if let Some((vxlan, _)) = &self.links.vxlan
             && !self.observes_vxlan()
         {
@@ -148,25 +148,27 @@ impl Cache {
                 .retain(|link, program| (link, program) != (vxlan.index, Program::Observe));
         }
 
-        self.remove_where(|cached| cached.flow.exit == Exit::Link && own_headers.allow(&cached.flow.tuple));
+        self.remove_where(|cached| {
+            cached.flow.exit == Exit::Link && encapsulation_scope.includes(&cached.flow.tuple)
+        });
     }
 
     /// Whether flows may leave through the VXLAN link. Otherwise its packets are observed only once they are
     /// encapsulated.
     fn observes_vxlan(&self) -> bool {
-        self.own_headers != OwnHeaders::All || self.links.encapsulating().is_none()
+        self.encapsulation_scope != EncapsulationScope::All || self.links.offloadable_vxlan().is_none()
     }
 
-    pub(crate) fn forget_link(&mut self, index: u32) {
+    pub(crate) fn detach_from_link(&mut self, index: u32) {
         self.programs.retain(|link, _| link != index);
     }
 
     /// Reads links and locations again, and removes the flows whose ends have moved.
-    pub(crate) fn relocate(&mut self) -> Result<()> {
+    pub(crate) fn refresh_locations(&mut self) -> Result<()> {
         let links = Links::read(&mut self.rt, &self.underlay)?;
         if links.underlay != self.links.underlay {
             // The new underlay may have another driver, or be on another network.
-            self.own_headers = OwnHeaders::Untested;
+            self.encapsulation_scope = EncapsulationScope::Untested;
             self.retest.notify_one();
         }
 
@@ -195,7 +197,7 @@ impl Cache {
         let mut locator = Locator::new(&mut self.rt, &self.links, &self.pods);
         let mut moved = HashSet::new();
         for (tuple, cached) in &self.flows {
-            if ends(&mut locator, tuple, &cached.flow.observed)? != Some(cached.ends) {
+            if locate_flow(&mut locator, tuple, &cached.flow.observed)? != Some(cached.locations) {
                 moved.insert(*tuple);
             }
         }
@@ -215,38 +217,47 @@ impl Cache {
                 continue;
             };
             let connection = Connection::of(&entry);
-            let Some(tuple) = connection.arriving(observed) else {
+            let Some(tuple) = connection.ingress_tuple(observed) else {
                 continue;
             };
-            let Some(ends) = ends(&mut locator, &tuple, observed)? else {
+            let Some(locations) = locate_flow(&mut locator, &tuple, observed)? else {
                 continue;
             };
 
-            let encapsulation = if self.own_headers.allow(&tuple) {
+            let encapsulation = if self.encapsulation_scope.includes(&tuple) {
                 Encapsulation::ByCache
             } else {
                 Encapsulation::ByLink
             };
-            if let Some(flow) = plan::flow(observed, &connection, &ends, &self.links, encapsulation) {
-                planned.push(PlannedFlow { flow, entry, ends });
+            if let Some(flow) = plan::flow(observed, &connection, &locations, &self.links, encapsulation) {
+                planned.push(PlannedFlow {
+                    flow,
+                    entry,
+                    locations,
+                });
             }
         }
 
         let mut added = 0;
-        for PlannedFlow { flow, entry, ends } in planned {
-            if self.insert(flow, &entry, ends)? {
+        for PlannedFlow {
+            flow,
+            entry,
+            locations,
+        } in planned
+        {
+            if self.insert(flow, &entry, locations)? {
                 added += 1;
             }
         }
         Ok(added)
     }
 
-    fn insert(&mut self, flow: Flow, entry: &Entry, ends: Ends) -> Result<bool> {
+    fn insert(&mut self, flow: Flow, entry: &Entry, locations: Locations) -> Result<bool> {
         // Each CPU counts packets separately, so a flow may be reported more than once.
         if let Some(cached) = self.flows.get(&flow.tuple)
             && cached.flow.observed.tuple == flow.observed.tuple
             && cached.flow.exit == flow.exit
-            && cached.ends == ends
+            && cached.locations == locations
         {
             return Ok(false);
         }
@@ -276,10 +287,10 @@ impl Cache {
         }
         self.programs.insert(&flow)?;
 
-        let cached = Cached {
+        let cached = FlowEntry {
             flow,
             connection: Connection::of(entry),
-            ends,
+            locations,
             usage: Usage::default(),
             last_used: Instant::now(),
             is_refresh_deferred: false,
@@ -337,7 +348,7 @@ impl Cache {
                     };
                     offload::update(&mut self.conntrack, &entry, seconds)?;
                     cached.last_used = now;
-                    cached.count(usage);
+                    cached.record_usage(usage);
                 }
                 (Renewal::Keep, _) => {}
                 _ => expired.push(*tuple),
@@ -372,7 +383,7 @@ impl Cache {
         Ok(())
     }
 
-    pub(crate) fn remove_where(&mut self, is_removed: impl Fn(&Cached) -> bool) {
+    pub(crate) fn remove_where(&mut self, is_removed: impl Fn(&FlowEntry) -> bool) {
         let removed: Vec<Tuple> = self
             .flows()
             .filter(|cached| is_removed(cached))
@@ -389,7 +400,7 @@ impl Cache {
             return;
         };
 
-        cached.count(self.usage(tuple));
+        cached.record_usage(self.usage(tuple));
         self.exits.remove(&cached.flow.observed.tuple);
         self.exits.shrink_if_sparse();
         self.flows.shrink_if_sparse();
@@ -423,14 +434,14 @@ impl Drop for Cache {
     }
 }
 
-impl OwnHeaders {
-    fn allow(self, flow: &Tuple) -> bool {
+impl EncapsulationScope {
+    fn includes(self, flow: &Tuple) -> bool {
         self == Self::All || self == Self::Testing(flow.source)
     }
 }
 
-impl Cached {
-    fn count(&mut self, usage: Usage) {
+impl FlowEntry {
+    fn record_usage(&mut self, usage: Usage) {
         let before = std::mem::replace(&mut self.usage, usage);
         metrics::counter!("svcnet_fast_path_packets_total")
             .increment(usage.packets.saturating_sub(before.packets));
@@ -438,8 +449,12 @@ impl Cached {
     }
 }
 
-fn ends(locator: &mut Locator<'_>, arriving: &Tuple, observed: &Observation) -> Result<Option<Ends>> {
-    let from = locator.locate(arriving.source.ip())?;
+fn locate_flow(
+    locator: &mut Locator<'_>,
+    ingress_tuple: &Tuple,
+    observed: &Observation,
+) -> Result<Option<Locations>> {
+    let from = locator.locate(ingress_tuple.source.ip())?;
     let to = locator.locate(observed.tuple.destination.ip())?;
-    Ok(from.zip(to).map(|(from, to)| Ends { from, to }))
+    Ok(from.zip(to).map(|(from, to)| Locations { from, to }))
 }

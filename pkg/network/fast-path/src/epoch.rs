@@ -38,28 +38,28 @@ impl Epoch {
 
     /// Returns all flows to the normal path until they are verified again.
     pub(crate) fn advance(&self) {
-        self.change(|state| state.epoch += 1);
+        self.update(|state| state.epoch += 1);
     }
 
     pub(crate) fn renew(&self) {
         let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Duration::ZERO, Duration::from);
-        self.change(|state| state.expires_ns = (now + LEASE).as_nanos().try_into().unwrap_or(0));
+        self.update(|state| state.expires_ns = (now + LEASE).as_nanos().try_into().unwrap_or(0));
     }
 
     /// Makes the programs skip their lookups.
     pub(crate) fn expire(&self) {
-        self.change(|state| state.expires_ns = 0);
+        self.update(|state| state.expires_ns = 0);
     }
 
     pub(crate) fn set_links(&self, links: &Links) {
-        self.change(|state| {
+        self.update(|state| {
             state.underlay = links.underlay.map_or(0, |underlay| underlay.index);
             state.vni = links.vxlan.as_ref().map_or(0, |(_, vxlan)| vxlan.vni);
             state.vxlan_port = links.vxlan.as_ref().map_or(0, |(_, vxlan)| vxlan.port);
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut State)) {
         let Inner { state, map } = &mut *self.0.lock();
         change(state);
         // Writing an array allocates nothing. If it fails regardless, the lease expires.

@@ -52,7 +52,7 @@ impl Program {
         }
     }
 
-    fn of(self, ebpf: &mut Ebpf) -> Result<&mut SchedClassifier> {
+    fn classifier(self, ebpf: &mut Ebpf) -> Result<&mut SchedClassifier> {
         Ok(ebpf
             .program_mut(self.name())
             .with_context(|| format!("no program {}", self.name()))?
@@ -74,7 +74,7 @@ impl Programs {
 
         for program in [Program::Forward, Program::Observe] {
             program
-                .of(&mut ebpf)?
+                .classifier(&mut ebpf)?
                 .load()
                 .with_context(|| format!("load the eBPF program {}", program.name()))?;
         }
@@ -133,7 +133,7 @@ impl Programs {
             Program::Observe => TcAttachType::Egress,
         };
 
-        let classifier = program.of(&mut self.ebpf)?;
+        let classifier = program.classifier(&mut self.ebpf)?;
         let id = classifier
             .attach_with_options(name, direction, options)
             .with_context(|| format!("attach {} to {name}", program.name()))?;
@@ -150,14 +150,14 @@ impl Programs {
     /// Inserts a flow that cannot be verified yet. The programs already record when its connection closes.
     pub(crate) fn insert(&mut self, flow: &Flow) -> Result<(), MapError> {
         self.flows.insert(encode_tuple(&flow.tuple), flow.encode(), 0)?;
-        self.count(flow, 1)
+        self.adjust_port_count(flow, 1)
     }
 
     /// Lets the next packet on the normal path verify an inserted flow.
     pub(crate) fn enable(&mut self, flow: &Flow) -> Result<(), MapError> {
-        let leaving = encode_tuple(&flow.observed.tuple);
-        let arriving = encode_tuple(&flow.tuple);
-        self.exits.insert(leaving, arriving, 0)
+        let egress_tuple = encode_tuple(&flow.observed.tuple);
+        let ingress_tuple = encode_tuple(&flow.tuple);
+        self.exits.insert(egress_tuple, ingress_tuple, 0)
     }
 
     pub(crate) fn remove(&mut self, flow: &Flow) {
@@ -165,10 +165,10 @@ impl Programs {
         _ = self.flows.remove(&encode_tuple(&flow.tuple));
         _ = self.exits.remove(&encode_tuple(&flow.observed.tuple));
         // A count that is too high only costs speed.
-        _ = self.count(flow, -1);
+        _ = self.adjust_port_count(flow, -1);
     }
 
-    fn count(&mut self, flow: &Flow, change: i32) -> Result<(), MapError> {
+    fn adjust_port_count(&mut self, flow: &Flow, change: i32) -> Result<(), MapError> {
         let slot = port_slot(&flow.tuple);
         let count = self.ports.get(&slot, 0)?;
         self.ports.set(slot, count.saturating_add_signed(change), 0)

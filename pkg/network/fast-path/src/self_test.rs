@@ -16,7 +16,7 @@ use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::{Rtnl, tcp};
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::OwnHeaders;
+use crate::cache::EncapsulationScope;
 use crate::worker::SharedCache;
 
 /// The default port of `--healthz-bind-address`.
@@ -43,6 +43,12 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
+/// The result of a conclusive attempt.
+enum Verdict {
+    Passed,
+    Failed(&'static str),
+}
+
 /// Blocks for up to several seconds.
 pub(crate) fn run(cache: &SharedCache, source: &ProbeSource, shutdown: &CancellationToken) -> Outcome {
     let peers = match peers(cache, source) {
@@ -57,8 +63,8 @@ pub(crate) fn run(cache: &SharedCache, source: &ProbeSource, shutdown: &Cancella
                 return Outcome::NoPeer;
             }
             outcome = match attempt(cache, source, peer) {
-                Ok(Ok(())) => Outcome::Passed(peer.ip()),
-                Ok(Err(error)) => {
+                Ok(Verdict::Passed) => Outcome::Passed(peer.ip()),
+                Ok(Verdict::Failed(error)) => {
                     Outcome::Failed(format!("{peer} is reachable by the normal path, but {error}"))
                 }
                 Err(error) => Outcome::Inconclusive(format!("{peer}: {error:#}")),
@@ -72,17 +78,17 @@ pub(crate) fn run(cache: &SharedCache, source: &ProbeSource, shutdown: &Cancella
         }
     }
 
-    let own_headers = match outcome {
-        Outcome::Passed(_) => OwnHeaders::All,
-        _ => OwnHeaders::Untested,
+    let encapsulation_scope = match outcome {
+        Outcome::Passed(_) => EncapsulationScope::All,
+        _ => EncapsulationScope::Untested,
     };
-    cache.with(|cache| cache.set_own_headers(own_headers));
+    cache.with(|cache| cache.set_encapsulation_scope(encapsulation_scope));
     outcome
 }
 
 /// The addresses of some other nodes' VXLAN links.
 fn peers(cache: &SharedCache, source: &ProbeSource) -> Result<Vec<IpAddr>> {
-    let Some(vxlan) = cache.with(|cache| cache.links().encapsulating()).flatten() else {
+    let Some(vxlan) = cache.with(|cache| cache.links().offloadable_vxlan()).flatten() else {
         return Ok(Vec::new());
     };
     let Some(own) = source.addresses().first() else {
@@ -98,8 +104,8 @@ fn peers(cache: &SharedCache, source: &ProbeSource) -> Result<Vec<IpAddr>> {
         .collect())
 }
 
-/// The outer error means that the attempt says nothing about the cache.
-fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Result<Result<(), &'static str>> {
+/// Tests one connection to a peer. An error means that the attempt is inconclusive.
+fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Result<Verdict> {
     let mut stream = source.run(|| TcpStream::connect_timeout(&peer, TIMEOUT))??;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -113,7 +119,7 @@ fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Resul
     stream.write_all(REQUEST_START)?;
     complete_request(&mut stream, PADDING).context("no response by the normal path")?;
 
-    cache.with(|cache| cache.set_own_headers(OwnHeaders::Testing(tuple.source)));
+    cache.with(|cache| cache.set_encapsulation_scope(EncapsulationScope::Testing(tuple.source)));
     stream.write_all(REQUEST_START)?;
     for _ in 0..BYTES_MAX {
         if encapsulated_bytes(cache, &tuple) > 0 {
@@ -126,31 +132,33 @@ fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Resul
         bail!("the test connection was not cached");
     }
     if complete_request(&mut stream, 0).is_err() {
-        return Ok(Err("small packets from the cache do not arrive"));
+        return Ok(Verdict::Failed("small packets from the cache do not arrive"));
     }
 
     let before = encapsulated_bytes(cache, &tuple);
     let retransmitted = tcp::retransmitted_segments(&stream)?;
     for _ in 0..REQUESTS {
         if stream.write_all(REQUEST_START).is_err() || complete_request(&mut stream, PADDING).is_err() {
-            return Ok(Err("large packets from the cache do not arrive"));
+            return Ok(Verdict::Failed("large packets from the cache do not arrive"));
         }
     }
 
     // TCP recovers from broken segmentation by retransmitting single segments, nearly all of them.
     let full_segments = REQUESTS * PADDING / tcp::segment_size(&stream)?.max(1) as usize;
     if (tcp::retransmitted_segments(&stream)? - retransmitted) as usize > full_segments / 2 {
-        return Ok(Err("most large packets from the cache are retransmitted"));
+        return Ok(Verdict::Failed(
+            "most large packets from the cache are retransmitted",
+        ));
     }
     if encapsulated_bytes(cache, &tuple).saturating_sub(before) < PADDING as u64 {
         bail!("the test connection left the cache");
     }
-    Ok(Ok(()))
+    Ok(Verdict::Passed)
 }
 
 fn encapsulated_bytes(cache: &SharedCache, tuple: &Tuple) -> u64 {
     cache
-        .with(|cache| cache.encapsulated(tuple).bytes)
+        .with(|cache| cache.encapsulated_usage(tuple).bytes)
         .unwrap_or_default()
 }
 

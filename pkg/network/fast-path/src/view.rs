@@ -81,7 +81,7 @@ impl Interface {
 
 impl Links {
     /// The VXLAN link, if the cache can do its encapsulation.
-    pub(crate) fn encapsulating(&self) -> Option<Interface> {
+    pub(crate) fn offloadable_vxlan(&self) -> Option<Interface> {
         match &self.vxlan {
             Some((interface, vxlan)) if self.underlay.is_some() && vxlan.local?.is_ipv4() => Some(*interface),
             _ => None,
@@ -119,7 +119,7 @@ pub(crate) struct Locator<'a> {
     rt: &'a mut Rtnl,
     links: &'a Links,
     pods: &'a [IpNet],
-    known: HashMap<IpAddr, Option<Location>>,
+    cache: HashMap<IpAddr, Option<Location>>,
 }
 
 impl<'a> Locator<'a> {
@@ -128,21 +128,21 @@ impl<'a> Locator<'a> {
             rt,
             links,
             pods,
-            known: HashMap::new(),
+            cache: HashMap::new(),
         }
     }
 
     /// `None` for addresses whose packets must take the normal path.
     pub(crate) fn locate(&mut self, address: IpAddr) -> Result<Option<Location>, rt::Error> {
-        if let Some(known) = self.known.get(&address) {
-            return Ok(*known);
+        if let Some(cached) = self.cache.get(&address) {
+            return Ok(*cached);
         }
 
         let location = match self.read(address) {
             Err(error) if error.is_gone() => None,
             other => other?,
         };
-        self.known.insert(address, location);
+        self.cache.insert(address, location);
         Ok(location)
     }
 
@@ -206,7 +206,8 @@ impl<'a> Locator<'a> {
         Ok(mac.map(|mac| (hop.link, Neighbour { address, mac })))
     }
 
-    /// Whether a link leads into another namespace, without bandwidth limits or filters of other programs.
+    /// Whether a link is a veth into another namespace, without bandwidth limits or filters of other
+    /// programs.
     fn is_plain_pod_link(&mut self, index: u32) -> Result<bool, rt::Error> {
         let Some(link) = self.rt.link_at(index)? else {
             return Ok(false);

@@ -44,7 +44,7 @@ pub(crate) struct Worker {
 #[derive(Default)]
 struct Timers {
     renew: Option<Instant>,
-    relocate: Option<Instant>,
+    refresh_locations: Option<Instant>,
     restore: Option<Instant>,
     /// The end of the pause after a batch.
     admit: Option<Instant>,
@@ -87,7 +87,7 @@ impl Worker {
                 if result.is_err() {
                     // The links and routes that the flows depend on are now unknown.
                     cache.remove_where(|_| true);
-                    self.timers.relocate = Some(now + RETRY_DELAY);
+                    self.timers.refresh_locations = Some(now + RETRY_DELAY);
                     self.timers.admit = Some(now + RETRY_DELAY);
                 }
                 metrics::gauge!("svcnet_fast_path_flows").set(cache.flows().len() as f64);
@@ -99,7 +99,7 @@ impl Worker {
                     has_failed = true;
                     report(Some(format!("{error:#}")));
                 }
-                Ok(()) if has_failed && self.timers.relocate.is_none() => {
+                Ok(()) if has_failed && self.timers.refresh_locations.is_none() => {
                     has_failed = false;
                     report(None);
                 }
@@ -113,16 +113,19 @@ impl Worker {
     fn wait(&self, stop: &UnixStream) -> Result<bool> {
         let Timers {
             renew,
-            relocate,
+            refresh_locations,
             restore,
             admit,
         } = self.timers;
-        let next = [renew, relocate, restore, admit].into_iter().flatten().min();
+        let next = [renew, refresh_locations, restore, admit]
+            .into_iter()
+            .flatten()
+            .min();
         let timeout = match next {
             Some(next) => {
                 // `poll` rounds down to milliseconds.
-                let left = next.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
-                PollTimeout::try_from(left)?
+                let remaining = next.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
+                PollTimeout::try_from(remaining)?
             }
             None => PollTimeout::NONE,
         };
@@ -146,10 +149,10 @@ impl Worker {
 
         if has_changed {
             cache.epoch().advance();
-            timers.relocate.get_or_insert(now + RELOCATION_DELAY);
+            timers.refresh_locations.get_or_insert(now + RELOCATION_DELAY);
         }
-        if take_if_due(&mut timers.relocate, now) {
-            cache.relocate()?;
+        if take_if_due(&mut timers.refresh_locations, now) {
+            cache.refresh_locations()?;
         }
 
         timers.admit.take_if(|at| *at <= now);
@@ -196,7 +199,7 @@ fn affects_flows(cache: &mut Cache, notification: &Notification) -> bool {
     match notification {
         Notification::Event(Event::Neighbour(_, _, address, _)) => cache.uses_neighbour(*address),
         Notification::Event(Event::Link(ChangeKind::Deleted, link)) => {
-            cache.forget_link(link.index);
+            cache.detach_from_link(link.index);
             true
         }
         _ => true,

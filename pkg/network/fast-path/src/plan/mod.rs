@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use svcnet_netlink::conntrack::{Entry, Tuple};
 
-use crate::abi::{Exit, Flow, Ingress, Macs, Observation, Usage};
+use crate::abi::{Exit, Flow, Ingress, Macs, Observation, Tunnel, Usage};
 use crate::view::{Interface, Links, Location, Neighbour};
 
 /// A flow without packets leaves the cache after this time.
@@ -25,7 +25,7 @@ pub(crate) struct Connection {
 
 /// The locations of the sender and the receiver of a flow's packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ends {
+pub(crate) struct Locations {
     pub(crate) from: Location,
     pub(crate) to: Location,
 }
@@ -56,7 +56,7 @@ impl Connection {
 
     /// The tuple with which an observed packet arrived. A packet leaves with the inverse of the opposite
     /// direction's tuple.
-    pub(crate) fn arriving(&self, observed: &Observation) -> Option<Tuple> {
+    pub(crate) fn ingress_tuple(&self, observed: &Observation) -> Option<Tuple> {
         if !self.is_cacheable {
             None
         } else if self.reply.inverse() == observed.tuple {
@@ -73,18 +73,18 @@ impl Connection {
 pub(crate) fn flow(
     observed: &Observation,
     connection: &Connection,
-    ends: &Ends,
+    locations: &Locations,
     links: &Links,
     encapsulation: Encapsulation,
 ) -> Option<Flow> {
-    if !matches!(ends.from, Location::Pod { .. }) && !matches!(ends.to, Location::Pod { .. }) {
+    if !matches!(locations.from, Location::Pod { .. }) && !matches!(locations.to, Location::Pod { .. }) {
         return None;
     }
 
     Some(Flow {
-        tuple: connection.arriving(observed)?,
-        ingress: ingress(ends.from, links)?,
-        exit: exit(observed, ends.to, links, encapsulation)?,
+        tuple: connection.ingress_tuple(observed)?,
+        ingress: ingress(locations.from, links)?,
+        exit: exit(observed, locations.to, links, encapsulation)?,
         observed: *observed,
     })
 }
@@ -92,7 +92,7 @@ pub(crate) fn flow(
 /// Packets must arrive on the path by which replies leave. That keeps anti-spoofing and the guard on the VXLAN
 /// port in effect.
 fn ingress(from: Location, links: &Links) -> Option<Ingress> {
-    let (link, own, neighbour, tunnel) = match from {
+    let (link, interface, neighbour, tunnel) = match from {
         Location::Pod { link, neighbour } => (link, links.bridge?, neighbour, None),
         Location::Direct { .. } if links.is_underlay_filtered => return None,
         Location::Direct { neighbour } => {
@@ -107,7 +107,10 @@ fn ingress(from: Location, links: &Links) -> Option<Ingress> {
             let (vxlan, settings) = links.vxlan.as_ref()?;
             let tunnel = match (peer, settings.local, next_hop) {
                 (IpAddr::V4(peer), Some(IpAddr::V4(local)), Some(_)) if !links.is_underlay_filtered => {
-                    Some((peer, local))
+                    Some(Tunnel {
+                        source: peer,
+                        destination: local,
+                    })
                 }
                 _ => None,
             };
@@ -116,16 +119,16 @@ fn ingress(from: Location, links: &Links) -> Option<Ingress> {
     };
 
     let macs = Macs {
-        destination: own.mac,
+        destination: interface.mac,
         source: neighbour.mac,
     };
     Some(Ingress { link, macs, tunnel })
 }
 
-fn macs(own: &Interface, neighbour: Neighbour) -> Macs {
+fn macs(interface: &Interface, neighbour: Neighbour) -> Macs {
     Macs {
         destination: neighbour.mac,
-        source: own.mac,
+        source: interface.mac,
     }
 }
 
@@ -144,8 +147,7 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
             match next_hop {
                 Some(next_hop) if encapsulation == Encapsulation::ByCache && peer.is_ipv4() => {
                     let header = &observed.header;
-                    let (_, destination) = header.tunnel();
-                    if destination != peer || header.inner_macs() != macs(vxlan, neighbour) {
+                    if header.tunnel().destination != peer || header.inner_macs() != macs(vxlan, neighbour) {
                         return None;
                     }
                     (Exit::Encapsulated, links.underlay?, next_hop)
@@ -155,10 +157,10 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
         }
     };
 
-    let is_as_observed = observed.link == link.index
+    let matches_observation = observed.link == link.index
         && observed.header.macs() == macs(&link, neighbour)
         && observed.is_encapsulated == (exit == Exit::Encapsulated);
-    is_as_observed.then_some(exit)
+    matches_observation.then_some(exit)
 }
 
 /// Decides whether a flow stays in the cache. `connection` is `None` if conntrack no longer has it. `idle` is the
@@ -170,8 +172,8 @@ pub(crate) fn renewal(
     now: Usage,
     idle: Duration,
 ) -> Renewal {
-    let arriving = connection.and_then(|connection| connection.arriving(&flow.observed));
-    if arriving != Some(flow.tuple) || now.is_closing {
+    let ingress_tuple = connection.and_then(|connection| connection.ingress_tuple(&flow.observed));
+    if ingress_tuple != Some(flow.tuple) || now.is_closing {
         Renewal::Remove
     } else if now.packets != before.packets {
         Renewal::Refresh

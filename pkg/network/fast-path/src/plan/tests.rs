@@ -83,11 +83,15 @@ fn macs(from: Interface, to: u8) -> Macs {
 }
 
 fn request() -> Observation {
+    let tunnel = Tunnel {
+        source: NODE,
+        destination: PEER,
+    };
     Observation {
         tuple: connection().reply.inverse(),
         link: UNDERLAY.index,
         is_encapsulated: true,
-        header: Frame::of(macs(UNDERLAY, 40), Some(((NODE, PEER), macs(VXLAN, 30)))),
+        header: Frame::encapsulated(macs(UNDERLAY, 40), tunnel, macs(VXLAN, 30)),
     }
 }
 
@@ -96,12 +100,25 @@ fn reply() -> Observation {
         tuple: connection().original.inverse(),
         link: BRIDGE.index,
         is_encapsulated: false,
-        header: Frame::of(macs(BRIDGE, 20), None),
+        header: Frame::plain(macs(BRIDGE, 20)),
     }
 }
 
 fn plan(observed: &Observation, from: Location, to: Location, by: Encapsulation) -> Option<Flow> {
-    flow(observed, &connection(), &Ends { from, to }, &links(), by)
+    flow(observed, &connection(), &Locations { from, to }, &links(), by)
+}
+
+/// The exit of a packet from the local pod to the remote one.
+fn outbound_exit(observed: &Observation, by: Encapsulation) -> Option<Exit> {
+    plan(observed, pod(), remote(), by).map(|flow| flow.exit)
+}
+
+fn usage(packets: u64, is_closing: bool) -> Usage {
+    Usage {
+        packets,
+        bytes: 0,
+        is_closing,
+    }
 }
 
 #[test]
@@ -114,7 +131,13 @@ fn both_directions_of_a_service_connection_are_translated() {
     let reply = plan(&reply(), remote(), pod(), Encapsulation::ByCache).unwrap();
     assert_eq!(reply.tuple, connection().reply);
     assert_eq!(reply.ingress.link, VXLAN.index);
-    assert_eq!(reply.ingress.tunnel, Some((PEER, NODE)));
+    assert_eq!(
+        reply.ingress.tunnel,
+        Some(Tunnel {
+            source: PEER,
+            destination: NODE
+        })
+    );
     assert_eq!(reply.exit, Exit::Pod(20));
 }
 
@@ -123,12 +146,18 @@ fn only_one_of_the_two_observations_of_a_tunnelled_packet_counts() {
     let inner = Observation {
         link: VXLAN.index,
         is_encapsulated: false,
-        header: Frame::of(macs(VXLAN, 30), None),
+        header: Frame::plain(macs(VXLAN, 30)),
         ..request()
     };
-    let exits = |by| [request(), inner].map(|seen| plan(&seen, pod(), remote(), by).map(|flow| flow.exit));
-    assert_eq!(exits(Encapsulation::ByCache), [Some(Exit::Encapsulated), None]);
-    assert_eq!(exits(Encapsulation::ByLink), [None, Some(Exit::Link)]);
+
+    assert_eq!(
+        outbound_exit(&request(), Encapsulation::ByCache),
+        Some(Exit::Encapsulated)
+    );
+    assert_eq!(outbound_exit(&inner, Encapsulation::ByCache), None);
+
+    assert_eq!(outbound_exit(&request(), Encapsulation::ByLink), None);
+    assert_eq!(outbound_exit(&inner, Encapsulation::ByLink), Some(Exit::Link));
 }
 
 #[test]
@@ -140,6 +169,7 @@ fn filters_on_the_underlay_still_see_arriving_packets() {
     let direct = Location::Direct {
         neighbour: neighbour(40),
     };
+
     assert_eq!(ingress(remote(), &links).unwrap().tunnel, None);
     assert_eq!(ingress(direct, &links), None);
 }
@@ -152,13 +182,10 @@ fn transit_traffic_is_not_cached() {
 #[test]
 fn a_flow_lasts_as_long_as_its_connection_is_open_unchanged_and_in_use() {
     let flow = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
-    let (same, second) = (connection(), Duration::from_secs(1));
-    let usage = |packets, is_closing| Usage {
-        packets,
-        bytes: 0,
-        is_closing,
-    };
+    let same = connection();
+    let second = Duration::from_secs(1);
     let renew = |connection, now, idle| renewal(&flow, connection, usage(1, false), now, idle);
+
     assert_eq!(
         renew(Some(&same), usage(2, false), IDLE_TIMEOUT),
         Renewal::Refresh
@@ -167,10 +194,13 @@ fn a_flow_lasts_as_long_as_its_connection_is_open_unchanged_and_in_use() {
     assert_eq!(renew(Some(&same), usage(1, false), IDLE_TIMEOUT), Renewal::Remove);
     assert_eq!(renew(Some(&same), usage(2, true), second), Renewal::Remove);
 
-    let (mut closed, mut other_endpoint, mut direct) = (same, same, same);
+    let mut closed = same;
     closed.is_cacheable = false;
+    let mut other_endpoint = same;
     other_endpoint.reply.source.set_port(8081);
+    let mut direct = same;
     direct.original = same.reply.inverse();
+
     for connection in [None, Some(&closed), Some(&other_endpoint), Some(&direct)] {
         assert_eq!(renew(connection, usage(2, false), second), Renewal::Remove);
     }
