@@ -134,9 +134,9 @@ pub async fn keep_trying<T>(
 fn without_numbers(text: &str) -> String {
     let mut words = Vec::new();
     for word in text.split(is_separator).filter(|word| !word.is_empty()) {
-        let number = word.starts_with(|c: char| c.is_ascii_digit());
-        let address = word.contains("::") || word.matches(':').count() > 2;
-        words.push(if number || address { "#" } else { word });
+        let is_number = word.starts_with(|c: char| c.is_ascii_digit());
+        let is_address = word.contains("::") || word.matches(':').count() > 2;
+        words.push(if is_number || is_address { "#" } else { word });
     }
     words.join(" ")
 }
@@ -199,7 +199,8 @@ mod tests {
         let health = crate::Health::default();
         let component = health.component("start");
         let mut attempts = 0;
-        let tried = keep_trying(
+
+        let retried = keep_trying(
             "waiting for an address",
             &component,
             Backoff::default(),
@@ -211,7 +212,7 @@ mod tests {
                 Ok(attempts)
             },
         );
-        assert_eq!(tried.await, 3);
+        assert_eq!(retried.await, 3);
         assert_eq!(
             health.reason("start").as_deref(),
             Some("waiting for an address: there is none")
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn different_texts_do_not_flood_the_log() {
         let mut backoff = Backoff::default();
-        let all = (0..1000).filter(|n| backoff.should_log(&format!("request x{n} failed")));
-        assert_eq!(all.count(), REPORTED_MAX);
+        let logged = (0..1000).filter(|n| backoff.should_log(&format!("request x{n} failed")));
+        assert_eq!(logged.count(), REPORTED_MAX);
     }
 }

@@ -119,6 +119,7 @@ async fn assert_missed_change_is_not_read_and_is_written_again(set_broken: fn(&H
 
     set_broken(&host, false);
     assert_eq!(text(&host.start().file("a")), None);
+
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(text(&host.start().file("a")).unwrap(), "new");
     assert_eq!(host.problems(), "");
@@ -146,6 +147,7 @@ async fn files_of_another_cluster_are_discarded() {
 
     let cache = Cache::open(host.layout(), Owner::new("other", "n1"), &host.health);
     assert_eq!([text(&cache.file("a")), text(&password(&cache))], [None, None]);
+
     cache.file("a").store("new".into());
     assert_eq!(text(&host.start().file("a")), None);
 }

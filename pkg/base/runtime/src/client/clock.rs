@@ -35,7 +35,7 @@ pub const SERVER_NAME: &str = "svcnet-apiserver";
 
 /// Returns the error message for a clock that is behind. It contains only the date, so it is stable for a
 /// day.
-pub(crate) fn behind() -> String {
+pub(crate) fn clock_behind_message() -> String {
     let today = Timestamp::now().strftime("%Y-%m-%d");
     format!("this host's clock says {today}, before the certificate becomes valid: set the clock")
 }
@@ -250,6 +250,7 @@ mod tests {
         ca.distinguished_name.push(DnType::CommonName, authority);
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+
         let mut server = CertificateParams::new(vec!["box".to_string()]).unwrap();
         server.distinguished_name.push(DnType::CommonName, subject);
         server.not_before = rcgen::date_time_ymd(2026, 1, 1);
@@ -262,19 +263,27 @@ mod tests {
         UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_557_600 + 86_400))
     }
 
+    fn verify(
+        verifier: &ServerVerifier,
+        certificate: &CertificateDer<'_>,
+        name: &'static str,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let name = ServerName::try_from(name).unwrap();
+        verifier.verify(certificate, &[], &name, now)
+    }
+
     #[test]
     fn certificates_are_accepted_while_the_clock_is_behind() {
         let (ca, server) = certificates("svcnet-ca@1");
         let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
-        let verify = |name: &str, now| {
-            let name = ServerName::try_from(name.to_string()).unwrap();
-            verifier.verify(&server, &[], &name, now)
-        };
-        assert!(verify("box", year(1970)).is_ok());
-        assert!(verify("box", year(2026)).is_ok());
+
+        assert!(verify(&verifier, &server, "box", year(1970)).is_ok());
+        assert!(verify(&verifier, &server, "box", year(2026)).is_ok());
+
         // Everything else is still checked.
-        assert!(verify("other", year(1970)).is_err());
-        assert!(verify("box", year(2028)).is_err());
+        assert!(verify(&verifier, &server, "other", year(1970)).is_err());
+        assert!(verify(&verifier, &server, "box", year(2028)).is_err());
     }
 
     #[test]
@@ -283,6 +292,7 @@ mod tests {
         let (_, foreign) = certificates_of("svcnet-ca@1", SERVER_NAME);
         let pinned = ServerVerifier::Pinned(Sha256::digest(&ca).into());
         let chain = [CertificateDer::from(ca.clone())];
+
         for verifier in [ServerVerifier::from_roots(&[ca]).unwrap(), pinned] {
             let accepts = |certificate, name: &'static str| {
                 let name = ServerName::try_from(name).unwrap();
@@ -306,6 +316,7 @@ mod tests {
     fn certificates_of_other_authorities_get_no_leniency() {
         let (ca, _) = certificates("kubernetes");
         assert!(ServerVerifier::from_roots(&[ca]).is_none());
+
         let (ca, _) = certificates("svcnet-ca@1");
         let (_, server) = certificates("svcnet-ca@1");
         let name = ServerName::try_from("box").unwrap();

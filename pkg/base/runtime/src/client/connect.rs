@@ -191,6 +191,7 @@ mod tests {
                     clusters: [{name: c, cluster: {server: 'http://127.0.0.1:9'}}]\n\
                     contexts: [{name: c, context: {cluster: c, user: u}}]\nusers: [{name: u, user: {}}]\n";
         std::fs::write(&path, text).unwrap();
+
         let client = client(&path).await.unwrap();
         assert!(client.apiserver_version().await.is_err());
     }
@@ -204,14 +205,17 @@ mod tests {
                     clusters: [{name: c, cluster: {server: 'http://127.0.0.1:9'}}]\n\
                     contexts: [{name: c, context: {cluster: c, user: u}}]\nusers:\n- name: u\n  user:\n    token: |\n      abc\n";
         std::fs::write(&path, text).unwrap();
+
         let error = client(&path).await.err().unwrap();
         assert!(
             crate::reason(&error).contains("token contains a line break"),
             "{error:?}"
         );
-        let by_file = text.replace("token: |\n      abc\n", "tokenFile: token\n");
-        std::fs::write(&path, by_file).unwrap();
+
+        let with_token_file = text.replace("token: |\n      abc\n", "tokenFile: token\n");
+        std::fs::write(&path, with_token_file).unwrap();
         assert!(client(&path).await.is_err());
+
         std::fs::write(dir.path().join("token"), "abc\r\n").unwrap();
         assert!(client(&path).await.is_ok());
     }
@@ -221,6 +225,7 @@ mod tests {
         let deep = format!("{}{{}}{}", r#"{"f:a":"#.repeat(5000), "}".repeat(5000));
         let item = format!(r#"{{"metadata":{{"name":"deep","managedFields":[{{"fieldsV1":{deep}}}]}}}}"#);
         let list = format!(r#"{{"metadata":{{}},"items":[{item}]}}"#);
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url: http::Uri = format!("http://{}", listener.local_addr().unwrap())
             .parse()

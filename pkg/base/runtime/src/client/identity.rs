@@ -81,22 +81,35 @@ mod tests {
         kubeconfig.write(path).unwrap();
     }
 
+    fn self_signed() -> rcgen::CertifiedKey<rcgen::KeyPair> {
+        rcgen::generate_simple_self_signed(vec!["n1".to_string()]).unwrap()
+    }
+
+    fn presented_certificate(identity: &ClientIdentity) -> Vec<u8> {
+        identity.resolve(&[], &[]).unwrap().cert[0].to_vec()
+    }
+
     #[test]
     fn renewed_certificates_are_presented_and_an_unreadable_file_does_no_harm() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
-        let make = || rcgen::generate_simple_self_signed(vec!["n1".to_string()]).unwrap();
-        let (first, second) = (make(), make());
+
+        let first = self_signed();
+        let second = self_signed();
+
         write(&path, &first);
         let identity = ClientIdentity::of(&path, &crate::client::kubeconfig::read(&path).unwrap()).unwrap();
-        let presented = || identity.resolve(&[], &[]).unwrap().cert[0].to_vec();
-        assert_eq!(presented(), first.cert.der().to_vec());
+
+        assert_eq!(presented_certificate(&identity), first.cert.der().to_vec());
+
         write(&path, &second);
-        assert_eq!(presented(), second.cert.der().to_vec());
+        assert_eq!(presented_certificate(&identity), second.cert.der().to_vec());
+
         std::fs::write(&path, "kind: Config\nusers: [").unwrap();
-        assert_eq!(presented(), second.cert.der().to_vec());
+        assert_eq!(presented_certificate(&identity), second.cert.der().to_vec());
+
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(presented(), second.cert.der().to_vec());
+        assert_eq!(presented_certificate(&identity), second.cert.der().to_vec());
     }
 
     #[test]

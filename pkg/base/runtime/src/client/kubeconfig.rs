@@ -84,7 +84,7 @@ fn load_credentials(config: &mut Kubeconfig, context: &Context) -> Result<(), Er
     if let Some(cluster) = cluster {
         let data = cluster.certificate_authority_data.take();
         let file = cluster.certificate_authority.take();
-        cluster.certificate_authority_data = pem("certificate-authority", data, file)?;
+        cluster.certificate_authority_data = load_pem("certificate-authority", data, file)?;
     }
 
     let user = config
@@ -95,13 +95,13 @@ fn load_credentials(config: &mut Kubeconfig, context: &Context) -> Result<(), Er
     if let Some(user) = user {
         let certificate = user.client_certificate_data.take();
         user.client_certificate_data =
-            pem("client-certificate", certificate, user.client_certificate.take())?;
+            load_pem("client-certificate", certificate, user.client_certificate.take())?;
 
         let key = user
             .client_key_data
             .take()
             .map(|key| key.expose_secret().to_string());
-        user.client_key_data = pem("client-key", key, user.client_key.take())?.map(SecretString::from);
+        user.client_key_data = load_pem("client-key", key, user.client_key.take())?.map(SecretString::from);
 
         if let Some(token) = &user.token {
             check_token("token", token.expose_secret())?;
@@ -200,7 +200,11 @@ fn normalize_user(user: &mut AuthInfo, dir: &Path) {
 }
 
 /// Returns PEM as base64 on one line. The field with the data has precedence over the one with the file.
-fn pem(field: &'static str, data: Option<String>, file: Option<String>) -> Result<Option<String>, Error> {
+fn load_pem(
+    field: &'static str,
+    data: Option<String>,
+    file: Option<String>,
+) -> Result<Option<String>, Error> {
     let bytes = match (data, file) {
         (Some(data), _) => {
             let compact: String = data.split_ascii_whitespace().collect();
@@ -242,8 +246,12 @@ mod tests {
         parse(&text, dir)
     }
 
-    fn refusal(cluster: &str, user: &str) -> String {
+    fn config_error(cluster: &str, user: &str) -> String {
         config(cluster, user).unwrap_err().to_string()
+    }
+
+    fn parse_error(text: &str) -> String {
+        parse(text, Path::new("")).unwrap_err().to_string()
     }
 
     #[test]
@@ -253,6 +261,7 @@ mod tests {
         std::fs::write(&file, format!("\u{feff}{PEM}")).unwrap();
         let encoded = STANDARD.encode(PEM);
         let (first, second) = encoded.split_at(20);
+
         for cluster in [
             format!("    certificate-authority-data: {encoded}"),
             format!("    certificate-authority-data: |\n      {first}\n      {second}"),
@@ -262,13 +271,13 @@ mod tests {
             ),
         ] {
             let read = config(&cluster, "    token: ''").unwrap();
-            let held = read.clusters[1].cluster.as_ref().unwrap();
+            let loaded = read.clusters[1].cluster.as_ref().unwrap();
             assert_eq!(
-                held.certificate_authority_data.as_ref(),
+                loaded.certificate_authority_data.as_ref(),
                 Some(&encoded),
                 "{cluster}"
             );
-            assert_eq!(held.certificate_authority, None);
+            assert_eq!(loaded.certificate_authority, None);
             let user = read.auth_infos[0].auth_info.as_ref().unwrap();
             assert!(user.token.is_none() && user.username.is_none());
         }
@@ -277,28 +286,29 @@ mod tests {
     #[test]
     fn errors_name_the_field() {
         assert_eq!(
-            refusal("", "    token: |\n      abc"),
+            config_error("", "    token: |\n      abc"),
             "token contains a line break: write it on one line, without | or >"
         );
         assert_eq!(
-            refusal("    certificate-authority-data: '*'", ""),
+            config_error("    certificate-authority-data: '*'", ""),
             "certificate-authority (-data) is not base64"
         );
         assert_eq!(
-            refusal("    certificate-authority: ca.crt", ""),
+            config_error("    certificate-authority: ca.crt", ""),
             "certificate-authority: cannot read /nonexistent/ca.crt"
         );
         assert_eq!(
-            refusal("", "    client-key-data: YWJj"),
+            config_error("", "    client-key-data: YWJj"),
             "client-key contains no PEM data, which begins with -----BEGIN"
         );
-        let parse = |text: &str| parse(text, Path::new("")).unwrap_err().to_string();
-        assert!(parse("\n").starts_with("it defines no cluster"));
+
+        assert!(parse_error("\n").starts_with("it defines no cluster"));
         assert!(
-            parse("kind:\u{a0}Config\nusers: []\n").starts_with("line 1 contains an unusual space character")
+            parse_error("kind:\u{a0}Config\nusers: []\n")
+                .starts_with("line 1 contains an unusual space character")
         );
         assert_eq!(
-            parse("current-context: ''\ncontexts: [{name: a}, {name: b}]\n"),
+            parse_error("current-context: ''\ncontexts: [{name: a}, {name: b}]\n"),
             "it has no current-context: choose one of a, b (kubectl config use-context NAME)"
         );
     }

@@ -87,6 +87,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
         assert_eq!(node_of(&path), None);
+
         let key = rcgen::KeyPair::generate().unwrap();
         for (user, node) in [("system:node:n1.example", Some("n1.example")), ("admin", None)] {
             let mut params = rcgen::CertificateParams::default();

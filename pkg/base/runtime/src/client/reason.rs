@@ -8,7 +8,8 @@ use crate::client::causes::causes;
 use crate::client::tls_reason::refused_certificate;
 use crate::client::transport::ConnectFailed;
 
-/// hyper-util does not export the type of this error, so only its text identifies it.
+/// hyper-util has one opaque type for this error and for those that are worth printing, such as `dns error`.
+/// Only the text distinguishes them.
 const TCP_CONNECT_ERROR: &str = "tcp connect error";
 
 /// An error and its causes on one line, without redundant causes.
@@ -42,6 +43,8 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
 
 /// Removes the details that kube and rustls add for developers: the API's whole response after its message,
 /// and links to documentation.
+///
+/// This works on text, because a wrapping error may include the message of its source in its own.
 pub fn short(mut text: String) -> String {
     if let Some((before, response)) = text.split_once("ApiError: ") {
         let message = response.split(" (Status {").next().unwrap_or_default();

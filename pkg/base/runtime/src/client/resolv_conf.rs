@@ -58,34 +58,34 @@ impl ResolvConf {
 
     /// Ignores invalid lines, like the C library.
     pub fn parse(text: &str) -> Self {
-        let mut found = Self::default();
+        let mut conf = Self::default();
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => {
                     if let Some(server) = words.next().and_then(Server::parse) {
-                        found.servers.push(server);
+                        conf.servers.push(server);
                     }
                 }
                 // The last one applies.
-                Some("search") => found.search = words.filter_map(domain).collect(),
-                Some("domain") => found.domain = words.next().and_then(domain),
+                Some("search") => conf.search = words.filter_map(parse_domain).collect(),
+                Some("domain") => conf.domain = words.next().and_then(parse_domain),
                 Some("options") => {
                     let ndots = words
                         .filter_map(|word| word.strip_prefix("ndots:")?.parse().ok())
                         .next_back();
-                    found.ndots = ndots.or(found.ndots);
+                    conf.ndots = ndots.or(conf.ndots);
                 }
                 _ => {}
             }
         }
-        found
+        conf
     }
 }
 
 /// Returns a search domain without its trailing dot. systemd-resolved also writes `~.`, which only routes
 /// queries, and `.`.
-fn domain(word: &str) -> Option<String> {
+fn parse_domain(word: &str) -> Option<String> {
     let name = word.trim_end_matches('.');
     if !name.split('.').all(is_label) {
         return None;
@@ -103,10 +103,13 @@ fn is_label(label: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn link_index(name: &str) -> Option<u32> {
+        if name == "eth0" { Some(2) } else { None }
+    }
+
     fn servers(text: &str) -> Vec<String> {
-        let link = |name: &str| (name == "eth0").then_some(2);
-        let found = ResolvConf::parse(text).servers;
-        let sockets = found.iter().filter_map(|server| server.socket(link));
+        let servers = ResolvConf::parse(text).servers;
+        let sockets = servers.iter().filter_map(|server| server.socket(link_index));
         sockets.map(|socket| socket.to_string()).collect()
     }
 
@@ -129,11 +132,11 @@ mod tests {
 
     #[test]
     fn only_domains_are_searched() {
-        let found = ResolvConf::parse(
+        let conf = ResolvConf::parse(
             "search old\nsearch ~. . lan corp.example.com. -- ~vpn\noptions edns0 ndots:2\n",
         );
-        assert_eq!(found.search, ["lan", "corp.example.com"]);
-        assert_eq!((found.ndots, found.domain), (Some(2), None));
+        assert_eq!(conf.search, ["lan", "corp.example.com"]);
+        assert_eq!((conf.ndots, conf.domain), (Some(2), None));
         assert_eq!(ResolvConf::parse("domain lan\n").domain.as_deref(), Some("lan"));
     }
 }

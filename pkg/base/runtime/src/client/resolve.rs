@@ -52,14 +52,14 @@ pub async fn lookup(host: &str) -> io::Result<vec::IntoIter<SocketAddr>> {
     // Containers may lack either file.
     let hosts = svcnet_text::read_lossy(Path::new(HOSTS)).unwrap_or_default();
     let conf = ResolvConf::read(Path::new(RESOLV_CONF)).unwrap_or_default();
-    let addresses = find(host, &hosts, &conf, |link| {
+    let addresses = lookup_with(host, &hosts, &conf, |link| {
         nix::net::if_::if_nametoindex(link).ok()
     })
     .await?;
     Ok(addresses.into_iter())
 }
 
-async fn find(
+async fn lookup_with(
     host: &str,
     hosts: &str,
     conf: &ResolvConf,
@@ -108,8 +108,8 @@ async fn find(
 /// If no name server is configured, uses a local one, like the C library (resolv.conf(5)).
 fn config(conf: &ResolvConf, servers: &[SocketAddr]) -> (ResolverConfig, HashMap<Ipv6Addr, u32>) {
     let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
-    let queried = if servers.is_empty() { &[local] } else { servers };
-    let name_servers = queried
+    let upstreams = if servers.is_empty() { &[local] } else { servers };
+    let name_servers = upstreams
         .iter()
         .map(|server| NameServerConfig::udp_and_tcp(server.ip()))
         .collect();
@@ -247,7 +247,7 @@ mod tests {
             "# comment\n127.0.0.1 localhost\n192.0.2.1\tapi.example.com API # the server\n2001:db8::1 api\n";
         for conf in ["", "search ~.\n", "nameserver nonsense\n"] {
             let conf = ResolvConf::parse(conf);
-            let found = find("api", hosts, &conf, |_| None).await.unwrap();
+            let found = lookup_with("api", hosts, &conf, |_| None).await.unwrap();
             let found: Vec<String> = found.iter().map(ToString::to_string).collect();
             assert_eq!(found, ["192.0.2.1:0", "[2001:db8::1]:0"]);
         }
@@ -263,10 +263,12 @@ mod tests {
             .iter()
             .filter_map(|s| s.socket(|_| Some(7)))
             .collect();
+
         let (config, scopes) = config(&conf, &servers);
         assert_eq!(config.name_servers().len(), 2);
         assert_eq!(config.search().len(), 1);
-        let asked = "[fe80::1]:53".parse().unwrap();
-        assert_eq!(with_scope(&scopes, asked).to_string(), "[fe80::1%7]:53");
+
+        let target = "[fe80::1]:53".parse().unwrap();
+        assert_eq!(with_scope(&scopes, target).to_string(), "[fe80::1%7]:53");
     }
 }

@@ -91,7 +91,7 @@ pub fn split(text: &str) -> impl Iterator<Item = &str> {
 pub type MovedNodes = BTreeMap<Box<str>, (Vec<IpAddr>, IpAddr)>;
 
 /// The servers, separated by commas, with the new addresses of these nodes. `None` if none of them has moved.
-pub(crate) fn moved(servers: &str, nodes: &MovedNodes) -> Option<String> {
+pub(crate) fn replace_moved_addresses(servers: &str, nodes: &MovedNodes) -> Option<String> {
     let mut urls = Vec::new();
     let mut has_moved = false;
     for server in split(servers) {
@@ -157,36 +157,42 @@ pub(crate) fn write_discovered(path: &Path, servers: &BTreeSet<SocketAddr>) -> i
 mod tests {
     use super::*;
 
+    fn address(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
     #[test]
     fn several_servers_are_listed_in_an_extension() {
         assert_eq!(lines("https://a:6443"), "    server: https://a:6443\n");
+
         let text = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters:\n- name: c\n  cluster:\n{}\
              contexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nusers: [{{name: u, user: {{}}}}]\n",
             lines("https://a:6443, https://b:6443")
         );
-        let read = Kubeconfig::from_yaml(&text).unwrap();
-        let cluster = read.clusters[0].cluster.as_ref().unwrap();
+        let kubeconfig = Kubeconfig::from_yaml(&text).unwrap();
+        let cluster = kubeconfig.clusters[0].cluster.as_ref().unwrap();
         assert_eq!(cluster.server.as_deref(), Some("https://a:6443"));
         assert_eq!(cluster.tls_server_name.as_deref(), Some(SERVER_NAME));
-        let servers: Vec<String> = urls(&read);
+
+        let servers: Vec<String> = urls(&kubeconfig);
         assert_eq!(servers, ["https://a:6443", "https://b:6443"]);
     }
 
     #[test]
     fn servers_are_followed_to_other_addresses() {
-        let address = |text: &str| text.parse().unwrap();
         let listed = vec![address("10.0.0.1"), address("fd00::1")];
         let nodes = [("n1".into(), (listed, address("10.0.0.7")))].into();
         assert_eq!(
-            moved("https://10.0.0.1:6443", &nodes).as_deref(),
+            replace_moved_addresses("https://10.0.0.1:6443", &nodes).as_deref(),
             Some("https://10.0.0.7:6443")
         );
-        let both = moved("https://[fd00::1]:6443, https://10.0.0.2:6443", &nodes);
+
+        let both = replace_moved_addresses("https://[fd00::1]:6443, https://10.0.0.2:6443", &nodes);
         assert_eq!(
             both.as_deref(),
             Some("https://10.0.0.7:6443,https://10.0.0.2:6443")
         );
-        assert_eq!(moved("https://api.test:6443", &nodes), None);
+        assert_eq!(replace_moved_addresses("https://api.test:6443", &nodes), None);
     }
 }

@@ -24,16 +24,18 @@ pub fn refused_certificate(error: &(dyn error::Error + 'static)) -> Option<Strin
 /// sufficient.
 pub(crate) fn tls_reason(error: &Error) -> Option<String> {
     match error {
-        Error::InvalidCertificate(why) => server_rejection(why),
+        Error::InvalidCertificate(reason) => server_rejection(reason),
         Error::AlertReceived(alert) => client_rejection(*alert),
         _ => None,
     }
 }
 
 /// Why this host rejects the server's certificate.
-fn server_rejection(why: &CertificateError) -> Option<String> {
-    Some(match why {
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => clock::behind(),
+fn server_rejection(reason: &CertificateError) -> Option<String> {
+    Some(match reason {
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            clock::clock_behind_message()
+        }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             let today = Timestamp::now().strftime("%Y-%m-%d");
             format!(
@@ -59,7 +61,7 @@ fn server_rejection(why: &CertificateError) -> Option<String> {
 
 /// Why the server rejects this client's certificate.
 fn client_rejection(alert: AlertDescription) -> Option<String> {
-    let why = match alert {
+    let reason = match alert {
         AlertDescription::CertificateExpired => "has expired",
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "is signed by the CA of another cluster"
@@ -67,7 +69,7 @@ fn client_rejection(alert: AlertDescription) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "the server refuses the certificate of this client, which {why}: {}",
+        "the server refuses the certificate of this client, which {reason}: {}",
         join_again("NAME")
     ))
 }
@@ -78,24 +80,27 @@ mod tests {
 
     use super::*;
 
+    fn explain(error: impl Into<Error>) -> String {
+        tls_reason(&error.into()).unwrap()
+    }
+
     #[test]
     fn refused_certificates_have_a_remedy() {
-        let text = |error: Error| tls_reason(&error).unwrap();
         let expected = ServerName::try_from("172.30.0.77").unwrap();
         let other_name = CertificateError::NotValidForNameContext {
             expected,
             presented: Vec::new(),
         };
         assert_eq!(
-            text(other_name.into()),
+            explain(other_name),
             "the server's certificate does not cover 172.30.0.77: start the server with --tls-san 172.30.0.77, or use another of \
              its addresses"
         );
-        assert!(text(CertificateError::UnknownIssuer.into()).contains("the CA of another cluster"));
-        assert!(text(CertificateError::Expired.into()).contains("correct the clock"));
-        assert!(text(CertificateError::NotValidYet.into()).ends_with("set the clock"));
+        assert!(explain(CertificateError::UnknownIssuer).contains("the CA of another cluster"));
+        assert!(explain(CertificateError::Expired).contains("correct the clock"));
+        assert!(explain(CertificateError::NotValidYet).ends_with("set the clock"));
         assert_eq!(
-            text(Error::AlertReceived(AlertDescription::CertificateExpired)),
+            explain(Error::AlertReceived(AlertDescription::CertificateExpired)),
             "the server refuses the certificate of this client, which has expired: create a token on the server (svcnet token \
              create --role join --node NAME) and start the agent with it (--token-file)"
         );

@@ -9,7 +9,7 @@ use svcnet_sync::Mutex;
 use crate::client::kubeconfig::{Error, check_token};
 
 /// How often the file is read again, as in client-go (transport/token_source.go).
-const REREAD_AFTER: Duration = Duration::from_secs(60);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct TokenFile {
     path: PathBuf,
@@ -36,7 +36,7 @@ impl TokenFile {
     /// Returns the value of `Authorization`. If the file cannot be read, the last token is used.
     pub(crate) fn header(&self) -> HeaderValue {
         let mut cached = self.cached.lock();
-        if cached.read_at.elapsed() >= REREAD_AFTER {
+        if cached.read_at.elapsed() >= RELOAD_INTERVAL {
             cached.read_at = Instant::now();
             match read(&self.path) {
                 Ok(header) => cached.header = header,

@@ -30,7 +30,7 @@ pub async fn follow_servers(
             return std::future::pending().await;
         };
 
-        if follow(client, kubeconfig, &moved).await.is_some() {
+        if update_kubeconfig(client, kubeconfig, &moved).await.is_some() {
             return;
         }
         sleep(INTERVAL).await;
@@ -38,33 +38,33 @@ pub async fn follow_servers(
 }
 
 /// Updates the kubeconfig if a server has moved. Returns `None` if the file is unchanged.
-async fn follow(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> Option<()> {
-    let known = NodeKubeconfig::read(kubeconfig)?;
-    let server = servers::moved(&known.server, nodes)?;
+async fn update_kubeconfig(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> Option<()> {
+    let current = NodeKubeconfig::read(kubeconfig)?;
+    let server = servers::replace_moved_addresses(&current.server, nodes)?;
     if is_reachable(client).await {
         return None;
     }
 
     let updated = NodeKubeconfig {
         server: server.clone(),
-        ..known.clone()
+        ..current.clone()
     };
     // The client verifies that the server there belongs to the cluster.
     let candidate_path = kubeconfig.with_extension("moved");
     updated.write(&candidate_path).ok()?;
 
-    let is_reachable_there = match connect::client(&candidate_path).await {
+    let is_candidate_reachable = match connect::client(&candidate_path).await {
         Ok(client) => is_reachable(&client).await,
         Err(_) => false,
     };
     _ = std::fs::remove_file(&candidate_path);
 
-    if !is_reachable_there {
+    if !is_candidate_reachable {
         return None;
     }
 
     updated.write(kubeconfig).ok()?;
-    tracing::warn!("the API server has moved from {} to {server}", known.server);
+    tracing::warn!("the API server has moved from {} to {server}", current.server);
     Some(())
 }
 

@@ -18,7 +18,7 @@ use svcnet_netlink::link::{Mac, mac_text};
 use crate::digest::hex;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const NETWORK: &str = "/proc/self/ns/net";
+const NETNS: &str = "/proc/self/ns/net";
 /// The length of the hash that identifies a boot.
 const BOOT_BYTES: usize = 8;
 const UNKNOWN: &str = "-";
@@ -36,7 +36,7 @@ impl HostId {
     pub fn this(address: Option<IpAddr>) -> Self {
         let mac = address.and_then(mac_of);
         Self {
-            boot: boot(),
+            boot: boot_hash(),
             mac: mac.map(|mac| mac_text(mac).to_string()),
             address,
         }
@@ -110,10 +110,10 @@ impl NameTaken {
     }
 }
 
-fn boot() -> String {
+fn boot_hash() -> String {
     let mut hash = Sha256::new();
     hash.update(std::fs::read(BOOT_ID).unwrap_or_default());
-    let network = std::fs::metadata(NETWORK).map_or(0, |meta| meta.ino());
+    let network = std::fs::metadata(NETNS).map_or(0, |meta| meta.ino());
     hash.update(network.to_le_bytes());
     hex(&hash.finalize()[..BOOT_BYTES])
 }
@@ -121,8 +121,8 @@ fn boot() -> String {
 fn mac_of(address: IpAddr) -> Option<Mac> {
     let mut rtnl = Rtnl::open().ok()?;
     let addresses = rtnl.addresses(None).ok()?;
-    let holder = addresses.iter().find(|known| known.net.addr() == address)?;
-    rtnl.link_at(holder.link).ok()??.mac
+    let assigned = addresses.iter().find(|known| known.net.addr() == address)?;
+    rtnl.link_at(assigned.link).ok()??.mac
 }
 
 #[cfg(test)]

@@ -191,7 +191,7 @@ pub async fn join_as(
     node: &str,
     host: &HostId,
 ) -> Result<Joined, JoinError> {
-    let (key, csr) = key_and_request(node).map_err(JoinError::Key)?;
+    let (key, csr) = generate_key_and_csr(node).map_err(JoinError::Key)?;
     let body = serde_json::json!({"node": node, "csr": csr, "host": host.to_string()}).to_string();
 
     let mut servers = servers::split(server).peekable();
@@ -216,7 +216,7 @@ pub async fn join_as(
 }
 
 /// Creates a key and a certificate request for a node.
-pub(crate) fn key_and_request(node: &str) -> Result<(rcgen::KeyPair, String), rcgen::Error> {
+pub(crate) fn generate_key_and_csr(node: &str) -> Result<(rcgen::KeyPair, String), rcgen::Error> {
     let key = rcgen::KeyPair::generate()?;
 
     let mut request = rcgen::CertificateParams::default();
@@ -313,30 +313,31 @@ impl Joined {
 mod tests {
     use super::*;
 
+    fn token_id(secret: &str) -> String {
+        let token = format!("K10{}::{secret}", "ab".repeat(32));
+        token.parse::<JoinToken>().unwrap().id().to_string()
+    }
+
     #[test]
     fn errors_of_tokens_name_the_command_that_creates_one() {
-        let good = format!("K10{}::server:secret", "ab".repeat(32));
-        assert_eq!(good.parse::<JoinToken>().unwrap().ca_sha256, [0xab; 32]);
-        assert_eq!(good.parse::<JoinToken>().unwrap().ca_hash(), "ab".repeat(32));
-        for bad in [
+        let valid = format!("K10{}::server:secret", "ab".repeat(32));
+        assert_eq!(valid.parse::<JoinToken>().unwrap().ca_sha256, [0xab; 32]);
+        assert_eq!(valid.parse::<JoinToken>().unwrap().ca_hash(), "ab".repeat(32));
+
+        for invalid in [
             "",
             "secret",
             "K10::x",
             "K10zz::x",
-            &good.replace("::", ":"),
-            &good.replace("ab", "é"),
+            &valid.replace("::", ":"),
+            &valid.replace("ab", "é"),
         ] {
-            let error = bad.parse::<JoinToken>().err().unwrap();
-            assert!(error.to_string().contains("svcnet token create"), "{bad}");
+            let error = invalid.parse::<JoinToken>().err().unwrap();
+            assert!(error.to_string().contains("svcnet token create"), "{invalid}");
         }
-        let id = |secret: &str| {
-            let token = format!("K10{}::{secret}", "ab".repeat(32));
-            token.parse::<JoinToken>().unwrap().id().to_string()
-        };
-        assert_eq!(
-            (id("server:secret"), id("12ab.34cd")),
-            ("server".to_string(), "12ab".to_string())
-        );
+
+        assert_eq!(token_id("server:secret"), "server");
+        assert_eq!(token_id("12ab.34cd"), "12ab");
     }
 
     #[tokio::test]
@@ -352,6 +353,7 @@ mod tests {
                     rustls_pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap(),
                 )
                 .unwrap();
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -360,6 +362,7 @@ mod tests {
                 .accept(stream)
                 .await;
         });
+
         let token = format!("K10{}::server:secret", "ab".repeat(32)).parse().unwrap();
         let error = join(&format!("https://127.0.0.1:{port}"), &token, "n1")
             .await

@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 use crate::backoff::Backoff;
 use crate::client::node_kubeconfig::NodeKubeconfig;
 pub use crate::compat::renew::*;
-use crate::membership::join::key_and_request;
+use crate::membership::join::generate_key_and_csr;
 use crate::reason;
 
 /// The server backdates certificates by this much, because clocks differ.
-const BACKDATED: Duration = Duration::from_secs(24 * 60 * 60);
+const BACKDATE_MARGIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// A certificate is renewed when this fraction of its lifetime remains.
 const REMAINING_FRACTION: u64 = 3;
 /// Upper bound between checks for certificate expiry, because clocks jump and files change.
@@ -40,7 +40,7 @@ struct RenewResponse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Validity {
     issued: u64,
-    end: u64,
+    not_after: u64,
 }
 
 impl Validity {
@@ -53,20 +53,20 @@ impl Validity {
         let not_before = u64::try_from(validity.not_before.timestamp()).ok()?;
         let not_after = u64::try_from(validity.not_after.timestamp()).ok()?;
         Some(Self {
-            issued: not_before.saturating_add(BACKDATED.as_secs()),
-            end: not_after,
+            issued: not_before.saturating_add(BACKDATE_MARGIN.as_secs()),
+            not_after,
         })
     }
 
     /// The time until the renewal is due; zero if it is.
     fn due_in(self, now: u64) -> Duration {
         // The server's clock was ahead when it issued the certificate.
-        if self.issued > now.saturating_add(BACKDATED.as_secs()) {
+        if self.issued > now.saturating_add(BACKDATE_MARGIN.as_secs()) {
             return Duration::ZERO;
         }
 
-        let lifetime = self.end.saturating_sub(self.issued);
-        let due = self.end.saturating_sub(lifetime / REMAINING_FRACTION);
+        let lifetime = self.not_after.saturating_sub(self.issued);
+        let due = self.not_after.saturating_sub(lifetime / REMAINING_FRACTION);
         Duration::from_secs(due.saturating_sub(now))
     }
 }
@@ -99,12 +99,12 @@ pub fn has_expired(kubeconfig: &Path) -> bool {
 
 /// When the certificate of a kubeconfig expired; none if it has not.
 pub fn expired_at(kubeconfig: &Path) -> Option<Timestamp> {
-    let end = Validity::of(kubeconfig)?.end;
-    if end > now() {
+    let not_after = Validity::of(kubeconfig)?.not_after;
+    if not_after > now() {
         return None;
     }
 
-    Timestamp::from_second(i64::try_from(end).ok()?).ok()
+    Timestamp::from_second(i64::try_from(not_after).ok()?).ok()
 }
 
 /// The user name in the certificate of a kubeconfig.
@@ -182,7 +182,7 @@ pub fn set_servers(kubeconfig: &Path, server: &str) -> anyhow::Result<()> {
 /// Replaces the certificate and its key. After an error, the old ones stay.
 pub async fn renew(client: &kube::Client, kubeconfig: &Path, node: &str) -> anyhow::Result<()> {
     let previous = read(kubeconfig)?;
-    let (key, csr) = key_and_request(node).context("cannot create a key for this node")?;
+    let (key, csr) = generate_key_and_csr(node).context("cannot create a key for this node")?;
 
     let request = http::Request::post("/svcnet/v1/renew")
         .header(http::header::CONTENT_TYPE, "application/json")
@@ -223,9 +223,12 @@ mod tests {
     #[test]
     fn new_servers_keep_the_certificate() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, wanted) = (dir.path().join("kubeconfig.yaml"), dir.path().join("wanted.yaml"));
-        let made = rcgen::generate_simple_self_signed(vec!["n1".to_string()]).unwrap();
-        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let path = dir.path().join("kubeconfig.yaml");
+        let expected_path = dir.path().join("wanted.yaml");
+        let pair = rcgen::generate_simple_self_signed(vec!["n1".to_string()]).unwrap();
+        let certificate = pair.cert.pem();
+        let key = pair.signing_key.serialize_pem();
+
         let both = "https://192.0.2.1:6443,https://192.0.2.2:6443";
         let mut kubeconfig = NodeKubeconfig {
             server: "https://192.0.2.1:6443".to_string(),
@@ -234,11 +237,14 @@ mod tests {
             key,
         };
         kubeconfig.write(&path).unwrap();
+
         kubeconfig.server = both.to_string();
-        kubeconfig.write(&wanted).unwrap();
+        kubeconfig.write(&expected_path).unwrap();
+
         set_servers(&path, both).unwrap();
-        let read = |path: &Path| std::fs::read_to_string(path).unwrap();
-        assert_eq!(read(&path), read(&wanted));
+
+        let expected = std::fs::read_to_string(&expected_path).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), expected);
     }
 
     /// Checks a certificate that is valid between two years, against a server whose clock shows `date` and
@@ -248,6 +254,7 @@ mod tests {
         let mut params = rcgen::CertificateParams::default();
         params.not_before = rcgen::date_time_ymd(valid.start, 1, 1);
         params.not_after = rcgen::date_time_ymd(valid.end, 1, 1);
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
         let certificate = params.self_signed(&key).unwrap().pem();
@@ -260,21 +267,23 @@ mod tests {
         kubeconfig.write(&path).unwrap();
 
         let (renewed, count) = std::sync::mpsc::channel();
-        let answer = serde_json::json!({"certificate": kubeconfig.certificate}).to_string();
+        let response = serde_json::json!({"certificate": kubeconfig.certificate}).to_string();
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             if request.method() == http::Method::POST {
                 renewed.send(()).unwrap();
             }
-            let body = kube::client::Body::from(answer.clone().into_bytes());
+            let body = kube::client::Body::from(response.clone().into_bytes());
             std::future::ready(
                 http::Response::builder()
                     .header(http::header::DATE, date)
                     .body(body),
             )
         });
+
         let client = kube::Client::new(service, "default");
         let next_check = renew_if_due(&client, &path, "n1", &CancellationToken::new()).await;
         assert_eq!(next_check.unwrap(), CHECK_INTERVAL_MAX);
+
         count.try_iter().count()
     }
 
@@ -283,9 +292,11 @@ mod tests {
         // This host's clock is ahead, then behind.
         assert_eq!(renewals(2001..2002, "Thu, 01 Feb 2001 00:00:00 GMT").await, 0);
         assert_eq!(renewals(2100..2101, "Wed, 01 Dec 2100 00:00:00 GMT").await, 1);
+
         // The server has no clock, then gets one.
         assert_eq!(renewals(1970..2027, "Thu, 01 Jan 1970 00:10:00 GMT").await, 0);
         assert_eq!(renewals(1970..2027, "Sat, 02 Jan 2027 00:00:00 GMT").await, 1);
+
         // The server's clock was ahead.
         assert_eq!(renewals(2100..2101, "Sat, 02 Jan 2027 00:00:00 GMT").await, 1);
     }
@@ -294,7 +305,7 @@ mod tests {
     fn a_certificate_is_due_when_a_third_of_its_time_is_left() {
         let validity = Validity {
             issued: 1000,
-            end: 1300,
+            not_after: 1300,
         };
         assert_eq!(validity.due_in(1000), Duration::from_secs(200));
         assert_eq!(validity.due_in(1199), Duration::from_secs(1));

@@ -18,7 +18,7 @@ use svcnet_model::wireguard::Announcement;
 use crate::Change;
 
 /// The maximum number of nodes listed in a text.
-const NAMED_MAX: usize = 3;
+const LISTED_MAX: usize = 3;
 
 /// An address of several nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,10 +37,10 @@ impl SharedAddress {
 
 impl fmt::Display for SharedAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named: Vec<&str> = self.nodes.iter().map(String::as_str).take(NAMED_MAX).collect();
-        let names = match (self.nodes.len().saturating_sub(NAMED_MAX), named.as_slice()) {
+        let listed: Vec<&str> = self.nodes.iter().map(String::as_str).take(LISTED_MAX).collect();
+        let names = match (self.nodes.len().saturating_sub(LISTED_MAX), listed.as_slice()) {
             (0, [others @ .., last]) => format!("{} and {last}", others.join(", ")),
-            (more, _) => format!("{} and {more} other nodes", named.join(", ")),
+            (more, _) => format!("{} and {more} other nodes", listed.join(", ")),
         };
         write!(
             f,
@@ -209,6 +209,7 @@ mod tests {
             node("b", 1, NAT, "True"),
         ]));
         assert_eq!(holders.shared_by("n1"), None);
+
         let shared = holders.shared_by("a").unwrap();
         assert_eq!(Some(&shared), holders.shared_by("b").as_ref());
         assert!(shared.is_taken_from("a") && !shared.is_taken_from("b"));
@@ -216,6 +217,7 @@ mod tests {
             shared.to_string(),
             "b and a have the same address, 10.0.2.15: start each of them with a --node-ip that other nodes can reach"
         );
+
         // A node that is about to register.
         let nat = [NAT.parse().unwrap()];
         assert_eq!(holders.shared_with("c", &nat).unwrap().nodes, ["b", "a", "c"]);
@@ -230,6 +232,7 @@ mod tests {
         let mut server = (*node("n1", 1, NAT, "False")).clone();
         holders.take(&Change::Apply(Arc::new(server.clone())));
         assert_eq!(names(&holders, "n1"), ["agent", "n1"]);
+
         let roles = server.metadata.annotations.as_mut().unwrap();
         roles.insert("svcnet.io/roles".to_string(), "overlay,server".to_string());
         holders.take(&Change::Apply(Arc::new(server)));
@@ -242,18 +245,23 @@ mod tests {
         holders.take(&Change::Apply(node("a", 0, NAT, "True")));
         holders.take(&Change::Apply(node("b", 1, NAT, "True")));
         assert_eq!(names(&holders, "b"), ["a", "b"]);
+
         holders.take(&Change::Apply(node("a", 0, NAT, "Unknown")));
         assert_eq!(names(&holders, "b"), [""; 0]);
+
         holders.take(&Change::Apply(node("a", 0, NAT, "False")));
         assert_eq!(names(&holders, "b"), ["a", "b"]);
+
         holders.take(&Change::Apply(node("b", 1, "192.0.2.1", "True")));
         assert_eq!((names(&holders, "a"), names(&holders, "b")), (vec![], vec![]));
+
         holders.take(&Change::Apply(node("b", 1, NAT, "True")));
         holders.take(&Change::Delete(node("a", 0, NAT, "False")));
         assert_eq!(names(&holders, "b"), [""; 0]);
-        let mut of_others = (*node("virtual", 0, NAT, "True")).clone();
-        of_others.metadata.annotations = None;
-        holders.take(&Change::Apply(Arc::new(of_others)));
+
+        let mut virtual_node = (*node("virtual", 0, NAT, "True")).clone();
+        virtual_node.metadata.annotations = None;
+        holders.take(&Change::Apply(Arc::new(virtual_node)));
         assert_eq!(names(&holders, "b"), [""; 0]);
     }
 

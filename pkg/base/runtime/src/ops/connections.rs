@@ -20,9 +20,9 @@ const HEALTH_MAX: usize = 1024;
 pub fn files_max() -> usize {
     static FILES: LazyLock<usize> = LazyLock::new(|| {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
-        let wanted = hard.min(FILES_MAX);
-        let files = if soft < wanted && setrlimit(Resource::RLIMIT_NOFILE, wanted, hard).is_ok() {
-            wanted
+        let desired = hard.min(FILES_MAX);
+        let files = if soft < desired && setrlimit(Resource::RLIMIT_NOFILE, desired, hard).is_ok() {
+            desired
         } else {
             soft.min(FILES_MAX)
         };
@@ -39,11 +39,11 @@ pub struct Connections(Arc<Inner>);
 struct Inner {
     total_max: usize,
     client_max: usize,
-    open: Mutex<Open>,
+    open: Mutex<Counts>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct Counts {
     total: usize,
     by_client: HashMap<IpAddr, usize>,
     /// Whether a refusal was logged since clients were last below the limit.
@@ -158,10 +158,12 @@ mod tests {
             connections.admit(ip("::ffff:192.0.2.1")).unwrap_err(),
             Refused::Client(2)
         );
+
         let others: Vec<_> = (2..8)
             .map(|n| connections.admit(ip(&format!("192.0.2.{n}"))).unwrap())
             .collect();
         assert_eq!(connections.admit(ip("192.0.2.9")).unwrap_err(), Refused::Total(8));
+
         drop(first);
         connections.admit(ip("192.0.2.1")).unwrap();
         drop(others);
@@ -171,7 +173,7 @@ mod tests {
     #[test]
     fn an_ipv6_network_is_one_client() {
         let connections = Connections::new(4);
-        let _held = connections.admit(ip("2001:db8::1")).unwrap();
+        let _permit = connections.admit(ip("2001:db8::1")).unwrap();
         assert!(connections.admit(ip("2001:db8::2")).is_err());
         assert!(connections.admit(ip("2001:db8:0:1::1")).is_ok());
     }

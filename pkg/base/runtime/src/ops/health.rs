@@ -168,15 +168,18 @@ mod tests {
     #[test]
     fn the_process_is_ready_when_all_components_are() {
         let health = Health::default();
-        let (dns, proxy) = (health.component("dns"), health.component("proxy"));
+        let dns = health.component("dns");
+        let proxy = health.component("proxy");
         proxy.ready();
         dns.not_ready("no address yet");
+
         let (ready, text) = health.report();
         assert!(!ready);
         assert_eq!(
             text,
             "[-]dns failed: no address yet\n[+]proxy ok\nreadyz check failed\n"
         );
+
         dns.ready();
         assert!(health.report().0);
     }
@@ -184,7 +187,9 @@ mod tests {
     #[tokio::test]
     async fn until_ready_waits_for_all_components() {
         let health = Health::default();
-        let (dns, proxy) = (health.component("dns"), health.component("proxy"));
+        let dns = health.component("dns");
+        let proxy = health.component("proxy");
+
         let waiting = tokio::spawn({
             let health = health.clone();
             async move { health.until_ready(&["dns", "proxy"]).await }
@@ -192,6 +197,7 @@ mod tests {
         dns.ready();
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
+
         proxy.ready();
         tokio::time::timeout(std::time::Duration::from_secs(30), waiting)
             .await
@@ -202,10 +208,13 @@ mod tests {
     #[test]
     fn status_contains_the_facts_of_components() {
         let health = Health::default();
-        let (dns, proxy) = (health.component("dns"), health.component("proxy"));
+        let dns = health.component("dns");
+        let proxy = health.component("proxy");
+
         proxy.tell(serde_json::json!({"mode": "nftables"}));
         proxy.ready();
         dns.not_ready("no address yet");
+
         let status: Status = serde_json::from_str(&health.status()).unwrap();
         assert_eq!(status["proxy"].facts["mode"], "nftables");
         assert!(status["proxy"].ready);

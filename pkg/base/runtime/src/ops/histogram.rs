@@ -98,6 +98,7 @@ mod tests {
         const NAME: &str = "test_histogram_seconds";
         const BOUNDS: &[f64] = &[0.25, 1.0];
         let labels = [("to", "a\"b")];
+
         let mut pending = Pending::new(BOUNDS);
         pending.record(0.25, 3);
         pending.record(0.5, 0);
@@ -106,14 +107,15 @@ mod tests {
         pending.flush(|_| panic!("nothing to add"));
         Histogram::new(NAME, &labels, BOUNDS).record(0.5);
         drop(pending);
+
         let text = crate::ops::series::render();
-        let ours: Vec<&str> = text.lines().filter(|line| line.contains(NAME)).collect();
+        let lines: Vec<&str> = text.lines().filter(|line| line.contains(NAME)).collect();
         let golden = r#"# TYPE test_histogram_seconds histogram
 test_histogram_seconds_bucket{to="a\"b",le="0.25"} 3
 test_histogram_seconds_bucket{to="a\"b",le="1"} 4
 test_histogram_seconds_bucket{to="a\"b",le="+Inf"} 5
 test_histogram_seconds_sum{to="a\"b"} 8.25
 test_histogram_seconds_count{to="a\"b"} 5"#;
-        assert_eq!(ours.join("\n"), golden);
+        assert_eq!(lines.join("\n"), golden);
     }
 }

@@ -147,11 +147,23 @@ impl MemoryUse {
 mod tests {
     use super::*;
 
+    /// Returns how many of 30 checks inspect the heap.
+    fn count_inspections(heap: &mut Heap, rss: u64) -> usize {
+        let mut count = 0;
+        for _ in 0..30 {
+            if heap.should_inspect(rss) {
+                count += 1;
+            }
+        }
+        count
+    }
+
     #[test]
     fn a_start_is_over_when_the_size_is_stable() {
         let mut memory_use = MemoryUse::default();
-        let over = [1000, 5000, 9000, 9050].map(|rss| memory_use.should_trim(rss));
-        assert_eq!(over, [false, false, false, true]);
+        let decisions = [1000, 5000, 9000, 9050].map(|rss| memory_use.should_trim(rss));
+        assert_eq!(decisions, [false, false, false, true]);
+
         memory_use.reset_baseline(Some(4000));
         assert!(!memory_use.should_trim(4000), "once");
         assert!(!memory_use.should_trim(4100), "little more is no growth");
@@ -160,13 +172,13 @@ mod tests {
     #[test]
     fn only_a_process_that_has_grown_is_inspected() {
         let mut heap = Heap::default();
-        let inspections = |heap: &mut Heap, rss| (0..30).filter(|_| heap.should_inspect(rss)).count();
-        assert_eq!(inspections(&mut heap, 50_000), 0, "still starting");
+
+        assert_eq!(count_inspections(&mut heap, 50_000), 0, "still starting");
 
         heap.record_initial(Some(10_000));
         heap.record_initial(Some(90_000));
-        assert_eq!(inspections(&mut heap, 11_000), 0);
-        assert_eq!(inspections(&mut heap, 50_000), 10);
+        assert_eq!(count_inspections(&mut heap, 11_000), 0);
+        assert_eq!(count_inspections(&mut heap, 50_000), 10);
     }
 
     #[test]
@@ -195,21 +207,29 @@ mod tests {
         assert!(heap.should_trim(100_000, 50_000));
 
         heap.allocated_max = 50_000;
-        let trims = (0..100).filter(|_| heap.should_trim(100_000, 50_000)).count();
-        assert_eq!(trims, FOLLOW_UP_TRIMS as usize);
+        let mut trims = 0;
+        for _ in 0..100 {
+            if heap.should_trim(100_000, 50_000) {
+                trims += 1;
+            }
+        }
+        assert_eq!(trims, FOLLOW_UP_TRIMS);
     }
 
     #[test]
     fn growth_counts_from_the_smallest_size() {
         let mut memory_use = MemoryUse::default();
         memory_use.reset_baseline(Some(100_000));
-        let over = [110_000, 120_000, 120_000].map(|rss| memory_use.should_trim(rss));
-        assert_eq!(over, [false; 3], "not a quarter");
-        let over = [180_000, 250_000, 251_000].map(|rss| memory_use.should_trim(rss));
-        assert_eq!(over, [false, false, true]);
+        let decisions = [110_000, 120_000, 120_000].map(|rss| memory_use.should_trim(rss));
+        assert_eq!(decisions, [false; 3], "not a quarter");
+
+        let decisions = [180_000, 250_000, 251_000].map(|rss| memory_use.should_trim(rss));
+        assert_eq!(decisions, [false, false, true]);
+
         memory_use.reset_baseline(Some(240_000));
         assert!(!memory_use.should_trim(240_000), "it is all used");
-        let over = [50_000, 70_000, 70_000].map(|rss| memory_use.should_trim(rss));
-        assert_eq!(over, [false, false, true], "since it shrank");
+
+        let decisions = [50_000, 70_000, 70_000].map(|rss| memory_use.should_trim(rss));
+        assert_eq!(decisions, [false, false, true], "since it shrank");
     }
 }

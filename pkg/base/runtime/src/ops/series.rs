@@ -67,7 +67,7 @@ impl Labels {
     pub fn new(labels: &[(&str, &str)]) -> Self {
         let pairs: Vec<String> = labels
             .iter()
-            .map(|(label, value)| format!("{label}=\"{}\"", escaped(value)))
+            .map(|(label, value)| format!("{label}=\"{}\"", escape_label_value(value)))
             .collect();
         Self(pairs.join(",").into())
     }
@@ -178,9 +178,9 @@ impl Series {
             Kind::Histogram(bounds) => {
                 let comma = if labels.is_empty() { "" } else { "," };
                 let mut total = 0;
-                for (at, count) in self.buckets.iter().enumerate() {
+                for (index, count) in self.buckets.iter().enumerate() {
                     total += count.load(Ordering::Relaxed);
-                    let bound = bounds.get(at).map_or("+Inf".to_string(), f64::to_string);
+                    let bound = bounds.get(index).map_or("+Inf".to_string(), f64::to_string);
                     _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {total}");
                 }
                 _ = writeln!(out, "{name}_sum{{{labels}}} {}", f64::from_bits(value));
@@ -228,7 +228,7 @@ impl Iterator for Chunks {
     }
 }
 
-fn escaped(value: &str) -> String {
+fn escape_label_value(value: &str) -> String {
     value
         .replace('\\', "\\\\")
         .replace('"', "\\\"")

@@ -23,9 +23,21 @@ pub(crate) struct EventLimit {
 
 impl EventLimit {
     /// Takes a token, if there is one.
-    pub(crate) fn allows(&mut self, about: &ObjectReference, is_warning: bool, now: Instant) -> bool {
+    pub(crate) fn try_acquire(
+        &mut self,
+        object_ref: &ObjectReference,
+        is_warning: bool,
+        now: Instant,
+    ) -> bool {
         let mut hasher = DefaultHasher::new();
-        (&about.kind, &about.namespace, &about.name, &about.uid, is_warning).hash(&mut hasher);
+        (
+            &object_ref.kind,
+            &object_ref.namespace,
+            &object_ref.name,
+            &object_ref.uid,
+            is_warning,
+        )
+            .hash(&mut hasher);
 
         if self.full_at.len() >= BUCKETS_MAX {
             self.evict();
@@ -61,13 +73,19 @@ mod tests {
 
     #[test]
     fn an_object_gets_a_burst_and_then_one_event_in_five_minutes() {
-        let (mut limit, start) = (EventLimit::default(), Instant::now());
+        let mut limit = EventLimit::default();
+        let start = Instant::now();
         let mut allowed = |is_warning, seconds| {
             let now = start + Duration::from_secs(seconds);
-            (0..100)
-                .filter(|_| limit.allows(&object(0), is_warning, now))
-                .count()
+            let mut count = 0;
+            for _ in 0..100 {
+                if limit.try_acquire(&object(0), is_warning, now) {
+                    count += 1;
+                }
+            }
+            count
         };
+
         assert_eq!(
             [0, 299, 300, 900].map(|seconds| allowed(true, seconds)),
             [25, 0, 1, 2]
@@ -78,10 +96,11 @@ mod tests {
 
     #[test]
     fn other_objects_neither_grow_the_map_nor_lift_a_limit() {
-        let (mut limit, now) = (EventLimit::default(), Instant::now());
-        while limit.allows(&object(0), true, now) {}
-        assert!((1..3 * BUCKETS_MAX).all(|name| limit.allows(&object(name), true, now)));
+        let mut limit = EventLimit::default();
+        let now = Instant::now();
+        while limit.try_acquire(&object(0), true, now) {}
+        assert!((1..3 * BUCKETS_MAX).all(|name| limit.try_acquire(&object(name), true, now)));
         assert!(limit.full_at.len() <= BUCKETS_MAX);
-        assert!(!limit.allows(&object(0), true, now));
+        assert!(!limit.try_acquire(&object(0), true, now));
     }
 }

@@ -126,7 +126,7 @@ impl Notices {
 
         let mut limit = EventLimit::default();
         while let Some(notice) = self.queue.recv().await {
-            if limit.allows(&notice.about, notice.is_warning, Instant::now()) {
+            if limit.try_acquire(&notice.about, notice.is_warning, Instant::now()) {
                 writer.write(&notice).await;
             }
         }
@@ -206,14 +206,14 @@ impl Writer {
     /// Patches an Event, and returns its new count.
     async fn patch(&self, path: &str, name: &str, change: Value) -> Result<i32, kube::Error> {
         #[derive(Deserialize)]
-        struct Counted {
+        struct EventCount {
             count: Option<i32>,
         }
 
         let request = Request::new(path)
             .patch(name, &PatchParams::default(), &Patch::Merge(change))
             .map_err(kube::Error::BuildRequest)?;
-        let event: Counted = self.client.request(request).await?;
+        let event: EventCount = self.client.request(request).await?;
         Ok(event.count.unwrap_or(1))
     }
 
@@ -270,15 +270,16 @@ mod tests {
     /// The Events of an API server.
     type Stored = Arc<Mutex<BTreeMap<String, Value>>>;
 
-    async fn answer(stored: Stored, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    async fn respond(stored: Stored, request: Request<Body>) -> Result<Response<Body>, Infallible> {
         let (parts, body) = request.into_parts();
         let body: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
+
         let mut stored = stored.lock().unwrap();
         let name = match parts.method {
             Method::POST => body["metadata"]["name"].as_str().unwrap(),
             _ => parts.uri.path().rsplit('/').next().unwrap(),
         };
-        let (status, answer) = match (parts.method, stored.get_mut(name)) {
+        let (status, object) = match (parts.method, stored.get_mut(name)) {
             (Method::POST, None) => {
                 stored.insert(name.to_string(), body.clone());
                 (StatusCode::CREATED, body)
@@ -288,14 +289,15 @@ mod tests {
                 event.as_object_mut().unwrap().extend(changes);
                 (StatusCode::OK, event.clone())
             }
-            (_, known) => {
-                let code = if known.is_some() { 409 } else { 404 };
+            (_, existing) => {
+                let code = if existing.is_some() { 409 } else { 404 };
                 let status = json!({"kind": "Status", "status": "Failure", "code": code});
                 (StatusCode::from_u16(code).unwrap(), status)
             }
         };
+
         let response = Response::builder().status(status);
-        Ok(response.body(answer.to_string().into_bytes().into()).unwrap())
+        Ok(response.body(object.to_string().into_bytes().into()).unwrap())
     }
 
     /// A process that reports the same Event this often. Returns the count of the only Event.
@@ -306,12 +308,15 @@ mod tests {
             recorder.warning(about, "AddressInUse", "192.0.2.1 is taken");
         }
         drop(recorder);
+
         let shared = stored.clone();
-        let server = tower::service_fn(move |request| answer(shared.clone(), request));
+        let server = tower::service_fn(move |request| respond(shared.clone(), request));
         let client = kube::Client::new(server, "default");
         notices.write(client, Some("n1".to_string())).await;
+
         let stored = stored.lock().unwrap();
         assert_eq!(stored.len(), 1, "{stored:?}");
+
         stored.values().next().unwrap()["count"].clone()
     }
 
@@ -321,11 +326,13 @@ mod tests {
         assert_eq!(report(&stored, 3).await, 3);
         assert_eq!(report(&stored, 1).await, 3, "another process reports the same");
         assert_eq!(report(&stored, 2).await, 4);
+
         let event = stored.lock().unwrap().pop_first().unwrap().1;
         assert_eq!(event["involvedObject"]["kind"], "Service");
         assert_eq!(event["source"], json!({"component": "svcnet-test", "host": "n1"}));
         assert_eq!(event["type"], "Warning");
         assert_eq!(report(&stored, 1).await, 1, "the server deleted it");
+
         stored.lock().unwrap().clear();
         assert_eq!(report(&stored, 100).await, 25, "the rate is limited");
     }

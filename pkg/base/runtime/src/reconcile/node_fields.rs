@@ -128,22 +128,38 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_condition_reads_back_as_written() {
-        const TYPE: &str = "PodNetworkReady";
-        let condition = |status: &str, message: &str| NodeCondition {
+    const TYPE: &str = "PodNetworkReady";
+
+    fn condition(status: &str, message: &str) -> NodeCondition {
+        NodeCondition {
             status: status.to_string(),
             reason: "Obstructed".to_string(),
             message: message.to_string(),
-        };
+        }
+    }
+
+    fn is_transition(desired: &NodeCondition, observed: &NodeCondition) -> bool {
+        let patch = desired.plan(TYPE, Some(observed)).unwrap();
+        patch.pointer("/status/conditions/0/lastTransitionTime").is_some()
+    }
+
+    fn node(name: &str) -> Arc<Node> {
+        Arc::new(serde_json::from_value(json!({ "metadata": { "name": name } })).unwrap())
+    }
+
+    /// Whether the Node `n1` exists after a change. `None` if the change does not affect it.
+    fn n1_exists(change: &Change<Node>) -> Option<bool> {
+        one_node(change, "n1").map(|node| node.is_some())
+    }
+
+    #[test]
+    fn a_condition_reads_back_as_written() {
         let desired = condition("False", "a firewall");
-        let is_transition = |observed: &NodeCondition| {
-            let patch = desired.plan(TYPE, Some(observed)).unwrap();
-            patch.pointer("/status/conditions/0/lastTransitionTime").is_some()
-        };
-        assert!(is_transition(&condition("True", "a firewall")));
-        assert!(!is_transition(&condition("False", "a route")));
+
+        assert!(is_transition(&desired, &condition("True", "a firewall")));
+        assert!(!is_transition(&desired, &condition("False", "a route")));
         assert_eq!(desired.plan(TYPE, Some(&desired)), None);
+
         let node: Node = serde_json::from_value(desired.plan(TYPE, None).unwrap()).unwrap();
         assert_eq!(NodeCondition::of(&node, TYPE), Some(desired));
         assert_eq!(NodeCondition::of(&node, "Ready"), None);
@@ -151,14 +167,13 @@ mod tests {
 
     #[test]
     fn a_change_concerns_one_node_or_others() {
-        let node = |name: &str| -> Arc<Node> {
-            Arc::new(serde_json::from_value(json!({ "metadata": { "name": name } })).unwrap())
-        };
-        let found = |change| one_node(&change, "n1").map(|node| node.is_some());
-        assert_eq!(found(Change::Apply(node("n2"))), None);
-        assert_eq!(found(Change::Apply(node("n1"))), Some(true));
-        assert_eq!(found(Change::Delete(node("n1"))), Some(false));
-        assert_eq!(found(Change::Reset(vec![node("n2"), node("n1")])), Some(true));
-        assert_eq!(found(Change::Reset(vec![node("n2")])), Some(false));
+        assert_eq!(n1_exists(&Change::Apply(node("n2"))), None);
+        assert_eq!(n1_exists(&Change::Apply(node("n1"))), Some(true));
+        assert_eq!(n1_exists(&Change::Delete(node("n1"))), Some(false));
+        assert_eq!(
+            n1_exists(&Change::Reset(vec![node("n2"), node("n1")])),
+            Some(true)
+        );
+        assert_eq!(n1_exists(&Change::Reset(vec![node("n2")])), Some(false));
     }
 }

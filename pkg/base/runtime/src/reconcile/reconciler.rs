@@ -179,19 +179,19 @@ mod tests {
     use crate::Health;
 
     /// Counts its syncs. An event is the result of the next one; the first event completes the list.
-    struct Fake {
+    struct FakeReconciler {
         events: mpsc::UnboundedReceiver<Result<(), &'static str>>,
         result: Option<Result<(), &'static str>>,
         syncs: mpsc::UnboundedSender<usize>,
-        events_taken: usize,
+        events_received: usize,
     }
 
-    impl Reconciler for Fake {
+    impl Reconciler for FakeReconciler {
         const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
         async fn next(&mut self) -> Option<Trigger> {
             self.result = Some(self.events.recv().await?);
-            self.events_taken += 1;
+            self.events_received += 1;
             Some(Trigger::Sync)
         }
 
@@ -200,7 +200,7 @@ mod tests {
         }
 
         async fn sync(&mut self) -> Result<(), SyncError> {
-            _ = self.syncs.send(self.events_taken);
+            _ = self.syncs.send(self.events_received);
             let result = self.result.unwrap();
             result.map_err(|reason| SyncError::Failed(reason.to_string()))
         }
@@ -216,38 +216,42 @@ mod tests {
         let (syncs, mut synced) = mpsc::unbounded_channel();
         let health = Health::default();
         let component = health.component("fake");
-        let mut fake = Fake {
+        let mut fake = FakeReconciler {
             events,
             result: None,
             syncs,
-            events_taken: 0,
+            events_received: 0,
         };
+
         let running = tokio::spawn(async move {
             reconcile(&mut fake, &component, &CancellationToken::new()).await;
         });
         tokio::task::yield_now().await;
         assert!(synced.try_recv().is_err(), "nothing is listed yet");
+
         for _ in 0..1000 {
             sender.send(Err("refused")).unwrap();
         }
         assert_eq!(synced.recv().await, Some(1000));
         assert_eq!(synced.recv().await, Some(1000), "again, without an event");
         assert!(health.report().1.contains("[-]fake failed: refused"));
+
         sender.send(Ok(())).unwrap();
         while synced.recv().await != Some(1001) {}
         health.until_ready(&["fake"]).await;
+
         drop(sender);
         running.await.unwrap();
     }
 
     /// Applies its events without a sync, and fails at a zero.
-    struct Incremental {
+    struct IncrementalReconciler {
         events: mpsc::UnboundedReceiver<u8>,
         pending: Vec<u8>,
         calls: mpsc::UnboundedSender<String>,
     }
 
-    impl Reconciler for Incremental {
+    impl Reconciler for IncrementalReconciler {
         const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
         async fn next(&mut self) -> Option<Trigger> {
@@ -285,17 +289,20 @@ mod tests {
         let (sender, events) = mpsc::unbounded_channel();
         let (calls, mut called) = mpsc::unbounded_channel();
         let component = Health::default().component("incremental");
-        let mut role = Incremental {
+        let mut role = IncrementalReconciler {
             events,
             pending: Vec::new(),
             calls,
         };
+
         tokio::spawn(async move { reconcile(&mut role, &component, &CancellationToken::new()).await });
         assert_eq!(called.recv().await.unwrap(), "sync");
+
         for event in [1, 2, 3] {
             sender.send(event).unwrap();
         }
         assert_eq!(called.recv().await.unwrap(), "apply [1, 2, 3]");
+
         sender.send(0).unwrap();
         assert_eq!(called.recv().await.unwrap(), "apply [0]");
         assert_eq!(called.recv().await.unwrap(), "sync");

@@ -100,20 +100,20 @@ impl fmt::Display for Report {
                 "the API server is not responding: {reason}. Retrying, and using the last known state"
             ),
             Self::Recovered => f.write_str("the API server is reachable again"),
-            Self::NotServed(subject) => match subject.absence {
+            Self::NotServed(kind) => match kind.absence {
                 Some(absence) => f.write_str(absence),
                 None => write!(
                     f,
                     "the API does not serve {}: roles that need them are waiting",
-                    subject.plural
+                    kind.plural
                 ),
             },
-            Self::Forbidden(subject, message) => write!(
+            Self::Forbidden(kind, message) => write!(
                 f,
                 "this user may not watch {}: {message}. Grant it permission to list and watch them",
-                subject.plural
+                kind.plural
             ),
-            Self::Watched(subject) => write!(f, "{} can be watched now", subject.plural),
+            Self::Watched(kind) => write!(f, "{} can be watched now", kind.plural),
         }
     }
 }
@@ -158,7 +158,7 @@ impl Outage {
 /// Other requests are not sufficient: without its datastore, an API server still serves `/version`, and still
 /// refuses unauthorized lists.
 pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared: &Shared) -> Option<Report> {
-    let mut remedy_at = Some(Instant::now() + RESTART_MAX);
+    let mut hint_at = Some(Instant::now() + RESTART_MAX);
     loop {
         sleep(RECOVERY_POLL_INTERVAL).await;
         let last = {
@@ -170,8 +170,8 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
             span.last
         };
 
-        if remedy_at.is_some_and(|at| at <= Instant::now()) {
-            remedy_at = None;
+        if hint_at.is_some_and(|at| at <= Instant::now()) {
+            hint_at = None;
             tracing::warn!(
                 "the API server has not responded for a minute. If its address has changed, restart \
                  svcnet here with the new one: --server, or the kubeconfig's server"
@@ -204,7 +204,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
 #[derive(Debug)]
 pub(crate) struct WatchFailures {
     id: u64,
-    subject: WatchedKind,
+    kind: WatchedKind,
     shared: Arc<Shared>,
     unreachable: Backoff,
     refused: Backoff,
@@ -219,7 +219,7 @@ pub(crate) struct RetryDecision {
 }
 
 impl WatchFailures {
-    pub(crate) fn new(subject: WatchedKind, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(kind: WatchedKind, shared: Arc<Shared>) -> Self {
         let id = {
             let mut outage = shared.0.lock();
             outage.watches += 1;
@@ -227,7 +227,7 @@ impl WatchFailures {
         };
         Self {
             id,
-            subject,
+            kind,
             shared,
             unreachable: Backoff::default(),
             refused: Backoff::new(REFUSED_FIRST, REFUSED_MAX),
@@ -252,7 +252,7 @@ impl WatchFailures {
                 self.unreachable.next_jittered_delay()
             }
             Failure::NotServed => {
-                let report = Report::NotServed(self.subject.clone());
+                let report = Report::NotServed(self.kind.clone());
                 if self.refused.should_log("not served") && self.shared.mark_not_served(&report) {
                     reports.push(report);
                 }
@@ -260,7 +260,7 @@ impl WatchFailures {
             }
             Failure::Forbidden(message) => {
                 if self.refused.should_log(&message) {
-                    reports.push(Report::Forbidden(self.subject.clone(), message));
+                    reports.push(Report::Forbidden(self.kind.clone(), message));
                 }
                 self.refused.next_jittered_delay()
             }
@@ -282,8 +282,8 @@ impl WatchFailures {
             reports.push(Report::Recovered);
         }
         if self.refused.reset() {
-            self.shared.mark_served(&Report::NotServed(self.subject.clone()));
-            reports.push(Report::Watched(self.subject.clone()));
+            self.shared.mark_served(&Report::NotServed(self.kind.clone()));
+            reports.push(Report::Watched(self.kind.clone()));
         }
         reports
     }
@@ -359,45 +359,52 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     /// The number of attempts and the log lines of a watch that fails for an hour.
-    fn an_hour(watching: &mut WatchFailures, failure: impl Fn(u64) -> Failure) -> (u64, Vec<String>) {
-        let (mut now, mut attempts, mut log) = (Duration::ZERO, 0, Vec::new());
+    fn fail_for_an_hour(watch: &mut WatchFailures, failure: impl Fn(u64) -> Failure) -> (u64, Vec<String>) {
+        let mut now = Duration::ZERO;
+        let mut attempts = 0;
+        let mut log = Vec::new();
         while now < HOUR {
             attempts += 1;
-            let next = watching.failed(failure(attempts));
+            let next = watch.failed(failure(attempts));
             log.extend(next.reports.iter().map(ToString::to_string));
             now += next.delay;
         }
         (attempts, log)
     }
 
+    fn varying_failure(attempt: u64) -> Failure {
+        Failure::Unreachable(match attempt % 3 {
+            0 => "connection refused".to_string(),
+            1 => format!("no answer to port {} in time", 30_000 + attempt),
+            _ => "no route to host".to_string(),
+        })
+    }
+
     #[test]
     fn an_hour_without_the_api_is_a_few_lines_for_all_watches() {
         let shared = Arc::new(Shared::default());
-        let mut all: Vec<WatchFailures> = (0..20)
+        let mut watches: Vec<WatchFailures> = (0..20)
             .map(|_| WatchFailures::new(pods(), shared.clone()))
             .collect();
-        let failure = |attempt: u64| {
-            Failure::Unreachable(match attempt % 3 {
-                0 => "connection refused".to_string(),
-                1 => format!("no answer to port {} in time", 30_000 + attempt),
-                _ => "no route to host".to_string(),
-            })
-        };
+
         let mut lines = Vec::new();
-        for watching in &mut all {
-            let (attempts, log) = an_hour(watching, failure);
+        for watch in &mut watches {
+            let (attempts, log) = fail_for_an_hour(watch, varying_failure);
             assert!((700..1000).contains(&attempts), "{attempts}");
             lines.extend(log);
         }
+
         // The other failures happened at the same time for the clock of this test.
         assert_eq!(lines.len(), 1, "{lines:?}");
+
         // The last watch reports the recovery.
-        let back: Vec<Report> = all.iter_mut().flat_map(WatchFailures::succeeded).collect();
-        assert_eq!(back, [Report::Recovered]);
-        assert_eq!(all[0].succeeded(), []);
-        assert_eq!(all[0].failed(failure(0)).reports.len(), 1);
-        // A refusal is an answer.
-        let refused = all[0].failed(Failure::NotServed).reports;
+        let reports: Vec<Report> = watches.iter_mut().flat_map(WatchFailures::succeeded).collect();
+        assert_eq!(reports, [Report::Recovered]);
+        assert_eq!(watches[0].succeeded(), []);
+        assert_eq!(watches[0].failed(varying_failure(0)).reports.len(), 1);
+
+        // A refusal is also a response.
+        let refused = watches[0].failed(Failure::NotServed).reports;
         assert_eq!(refused, [Report::Recovered, Report::NotServed(pods())]);
     }
 
@@ -406,16 +413,19 @@ mod tests {
         let shared = Arc::new(Shared::default());
         let mut pools = WatchFailures::new(address_pools(), shared.clone());
         let mut advertisements = WatchFailures::new(address_pools(), shared.clone());
+
         let first = pools.failed(Failure::NotServed);
         assert!(!first.is_persistent);
         assert_eq!(
             first.reports[0].to_string(),
             "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1"
         );
-        let (attempts, log) = an_hour(&mut pools, |_| Failure::NotServed);
+
+        let (attempts, log) = fail_for_an_hour(&mut pools, |_| Failure::NotServed);
         assert!((60..90).contains(&attempts), "{attempts}");
         assert_eq!(log, Vec::<String>::new());
         assert!(pools.failed(Failure::NotServed).is_persistent);
+
         // The other kind of that API has the same consequence.
         assert!(advertisements.failed(Failure::NotServed).reports.is_empty());
         assert_eq!(pools.succeeded(), [Report::Watched(address_pools())]);
@@ -424,7 +434,7 @@ mod tests {
     #[test]
     fn a_refusal_is_reported_once_and_not_repeated_quickly() {
         let mut pods = WatchFailures::new(pods(), Arc::default());
-        let (attempts, log) = an_hour(&mut pods, |_| {
+        let (attempts, log) = fail_for_an_hour(&mut pods, |_| {
             Failure::Forbidden("pods is forbidden: User \"n1\" cannot list pods".to_string())
         });
         assert!((60..90).contains(&attempts), "{attempts}");
@@ -434,20 +444,15 @@ mod tests {
 
     #[test]
     fn a_kind_that_works_after_a_refusal_and_an_outage_is_reported_as_watched() {
-        let mut all = WatchFailures::new(pods(), Arc::default());
-        assert_eq!(
-            all.failed(Failure::Forbidden("no rights".to_string()))
-                .reports
-                .len(),
-            1
-        );
-        assert_eq!(
-            all.failed(Failure::Unreachable("connection refused".to_string()))
-                .reports
-                .len(),
-            1
-        );
-        assert_eq!(all.succeeded(), [Report::Recovered, Report::Watched(pods())]);
+        let mut watch = WatchFailures::new(pods(), Arc::default());
+
+        let forbidden = watch.failed(Failure::Forbidden("no rights".to_string()));
+        assert_eq!(forbidden.reports.len(), 1);
+
+        let unreachable = watch.failed(Failure::Unreachable("connection refused".to_string()));
+        assert_eq!(unreachable.reports.len(), 1);
+
+        assert_eq!(watch.succeeded(), [Report::Recovered, Report::Watched(pods())]);
     }
 
     #[test]

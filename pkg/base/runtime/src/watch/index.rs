@@ -201,17 +201,19 @@ mod tests {
 
     /// `KEY:OLD>NEW` for each update. Namespaces without a team are not relevant for this role.
     fn take(index: &mut Index<String>, change: Change<Namespace>) -> Vec<String> {
-        let team = |namespace: &Namespace| {
-            let labels = namespace.metadata.labels.as_ref()?;
-            labels.get("team").filter(|team| !team.is_empty()).cloned()
-        };
         let updates = index.take(change, team);
-        let text = |update: &Update<String>| {
-            let old = update.old.as_deref().unwrap_or("-");
-            let new = index.get(&update.key).map_or("-", String::as_str);
-            format!("{}:{old}>{new}", update.key)
-        };
-        updates.iter().map(text).collect()
+        updates.iter().map(|update| describe(index, update)).collect()
+    }
+
+    fn team(namespace: &Namespace) -> Option<String> {
+        let labels = namespace.metadata.labels.as_ref()?;
+        labels.get("team").filter(|team| !team.is_empty()).cloned()
+    }
+
+    fn describe(index: &Index<String>, update: &Update<String>) -> String {
+        let old = update.old.as_deref().unwrap_or("-");
+        let new = index.get(&update.key).map_or("-", String::as_str);
+        format!("{}:{old}>{new}", update.key)
     }
 
     #[test]

@@ -139,6 +139,7 @@ mod tests {
 
         drop((first, second));
         assert!(ObjectKey::pool().0.lock().contains(&key));
+
         drop(third);
         assert!(!ObjectKey::pool().0.lock().contains(&key));
     }

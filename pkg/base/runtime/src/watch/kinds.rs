@@ -18,11 +18,11 @@ use crate::watch::journal::replay;
 use crate::watch::trim;
 
 macro_rules! watched {
-    ($($kind:ty $(, trimmed by $trim:path)? $(, without it: $absence:literal)?;)*) => {
+    ($($kind:ty $(, trimmed by $trim:path)? $(, if not served: $absence:literal)?;)*) => {
         $(impl Watched for $kind {
             const ABSENCE: Option<&'static str> = {
-                let given: &[&'static str] = &[$($absence)?];
-                given.first().copied()
+                let messages: &[&'static str] = &[$($absence)?];
+                messages.first().copied()
             };
 
             fn watch(senders: Box<dyn Any + Send>, scope: Scope, informers: &Informers) {
@@ -48,17 +48,17 @@ watched!(
     EndpointSlice;
     Endpoints;
     IPAddress;
-    IPAddressPool, without it: "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1";
+    IPAddressPool, if not served: "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1";
     Ingress, trimmed by trim::annotated;
     IngressClass;
-    L2Advertisement, without it: "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1";
+    L2Advertisement, if not served: "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1";
     Lease;
     Namespace, trimmed by trim::annotated;
     NetworkPolicy, trimmed by trim::annotated;
     Node, trimmed by trim::node;
     Pod, trimmed by trim::pod;
     Service, trimmed by trim::annotated;
-    ServiceCIDR, without it:
+    ServiceCIDR, if not served:
         "Services get addresses only from --service-cluster-ip-range: the API does not serve ServiceCIDRs \
          (Kubernetes before 1.33)";
 );

@@ -33,11 +33,11 @@ impl ForbiddenWatches {
     pub(crate) fn record(&self, report: &Report) {
         let mut refused = self.refused.lock();
         match report {
-            Report::Forbidden(subject, _) => {
-                refused.0.insert(subject.plural.clone(), report.to_string());
+            Report::Forbidden(kind, _) => {
+                refused.0.insert(kind.plural.clone(), report.to_string());
             }
-            Report::Watched(subject) => {
-                let was_refused = refused.0.remove(&subject.plural).is_some();
+            Report::Watched(kind) => {
+                let was_refused = refused.0.remove(&kind.plural).is_some();
                 if !was_refused {
                     return;
                 }
@@ -62,20 +62,23 @@ mod tests {
     fn refused_kinds_are_reported_until_they_can_be_watched() {
         let health = Health::default();
         let refusals = ForbiddenWatches::new(health.clone());
-        let subject = WatchedKind {
+        let kind = WatchedKind {
             plural: "endpointslices".to_string(),
             absence: None,
         };
+
         refusals.record(&Report::Recovered);
         assert_eq!(health.status(), "{}");
-        refusals.record(&Report::Forbidden(subject.clone(), "no rights".to_string()));
+
+        refusals.record(&Report::Forbidden(kind.clone(), "no rights".to_string()));
         assert!(
             health
                 .status()
                 .contains("this user may not watch endpointslices: no rights")
         );
         assert!(health.report().0);
-        refusals.record(&Report::Watched(subject));
+
+        refusals.record(&Report::Watched(kind));
         assert!(!health.status().contains("no rights"));
     }
 }

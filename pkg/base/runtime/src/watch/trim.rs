@@ -35,13 +35,13 @@ pub(crate) fn annotated(object: &mut impl Metadata<Ty = ObjectMeta>) {
 
 pub(crate) fn annotations(meta: &mut ObjectMeta) {
     if let Some(annotations) = &mut meta.annotations {
-        annotations.retain(|name, _| is_read(name));
+        annotations.retain(|name, _| is_used_annotation(name));
     }
     meta.annotations.take_if(|annotations| annotations.is_empty());
 }
 
 /// Whether an annotation belongs to one of [`ANNOTATION_DOMAINS`], or to a subdomain.
-fn is_read(annotation: &str) -> bool {
+fn is_used_annotation(annotation: &str) -> bool {
     let domain = annotation.split_once('/').map_or("", |(domain, _)| domain);
     ANNOTATION_DOMAINS
         .iter()
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn pods_keep_the_fields_that_roles_read_and_no_secrets() {
-        let read = json!({
+        let expected = json!({
             "metadata": {
                 "name": "web", "namespace": "default", "uid": "u", "labels": {"app": "web"},
                 "annotations": {"svcnet.io/aliases": "db", "kubernetes.io/config.hash": "h"},
@@ -135,53 +135,60 @@ mod tests {
                 "containerStatuses": [{"name": "web", "restartCount": 1, "state": {"terminated": {"exitCode": 1}}}],
             },
         });
-        let mut whole = read.clone();
-        let container = &mut whole["status"]["containerStatuses"][0];
+
+        let mut full = expected.clone();
+        let container = &mut full["status"]["containerStatuses"][0];
         container["image"] = json!("web:1");
         container["lastState"] = json!({"terminated": {"exitCode": 2, "message": "secret"}});
         container["state"]["terminated"]["message"] = json!("secret");
         container["state"]["terminated"]["reason"] = json!("Error");
-        whole["metadata"]["annotations"]["example.com/config"] = json!("secret");
-        whole["metadata"]["annotations"]["notsvcnet.io/config"] = json!("secret");
-        whole["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/secret"}}]);
+
+        full["metadata"]["annotations"]["example.com/config"] = json!("secret");
+        full["metadata"]["annotations"]["notsvcnet.io/config"] = json!("secret");
+
+        full["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/secret"}}]);
         for containers in ["containers", "initContainers"] {
-            whole["spec"][containers][0]["env"] = json!([{"name": "PASSWORD", "value": "secret"}]);
-            whole["spec"][containers][0]["args"] = json!(["--password=secret"]);
-            whole["spec"][containers][0]["command"] = json!(["secret"]);
+            full["spec"][containers][0]["env"] = json!([{"name": "PASSWORD", "value": "secret"}]);
+            full["spec"][containers][0]["args"] = json!(["--password=secret"]);
+            full["spec"][containers][0]["command"] = json!(["secret"]);
         }
-        whole["spec"]["schedulerName"] = json!("default-scheduler");
-        whole["spec"]["nodeSelector"] = json!({"disk": "ssd"});
-        whole["spec"]["affinity"] = json!({"nodeAffinity": {REQUIRED: {}}});
-        whole["status"]["message"] = json!("secret");
-        let mut trimmed: Pod = serde_json::from_value(whole).unwrap();
+
+        full["spec"]["schedulerName"] = json!("default-scheduler");
+        full["spec"]["nodeSelector"] = json!({"disk": "ssd"});
+        full["spec"]["affinity"] = json!({"nodeAffinity": {REQUIRED: {}}});
+        full["status"]["message"] = json!("secret");
+
+        let mut trimmed: Pod = serde_json::from_value(full).unwrap();
         pod(&mut trimmed);
-        assert_eq!(serde_json::to_value(&trimmed).unwrap(), read);
+        assert_eq!(serde_json::to_value(&trimmed).unwrap(), expected);
     }
 
     #[test]
     fn pods_keep_which_others_they_avoid() {
-        let apart = json!({"podAntiAffinity": {REQUIRED: [{"topologyKey": "zone"}]}});
-        let mut affinity = apart.clone();
+        let anti_affinity = json!({"podAntiAffinity": {REQUIRED: [{"topologyKey": "zone"}]}});
+        let mut affinity = anti_affinity.clone();
         affinity["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] = json!([]);
         affinity["podAffinity"] = json!({REQUIRED: []});
-        let given = json!({"spec": {"nodeName": "n1", "affinity": affinity}});
-        let mut trimmed: Pod = serde_json::from_value(given).unwrap();
+        let object = json!({"spec": {"nodeName": "n1", "affinity": affinity}});
+
+        let mut trimmed: Pod = serde_json::from_value(object).unwrap();
         pod(&mut trimmed);
-        assert_eq!(trimmed.spec.unwrap().affinity, Some(apart));
+        assert_eq!(trimmed.spec.unwrap().affinity, Some(anti_affinity));
     }
 
     #[test]
     fn pods_without_a_node_keep_what_the_scheduler_reads() {
-        let waiting = json!({
+        let unscheduled = json!({
             "metadata": {"name": "web"},
             "spec": {
                 "containers": [{"name": "web"}], "nodeSelector": {"disk": "ssd"}, "schedulerName": "default-scheduler",
                 "schedulingGates": [{"name": "later"}],
             },
         });
-        let mut trimmed: Pod = serde_json::from_value(waiting.clone()).unwrap();
+
+        let mut trimmed: Pod = serde_json::from_value(unscheduled.clone()).unwrap();
         pod(&mut trimmed);
-        assert_eq!(serde_json::to_value(&trimmed).unwrap(), waiting);
+        assert_eq!(serde_json::to_value(&trimmed).unwrap(), unscheduled);
     }
 
     #[test]
@@ -195,6 +202,7 @@ mod tests {
         let annotations: Value = names.iter().map(|name| (name.to_string(), json!("x"))).collect();
         let object = json!({"metadata": {"name": "a", "annotations": annotations}});
         let mut service: Service = serde_json::from_value(object).unwrap();
+
         annotated(&mut service);
         let kept: Vec<String> = service.metadata.annotations.unwrap().into_keys().collect();
         assert_eq!(kept, [names[0], names[1]]);

@@ -106,14 +106,14 @@ impl Registry {
 
 /// The undecodable objects of one watch. They are no longer reported when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Skipped {
+pub(crate) struct SkippedObjects {
     plural: String,
     /// Errors by the key of the object.
     errors: BTreeMap<String, String>,
     registry: Arc<Registry>,
 }
 
-impl Skipped {
+impl SkippedObjects {
     pub(crate) fn new(plural: String, registry: Arc<Registry>) -> Self {
         Self {
             plural,
@@ -155,7 +155,7 @@ impl Skipped {
     }
 }
 
-impl Drop for Skipped {
+impl Drop for SkippedObjects {
     fn drop(&mut self) {
         for key in self.errors.keys() {
             self.registry.remove(&format!("{} {key}", self.plural));

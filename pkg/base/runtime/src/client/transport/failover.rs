@@ -1,6 +1,6 @@
 //! Chooses the server of a client, and replaces it when it fails.
 //!
-//! Failed or slow requests report a [`Suspicion`]. One task then compares `/readyz` of the current server
+//! Failed or slow requests trigger a health check. One task then compares `/readyz` of the current server
 //! with that of the others, and switches only to a healthier one. A client never fails back merely because a
 //! server has recovered.
 //!
@@ -29,12 +29,12 @@ use super::is_server_failure;
 use super::session::{Session, Target};
 use crate::client::servers::{self, SERVER_NAME};
 
-/// How long the current server may take to answer its check before the others are checked too.
+/// How long the current server may take to respond to its check before the others are checked too.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// The timeout of a check. It is longer than a server takes to report a hung datastore.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Minimum pause between two rounds of checks.
-const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// For this time, an abandoned server is used again only if the current one is not ready.
 const QUARANTINE: Duration = Duration::from_secs(60);
 /// Delay of the check of a quarantined server, so that any other ready one wins, including the current one.
@@ -47,7 +47,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why the current server is checked, in ascending order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suspicion {
+pub(super) enum CheckReason {
     /// A request has failed or is slow, which may be due to the request.
     Request,
     /// A node's Lease cannot be renewed in time. Any other ready server is better, even if this one reports
@@ -69,13 +69,13 @@ pub(super) struct Failover {
     discovered: Option<PathBuf>,
     tls: ClientConfig,
     state: Mutex<State>,
-    suspected: Notify,
+    check_requested: Notify,
     round_finished: Notify,
 }
 
 struct State {
     current: Arc<Session>,
-    suspicion: Option<Suspicion>,
+    check_reason: Option<CheckReason>,
     has_alternatives: bool,
     /// The last successful heartbeat or round of checks.
     verified_at: Instant,
@@ -92,7 +92,7 @@ impl Failover {
         let failover = Self {
             state: Mutex::new(State {
                 current: Arc::new(Session::new(first, &tls)),
-                suspicion: None,
+                check_reason: None,
                 has_alternatives: false,
                 verified_at: Instant::now(),
                 abandoned_at: HashMap::new(),
@@ -100,7 +100,7 @@ impl Failover {
             configured,
             discovered,
             tls,
-            suspected: Notify::new(),
+            check_requested: Notify::new(),
             round_finished: Notify::new(),
         };
         failover.load_alternatives(&first.url);
@@ -115,17 +115,17 @@ impl Failover {
         self.state.lock().verified_at = Instant::now();
     }
 
-    pub(super) fn suspect(&self, session: &Session, suspicion: Suspicion) {
+    pub(super) fn request_check(&self, session: &Session, check_reason: CheckReason) {
         let mut state = self.state.lock();
         if !session.abandoned.is_cancelled() {
-            state.suspicion = state.suspicion.max(Some(suspicion));
-            self.suspected.notify_one();
+            state.check_reason = state.check_reason.max(Some(check_reason));
+            self.check_requested.notify_one();
         }
     }
 
     /// Reports a failure, and returns whether another server has replaced that of the session.
-    pub(super) async fn replace(&self, session: &Session, suspicion: Suspicion) -> bool {
-        self.suspect(session, suspicion);
+    pub(super) async fn fail_over(&self, session: &Session, check_reason: CheckReason) -> bool {
+        self.request_check(session, check_reason);
         // A round that is already running may have checked the server before it failed, so wait for the next
         // one.
         let checked = async {
@@ -135,7 +135,7 @@ impl Failover {
                     return;
                 }
                 finished.await;
-                if self.state.lock().suspicion.is_none() {
+                if self.state.lock().check_reason.is_none() {
                     return;
                 }
             }
@@ -149,26 +149,26 @@ impl Failover {
     /// Checks the servers whenever there is a reason. Never returns.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
-            let is_idle = timeout_at(self.idle_deadline(), self.suspected.notified())
+            let is_idle = timeout_at(self.idle_deadline(), self.check_requested.notified())
                 .await
                 .is_err();
             if is_idle && Instant::now() < self.idle_deadline() {
                 continue;
             }
 
-            let suspicion = self.state.lock().suspicion.take();
-            if suspicion.is_none() && !is_idle {
+            let check_reason = self.state.lock().check_reason.take();
+            if check_reason.is_none() && !is_idle {
                 continue;
             }
 
-            let suspicion = suspicion.unwrap_or(Suspicion::Request);
-            if let Some(better) = self.find_better(suspicion).await {
-                self.switch_to(better);
+            let check_reason = check_reason.unwrap_or(CheckReason::Request);
+            if let Some(healthier) = self.find_healthier(check_reason).await {
+                self.switch_to(healthier);
             }
 
             self.state.lock().verified_at = Instant::now();
             self.round_finished.notify_waiters();
-            sleep(ROUND_PAUSE).await;
+            sleep(ROUND_INTERVAL_MIN).await;
         }
     }
 
@@ -199,7 +199,7 @@ impl Failover {
         targets
     }
 
-    async fn find_better(&self, suspicion: Suspicion) -> Option<Session> {
+    async fn find_healthier(&self, check_reason: CheckReason) -> Option<Session> {
         let current = self.current();
         let alternatives = self.load_alternatives(&current.url);
         if alternatives.is_empty() {
@@ -208,7 +208,7 @@ impl Failover {
 
         let mut current_check = pin!(check(&current));
         let mut current_readiness = None;
-        if suspicion == Suspicion::Request {
+        if check_reason == CheckReason::Request {
             current_readiness = timeout(HEDGE_DELAY, &mut current_check).await.ok();
         }
 
@@ -218,7 +218,7 @@ impl Failover {
             .map(|target| self.check_alternative(target))
             .collect();
         let mut not_ready = None;
-        while current_readiness != Some(Readiness::Ready) || suspicion == Suspicion::Heartbeat {
+        while current_readiness != Some(Readiness::Ready) || check_reason == CheckReason::Heartbeat {
             tokio::select! {
                 biased;
                 readiness = &mut current_check, if current_readiness.is_none() => current_readiness = Some(readiness),
@@ -259,7 +259,7 @@ impl Failover {
         tracing::info!(server = %state.current.url, previous = %previous.url, "connected to another API server");
         metrics::counter!("svcnet_api_server_switches_total").increment(1);
 
-        state.suspicion = None;
+        state.check_reason = None;
         state.abandoned_at.retain(|_, at| at.elapsed() < QUARANTINE);
         state.abandoned_at.insert(previous.url.clone(), Instant::now());
         previous.abandoned.cancel();

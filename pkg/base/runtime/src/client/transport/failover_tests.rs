@@ -31,7 +31,7 @@ enum Fault {
     /// Everything fails, except for watches.
     NoDatastore,
     /// `/readyz` passes, and other requests get this status.
-    Refusing(u16),
+    Status(u16),
     /// `/readyz` passes, and other requests hang.
     Slow,
 }
@@ -60,13 +60,16 @@ impl Server {
             .unwrap();
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(tls));
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, state) = (listener.local_addr().unwrap(), Arc::<Mutex<State>>::default());
+        let address = listener.local_addr().unwrap();
+        let state = Arc::<Mutex<State>>::default();
 
         let shared = state.clone();
         let task = tokio::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
-                let (acceptor, state) = (acceptor.clone(), shared.clone());
+                let acceptor = acceptor.clone();
+                let state = shared.clone();
                 tokio::spawn(async move {
                     let tls = TokioIo::new(acceptor.accept(tcp).await.ok()?);
                     let service = service_fn(|request| respond(name, state.clone(), request));
@@ -84,7 +87,7 @@ impl Server {
         }
     }
 
-    fn set(&self, fault: Fault) {
+    fn inject(&self, fault: Fault) {
         self.state.lock().unwrap().fault = fault;
     }
 
@@ -103,15 +106,16 @@ async fn respond(
         state.posts += usize::from(request.method() == Method::POST);
         state.fault
     };
+
     let status = match (fault, request.uri().path()) {
         (_, "/watch") => {
-            let silent = stream::pending::<Result<Vec<u8>, Infallible>>();
-            return Ok(Response::new(axum::body::Body::from_stream(silent)));
+            let idle_body = stream::pending::<Result<Vec<u8>, Infallible>>();
+            return Ok(Response::new(axum::body::Body::from_stream(idle_body)));
         }
-        (Fault::None, _) | (Fault::Refusing(_) | Fault::Slow, "/readyz") => 200,
+        (Fault::None, _) | (Fault::Status(_) | Fault::Slow, "/readyz") => 200,
         (Fault::Hung | Fault::Slow, _) => std::future::pending().await,
         (Fault::NoDatastore, _) => 503,
-        (Fault::Refusing(status), _) => status,
+        (Fault::Status(status), _) => status,
     };
     Response::builder().status(status).body(name.into())
 }
@@ -122,7 +126,7 @@ struct Client {
 }
 
 impl Client {
-    async fn of(configured: &[SocketAddr]) -> Self {
+    async fn new(configured: &[SocketAddr]) -> Self {
         let urls: Vec<String> = configured
             .iter()
             .map(|address| format!("https://{address}"))
@@ -132,6 +136,7 @@ impl Client {
              contexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nusers: [{{name: u, user: {{}}}}]\n",
             servers::lines(&urls.join(","))
         );
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
         std::fs::write(&path, kubeconfig).unwrap();
@@ -155,8 +160,9 @@ impl Client {
 }
 
 async fn cluster() -> (Server, Server, Client) {
-    let (one, two) = (Server::start("one").await, Server::start("two").await);
-    let client = Client::of(&[one.address, two.address]).await;
+    let one = Server::start("one").await;
+    let two = Server::start("two").await;
+    let client = Client::new(&[one.address, two.address]).await;
     (one, two, client)
 }
 
@@ -165,19 +171,19 @@ async fn heartbeats_and_watches_leave_a_failed_server_for_good() {
     let faults = [
         Fault::Hung,
         Fault::NoDatastore,
-        Fault::Refusing(500),
-        Fault::Refusing(429),
+        Fault::Status(500),
+        Fault::Status(429),
         Fault::Slow,
     ];
     let cases = faults.map(async |fault| {
         let (one, _two, client) = cluster().await;
         let closed = client.watch().await;
 
-        one.set(fault);
+        one.inject(fault);
         assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "two", "{fault:?}");
         closed.await;
 
-        one.set(Fault::None);
+        one.inject(Fault::None);
         assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "two", "{fault:?}");
     });
     futures::future::join_all(cases).await;
@@ -186,7 +192,7 @@ async fn heartbeats_and_watches_leave_a_failed_server_for_good() {
 #[tokio::test]
 async fn a_write_that_a_hung_server_has_received_is_not_repeated() {
     let (one, two, client) = cluster().await;
-    one.set(Fault::Hung);
+    one.inject(Fault::Hung);
     assert_eq!(client.send(Method::POST, PODS).await, None);
     assert_eq!((one.posts(), two.posts()), (1, 0));
     assert_eq!(client.send(Method::POST, PODS).await.unwrap(), "two");
@@ -195,7 +201,7 @@ async fn a_write_that_a_hung_server_has_received_is_not_repeated() {
 #[tokio::test]
 async fn a_write_that_was_never_sent_goes_to_the_next_server() {
     let two = Server::start("two").await;
-    let client = Client::of(&["127.0.0.1:9".parse().unwrap(), two.address]).await;
+    let client = Client::new(&["127.0.0.1:9".parse().unwrap(), two.address]).await;
     assert_eq!(client.send(Method::POST, PODS).await.unwrap(), "two");
     assert_eq!(two.posts(), 1);
 }
@@ -203,15 +209,15 @@ async fn a_write_that_was_never_sent_goes_to_the_next_server() {
 #[tokio::test]
 async fn a_fault_of_all_servers_causes_no_flapping() {
     let (one, two, client) = cluster().await;
-    one.set(Fault::Refusing(500));
-    two.set(Fault::Refusing(500));
+    one.inject(Fault::Status(500));
+    two.inject(Fault::Status(500));
     assert_eq!(client.send(Method::GET, LEASE).await, None);
 
-    one.set(Fault::None);
+    one.inject(Fault::None);
     assert_eq!(client.send(Method::GET, LEASE).await, None);
 
     // The abandoned server is still better than one that is not ready.
-    two.set(Fault::NoDatastore);
+    two.inject(Fault::NoDatastore);
     assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "one");
 }
 
@@ -219,20 +225,21 @@ async fn a_fault_of_all_servers_causes_no_flapping() {
 async fn a_client_that_only_watches_leaves_a_server_without_its_datastore() {
     let (one, _two, client) = cluster().await;
     let closed = client.watch().await;
-    one.set(Fault::NoDatastore);
+    one.inject(Fault::NoDatastore);
     closed.await;
-    one.set(Fault::None);
+    one.inject(Fault::None);
     assert_eq!(client.send(Method::GET, PODS).await.unwrap(), "two");
 }
 
 #[tokio::test]
 async fn a_client_with_one_url_fails_over_to_a_discovered_server() {
-    let (one, two) = (Server::start("one").await, Server::start("two").await);
-    let client = Client::of(&[one.address]).await;
+    let one = Server::start("one").await;
+    let two = Server::start("two").await;
+    let client = Client::new(&[one.address]).await;
     let path = servers::discovered_path(&client.dir.path().join("kubeconfig.yaml"));
     servers::write_discovered(&path, &[one.address, two.address].into()).unwrap();
 
-    one.set(Fault::NoDatastore);
+    one.inject(Fault::NoDatastore);
     let switched = async {
         while client.send(Method::GET, LEASE).await.is_none() {
             sleep(Duration::from_millis(50)).await;
@@ -243,27 +250,26 @@ async fn a_client_with_one_url_fails_over_to_a_discovered_server() {
 
 #[tokio::test]
 async fn a_watch_on_the_only_server_fails_when_that_stops_responding() {
+    let server = Server::start("one").await;
+
     // Forwards bytes until it is paused, like the kernel of a stopped process.
-    let (server, relay) = (
-        Server::start("one").await,
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
-    let client = Client::of(&[relay.local_addr().unwrap()]).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::new(&[proxy.local_addr().unwrap()]).await;
+
     let accept = async {
-        let (near, _) = relay.accept().await.unwrap();
-        (
-            near,
-            tokio::net::TcpStream::connect(server.address).await.unwrap(),
-        )
+        let (downstream, _) = proxy.accept().await.unwrap();
+        let upstream = tokio::net::TcpStream::connect(server.address).await.unwrap();
+        (downstream, upstream)
     };
     let mut watch = Box::pin(client.watch());
-    let (mut near, mut far) = tokio::select! {
-        ends = accept => ends,
+    let (mut downstream, mut upstream) = tokio::select! {
+        streams = accept => streams,
         _ = &mut watch => unreachable!(),
     };
+
     let closed = tokio::select! {
         closed = watch => closed,
-        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => unreachable!(),
+        _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => unreachable!(),
     };
 
     tokio::time::pause();

@@ -33,15 +33,15 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;
 
 pub(crate) use self::connector::Connector;
-use self::failover::{Failover, Suspicion};
+use self::failover::{CheckReason, Failover};
 pub(crate) use self::http2::ConnectFailed;
 use self::session::{Reply, Session, Target};
 use crate::client::nesting::NestingLimit;
 
 /// A request without a response after this time starts a check of the server.
-const SLOW_REQUEST: Duration = Duration::from_millis(500);
+const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(500);
 /// A heartbeat without a response after this time endangers the node's Lease.
-const SLOW_HEARTBEAT: Duration = Duration::from_millis(1500);
+const SLOW_HEARTBEAT_THRESHOLD: Duration = Duration::from_millis(1500);
 /// The maximum number of servers to which one request is sent.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -110,31 +110,31 @@ impl Transport {
     }
 
     async fn send_to_any(&self, request: &Request<Bytes>) -> Result<Reply, BoxError> {
-        let suspicion = if is_heartbeat(request) {
-            Suspicion::Heartbeat
+        let check_reason = if is_heartbeat(request) {
+            CheckReason::Heartbeat
         } else {
-            Suspicion::Request
+            CheckReason::Request
         };
 
         let mut attempts = 0;
         loop {
             let session = self.failover.current();
-            let result = self.send_to(&session, request, suspicion).await;
+            let result = self.send_to(&session, request, check_reason).await;
             attempts += 1;
 
             if matches!(&result, Ok((response, _)) if !is_server_failure(response.status())) {
-                if suspicion == Suspicion::Heartbeat {
+                if check_reason == CheckReason::Heartbeat {
                     self.failover.heartbeat_succeeded();
                 }
                 return result;
             }
 
             if attempts == ATTEMPTS_MAX || !is_retryable(request, &result) {
-                self.failover.suspect(&session, suspicion);
+                self.failover.request_check(&session, check_reason);
                 return result;
             }
 
-            if !self.failover.replace(&session, suspicion).await {
+            if !self.failover.fail_over(&session, check_reason).await {
                 return result;
             }
         }
@@ -145,18 +145,23 @@ impl Transport {
         &self,
         session: &Session,
         request: &Request<Bytes>,
-        suspicion: Suspicion,
+        check_reason: CheckReason,
     ) -> Result<Reply, BoxError> {
         let mut response = pin!(session.send(request));
-        if let Ok(result) = timeout(SLOW_REQUEST, &mut response).await {
+        if let Ok(result) = timeout(SLOW_REQUEST_THRESHOLD, &mut response).await {
             return result;
         }
-        self.failover.suspect(session, Suspicion::Request);
+        self.failover.request_check(session, CheckReason::Request);
 
-        if let Ok(result) = timeout(SLOW_HEARTBEAT.saturating_sub(SLOW_REQUEST), &mut response).await {
+        if let Ok(result) = timeout(
+            SLOW_HEARTBEAT_THRESHOLD.saturating_sub(SLOW_REQUEST_THRESHOLD),
+            &mut response,
+        )
+        .await
+        {
             return result;
         }
-        self.failover.suspect(session, suspicion);
+        self.failover.request_check(session, check_reason);
         response.await
     }
 }

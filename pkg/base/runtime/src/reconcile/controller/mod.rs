@@ -28,9 +28,9 @@ use crate::watch::informer::Watched;
 use crate::{Change, Informers, Scope, reason};
 
 /// The maximum number of keys whose plans are applied concurrently.
-const PARALLEL: usize = 16;
+const CONCURRENCY_MAX: usize = 16;
 /// The maximum number of changes observed, or keys planned, before the loop yields to its other work.
-const BURST: usize = 256;
+const BATCH_MAX: usize = 256;
 /// Consecutive failures of a key before a warning. The first ones are usually conflicts with other writers.
 const FAILURES_BEFORE_WARNING: u32 = 4;
 
@@ -99,10 +99,11 @@ pub fn changes<K: Watched, E: 'static>(
 pub async fn run<C: Controller>(
     mut controller: C,
     mut events: Events<C::Event>,
-    (client, recorder): (kube::Client, Recorder),
+    api: (kube::Client, Recorder),
     synced: mpsc::Sender<&'static str>,
     shutdown: CancellationToken,
 ) {
+    let (client, recorder) = api;
     let mut queue = Queue::default();
     let mut active = FuturesUnordered::new();
     let mut ticks = crate::ticks::every(C::PERIOD);
@@ -115,8 +116,8 @@ pub async fn run<C: Controller>(
                 is_reported = synced.send(C::NAME).await.is_ok();
             }
 
-            for _ in 0..BURST {
-                if active.len() >= PARALLEL {
+            for _ in 0..BATCH_MAX {
+                if active.len() >= CONCURRENCY_MAX {
                     break;
                 }
                 let Some(key) = queue.take() else { break };
@@ -141,23 +142,23 @@ pub async fn run<C: Controller>(
                 .set(depth(queue.depth()));
         }
 
-        let has_work = controller.is_synced() && queue.depth() > 0 && active.len() < PARALLEL;
-        let early: OptionFuture<_> = controller.next_tick().map(tokio::time::sleep_until).into();
+        let has_work = controller.is_synced() && queue.depth() > 0 && active.len() < CONCURRENCY_MAX;
+        let early_tick: OptionFuture<_> = controller.next_tick().map(tokio::time::sleep_until).into();
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::task::yield_now(), if has_work => {}
             Some(event) = events.next() => {
                 controller.observe(event, &mut |key| queue.add(key));
-                for _ in 0..BURST {
+                for _ in 0..BATCH_MAX {
                     let Some(Some(event)) = events.next().now_or_never() else { break };
                     controller.observe(event, &mut |key| queue.add(key));
                 }
             }
-            Some(applied) = active.next() => {
-                observe_result(&mut controller, applied, &mut queue, &mut warned);
+            Some(outcome) = active.next() => {
+                observe_result(&mut controller, outcome, &mut queue, &mut warned);
             }
             () = queue.queue_retries() => {}
-            Some(()) = early => controller.tick(Instant::now(), &mut |key| queue.add(key)),
+            Some(()) = early_tick => controller.tick(Instant::now(), &mut |key| queue.add(key)),
             now = ticks.tick() => controller.tick(now, &mut |key| queue.add_unless_failing(key)),
         }
     }
@@ -165,10 +166,11 @@ pub async fn run<C: Controller>(
 
 fn observe_result<C: Controller>(
     controller: &mut C,
-    Applied { key, stored, result }: Applied<C>,
+    outcome: ApplyOutcome<C>,
     queue: &mut Queue<C::Key>,
     warned: &mut BTreeSet<C::Key>,
 ) {
+    let ApplyOutcome { key, stored, result } = outcome;
     for event in stored {
         controller.observe(event, &mut |marked| {
             // Events that a failed plan causes for its own key must not bypass the key's back-off.
@@ -226,7 +228,7 @@ fn finish<C: Controller>(
 }
 
 /// The outcome of applying a plan.
-struct Applied<C: Controller> {
+struct ApplyOutcome<C: Controller> {
     key: C::Key,
     /// The objects that were written, even if the plan failed afterwards.
     stored: Vec<C::Event>,
@@ -237,10 +239,10 @@ fn apply<C: Controller>(
     key: C::Key,
     plan: C::Plan,
     mut writer: Writer<C::Event>,
-) -> BoxFuture<'static, Applied<C>> {
+) -> BoxFuture<'static, ApplyOutcome<C>> {
     Box::pin(async move {
         let result = C::apply(plan, &mut writer).await;
-        Applied {
+        ApplyOutcome {
             key,
             stored: writer.stored,
             result,

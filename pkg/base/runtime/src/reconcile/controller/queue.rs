@@ -38,13 +38,13 @@ pub(crate) struct Queue<K> {
     queued: BTreeSet<K>,
     /// Keys that are being processed; true if they were queued again in the meantime.
     active: BTreeMap<K, bool>,
-    failing: BTreeMap<K, Failing>,
+    failing: BTreeMap<K, RetryState>,
     /// The keys in `failing`. The scheduler cannot cancel a retry, so IDs that are missing here are ignored.
     by_retry_id: BTreeMap<RetryId, K>,
     retries: Retries,
 }
 
-struct Failing {
+struct RetryState {
     /// The number of consecutive failures.
     count: u32,
     retry_id: RetryId,
@@ -139,7 +139,7 @@ impl<K: Clone + Ord> Queue<K> {
         let failing = self.failing.entry(key.clone()).or_insert_with(|| {
             let retry_id = self.retries.new_id();
             self.by_retry_id.insert(retry_id, key.clone());
-            Failing { count: 0, retry_id }
+            RetryState { count: 0, retry_id }
         });
 
         let delay = RETRY_FIRST.saturating_mul(2u32.saturating_pow(failing.count));
@@ -168,6 +168,7 @@ mod tests {
 
     fn attempt(queue: &mut Queue<&str>, result: Attempt) {
         assert_eq!(queue.take(), Some("a"));
+
         queue.done("a", result);
     }
 
@@ -184,6 +185,7 @@ mod tests {
 
         queue.add("a");
         assert_eq!((queue.take(), queue.depth()), (None, 0));
+
         queue.done("a", Attempt::Succeeded);
         attempt(&mut queue, Attempt::Succeeded);
         assert_eq!(queue.take(), None);
@@ -226,8 +228,9 @@ mod tests {
         }
 
         // One retry at the earliest deadline, then one a minute.
-        let (end, mut attempts) = (Instant::now() + Duration::from_secs(630), 0);
-        while retries_within(&mut queue, end - Instant::now()).await {
+        let deadline = Instant::now() + Duration::from_secs(630);
+        let mut attempts = 0;
+        while retries_within(&mut queue, deadline - Instant::now()).await {
             attempts += 1;
             attempt(&mut queue, Attempt::Refused);
             queue.add_unless_failing("a");

@@ -13,11 +13,11 @@ struct Counts {
 }
 
 /// The plans of key 0 are refused, and report that in an event. Those of other keys never finish.
-struct Failing {
+struct FailingController {
     counts: Arc<Counts>,
 }
 
-impl Controller for Failing {
+impl Controller for FailingController {
     type Key = usize;
     type Event = usize;
     type Plan = usize;
@@ -69,17 +69,24 @@ impl Controller for Failing {
 /// Returns the number of plans in ten minutes of simulated time.
 async fn plans_in_ten_minutes(keys: std::ops::Range<usize>) -> usize {
     let counts = Arc::new(Counts::default());
-    let controller = Failing {
+    let controller = FailingController {
         counts: counts.clone(),
     };
     let events = Events::from_iter([futures::stream::iter(keys).boxed()]);
     let server = tower::service_fn(async |_: http::Request<Body>| {
         Ok::<_, Infallible>(http::Response::new(Body::empty()))
     });
-    let writing = (kube::Client::new(server, "default"), Recorder::new("test").0);
+    let client = kube::Client::new(server, "default");
+    let (recorder, _) = Recorder::new("test");
     let (synced, _is_synced) = mpsc::channel(1);
 
-    let running = run(controller, events, writing, synced, CancellationToken::new());
+    let running = run(
+        controller,
+        events,
+        (client, recorder),
+        synced,
+        CancellationToken::new(),
+    );
     tokio::time::timeout(Duration::from_secs(600), running)
         .await
         .unwrap_err();
@@ -95,6 +102,9 @@ async fn neither_ticks_nor_its_own_events_bypass_the_backoff_of_a_failing_key() 
 
 #[tokio::test(start_paused = true)]
 async fn the_loop_sleeps_while_a_retry_waits_for_a_worker() {
-    let plans = plans_in_ten_minutes(0..PARALLEL + 1).await;
-    assert!((PARALLEL + 1..=PARALLEL + 2).contains(&plans), "{plans}");
+    let plans = plans_in_ten_minutes(0..CONCURRENCY_MAX + 1).await;
+    assert!(
+        (CONCURRENCY_MAX + 1..=CONCURRENCY_MAX + 2).contains(&plans),
+        "{plans}"
+    );
 }

@@ -43,7 +43,7 @@ impl Default for Timing {
 impl Timing {
     /// The timing for work that one node does for all, and that can wait for a minute. Every node competes
     /// for the Lease.
-    const RELAXED: Self = Self {
+    const BACKGROUND: Self = Self {
         lease: Duration::from_secs(60),
         renew: Duration::from_secs(40),
         retry: Duration::from_secs(15),
@@ -133,13 +133,14 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Events about the Lease come from `component`.
+    /// `names` are the leader's work in log messages, and the component that Events about the Lease come from.
     pub fn new(
         context: &Context,
         key: ObjectKey,
-        (work, component): (&'static str, &'static str),
+        names: (&'static str, &'static str),
         timing: Timing,
     ) -> Self {
+        let (work, component) = names;
         let (recorder, notices) = Recorder::new(component);
         let writer = notices.write(context.client.clone(), None);
         crate::task::spawn(context.shutdown.clone().run_until_cancelled_owned(writer));
@@ -260,13 +261,13 @@ impl Candidate {
     async fn try_to_renew(&mut self) -> Result<bool, kube::Error> {
         let started_at = Instant::now();
         self.read().await?;
-        let is_ours = match self.observed.lease {
+        let is_holder = match self.observed.lease {
             Some(_) => self.observed.holder() == self.identity,
             // A server with the embedded store loses this Lease when it restarts.
             None => is_fresh(*self.renewed.borrow(), self.timing),
         };
 
-        if !is_ours {
+        if !is_holder {
             return Ok(false);
         }
 
@@ -334,11 +335,11 @@ impl Candidate {
 
     /// Lets others acquire the Lease immediately.
     pub async fn release(&mut self) {
-        let is_ours = self.observed.holder() == self.identity;
+        let is_holder = self.observed.holder() == self.identity;
         let Some(mut lease) = self.observed.lease.take() else {
             return;
         };
-        if !is_ours {
+        if !is_holder {
             return;
         }
 
@@ -375,10 +376,10 @@ impl Candidate {
 pub fn elect(
     context: &Context,
     key: ObjectKey,
-    named: (&'static str, &'static str),
+    names: (&'static str, &'static str),
 ) -> watch::Receiver<bool> {
     let (is_leader, receiver) = watch::channel(false);
-    let mut candidate = Candidate::new(context, key, named, Timing::RELAXED);
+    let mut candidate = Candidate::new(context, key, names, Timing::BACKGROUND);
     let shutdown = context.shutdown.clone();
 
     crate::task::spawn(async move {
@@ -425,52 +426,55 @@ mod tests {
         retry: Duration::from_secs(2),
     };
 
-    fn held_by(identity: &str, at: Timestamp) -> Lease {
+    fn lease_held_by(identity: &str, at: Timestamp) -> Lease {
         Observed::default().desired(&ObjectKey::new("kube-system", "work"), identity, TIMING, at)
     }
 
     #[test]
     fn a_lease_expires_by_the_local_clock() {
-        let (now, long_ago) = (Instant::now(), Timestamp::from_second(1).unwrap());
+        let now = Instant::now();
+        let long_ago = Timestamp::from_second(1).unwrap();
         let mut observed = Observed::default();
-        observed.update(held_by("a", long_ago), now);
+        observed.update(lease_held_by("a", long_ago), now);
         assert!(observed.is_held_by_another("b", now));
         assert!(!observed.is_held_by_another("a", now));
+
         let later = now + Duration::from_secs(14);
+
         // An unchanged Lease does not extend it.
-        observed.update(held_by("a", long_ago), later);
+        observed.update(lease_held_by("a", long_ago), later);
         assert!(observed.is_held_by_another("b", later));
         assert!(!observed.is_held_by_another("b", later + Duration::from_secs(1)));
-        observed.update(held_by("a", Timestamp::from_second(2).unwrap()), later);
+
+        observed.update(lease_held_by("a", Timestamp::from_second(2).unwrap()), later);
         assert!(observed.is_held_by_another("b", later + Duration::from_secs(14)));
     }
 
     #[test]
     fn transitions_count_new_holders() {
-        let (now, one, two) = (
-            Instant::now(),
-            Timestamp::from_second(1).unwrap(),
-            Timestamp::from_second(2).unwrap(),
-        );
+        let now = Instant::now();
+        let acquired_at = Timestamp::from_second(1).unwrap();
+        let renewed_at = Timestamp::from_second(2).unwrap();
         let mut observed = Observed::default();
-        observed.update(held_by("a", one), now);
+        observed.update(lease_held_by("a", acquired_at), now);
         let key = ObjectKey::new("kube-system", "work");
-        let spec = observed.desired(&key, "a", TIMING, two).spec.unwrap();
+        let spec = observed.desired(&key, "a", TIMING, renewed_at).spec.unwrap();
         assert_eq!(spec.lease_transitions, Some(0));
         assert_eq!(
             (spec.acquire_time, spec.renew_time),
-            (Some(MicroTime(one)), Some(MicroTime(two)))
+            (Some(MicroTime(acquired_at)), Some(MicroTime(renewed_at)))
         );
-        let spec = observed.desired(&key, "b", TIMING, two).spec.unwrap();
+
+        let spec = observed.desired(&key, "b", TIMING, renewed_at).spec.unwrap();
         assert_eq!(spec.lease_transitions, Some(1));
         assert_eq!(
             (spec.acquire_time, spec.holder_identity),
-            (Some(MicroTime(two)), Some("b".to_string()))
+            (Some(MicroTime(renewed_at)), Some("b".to_string()))
         );
-        // Released.
-        let mut given = held_by("", two);
-        given.spec.as_mut().unwrap().holder_identity = Some(String::new());
-        observed.update(given, now);
+
+        let mut released = lease_held_by("", renewed_at);
+        released.spec.as_mut().unwrap().holder_identity = Some(String::new());
+        observed.update(released, now);
         assert!(!observed.is_held_by_another("b", now));
     }
 }

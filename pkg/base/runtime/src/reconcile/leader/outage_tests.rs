@@ -23,6 +23,7 @@ async fn respond(
     let (head, body) = request.into_parts();
     let body = body.collect_bytes().await.unwrap();
     let mut server = server.lock().unwrap();
+
     if head.method == http::Method::DELETE {
         server.deletions += 1;
         return Ok(http::Response::new(Body::from(br#"{"metadata":{}}"#.to_vec())));
@@ -45,6 +46,7 @@ async fn leader() -> (Candidate, Arc<Mutex<Server>>) {
         tower::service_fn(move |request| respond(shared.clone(), request)),
         "ns",
     );
+
     let context = Context {
         node_name: "n1".to_string(),
         informers: Informers::new(client.clone(), None, CancellationToken::new()),
@@ -54,6 +56,7 @@ async fn leader() -> (Candidate, Arc<Mutex<Server>>) {
         data_dir: Default::default(),
         run_dir: Default::default(),
     };
+
     let mut candidate = Candidate::new(
         &context,
         ObjectKey::new("ns", "work"),

@@ -4,7 +4,7 @@
 //! While a node or a site is partitioned, the controllers mark its Nodes as unknown and its endpoints as not
 //! ready. Its agents receive those changes when connectivity returns, seconds before their renewed Leases
 //! undo them. Acting on them would interrupt Services that worked throughout the outage. So such a change is
-//! held back until a later one supersedes it, or for [`HOLD_MAX`].
+//! deferred until a later one supersedes it, or for [`DEFER_MAX`].
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashSet};
@@ -19,16 +19,16 @@ use svcnet_sync::Mutex;
 use tokio::time::Instant;
 
 use super::Watched;
-use super::task::{key, trimmed};
+use super::task::{into_trimmed, key};
 use crate::watch::journal::Journal;
 
 /// After this time without a renewal, the node's Lease of 6 s may have expired.
 const LEASE_OVERDUE: Duration = Duration::from_secs(5);
 /// Watches resume within this time after the Lease is renewed again.
 const RESUME_MAX: Duration = Duration::from_secs(15);
-/// How long a change is held back: enough for all nodes of a site to renew their Leases, and for the
+/// How long a change is deferred: enough for all nodes of a site to renew their Leases, and for the
 /// controllers to restore their endpoints.
-const HOLD_MAX: Duration = Duration::from_secs(10);
+const DEFER_MAX: Duration = Duration::from_secs(10);
 
 /// Receives the renewals of this node's Lease, from which the watches infer that the node was partitioned.
 /// Cheap to clone.
@@ -68,21 +68,21 @@ impl Renewals {
     }
 }
 
-/// The changes of one kind that are held back.
-pub(super) struct HeldChanges<K> {
+/// The changes of one kind that are deferred.
+pub(super) struct DeferredChanges<K> {
     renewals: LeaseRenewals,
-    period: Option<HoldPeriod<K>>,
+    period: Option<GracePeriod<K>>,
 }
 
-struct HoldPeriod<K> {
+struct GracePeriod<K> {
     deadline: Instant,
-    has_held: bool,
+    has_deferred: bool,
     /// The objects that the subscribers have.
     delivered: BTreeMap<String, Arc<K>>,
-    held: BTreeMap<String, Arc<K>>,
+    deferred: BTreeMap<String, Arc<K>>,
 }
 
-impl<K: Watched> HeldChanges<K> {
+impl<K: Watched> DeferredChanges<K> {
     pub(super) fn new(renewals: LeaseRenewals) -> Self {
         Self {
             renewals,
@@ -95,19 +95,19 @@ impl<K: Watched> HeldChanges<K> {
         self.period.as_ref().map(|period| period.deadline)
     }
 
-    /// Holds an object back if necessary, and then returns the version that the subscribers keep. Watches
-    /// without a journal hold nothing back: controllers need the present state.
-    pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&Journal>) -> Option<Arc<K>> {
+    /// Defers an object if necessary, and then returns the version that the subscribers keep. Watches
+    /// without a journal defer nothing: controllers need the present state.
+    pub(super) fn defer(&mut self, object: &Arc<K>, journal: Option<&Journal>) -> Option<Arc<K>> {
         if self.period.is_none() && is_degraded(&**object) && self.renewals.was_partitioned() {
             let known = journal?.replay::<K>().ok().flatten().unwrap_or_default();
-            self.period = Some(HoldPeriod {
-                deadline: Instant::now() + HOLD_MAX,
-                has_held: false,
+            self.period = Some(GracePeriod {
+                deadline: Instant::now() + DEFER_MAX,
+                has_deferred: false,
                 delivered: known
                     .into_iter()
-                    .map(|object| (key(&object), trimmed(object)))
+                    .map(|object| (key(&object), into_trimmed(object)))
                     .collect(),
-                held: BTreeMap::new(),
+                deferred: BTreeMap::new(),
             });
         }
 
@@ -117,37 +117,37 @@ impl<K: Watched> HeldChanges<K> {
         let before = match period.delivered.get(&key) {
             Some(before) if has_degraded(&**before, &**object) => before.clone(),
             _ => {
-                period.held.remove(&key);
+                period.deferred.remove(&key);
                 period.delivered.insert(key, object.clone());
                 return None;
             }
         };
 
-        if !period.has_held {
-            period.has_held = true;
-            period.deadline = Instant::now() + HOLD_MAX;
+        if !period.has_deferred {
+            period.has_deferred = true;
+            period.deadline = Instant::now() + DEFER_MAX;
         }
-        period.held.insert(key, object.clone());
+        period.deferred.insert(key, object.clone());
         Some(before)
     }
 
-    pub(super) fn deleted(&mut self, key: &str) {
+    pub(super) fn on_delete(&mut self, key: &str) {
         if let Some(period) = &mut self.period {
-            period.held.remove(key);
+            period.deferred.remove(key);
             period.delivered.remove(key);
         }
     }
 
-    /// Forgets the held objects, because a new list supersedes them.
-    pub(super) fn relisted(&mut self) {
+    /// Forgets the deferred objects, because a new list supersedes them.
+    pub(super) fn on_relist(&mut self) {
         if let Some(period) = &mut self.period {
-            period.held.clear();
+            period.deferred.clear();
         }
     }
 
     pub(super) fn release(&mut self) -> Vec<Arc<K>> {
         match self.period.take() {
-            Some(period) => period.held.into_values().collect(),
+            Some(period) => period.deferred.into_values().collect(),
             None => Vec::new(),
         }
     }

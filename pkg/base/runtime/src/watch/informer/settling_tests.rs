@@ -36,6 +36,7 @@ impl Agent {
                 Ok::<_, Infallible>(http::Response::new(Body::from(text.into_bytes())))
             }
         });
+
         let journal = tempfile::tempdir().unwrap();
         let client = kube::Client::new(server, "ns");
         let informers = Informers::new(client, Some(journal.path().into()), CancellationToken::new());
@@ -91,6 +92,7 @@ async fn endpoints_that_are_restored_after_an_outage_never_appear_unready() {
     agent.outage().await;
     agent.event("MODIFIED", &slice(false));
     assert!(agent.delivered_within(5).await.is_empty());
+
     agent.event("MODIFIED", &slice(true));
     assert_eq!(agent.delivered_within(60).await, [true]);
 }

@@ -10,14 +10,14 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
 use tokio::sync::mpsc;
 
-use super::settling::HeldChanges;
+use super::settling::DeferredChanges;
 use super::{Change, Informers, Scope, Watched};
 use crate::if_any;
 use crate::watch::encoded::{self, Encoded};
 use crate::watch::failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_recovered};
 use crate::watch::journal::Journal;
 use crate::watch::refusals::ForbiddenWatches;
-use crate::watch::undecodable::{self, Skipped};
+use crate::watch::undecodable::{self, SkippedObjects};
 
 /// Limits the memory for a list: the text of a page is buffered until all of it is decoded.
 const PAGE_LENGTH: u32 = 1000;
@@ -28,9 +28,9 @@ struct Task<K> {
     plural: String,
     senders: Vec<mpsc::Sender<Change<K>>>,
     journal: Option<Journal>,
-    skipped: Skipped,
+    skipped: SkippedObjects,
     retries: WatchFailures,
-    held_changes: HeldChanges<K>,
+    deferred: DeferredChanges<K>,
     delivered: Delivered,
     failures: Arc<Shared>,
     api: Api<Encoded>,
@@ -46,7 +46,7 @@ enum Delivered {
     /// The existing or the last known objects.
     Objects,
     /// An empty list, because the API does not serve the kind.
-    NoKind,
+    EmptyList,
 }
 
 enum Next<E> {
@@ -56,7 +56,7 @@ enum Next<E> {
 }
 
 /// An object that cannot be decoded.
-struct Rejected<K> {
+struct DecodeFailure<K> {
     placeholder: Arc<K>,
     error: String,
 }
@@ -74,7 +74,7 @@ impl Informers {
         config.label_selector = scope.labels.clone();
         config.field_selector = scope.field_selector();
 
-        let subject = WatchedKind {
+        let kind = WatchedKind {
             plural: resource.plural.clone(),
             absence: match scope.resource {
                 Some(name) if name.group == svcnet_model::metallb::GROUP => Some(NO_BGP),
@@ -83,12 +83,12 @@ impl Informers {
         };
 
         let task = Task {
-            plural: subject.plural.clone(),
-            skipped: Skipped::new(subject.plural.clone(), self.undecodable.clone()),
+            plural: kind.plural.clone(),
+            skipped: SkippedObjects::new(kind.plural.clone(), self.undecodable.clone()),
             senders,
             journal: self.cache.as_ref().map(|cache| Journal::new(cache.file(journal))),
-            retries: WatchFailures::new(subject, self.failures.clone()),
-            held_changes: HeldChanges::new(self.renewals.clone()),
+            retries: WatchFailures::new(kind, self.failures.clone()),
+            deferred: DeferredChanges::new(self.renewals.clone()),
             delivered: Delivered::Nothing,
             failures: self.failures.clone(),
             api: Api::all_with(self.client.clone(), &resource),
@@ -117,7 +117,7 @@ impl<K: Watched> Task<K> {
             let Next::Event(event) = next else {
                 events = encoded::watch(self.api.clone(), config.clone());
                 // The next refusal stores the empty list again.
-                if self.delivered == Delivered::NoKind {
+                if self.delivered == Delivered::EmptyList {
                     self.delivered = Delivered::Nothing;
                 }
                 continue;
@@ -125,7 +125,7 @@ impl<K: Watched> Task<K> {
 
             match event {
                 Err(error) => {
-                    self.failed(Failure::of(&error)).await;
+                    self.handle_failure(Failure::of(&error)).await;
                     continue;
                 }
                 // The list has not started or is incomplete, so this does not count as success yet.
@@ -139,17 +139,17 @@ impl<K: Watched> Task<K> {
                     }
                     continue;
                 }
-                Ok(Event::InitDone) => self.listed(std::mem::take(&mut listed)).await,
+                Ok(Event::InitDone) => self.handle_list(std::mem::take(&mut listed)).await,
                 Ok(Event::Apply(object)) => match self.decode(&object) {
-                    Some(Ok(object)) => self.changed(object).await,
-                    Some(Err(Rejected { placeholder, error })) => {
+                    Some(Ok(object)) => self.handle_change(object).await,
+                    Some(Err(DecodeFailure { placeholder, error })) => {
                         self.skipped.insert(key(&*placeholder), error)
                     }
                     None => {}
                 },
                 Ok(Event::Delete(object)) => {
                     if let Some(last) = self.decode(&object) {
-                        self.delete(last.unwrap_or_else(|rejected| rejected.placeholder))
+                        self.delete(last.unwrap_or_else(|failure| failure.placeholder))
                             .await;
                     }
                 }
@@ -161,32 +161,32 @@ impl<K: Watched> Task<K> {
         }
     }
 
-    /// Waits for the next event, and meanwhile maintains the journal and delivers the held objects that are
-    /// due.
+    /// Waits for the next event, and meanwhile maintains the journal and delivers the deferred objects that
+    /// are due.
     async fn next<E>(&mut self, events: &mut BoxStream<'static, E>) -> Option<Next<E>> {
         loop {
             tokio::select! {
                 biased;
-                () = if_any(self.held_changes.deadline().map(tokio::time::sleep_until)) => {}
+                () = if_any(self.deferred.deadline().map(tokio::time::sleep_until)) => {}
                 () = if_any(self.journal.as_mut().map(Journal::maintain)) => return Some(Next::Relist),
                 event = events.next() => return event.map(Next::Event),
             }
-            for object in self.held_changes.release() {
+            for object in self.deferred.release() {
                 self.apply(object).await;
             }
         }
     }
 
-    async fn changed(&mut self, object: Arc<K>) {
-        if self.held_changes.hold(&object, self.journal.as_ref()).is_none() {
+    async fn handle_change(&mut self, object: Arc<K>) {
+        if self.deferred.defer(&object, self.journal.as_ref()).is_none() {
             self.apply(object).await;
         }
     }
 
     /// `None` if not even a placeholder decodes, which means that `K` has required fields.
-    fn decode(&self, object: &Encoded) -> Option<Result<Arc<K>, Rejected<K>>> {
+    fn decode(&self, object: &Encoded) -> Option<Result<Arc<K>, DecodeFailure<K>>> {
         let error = match object.decode() {
-            Ok(object) => return Some(Ok(trimmed(object))),
+            Ok(object) => return Some(Ok(into_trimmed(object))),
             Err(error) => error.to_string(),
         };
 
@@ -198,26 +198,26 @@ impl<K: Watched> Task<K> {
             );
             return None;
         };
-        Some(Err(Rejected { placeholder, error }))
+        Some(Err(DecodeFailure { placeholder, error }))
     }
 
     /// Delivers a complete list.
-    async fn listed(&mut self, items: Vec<Result<Arc<K>, Rejected<K>>>) {
+    async fn handle_list(&mut self, items: Vec<Result<Arc<K>, DecodeFailure<K>>>) {
         let mut objects = Vec::with_capacity(items.len());
         let mut errors = BTreeMap::new();
         let has_last_states = self
             .journal
             .as_ref()
             .is_some_and(|journal| !journal.is_discarded());
-        self.held_changes.relisted();
+        self.deferred.on_relist();
 
         for item in items {
             match item {
                 Ok(object) => {
-                    let kept = self.held_changes.hold(&object, self.journal.as_ref());
+                    let kept = self.deferred.defer(&object, self.journal.as_ref());
                     objects.push(kept.unwrap_or(object));
                 }
-                Err(Rejected { placeholder, error }) => {
+                Err(DecodeFailure { placeholder, error }) => {
                     errors.insert(key(&*placeholder), error);
                     if !has_last_states {
                         objects.push(placeholder);
@@ -232,7 +232,7 @@ impl<K: Watched> Task<K> {
         {
             for object in known {
                 if errors.contains_key(&key(&object)) {
-                    objects.push(trimmed(object));
+                    objects.push(into_trimmed(object));
                 }
             }
         }
@@ -241,7 +241,7 @@ impl<K: Watched> Task<K> {
         self.reset(objects).await;
     }
 
-    async fn failed(&mut self, failure: Failure) {
+    async fn handle_failure(&mut self, failure: Failure) {
         tracing::debug!(kind = self.plural, ?failure, "watch failed");
         let not_served = failure == Failure::NotServed;
         let forbidden = matches!(failure, Failure::Forbidden(_));
@@ -279,11 +279,11 @@ impl<K: Watched> Task<K> {
         let is_missing = match self.delivered {
             Delivered::Nothing => refused,
             Delivered::Objects => not_served && next.is_persistent,
-            Delivered::NoKind => false,
+            Delivered::EmptyList => false,
         };
         if is_missing && K::ABSENCE.is_some() {
             self.reset(Vec::new()).await;
-            self.delivered = Delivered::NoKind;
+            self.delivered = Delivered::EmptyList;
         }
 
         tokio::time::sleep(next.delay).await;
@@ -307,7 +307,7 @@ impl<K: Watched> Task<K> {
                     "starting with the last known objects"
                 );
                 self.delivered = Delivered::Objects;
-                self.send(Change::Reset(known.into_iter().map(trimmed).collect()))
+                self.send(Change::Reset(known.into_iter().map(into_trimmed).collect()))
                     .await;
             }
             Err(error) => tracing::warn!(kind = self.plural, %error, "cannot use the last known objects"),
@@ -355,7 +355,7 @@ impl<K: Watched> Task<K> {
     async fn delete(&mut self, object: Arc<K>) {
         let key = key(&*object);
         self.skipped.remove(&key);
-        self.held_changes.deleted(&key);
+        self.deferred.on_delete(&key);
         if let Some(journal) = &mut self.journal {
             journal.delete(&key);
         }
@@ -377,7 +377,7 @@ impl<K: Watched> Task<K> {
     }
 }
 
-pub(super) fn trimmed<K: Watched>(mut object: K) -> Arc<K> {
+pub(super) fn into_trimmed<K: Watched>(mut object: K) -> Arc<K> {
     object.trim();
     Arc::new(object)
 }

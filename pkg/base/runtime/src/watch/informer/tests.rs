@@ -16,6 +16,10 @@ fn service(name: &str, port: Value) -> Value {
     json!({"metadata": {"namespace": "ns", "name": name, "resourceVersion": "1"}, "spec": {"ports": [{"port": port}]}})
 }
 
+fn first_port(service: &Service) -> Option<i32> {
+    Some(service.spec.as_ref()?.ports.as_ref()?[0].port)
+}
+
 fn undecodable(name: &str) -> Value {
     service(name, json!("eighty"))
 }
@@ -47,11 +51,14 @@ impl Subscriber {
     fn start(responses: Vec<String>, journal_dir: Option<PathBuf>) -> Self {
         let mut responses = responses.into_iter();
         let cache = journal_dir.map(|dir| Cache::unmanaged(dir.clone(), dir));
-        Self::with(cache, move |_| responses.next())
+        Self::with_server(cache, move |_| responses.next())
     }
 
-    /// `respond` learns whether the request is a watch.
-    fn with(cache: Option<Cache>, mut respond: impl FnMut(bool) -> Option<String> + Send + 'static) -> Self {
+    /// The argument of `respond` is whether the request is a watch.
+    fn with_server(
+        cache: Option<Cache>,
+        mut respond: impl FnMut(bool) -> Option<String> + Send + 'static,
+    ) -> Self {
         let server = tower::service_fn(move |request: http::Request<Body>| {
             let response = respond(request.uri().to_string().contains("watch=true"));
             async move {
@@ -61,12 +68,14 @@ impl Subscriber {
                 }
             }
         });
+
         let health = Health::default();
         let client = kube::Client::new(server, "ns");
         let mut informers = Informers::new(client, None, CancellationToken::new()).reporting_to(&health);
         if let Some(cache) = cache {
             informers = informers.with_cache(cache);
         }
+
         let changes = informers.subscribe(Scope::default());
         informers.start();
         Self {
@@ -79,8 +88,9 @@ impl Subscriber {
     /// The ports of all Services after the next change.
     async fn next(&mut self) -> Vec<String> {
         let change = tokio::time::timeout(Duration::from_secs(60), self.changes.recv()).await;
-        let port = |service: &Service| Some(service.spec.as_ref()?.ports.as_ref()?[0].port);
-        self.ports.take(change.unwrap().unwrap(), port);
+
+        self.ports.take(change.unwrap().unwrap(), first_port);
+
         self.ports
             .iter()
             .map(|(key, port)| format!("{}:{port}", key.name))
@@ -145,13 +155,15 @@ async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
         vec![service("a", json!(80)), large.clone()],
     ]
     .into_iter();
+
     // The first watch fails, so that the change arrives after a delay.
     let failure = event(
         "ERROR",
         json!({"kind": "Status", "status": "Failure", "code": 500}),
     );
     let mut events = [failure, event("ADDED", large)].into_iter();
-    let mut agent = Subscriber::with(Some(host.start()), move |is_watch| {
+
+    let mut agent = Subscriber::with_server(Some(host.start()), move |is_watch| {
         if is_watch {
             events.next()
         } else {
@@ -159,12 +171,14 @@ async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
         }
     });
     assert_eq!(agent.next().await, ["a:80"]);
+
     tokio::time::sleep(Duration::from_millis(1)).await;
 
     host.set_full(true);
     assert_eq!(agent.next().await, ["a:80", "b:81"]);
     assert!(host.problems().contains("No space left"), "{}", host.problems());
-    let mut restarted = Subscriber::with(Some(host.start()), |_| Some("not JSON".to_string()));
+
+    let mut restarted = Subscriber::with_server(Some(host.start()), |_| Some("not JSON".to_string()));
     let replayed = tokio::time::timeout(Duration::from_secs(60), restarted.changes.recv()).await;
     assert!(replayed.is_err());
     assert!(
@@ -175,13 +189,15 @@ async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
 
     host.set_full(false);
     assert_eq!(agent.next().await, ["a:80", "b:81"]);
-    let mut restarted = Subscriber::with(Some(host.start()), |_| None);
+
+    let mut restarted = Subscriber::with_server(Some(host.start()), |_| None);
     assert_eq!(restarted.next().await, ["a:80", "b:81"]);
 }
 
 #[tokio::test]
 async fn both_types_of_pods_come_from_one_watch() {
     let pod = json!({"metadata": {"namespace": "ns", "name": "a", "resourceVersion": "1"}});
+
     // A second watch would get an event instead of a list.
     let mut responses = [list(std::slice::from_ref(&pod)), event("DELETED", pod)].into_iter();
     let server = tower::service_fn(move |_: http::Request<Body>| {
@@ -193,6 +209,7 @@ async fn both_types_of_pods_come_from_one_watch() {
             }
         }
     });
+
     let informers = Informers::new(kube::Client::new(server, "ns"), None, CancellationToken::new());
     let mut plain = informers.subscribe::<Pod>(Scope::default());
     let mut with_requests = informers.subscribe::<PodWithRequests>(Scope::default());

@@ -16,11 +16,11 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::client::lenient;
 
-pub(super) fn applied(key: &str, json: &str) -> String {
+pub(super) fn apply_line(key: &str, json: &str) -> String {
     format!("+{key} {json}\n")
 }
 
-pub(super) fn deleted(key: &str) -> String {
+pub(super) fn delete_line(key: &str) -> String {
     format!("-{key}\n")
 }
 
@@ -32,7 +32,7 @@ pub(super) fn write(
     writeln!(out, "#{}", objects.len())?;
     for object in objects {
         let (key, json) = object?;
-        out.write_all(applied(&key, &json).as_bytes())?;
+        out.write_all(apply_line(&key, &json).as_bytes())?;
     }
     Ok(())
 }

@@ -120,13 +120,13 @@ impl Journal {
         }
 
         match serde_json::to_string(object) {
-            Ok(json) => self.append(&format::applied(key, &json)),
+            Ok(json) => self.append(&format::apply_line(key, &json)),
             Err(error) => self.discard_after(&error.into()),
         }
     }
 
     pub(crate) fn delete(&mut self, key: &str) {
-        self.append(&format::deleted(key));
+        self.append(&format::delete_line(key));
         if let State::Current(appender) = &mut self.state {
             appender.deletions += 1;
         }
@@ -134,7 +134,7 @@ impl Journal {
 
     /// Removes the outdated lines if there are many.
     pub(crate) async fn compact(&mut self) {
-        if matches!(&self.state, State::Current(appender) if appender.is_bloated()) {
+        if matches!(&self.state, State::Current(appender) if appender.needs_compaction()) {
             self.rewrite(None).await;
         }
     }
@@ -209,8 +209,8 @@ impl Appender {
         let mut objects = match objects {
             Some(objects) => objects,
             None => {
-                let present = file.usable_path().map(format::read).transpose()?.flatten();
-                Box::new(present.ok_or_else(removed)?.into_iter().map(Ok))
+                let existing = file.usable_path().map(format::read).transpose()?.flatten();
+                Box::new(existing.ok_or_else(file_removed_error)?.into_iter().map(Ok))
             }
         };
 
@@ -229,7 +229,7 @@ impl Appender {
     fn append(&mut self, line: &str) -> io::Result<()> {
         (&*self.file).write_all(line.as_bytes())?;
         if self.file.metadata()?.nlink() == 0 {
-            return Err(removed());
+            return Err(file_removed_error());
         }
 
         self.appended_bytes += line.len() as u64;
@@ -237,7 +237,7 @@ impl Appender {
         Ok(())
     }
 
-    fn is_bloated(&self) -> bool {
+    fn needs_compaction(&self) -> bool {
         self.appended_bytes > self.compacted_bytes + SLACK_BYTES
             || self.deletions > self.compacted_objects / 2 + SLACK_DELETIONS
     }
@@ -262,7 +262,7 @@ impl Job {
     }
 }
 
-fn removed() -> io::Error {
+fn file_removed_error() -> io::Error {
     io::Error::other("another process has removed or replaced the file")
 }
 
