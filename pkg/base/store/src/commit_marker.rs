@@ -88,17 +88,26 @@ impl CommitMarker {
 mod tests {
     use super::*;
 
+    fn open(dir: &Path, last: Option<u64>) -> Result<CommitMarker, OpenError> {
+        CommitMarker::create(dir, verify(dir, last)?)
+    }
+
     #[test]
     fn a_log_that_ends_too_early_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |last| CommitMarker::create(dir.path(), verify(dir.path(), last)?);
-        let mut marker = open(Some(3)).unwrap();
+
+        let mut marker = open(dir.path(), Some(3)).unwrap();
         marker.advance().unwrap();
-        assert_eq!(open(Some(4)).unwrap().next(), 5);
-        assert!(matches!(open(Some(2)), Err(OpenError::Cut { missing: 2, .. })));
+        assert_eq!(open(dir.path(), Some(4)).unwrap().next(), 5);
+        assert!(matches!(
+            open(dir.path(), Some(2)),
+            Err(OpenError::Cut { missing: 2, .. })
+        ));
+
         // A log without numbers.
-        assert_eq!(open(None).unwrap().next(), 5);
+        assert_eq!(open(dir.path(), None).unwrap().next(), 5);
+
         // A power failure has lost the last number.
-        assert_eq!(open(Some(9)).unwrap().next(), 10);
+        assert_eq!(open(dir.path(), Some(9)).unwrap().next(), 10);
     }
 }

@@ -34,7 +34,7 @@ pub(crate) enum Access {
 }
 
 /// Creates the directory if it is missing, accessible only to its owner, as it contains Secrets.
-pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn create(dir: &Path) -> Result<(), OpenError> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|path| !path.exists()).collect();
     fs::DirBuilder::new()
         .recursive(true)
@@ -62,7 +62,7 @@ pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
 /// hole.
 pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
     let blobs = blobs::files(dir).map_err(|source| io(dir, source))?;
-    let files = names(dir)?
+    let files = file_names(dir)?
         .into_iter()
         .filter(|name| name == LOG_FILE || name == "conf" || name.starts_with("snap."))
         .map(|name| dir.join(name));
@@ -88,7 +88,7 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
 /// would use as the newest one. The previous table still exists, because it is deleted only when the new one
 /// is complete.
 pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
-    for name in names(dir)? {
+    for name in file_names(dir)? {
         if name.starts_with("snap.") && name.ends_with(".generating") {
             let path = dir.join(name);
             fs::remove_file(&path).map_err(|source| io(&path, source))?;
@@ -125,7 +125,7 @@ fn contains(dir: &Path, name: &str) -> Result<bool, OpenError> {
 }
 
 /// Writes the id of this process to the file that [`lock`] has returned, or creates and locks it.
-pub(crate) fn claim(dir: &Path, lock: Option<File>) -> Result<File, OpenError> {
+pub(crate) fn write_pid(dir: &Path, lock: Option<File>) -> Result<File, OpenError> {
     let mut file = match lock {
         Some(file) => file,
         None => {
@@ -190,7 +190,7 @@ fn check_unused(dir: &Path) -> Result<(), OpenError> {
     /// The last two are temporary files of this and of older versions.
     const OWN_FILES: [&str; 3] = ["LOCK", ".FORMAT.tmp", "FORMAT.new"];
 
-    let names = names(dir)?;
+    let names = file_names(dir)?;
     if names.iter().any(|name| name == LOG_FILE) {
         return Err(damaged(dir, "FORMAT is missing"));
     }
@@ -214,7 +214,7 @@ pub(crate) fn write_format(dir: &Path, format: Format) -> Result<(), OpenError> 
     svcnet_files::replace(&path, format!("{text}\n").as_bytes(), PRIVATE).map_err(|source| io(&path, source))
 }
 
-fn names(dir: &Path) -> Result<Vec<String>, OpenError> {
+fn file_names(dir: &Path) -> Result<Vec<String>, OpenError> {
     fs::read_dir(dir)
         .map_err(|source| io(dir, source))?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))

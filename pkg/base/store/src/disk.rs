@@ -4,8 +4,8 @@
 //! are verified and loaded without it ([`Verified`]), and nothing is written before that has succeeded.
 //!
 //! sled must never see a full disk either: its flush may then hang forever, or leave a log that cannot be
-//! opened. The writer checks the free space before each round ([`check_space`]), so a refusal leaves nothing
-//! half done, and writes work again when there is space.
+//! opened. The writer checks the free space before each group commit ([`check_space`]), so a refusal leaves
+//! nothing half done, and writes work again when there is space.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -23,7 +23,7 @@ use crate::commit_marker::CommitMarker;
 use crate::compaction::{self, Activity, Compaction};
 use crate::directory::{self, Access, Format, io};
 use crate::error::OpenError;
-use crate::io_threads::PoolUse;
+use crate::io_threads::PoolGuard;
 use crate::key::CollectionSpec;
 use crate::keyring::{EncryptError, Keyring};
 pub(crate) use crate::layout::associated_data;
@@ -79,7 +79,7 @@ pub(crate) struct Disk {
     marker: CommitMarker,
     keyring: Option<Arc<Keyring>>,
     /// The records that are not objects in memory: the store's own, and the objects of unknown collections.
-    others: Records,
+    other_records: Records,
     /// The size of these records at the start.
     other_bytes: u64,
     /// The length of the page table that sled saved when it opened the log.
@@ -99,7 +99,7 @@ struct OpenLog {
     bytes: u64,
     activity: Activity,
     /// Dropped after the database.
-    _pool: PoolUse,
+    _pool: PoolGuard,
 }
 
 impl Batch {
@@ -127,7 +127,7 @@ impl Batch {
                 payload,
             }),
         );
-        self.touch(collection, revision);
+        self.set_last_change(collection, revision);
         if before.is_none() {
             self.added += 1;
         }
@@ -143,11 +143,11 @@ impl Batch {
         let key = object_key(collection, path);
         self.checksum = self.checksum.wrapping_sub(object_hash(&key, before));
         self.changes.insert(key, None);
-        self.touch(collection, revision);
+        self.set_last_change(collection, revision);
         self.removed += 1;
     }
 
-    pub(crate) fn limit(&mut self, limit: u64) {
+    pub(crate) fn set_revision_limit(&mut self, limit: u64) {
         self.changes
             .insert(KEY_LIMIT.to_vec(), Some(Record::number(limit)));
     }
@@ -156,7 +156,7 @@ impl Batch {
         self.changes.is_empty()
     }
 
-    fn touch(&mut self, collection: &str, revision: u64) {
+    fn set_last_change(&mut self, collection: &str, revision: u64) {
         let key = layout::last_change_key(collection);
         self.changes.insert(key, Some(Record::number(revision)));
     }
@@ -169,7 +169,7 @@ impl Disk {
         specs: &[CollectionSpec],
         keyring: Option<Arc<Keyring>>,
     ) -> Result<(Self, LoadedState), OpenError> {
-        directory::make(dir)?;
+        directory::create(dir)?;
         let lock = directory::lock(dir, Access::Write)?;
         let handle = File::open(dir).map_err(|source| io(dir, source))?;
         check_space(&handle, FREE_TO_OPEN)
@@ -182,15 +182,15 @@ impl Disk {
         let loaded = verified.load(dir, specs, keyring.as_deref())?;
 
         // From here on, the files change.
-        let lock = directory::claim(dir, lock)?;
+        let lock = directory::write_pid(dir, lock)?;
         if format == Format::Absent {
             directory::write_format(dir, Format::New)?;
         }
         directory::remove_drafts(dir)?;
         let log = OpenLog::open(dir, verified.records.get(KEY_HEAD)).map_err(|source| io(dir, source))?;
 
-        let others = verified.records;
-        let other_bytes: usize = others
+        let other_records = verified.records;
+        let other_bytes: usize = other_records
             .iter()
             .map(|(key, record)| key.len() + record.payload.len())
             .sum();
@@ -201,7 +201,7 @@ impl Disk {
             marker: CommitMarker::create(dir, verified.batch)?,
             keyring,
             other_bytes: other_bytes as u64,
-            others,
+            other_records,
             page_count: verified.page_count,
             compaction: None,
             compaction_failed: None,
@@ -211,7 +211,7 @@ impl Disk {
     }
 
     /// Marks a new store as complete, after its first batch.
-    pub(crate) fn seal(&self, dir: &Path) -> Result<(), OpenError> {
+    pub(crate) fn mark_complete(&self, dir: &Path) -> Result<(), OpenError> {
         directory::write_format(dir, Format::Complete)
     }
 
@@ -222,7 +222,7 @@ impl Disk {
         path: &str,
         entry: &Entry,
     ) -> Result<Bytes, EncryptError> {
-        sealed(self.keyring.as_deref(), spec, path, entry)
+        encode_value(self.keyring.as_deref(), spec, path, entry)
     }
 
     /// Whether a batch of this size fits, with the required reserve.
@@ -246,7 +246,7 @@ impl Disk {
             if !layout::is_object(key)
                 && let Some(record) = change
             {
-                self.others.insert(key.clone(), record.clone());
+                self.other_records.insert(key.clone(), record.clone());
             }
         }
 
@@ -289,11 +289,11 @@ impl Disk {
     }
 
     fn start_compaction(&self, objects: Objects) -> io::Result<Compaction> {
-        let others = self.others.clone();
+        let other_records = self.other_records.clone();
         let keyring = self.keyring.clone();
 
         Compaction::start(&self.dir, move || {
-            let mut records: Changes = others
+            let mut records: Changes = other_records
                 .into_iter()
                 .map(|(key, record)| (key, Some(record)))
                 .collect();
@@ -301,7 +301,7 @@ impl Disk {
                 for (path, entry) in entries {
                     let record = Record {
                         number: entry.revision,
-                        payload: sealed(keyring.as_deref(), &spec, &path, &entry)
+                        payload: encode_value(keyring.as_deref(), &spec, &path, &entry)
                             .map_err(io::Error::other)?,
                     };
                     records.insert(object_key(&spec.name, &path), Some(record));
@@ -321,7 +321,7 @@ impl Disk {
         }
 
         compaction.commit()?;
-        let log = OpenLog::open(&self.dir, self.others.get(KEY_HEAD))?;
+        let log = OpenLog::open(&self.dir, self.other_records.get(KEY_HEAD))?;
         let old = std::mem::replace(&mut self.log, log);
         tracing::debug!(
             bytes.before = old.bytes,
@@ -349,7 +349,7 @@ impl Disk {
 impl OpenLog {
     /// Opens a verified log, whose blobs are on the disk. `head` is the record that sled must find.
     fn open(dir: &Path, head: Option<&Record>) -> io::Result<Self> {
-        let pool = PoolUse::new()?;
+        let pool = PoolGuard::new()?;
         let mut blobs = Blobs::open(dir)?;
         let db = catch_panic(|| {
             let db = open_sled(dir)?;
@@ -457,7 +457,7 @@ fn check_space(file: &File, required: u64) -> Result<(), SpaceError> {
 }
 
 /// The bytes of an object as stored, encrypted if its collection is.
-pub(crate) fn sealed(
+pub(crate) fn encode_value(
     keyring: Option<&Keyring>,
     spec: &CollectionSpec,
     path: &str,

@@ -19,11 +19,11 @@ const BYTES_MAX: usize = 8 << 20;
 const TOTAL_BYTES_MAX: usize = 12 << 20;
 /// The size up to which a history is kept at any age: about a hundred changes, which is the minimum of
 /// kube-apiserver's watch cache.
-const RESTING_BYTES_MAX: usize = 256 << 10;
+const RETAINED_BYTES_MAX: usize = 256 << 10;
 /// The size up to which all histories together are kept at any age.
-const RESTING_TOTAL_BYTES_MAX: usize = 1 << 20;
+const RETAINED_TOTAL_BYTES_MAX: usize = 1 << 20;
 /// A history larger than this indicates a recent burst of writes.
-const BURST_BYTES_MIN: usize = 2 * RESTING_BYTES_MAX;
+const BURST_BYTES_MIN: usize = 2 * RETAINED_BYTES_MAX;
 /// More than this many recent changes also count as a burst, however small they are.
 const BURST_EVENTS_MIN: usize = 200;
 /// The approximate size of an event's allocations, without its path and values.
@@ -80,7 +80,7 @@ pub(crate) struct History {
     /// `events` has every change after this revision.
     floor: u64,
     /// The last revision of the latest burst. All changes up to it are removed once they are old.
-    expiring: u64,
+    burst_end: u64,
 }
 
 /// Shortens the largest histories until all of them fit into their common limit. Heavy writes to some
@@ -97,15 +97,15 @@ pub(crate) fn limit_total<'a>(histories: impl Iterator<Item = &'a mut History>) 
 /// Trims the changes up to revision `old` in each history. If the remaining old changes exceed the common
 /// limit, they are removed from the histories that have the most.
 pub(crate) fn trim_all<'a>(histories: impl Iterator<Item = &'a mut History>, old: u64) {
-    let mut resting = Vec::new();
+    let mut old_sizes = Vec::new();
     for history in histories {
         history.trim(old);
-        resting.push((history.bytes_up_to(old), history));
+        old_sizes.push((history.bytes_up_to(old), history));
     }
 
-    let mut total: usize = resting.iter().map(|(bytes, _)| bytes).sum();
-    while total > RESTING_TOTAL_BYTES_MAX
-        && let Some((bytes, largest)) = resting.iter_mut().max_by_key(|(bytes, _)| *bytes)
+    let mut total: usize = old_sizes.iter().map(|(bytes, _)| bytes).sum();
+    while total > RETAINED_TOTAL_BYTES_MAX
+        && let Some((bytes, largest)) = old_sizes.iter_mut().max_by_key(|(bytes, _)| *bytes)
     {
         largest.remove_up_to(old);
         total -= std::mem::take(bytes);
@@ -118,7 +118,7 @@ impl History {
             events: VecDeque::new(),
             bytes: 0,
             floor,
-            expiring: 0,
+            burst_end: 0,
         }
     }
 
@@ -130,18 +130,18 @@ impl History {
         }
     }
 
-    /// Removes changes up to `old` until the history has its resting size. A burst is removed completely,
-    /// because its last changes would keep pages all over the heap resident.
+    /// Removes changes up to `old` until the history fits into [`RETAINED_BYTES_MAX`]. A burst is removed
+    /// completely, because its last changes would keep pages all over the heap resident.
     fn trim(&mut self, old: u64) {
         let recent = self.events.len() - self.events.partition_point(|event| event.revision <= old);
         if (self.bytes > BURST_BYTES_MIN || recent > BURST_EVENTS_MIN)
             && let Some(last) = self.events.back()
         {
-            self.expiring = last.revision;
+            self.burst_end = last.revision;
         }
-        self.remove_up_to(old.min(self.expiring));
+        self.remove_up_to(old.min(self.burst_end));
 
-        while self.bytes > RESTING_BYTES_MAX && self.events.front().is_some_and(|e| e.revision <= old) {
+        while self.bytes > RETAINED_BYTES_MAX && self.events.front().is_some_and(|e| e.revision <= old) {
             self.remove_oldest();
         }
     }
@@ -218,6 +218,7 @@ mod tests {
         let mut history = History::new(5);
         assert!(history.after(4).is_err());
         assert_eq!(history.after(5).unwrap().count(), 0);
+
         for revision in 6..6 + 2 * EVENTS_MAX as u64 {
             history.push(event(revision, 1));
         }
@@ -289,6 +290,7 @@ mod tests {
 
         history.trim(0);
         assert_eq!(history.after(0).unwrap().count(), 300);
+
         history.trim(300);
         assert!(history.events.is_empty());
     }
@@ -300,7 +302,7 @@ mod tests {
             history.push(event(revision, 1000));
             history.trim(revision);
             assert!(history.after(revision.saturating_sub(200)).is_ok());
-            assert!(history.bytes <= RESTING_BYTES_MAX);
+            assert!(history.bytes <= RETAINED_BYTES_MAX);
         }
     }
 
@@ -311,13 +313,14 @@ mod tests {
         for revision in 2..=5000 {
             histories[1 + usize::try_from(revision % 59).unwrap()].push(event(revision, 1000));
         }
+
         // Recent changes do not count.
         histories[1].push(event(5001, 4 << 20));
 
         trim_all(histories.iter_mut(), 5000);
 
         let old: usize = histories.iter().map(|history| history.bytes_up_to(5000)).sum();
-        assert!((RESTING_TOTAL_BYTES_MAX / 2..=RESTING_TOTAL_BYTES_MAX).contains(&old));
+        assert!((RETAINED_TOTAL_BYTES_MAX / 2..=RETAINED_TOTAL_BYTES_MAX).contains(&old));
         assert_eq!(histories[0].after(0).unwrap().count(), 1);
         assert_eq!(histories[1].after(5000).unwrap().count(), 1);
     }

@@ -29,11 +29,11 @@ enum Pool {
 
 /// Keeps the threads running while a database is open.
 #[derive(Debug)]
-pub(crate) struct PoolUse(());
+pub(crate) struct PoolGuard(());
 
 /// A waker that terminates the calling thread.
 #[derive(Default)]
-struct Exit {
+struct ExitWaker {
     was_called: AtomicBool,
 }
 
@@ -50,7 +50,7 @@ pub fn stop_io_threads(scratch_dir: &Path, deadline: Instant) -> io::Result<()> 
             }
             Pool::Running { .. } => drop(pool),
         }
-        pause(deadline, "a store is still open")?;
+        sleep_or_time_out(deadline, "a store is still open")?;
     }
 
     let dir = scratch_dir.join(format!("sled-{}", std::process::id()));
@@ -67,10 +67,10 @@ fn unwind_threads(dir: &Path, deadline: Instant) -> io::Result<()> {
     db.flush()?;
 
     while has_threads()? {
-        let exit = Arc::new(Exit::default());
+        let exit = Arc::new(ExitWaker::default());
         start_flush(&db, &Waker::from(exit.clone()));
         while !exit.was_called.load(Ordering::SeqCst) && has_threads()? {
-            pause(deadline, "sled's threads are still running")?;
+            sleep_or_time_out(deadline, "sled's threads are still running")?;
         }
     }
     Ok(())
@@ -96,7 +96,7 @@ fn has_threads() -> io::Result<bool> {
     Ok(false)
 }
 
-fn pause(deadline: Instant, reason: &str) -> io::Result<()> {
+fn sleep_or_time_out(deadline: Instant, reason: &str) -> io::Result<()> {
     if Instant::now() >= deadline {
         return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
     }
@@ -104,7 +104,7 @@ fn pause(deadline: Instant, reason: &str) -> io::Result<()> {
     Ok(())
 }
 
-impl PoolUse {
+impl PoolGuard {
     pub(crate) fn new() -> io::Result<Self> {
         let mut pool = POOL.lock();
         match &mut *pool {
@@ -116,7 +116,7 @@ impl PoolUse {
     }
 }
 
-impl Drop for PoolUse {
+impl Drop for PoolGuard {
     fn drop(&mut self) {
         if let Pool::Running { databases } = &mut *POOL.lock() {
             *databases -= 1;
@@ -124,7 +124,7 @@ impl Drop for PoolUse {
     }
 }
 
-impl Wake for Exit {
+impl Wake for ExitWaker {
     fn wake(self: Arc<Self>) {
         self.was_called.store(true, Ordering::SeqCst);
         // Unlike `panic!`, this prints nothing.

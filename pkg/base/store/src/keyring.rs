@@ -125,7 +125,7 @@ impl Keyring {
                 continue;
             }
 
-            let key = key(line).ok_or_else(|| KeyringError::Line {
+            let key = parse_key(line).ok_or_else(|| KeyringError::Line {
                 path: path.to_path_buf(),
                 line: index + 1,
             })?;
@@ -191,7 +191,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-fn key(line: &str) -> Option<Key> {
+fn parse_key(line: &str) -> Option<Key> {
     let (_, text) = line.split_once(char::is_whitespace)?;
     let bytes: [u8; KEY_LEN] = STANDARD.decode(text.trim()).ok()?.try_into().ok()?;
     let id = digest(&SHA256, &bytes).as_ref().first_chunk().copied()?;
@@ -216,7 +216,7 @@ fn create_key_file(path: &Path) -> Result<String, KeyringError> {
 mod tests {
     use super::*;
 
-    fn ring(text: &str) -> Result<Keyring, KeyringError> {
+    fn keyring(text: &str) -> Result<Keyring, KeyringError> {
         Keyring::parse(Path::new("keys"), text)
     }
 
@@ -231,6 +231,7 @@ mod tests {
         let path = dir.path().join("encryption.key");
         let text = format!("\u{feff}# keys\r\n{}\r\n", line(7));
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
         let mut options = fs::OpenOptions::new();
         let mut file = options.write(true).create(true).mode(0o600).open(&path).unwrap();
         std::io::Write::write_all(&mut file, &bytes).unwrap();
@@ -239,7 +240,7 @@ mod tests {
 
     #[test]
     fn values_decrypt_only_under_their_own_key() {
-        let keys = ring(&line(1)).unwrap();
+        let keys = keyring(&line(1)).unwrap();
         let sealed = keys.seal(b"secrets/default/a", b"{\"x\":1}").unwrap();
         assert!(is_sealed(&sealed) && !sealed.windows(5).any(|w| w == b"\"x\":1"));
         assert_eq!(keys.unseal(b"secrets/default/a", &sealed).unwrap(), b"{\"x\":1}");
@@ -247,6 +248,7 @@ mod tests {
             keys.unseal(b"secrets/default/b", &sealed),
             Err(DecryptError::Broken)
         );
+
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
@@ -265,26 +267,29 @@ mod tests {
         let sealed = STANDARD
             .decode("AHMxcs1uhAABAgMEBQYHCAkKC8/D7VIgpDFH3YN8420+TYLfq7z/")
             .unwrap();
-        let keys = ring(&line(1)).unwrap();
+        let keys = keyring(&line(1)).unwrap();
         assert_eq!(keys.unseal(b"secrets/default/a", &sealed).unwrap(), b"text");
     }
 
     #[test]
     fn the_first_key_encrypts_and_all_decrypt() {
-        let (old, both) = (ring(&line(1)).unwrap(), ring(&(line(2) + &line(1))).unwrap());
+        let old = keyring(&line(1)).unwrap();
+        let both = keyring(&(line(2) + &line(1))).unwrap();
         let sealed = old.seal(b"p", b"text").unwrap();
         assert_eq!(both.unseal(b"p", &sealed).unwrap(), b"text");
         assert!(old.is_current(&sealed) && !both.is_current(&sealed));
+
         let new = both.seal(b"p", b"text").unwrap();
         assert!(matches!(old.unseal(b"p", &new), Err(DecryptError::Unknown(_))));
     }
 
     #[test]
     fn errors_name_the_line_of_the_key_file() {
-        assert!(matches!(ring("# nothing\n"), Err(KeyringError::Empty { .. })));
+        assert!(matches!(keyring("# nothing\n"), Err(KeyringError::Empty { .. })));
+
         let short = format!("# a\n{}k QUJD\n", line(1));
-        assert!(matches!(ring(&short), Err(KeyringError::Line { line: 3, .. })));
-        assert!(matches!(ring("k"), Err(KeyringError::Line { line: 1, .. })));
+        assert!(matches!(keyring(&short), Err(KeyringError::Line { line: 3, .. })));
+        assert!(matches!(keyring("k"), Err(KeyringError::Line { line: 1, .. })));
     }
 
     #[test]
@@ -294,10 +299,12 @@ mod tests {
         let keys = Keyring::open_or_make(&path).unwrap();
         let sealed = keys.seal(b"p", b"text").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let again = Keyring::open_or_make(&path).unwrap();
-        assert_eq!(again.unseal(b"p", &sealed).unwrap(), b"text");
+
+        let reopened = Keyring::open_or_make(&path).unwrap();
+        assert_eq!(reopened.unseal(b"p", &sealed).unwrap(), b"text");
+
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        let open = Keyring::open_or_make(&path).unwrap_err();
-        assert!(open.to_string().contains("mode 0640"), "{open}");
+        let error = Keyring::open_or_make(&path).unwrap_err();
+        assert!(error.to_string().contains("mode 0640"), "{error}");
     }
 }

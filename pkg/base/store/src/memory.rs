@@ -53,19 +53,19 @@ impl Shared {
 
     /// Applies changes atomically and wakes watchers. `revision` is that of the last change, or a later one.
     pub(crate) fn apply(&self, changes: Vec<(Collection, Event)>, revision: u64) {
-        let mut touched = BTreeSet::new();
+        let mut changed_collections = BTreeSet::new();
         let revision = {
             let mut state = self.write();
             for (collection, event) in changes {
                 state.apply(collection, event);
-                touched.insert(collection);
+                changed_collections.insert(collection);
             }
             history::limit_total(state.tables.iter_mut().map(|table| &mut table.history));
             state.revision = state.revision.max(revision);
             state.revision
         };
 
-        for collection in touched {
+        for collection in changed_collections {
             self.changed[usize::from(collection.0)].send_replace(revision);
         }
         self.revision.send_replace(revision);
@@ -85,9 +85,13 @@ impl Shared {
     }
 
     /// Waits until memory has this revision.
-    pub(crate) async fn reached(&self, revision: u64) {
+    pub(crate) async fn wait_for_revision(&self, revision: u64) {
         // This cannot fail, because `self` owns the sender.
-        _ = self.revision.subscribe().wait_for(|now| *now >= revision).await;
+        _ = self
+            .revision
+            .subscribe()
+            .wait_for(|current| *current >= revision)
+            .await;
     }
 
     pub(crate) fn set_failed(&self, why: &Arc<str>) {

@@ -67,15 +67,15 @@ fn replace(dir: &Path, draft: &Path, exists: bool) -> std::io::Result<Option<Pat
         return svcnet_files::rename(draft, dir).map(|()| None);
     }
 
-    let aside = unused_backup_path(dir);
-    fs::rename(dir, &aside)?;
+    let backup = unused_backup_path(dir);
+    fs::rename(dir, &backup)?;
     if let Err(error) = svcnet_files::rename(draft, dir) {
-        // Put the previous store back.
-        _ = fs::rename(&aside, dir);
+        // Roll back to the previous store.
+        _ = fs::rename(&backup, dir);
         return Err(error);
     }
 
-    Ok(Some(aside))
+    Ok(Some(backup))
 }
 
 /// `PATH.before-SECONDS`, with the current time or the next number that is not in use.
@@ -119,7 +119,7 @@ fn write_store(
     records.insert(KEY_LIMIT.to_vec(), Record::number(first));
     records.insert(KEY_HEAD.to_vec(), Totals::of(&records).head(1));
 
-    directory::make(dir)?;
+    directory::create(dir)?;
     let mut builder = Builder::create(dir, 0)?;
     let changes = records.into_iter().map(|(key, record)| (key, Some(record)));
     builder.apply(changes.collect(), &AtomicBool::new(false))?;

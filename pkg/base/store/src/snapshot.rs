@@ -41,9 +41,9 @@ pub struct Contents {
 impl Contents {
     pub(crate) fn add(&mut self, collection: &str, bytes: usize) {
         match self.collections.iter_mut().find(|(name, ..)| name == collection) {
-            Some((_, objects, all)) => {
+            Some((_, objects, total_bytes)) => {
                 *objects += 1;
-                *all += bytes as u64;
+                *total_bytes += bytes as u64;
             }
             None => self.collections.push((collection.to_string(), 1, bytes as u64)),
         }
@@ -76,7 +76,7 @@ pub(crate) fn write(
     let mut parts = start_file(state.revision, count);
     for (spec, table) in durable {
         for (path, entry) in &table.entries {
-            let value = disk::sealed(keyring, spec, path, entry)?;
+            let value = disk::encode_value(keyring, spec, path, entry)?;
             append(&mut parts, &spec.name, path, entry.revision, value)?;
         }
     }

@@ -187,7 +187,7 @@ mod tests {
 
     const COLLECTION: Collection = Collection(0);
 
-    fn empty() -> State {
+    fn empty_state() -> State {
         let table = Table {
             entries: BTreeMap::new(),
             history: History::new(0),
@@ -198,24 +198,23 @@ mod tests {
         }
     }
 
+    fn list_paths(state: &State, prefix: &str, namespace: Option<&str>, after: Option<&str>) -> Vec<String> {
+        let range = Range {
+            namespace: namespace.map(str::to_string),
+            after: after.map(str::to_string),
+            limit: None,
+        };
+        let entries = state.list(COLLECTION, prefix, &range, None).unwrap().entries;
+        entries.iter().map(|(path, _)| path.to_string()).collect()
+    }
+
     #[test]
     fn a_prefix_selects_only_its_own_paths() {
-        let mut state = empty();
+        let mut state = empty_state();
         for path in ["a:/x", "a:n/x", "a:o/x", "a.b:n/x", "ab:n/x", "b:n/x"] {
-            change(&mut state, path, false);
+            apply_change(&mut state, path, false);
         }
-        let list = |namespace: Option<&str>, after: Option<&str>| {
-            let range = Range {
-                namespace: namespace.map(str::to_string),
-                after: after.map(str::to_string),
-                limit: None,
-            };
-            let entries = state.list(COLLECTION, "a:", &range, None).unwrap().entries;
-            entries
-                .iter()
-                .map(|(path, _)| path.to_string())
-                .collect::<Vec<_>>()
-        };
+        let list = |namespace, after| list_paths(&state, "a:", namespace, after);
 
         assert_eq!(list(None, None), ["a:/x", "a:n/x", "a:o/x"]);
         assert_eq!(list(Some("n"), None), ["a:n/x"]);
@@ -224,7 +223,7 @@ mod tests {
         assert_eq!(list(None, Some("ab:")), [""; 0]);
     }
 
-    fn change(state: &mut State, path: &str, deleted: bool) {
+    fn apply_change(state: &mut State, path: &str, deleted: bool) {
         let previous = state.table(COLLECTION).entries.get(path).cloned();
         if deleted && previous.is_none() {
             return;
@@ -245,28 +244,28 @@ mod tests {
         /// A list at an earlier revision is the same as the list at that time.
         #[test]
         fn lists_go_back_in_time(changes in prop::collection::vec((0..3u8, 0..4u8, any::<bool>()), 1..60)) {
-            let mut state = empty();
-            let mut was = Vec::new();
+            let mut state = empty_state();
+            let mut snapshots = Vec::new();
             for (ns, name, deleted) in changes {
-                change(&mut state, &format!("n{ns}/{name}"), deleted);
-                was.push(state.list(COLLECTION, "", &Range::default(), None).unwrap());
+                apply_change(&mut state, &format!("n{ns}/{name}"), deleted);
+                snapshots.push(state.list(COLLECTION, "", &Range::default(), None).unwrap());
             }
-            for snapshot in was {
-                let again = state.list(COLLECTION, "", &Range::default(), Some(snapshot.revision)).unwrap();
-                prop_assert_eq!(again, snapshot);
+            for snapshot in snapshots {
+                let replayed = state.list(COLLECTION, "", &Range::default(), Some(snapshot.revision)).unwrap();
+                prop_assert_eq!(replayed, snapshot);
             }
         }
 
         /// All pages together are the whole list.
         #[test]
         fn pages_add_up_to_the_full_list(names in prop::collection::btree_set((0..3u8, 0..9u8), 0..20), limit in 1..5usize) {
-            let mut state = empty();
+            let mut state = empty_state();
             for (ns, name) in &names {
-                change(&mut state, &format!("n{ns}/{name}"), false);
+                apply_change(&mut state, &format!("n{ns}/{name}"), false);
             }
             for namespace in [None, Some("n1".to_string()), Some("n".to_string())] {
                 let all = Range { namespace, ..Range::default() };
-                let whole = state.list(COLLECTION, "", &all, None).unwrap().entries;
+                let full_list = state.list(COLLECTION, "", &all, None).unwrap().entries;
                 let mut pages = Vec::new();
                 let mut after = None;
                 loop {
@@ -275,28 +274,21 @@ mod tests {
                     let Some((last, _)) = page.entries.last() else { break };
                     after = Some(last.to_string());
                     pages.extend(page.entries);
-                    prop_assert_eq!(pages.len() + page.remaining, whole.len());
+                    prop_assert_eq!(pages.len() + page.remaining, full_list.len());
                 }
-                prop_assert_eq!(pages, whole);
+                prop_assert_eq!(pages, full_list);
             }
         }
     }
 
     #[test]
     fn namespaces_with_a_common_prefix_are_separate() {
-        let mut state = empty();
+        let mut state = empty_state();
         for path in ["a/x", "a-b/x", "ab/x", "/x"] {
-            change(&mut state, path, false);
+            apply_change(&mut state, path, false);
         }
-        let list = |namespace: &str, after: Option<&str>| {
-            let range = Range {
-                namespace: Some(namespace.to_string()),
-                after: after.map(str::to_string),
-                limit: None,
-            };
-            let entries = state.list(COLLECTION, "", &range, None).unwrap().entries;
-            entries.iter().map(|(p, _)| p.to_string()).collect::<Vec<_>>()
-        };
+        let list = |namespace, after| list_paths(&state, "", Some(namespace), after);
+
         assert_eq!(list("a", None), ["a/x"]);
         assert_eq!(list("", None), ["/x"]);
         assert_eq!(list("a", Some("zzz/x")), [] as [&str; 0]);

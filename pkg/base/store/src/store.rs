@@ -82,10 +82,10 @@ impl Store {
     /// Like [`open`](Self::open), with keys for encrypted collections. Values that are not encrypted with the
     /// first key are re-encrypted. A key file that was just created is deleted if the data needs another key.
     pub fn open_encrypted(dir: &Path, specs: &[CollectionSpec], keyring: Keyring) -> Result<Self, OpenError> {
-        let new = keyring.is_new().then(|| keyring.path().to_path_buf());
+        let new_key_file = keyring.is_new().then(|| keyring.path().to_path_buf());
         let opened = Self::open_with(dir, specs, Some(keyring));
         if let Err(OpenError::Key { .. }) = &opened
-            && let Some(path) = new
+            && let Some(path) = new_key_file
         {
             _ = std::fs::remove_file(path);
         }
@@ -99,7 +99,7 @@ impl Store {
         let limit = revision + REVISION_BLOCK;
 
         let mut batch = Batch::default();
-        batch.limit(limit);
+        batch.set_revision_limit(limit);
         for (index, path) in &loaded.stale {
             let entry = &loaded.entries[*index][path];
             let bytes = disk
@@ -122,7 +122,7 @@ impl Store {
         }
 
         disk.write(batch).map_err(|source| io(dir, source))?;
-        disk.seal(dir)?;
+        disk.mark_complete(dir)?;
 
         let durable_keys = durable_keys(specs, &loaded.entries);
         let live_bytes = loaded
@@ -226,7 +226,7 @@ impl Store {
     /// server exits. Only for shared stores.
     pub fn present(&self, key: &Key, value: &Template) -> Option<CancellationToken> {
         match &self.backend {
-            Backend::Etcd(etcd) => Some(etcd.present(key, value)),
+            Backend::Etcd(etcd) => Some(etcd.put_with_lease(key, value)),
             Backend::Sled(_) => None,
         }
     }

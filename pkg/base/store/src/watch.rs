@@ -9,9 +9,9 @@ use crate::key::Collection;
 use crate::memory::Shared;
 
 /// The maximum number of changes returned at a time, so that a long backlog does not block writers.
-const TAKE_MAX: usize = 512;
+const BATCH_EVENTS_MAX: usize = 512;
 /// No further change is added once they have this size, because a slow reader keeps them in memory.
-const TAKE_BYTES_MAX: usize = 256 << 10;
+const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A position in the history of a collection.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub enum WatchError {
 }
 
 impl Watcher {
-    /// The last revision that was taken.
+    /// The last revision that was returned.
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -57,20 +57,20 @@ impl Watcher {
             .after(self.position)?
             .peekable();
 
-        let mut taken = Vec::new();
+        let mut batch = Vec::new();
         let mut bytes = 0;
-        while taken.len() < TAKE_MAX
-            && bytes < TAKE_BYTES_MAX
+        while batch.len() < BATCH_EVENTS_MAX
+            && bytes < BATCH_BYTES_MAX
             && let Some(event) = events.next()
         {
             bytes += event.cost();
-            taken.push(event.clone());
+            batch.push(event.clone());
         }
 
-        let last = taken.last().map_or(self.position, |e| e.revision);
+        let last = batch.last().map_or(self.position, |e| e.revision);
         // Changes with the same revision belong together.
         while let Some(event) = events.next_if(|e| e.revision == last) {
-            taken.push(event.clone());
+            batch.push(event.clone());
         }
 
         let more = events.peek().is_some();
@@ -80,7 +80,7 @@ impl Watcher {
             state.revision.max(self.position)
         };
         Ok(Pending {
-            events: taken,
+            events: batch,
             revision: self.position,
             more,
         })

@@ -19,8 +19,8 @@ use crate::value::{Change, Entry};
 use crate::write::{Committed, Write};
 
 /// The limits of one flush: number of writes, and bytes.
-const ROUND_MAX: usize = 1024;
-const ROUND_BYTES_MAX: usize = 4 << 20;
+const GROUP_WRITES_MAX: usize = 1024;
+const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The longest time for which a flush waits for more writes.
 const LINGER_MAX: Duration = Duration::from_millis(2);
@@ -65,23 +65,23 @@ struct CheckedWrite {
 }
 
 /// A transaction that has passed its checks and waits for the flush.
-struct Accepted {
+struct PendingTransaction {
     changes: Vec<(Collection, Event)>,
     responder: Responder,
 }
 
-/// The writes of one round that have passed their checks.
-struct WriteBatch {
+/// The writes of one group commit that have passed their checks.
+struct CommitGroup {
     batch: Batch,
     /// The total size of its writes.
     bytes: usize,
-    /// The state of each object that the round has changed.
+    /// The state of each object that the group has changed.
     changed: HashMap<Key, Option<Entry>>,
-    accepted: Vec<Accepted>,
+    accepted: Vec<PendingTransaction>,
 }
 
-impl WriteBatch {
-    /// The state of an object after the earlier writes of this round.
+impl CommitGroup {
+    /// The state of an object after the earlier writes of this group.
     fn current(&self, state: &State, key: &Key) -> Option<Entry> {
         match self.changed.get(key) {
             Some(changed) => changed.clone(),
@@ -132,7 +132,7 @@ impl Writer {
                 break;
             };
 
-            let mut round = WriteBatch {
+            let mut group = CommitGroup {
                 batch: Batch::default(),
                 bytes: 0,
                 changed: HashMap::new(),
@@ -147,13 +147,13 @@ impl Writer {
 
                 match request {
                     Request::Write(writes, responder, _space) => {
-                        round.bytes += writes.iter().map(Write::len).sum::<usize>();
-                        self.handle_write(writes, responder, &mut round);
+                        group.bytes += writes.iter().map(Write::len).sum::<usize>();
+                        self.handle_write(writes, responder, &mut group);
                     }
                     Request::Close(responder) => closing = Some(responder),
                 }
-                let full = round.accepted.len() >= ROUND_MAX || round.bytes >= ROUND_BYTES_MAX;
-                next = if full || closing.is_some() {
+                let is_full = group.accepted.len() >= GROUP_WRITES_MAX || group.bytes >= GROUP_BYTES_MAX;
+                next = if is_full || closing.is_some() {
                     None
                 } else {
                     requests.try_recv().ok()
@@ -161,7 +161,7 @@ impl Writer {
             }
 
             let started_at = Instant::now();
-            self.finish(round);
+            self.commit_group(group);
             linger(&requests, started_at.elapsed());
         }
 
@@ -172,16 +172,16 @@ impl Writer {
         }
     }
 
-    fn handle_write(&mut self, writes: Vec<Write>, responder: Responder, round: &mut WriteBatch) {
+    fn handle_write(&mut self, writes: Vec<Write>, responder: Responder, group: &mut CommitGroup) {
         let previous: Result<Vec<_>, _> = (0..writes.len())
-            .map(|index| self.check(&writes, index, round))
+            .map(|index| self.check(&writes, index, group))
             .collect();
         let accepted = previous.and_then(|previous| self.prepare(writes, previous));
         match accepted {
             Err(error) => {
                 _ = responder.send(Err(error));
             }
-            Ok(prepared) => self.accept(prepared, responder, round),
+            Ok(prepared) => self.accept(prepared, responder, group),
         }
     }
 
@@ -190,25 +190,25 @@ impl Writer {
         &self,
         writes: &[Write],
         index: usize,
-        round: &WriteBatch,
+        group: &CommitGroup,
     ) -> Result<Option<Entry>, CommitError> {
         let write = &writes[index];
         if self.is_durable(write) || self.durable_keys.contains(&write.key) {
             if let Some(why) = &self.failed {
                 return Err(CommitError::Disk(why.clone()));
             }
-            self.check_space(round.bytes)?;
+            self.check_space(group.bytes)?;
         }
 
         let state = self.shared.read();
         for (key, revision) in &write.guards {
-            if round.current(&state, key).map(|entry| entry.revision) != Some(*revision) {
+            if group.current(&state, key).map(|entry| entry.revision) != Some(*revision) {
                 let path = key.path().clone();
                 return Err(CommitError::Guard { path });
             }
         }
 
-        let entry = round.current(&state, &write.key);
+        let entry = group.current(&state, &write.key);
         let current = entry.as_ref().map(|entry| entry.revision);
         if current == write.expect {
             Ok(entry)
@@ -288,10 +288,10 @@ impl Writer {
         })
     }
 
-    fn accept(&mut self, prepared: Vec<CheckedWrite>, responder: Responder, round: &mut WriteBatch) {
+    fn accept(&mut self, prepared: Vec<CheckedWrite>, responder: Responder, group: &mut CommitGroup) {
         if self.revision == self.limit {
             self.limit += REVISION_BLOCK;
-            round.batch.limit(self.limit);
+            group.batch.set_revision_limit(self.limit);
         }
         self.revision += 1;
 
@@ -320,7 +320,7 @@ impl Writer {
                 revision_on_disk = Some(previous.revision);
             }
 
-            let batch = &mut round.batch;
+            let batch = &mut group.batch;
             match (payload, revision_on_disk) {
                 (Some(payload), before) => {
                     batch.put(&spec.name, path, revision, payload, before);
@@ -346,32 +346,32 @@ impl Writer {
                 previous,
             };
             changes.push((key.collection, event));
-            round
+            group
                 .changed
                 .insert(key, if deleted { None } else { Some(entry) });
         }
 
-        round.accepted.push(Accepted { changes, responder });
+        group.accepted.push(PendingTransaction { changes, responder });
     }
 
-    fn finish(&mut self, round: WriteBatch) {
-        if round.accepted.is_empty() {
+    fn commit_group(&mut self, group: CommitGroup) {
+        if group.accepted.is_empty() {
             return;
         }
 
-        if !round.batch.is_empty()
-            && let Err(error) = self.write(round.batch, round.accepted.len())
+        if !group.batch.is_empty()
+            && let Err(error) = self.write(group.batch, group.accepted.len())
         {
             let why = self.fail(&error);
-            for accepted in round.accepted {
+            for accepted in group.accepted {
                 _ = accepted.responder.send(Err(CommitError::Disk(why.clone())));
             }
             return;
         }
 
         let mut changes = Vec::new();
-        let mut responses = Vec::with_capacity(round.accepted.len());
-        for accepted in round.accepted {
+        let mut responses = Vec::with_capacity(group.accepted.len());
+        for accepted in group.accepted {
             let committed = accepted.changes.iter().map(|(_, event)| Committed {
                 revision: event.revision,
                 value: event.value.clone(),

@@ -6,20 +6,23 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use svcnet_store::{Change, CollectionSpec, CommitError, Key, Range, Store, Template, Write};
+use svcnet_store::{Change, CollectionSpec, CommitError, Committed, Key, Range, Store, Template, Write};
 
 const DIR: &str = "SVCNET_STORE_BAD_DIR";
-/// 20 KB, more than the limit.
+/// At 20 KB each, this many writes exceed the limit.
 const WRITES_MAX: usize = 1000;
 /// How long a write may take to fail.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn open(dir: &Path) -> Store {
-    let spec = |name: &str, volatile| CollectionSpec {
+fn spec(name: &str, volatile: bool) -> CollectionSpec {
+    CollectionSpec {
         name: name.to_string(),
         volatile,
         encrypted: false,
-    };
+    }
+}
+
+fn open(dir: &Path) -> Store {
     Store::open(dir, &[spec("services", false), spec("leases", true)]).unwrap()
 }
 
@@ -33,37 +36,43 @@ fn put(store: &Store, collection: &str, name: &str) -> Write {
     }
 }
 
+async fn commit(store: &Store, collection: &str, name: &str) -> Result<Committed, CommitError> {
+    let committing = store.commit(put(store, collection, name));
+    tokio::time::timeout(TIMEOUT, committing)
+        .await
+        .expect("a write hangs")
+}
+
 /// Runs in a process of its own, and does nothing by itself.
 #[tokio::test]
 async fn child_writes_until_the_disk_fails() {
     let Some(dir) = std::env::var_os(DIR) else { return };
     let store = open(Path::new(&dir));
-    let commit = async |collection: &str, name: &str| {
-        let committing = store.commit(put(&store, collection, name));
-        tokio::time::timeout(SOON, committing)
-            .await
-            .expect("a write hangs")
-    };
+
     let mut refused = None;
     for i in 0..WRITES_MAX {
-        match commit("services", &format!("s{i}")).await {
-            Ok(done) => println!("made default/s{i} {}", done.revision),
+        match commit(&store, "services", &format!("s{i}")).await {
+            Ok(committed) => println!("made default/s{i} {}", committed.revision),
             Err(error) => {
                 refused = Some(error);
                 break;
             }
         }
     }
+
     let refused = refused.expect("the disk never fails");
     assert!(matches!(refused, CommitError::Disk(_)), "{refused}");
+
     // Nothing is acknowledged afterwards, even if the disk recovers. Reads and heartbeats still work.
     assert!(matches!(
-        commit("services", "late").await,
+        commit(&store, "services", "late").await,
         Err(CommitError::Disk(_))
     ));
-    commit("leases", "n1").await.unwrap();
+
+    commit(&store, "leases", "n1").await.unwrap();
     assert!(store.failure().is_some());
-    tokio::time::timeout(SOON, store.close())
+
+    tokio::time::timeout(TIMEOUT, store.close())
         .await
         .expect("closing hangs");
     println!("closed");
@@ -73,7 +82,7 @@ async fn child_writes_until_the_disk_fails() {
 fn a_disk_that_fails_is_reported_and_loses_nothing() {
     for kilobytes in [1500, 2000, 3000] {
         let dir = tempfile::tempdir().unwrap();
-        // The signal would end the process. If ignored, the write fails.
+        // The signal would terminate the process. If ignored, the write fails.
         let script = format!(
             "trap '' XFSZ; ulimit -f {}; exec \"$0\" --exact child_writes_until_the_disk_fails --nocapture",
             kilobytes * 2
@@ -84,27 +93,31 @@ fn a_disk_that_fails_is_reported_and_loses_nothing() {
             .env(DIR, dir.path())
             .output()
             .unwrap();
+
         let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && text.contains("closed"), "{text}");
-        let made = text
+
+        let acknowledged = text
             .lines()
             .filter_map(|line| line.strip_prefix("made ")?.split_once(' '));
-        let made: BTreeMap<_, _> = made
+        let acknowledged: BTreeMap<_, _> = acknowledged
             .map(|(path, at)| (path.to_string(), at.parse::<u64>().unwrap()))
             .collect();
-        assert!(made.len() > 20);
+        assert!(acknowledged.len() > 20);
+
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
             let store = open(dir.path());
             let services = store.collection("services").unwrap();
             let list = store.list(services, &Range::default(), None).unwrap().entries;
-            let there: BTreeMap<_, _> = list
+            let stored: BTreeMap<_, _> = list
                 .iter()
                 .map(|(path, entry)| (path.to_string(), entry.revision))
                 .collect();
-            for (path, revision) in &made {
-                assert_eq!(there.get(path), Some(revision), "{path} was acknowledged");
+            for (path, revision) in &acknowledged {
+                assert_eq!(stored.get(path), Some(revision), "{path} was acknowledged");
             }
+
             store.commit(put(&store, "services", "again")).await.unwrap();
             store.close().await;
         });

@@ -12,12 +12,15 @@ const DIR: &str = "SVCNET_STORE_CRASH_DIR";
 const WRITERS: u64 = 8;
 const NAMES: u64 = 40;
 
-fn open(dir: &Path) -> Store {
-    let spec = |name: &str, volatile| CollectionSpec {
+fn spec(name: &str, volatile: bool) -> CollectionSpec {
+    CollectionSpec {
         name: name.to_string(),
         volatile,
         encrypted: false,
-    };
+    }
+}
+
+fn open(dir: &Path) -> Store {
     Store::open(dir, &[spec("services", false), spec("leases", true)]).unwrap()
 }
 
@@ -44,13 +47,13 @@ fn child_writes_until_it_is_killed() {
 async fn write(store: Store, writer: u64) {
     let collection = store.collection("services").unwrap();
     let leases = store.collection("leases").unwrap();
-    for turn in 0_u64.. {
-        let name = format!("w{writer}-{}", (turn * 7) % NAMES);
+    for iteration in 0_u64.. {
+        let name = format!("w{writer}-{}", (iteration * 7) % NAMES);
         let key = Key::new(collection, "default", &name);
         let expect = store.get(&key).map(|e| e.revision);
-        let deletes = expect.is_some() && turn % 5 == 0;
-        let template = Template::new("v".repeat((turn % 900) as usize).into_bytes(), Vec::new());
-        let change = if deletes {
+        let is_delete = expect.is_some() && iteration % 5 == 0;
+        let template = Template::new("v".repeat((iteration % 900) as usize).into_bytes(), Vec::new());
+        let change = if is_delete {
             Change::Delete(template)
         } else {
             Change::Put(template)
@@ -61,33 +64,35 @@ async fn write(store: Store, writer: u64) {
             expect,
             guards: Vec::new(),
         };
-        if deletes {
-            say(&format!("deleting {name} 0 .\n"));
+
+        if is_delete {
+            print_line(&format!("deleting {name} 0 .\n"));
         }
-        let done = store.commit(write).await.unwrap();
-        let verb = if deletes { "delete" } else { "put" };
-        say(&format!("{verb} {name} {} .\n", done.revision));
-        let beat = Key::new(leases, "default", &format!("w{writer}"));
-        let expect = store.get(&beat).map(|e| e.revision);
+        let committed = store.commit(write).await.unwrap();
+        let verb = if is_delete { "delete" } else { "put" };
+        print_line(&format!("{verb} {name} {} .\n", committed.revision));
+
+        let lease = Key::new(leases, "default", &format!("w{writer}"));
+        let expect = store.get(&lease).map(|e| e.revision);
         let change = Change::Put(Template::new(Vec::new(), Vec::new()));
-        let beat = Write {
-            key: beat,
+        let heartbeat = Write {
+            key: lease,
             change,
             expect,
             guards: Vec::new(),
         };
-        store.commit(beat).await.unwrap();
+        store.commit(heartbeat).await.unwrap();
     }
 }
 
 /// Uses one write call, so that lines do not mix. A line that the kill has cut is ignored.
-fn say(line: &str) {
+fn print_line(line: &str) {
     std::io::stdout().write_all(line.as_bytes()).unwrap();
 }
 
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         _ = self.0.kill();
         _ = self.0.wait();
@@ -96,7 +101,7 @@ impl Drop for Killed {
 
 /// The output of the children for each name.
 #[derive(Default)]
-struct Told {
+struct WriterLog {
     /// Whether the last acknowledged change was a deletion, and its revision.
     acknowledged: BTreeMap<String, (bool, u64)>,
     /// Names with an unacknowledged deletion.
@@ -104,12 +109,13 @@ struct Told {
     count: usize,
 }
 
-impl Told {
-    fn take(&mut self, line: &str) -> Option<()> {
+impl WriterLog {
+    fn record(&mut self, line: &str) -> Option<()> {
         let words: Vec<&str> = line.split(' ').collect();
         let [verb, name, revision, "."] = words[..] else {
             return None;
         };
+
         match verb {
             "deleting" => {
                 self.deleting.insert(name.to_string());
@@ -128,7 +134,7 @@ impl Told {
 }
 
 /// Runs a child and kills it after this many acknowledgements.
-fn run(dir: &Path, acknowledgements: usize) -> Told {
+fn run(dir: &Path, acknowledgements: usize) -> WriterLog {
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "child_writes_until_it_is_killed", "--nocapture"])
         .env(DIR, dir)
@@ -136,17 +142,19 @@ fn run(dir: &Path, acknowledgements: usize) -> Told {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let mut child = Killed(child);
+    let mut child = KillOnDrop(child);
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
-    let mut told = Told::default();
+
+    let mut log = WriterLog::default();
     while let Some(Ok(line)) = lines.next() {
-        _ = told.take(&line);
-        if told.count == acknowledgements {
+        _ = log.record(&line);
+        if log.count == acknowledgements {
             child.0.kill().unwrap();
         }
     }
-    assert!(told.count >= acknowledgements, "the child ended by itself");
-    told
+    assert!(log.count >= acknowledgements, "the child ended by itself");
+
+    log
 }
 
 #[test]
@@ -154,28 +162,31 @@ fn acknowledged_writes_survive_kill_9_and_revisions_never_go_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut last_revision = 0;
     for round in 0..8 {
-        let told = run(dir.path(), 50 + round * 173 % 700);
+        let log = run(dir.path(), 50 + round * 173 % 700);
+
         let store = open(dir.path());
         let services = store.collection("services").unwrap();
-        let there = store.list(services, &Range::default(), None).unwrap();
-        let there: BTreeMap<_, _> = there
+        let stored = store.list(services, &Range::default(), None).unwrap();
+        let stored: BTreeMap<_, _> = stored
             .entries
             .iter()
             .map(|(path, e)| (path.trim_start_matches("default/").to_string(), e.revision))
             .collect();
-        for (name, (deleted, revision)) in &told.acknowledged {
+
+        for (name, (deleted, revision)) in &log.acknowledged {
             assert!(
                 *revision > last_revision,
                 "{name} got a revision of an earlier life"
             );
             // A later, unacknowledged change may exist too.
-            match there.get(name) {
+            match stored.get(name) {
                 Some(found) => assert!(found >= revision && !(*deleted && found == revision), "{name}"),
-                None => assert!(*deleted || told.deleting.contains(name), "{name} is lost"),
+                None => assert!(*deleted || log.deleting.contains(name), "{name} is lost"),
             }
         }
+
         last_revision = store.revision();
-        assert!(there.values().all(|r| *r < last_revision));
+        assert!(stored.values().all(|r| *r < last_revision));
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(store.close());
     }

@@ -11,12 +11,15 @@ const DIR: &str = "SVCNET_STORE_FULL_DIR";
 /// Much more than the disk has.
 const WRITES_MAX: usize = 8000;
 
-fn specs() -> [CollectionSpec; 2] {
-    let spec = |name: &str, volatile| CollectionSpec {
+fn spec(name: &str, volatile: bool) -> CollectionSpec {
+    CollectionSpec {
         name: name.to_string(),
         volatile,
         encrypted: false,
-    };
+    }
+}
+
+fn specs() -> [CollectionSpec; 2] {
     [spec("services", false), spec("leases", true)]
 }
 
@@ -34,7 +37,7 @@ fn put(store: &Store, collection: &str, name: &str) -> Write {
     }
 }
 
-fn all(store: &Store) -> BTreeMap<String, u64> {
+fn service_revisions(store: &Store) -> BTreeMap<String, u64> {
     let services = store.collection("services").unwrap();
     let list = store.list(services, &Range::default(), None).unwrap();
     list.entries
@@ -46,23 +49,29 @@ fn all(store: &Store) -> BTreeMap<String, u64> {
 /// Runs on the small disk, and does nothing by itself.
 #[tokio::test]
 async fn child_fills_the_disk() {
-    let Ok(dir) = std::env::var(DIR) else { return };
-    let (disk, dir) = (Path::new(&dir), Path::new(&dir).join("store"));
+    let Ok(disk) = std::env::var(DIR) else { return };
+    let disk = Path::new(&disk);
+    let dir = disk.join("store");
+
     // Another file takes part of the disk, and can be deleted later.
     let ballast = disk.join("ballast");
     std::fs::write(&ballast, vec![1; 30 << 20]).unwrap();
     let store = open(&dir).unwrap();
+
     let mut acknowledged = BTreeMap::new();
     let mut refused = None;
     for i in 0..WRITES_MAX {
         match store.commit(put(&store, "services", &format!("s{i}"))).await {
-            Ok(done) => _ = acknowledged.insert(format!("default/s{i}"), done.revision),
+            Ok(committed) => {
+                acknowledged.insert(format!("default/s{i}"), committed.revision);
+            }
             Err(error) => {
                 refused = Some(error);
                 break;
             }
         }
     }
+
     let refused = refused.expect("the disk is never full");
     assert!(matches!(refused, CommitError::Disk(_)), "{refused}");
     assert!(
@@ -70,28 +79,35 @@ async fn child_fills_the_disk() {
         "{refused}"
     );
     assert!(acknowledged.len() > 20);
+
     // Reads and heartbeats still work, and durable writes are refused with the reason.
-    assert_eq!(all(&store), acknowledged);
+    assert_eq!(service_revisions(&store), acknowledged);
+
     store.commit(put(&store, "leases", "n1")).await.unwrap();
     assert!(store.commit(put(&store, "services", "late")).await.is_err());
     assert!(store.failure().unwrap().to_lowercase().contains("no space left"));
+
     // The store opens with a little space, but not without any.
     store.close().await;
     drop(store);
     let store = open(&dir).unwrap();
-    assert_eq!(all(&store), acknowledged);
+    assert_eq!(service_revisions(&store), acknowledged);
     assert!(store.commit(put(&store, "services", "late")).await.is_err());
+
     store.close().await;
     drop(store);
-    let rest = disk.join("rest");
-    let filled = std::fs::write(&rest, vec![1; 64 << 20]).unwrap_err();
+
+    let filler = disk.join("rest");
+    let filled = std::fs::write(&filler, vec![1; 64 << 20]).unwrap_err();
     assert_eq!(filled.kind(), std::io::ErrorKind::StorageFull);
+
     let error = open(&dir).unwrap_err();
     let text = format!("{error}: {}", std::error::Error::source(&error).unwrap());
     assert!(
         text.contains("no space left on the disk: 0 MB free, 4 MB required"),
         "{text}"
     );
+
     // Checking and salvaging need neither free space nor a writable disk.
     for mode in ["ro", "rw"] {
         let mut mount = Command::new("mount");
@@ -104,18 +120,23 @@ async fn child_fills_the_disk() {
             [acknowledged.len() as u64; 2]
         );
     }
-    std::fs::remove_file(rest).unwrap();
+
+    std::fs::remove_file(filler).unwrap();
     let store = open(&dir).unwrap();
     assert!(store.commit(put(&store, "services", "late")).await.is_err());
+
     std::fs::remove_file(ballast).unwrap();
+
     // A heartbeat is enough, without another change.
     store.commit(put(&store, "leases", "n1")).await.unwrap();
     assert_eq!(store.failure(), None);
-    let there = all(&store);
+
+    let stored = service_revisions(&store);
     for (path, revision) in &acknowledged {
-        assert!(there.get(path) >= Some(revision), "{path} was acknowledged");
+        assert!(stored.get(path) >= Some(revision), "{path} was acknowledged");
     }
     assert!(store.revision() > *acknowledged.values().max().unwrap());
+
     store.commit(put(&store, "services", "late")).await.unwrap();
     store.close().await;
 }
@@ -131,6 +152,7 @@ fn a_full_disk_loses_nothing_acknowledged() {
         .env(DIR, dir.path())
         .output()
         .unwrap();
+
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && text.contains("1 passed"), "{text}");
 }

@@ -14,6 +14,7 @@ async fn the_threads_exit_once_the_store_is_closed() {
 
     let refused = stop_io_threads(scratch.path(), Instant::now()).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::TimedOut);
+
     store.close().await;
 
     stop_io_threads(scratch.path(), Instant::now() + Duration::from_secs(60)).unwrap();

@@ -32,8 +32,8 @@ async fn child_writes_objects_of_all_sizes() {
         return;
     };
     let store = open(&dir);
-    for (turn, size) in SIZES.into_iter().cycle().enumerate() {
-        let name = format!("c{}", turn % 17);
+    for (iteration, size) in SIZES.into_iter().cycle().enumerate() {
+        let name = format!("c{}", iteration % 17);
         let key = Key::new(store.collection("configmaps").unwrap(), "default", &name);
         let write = Write {
             expect: store.get(&key).map(|entry| entry.revision),
@@ -41,15 +41,16 @@ async fn child_writes_objects_of_all_sizes() {
             change: Change::Put(Template::new(vec![b'x'; size], Vec::new())),
             guards: Vec::new(),
         };
-        let done = store.commit(write).await.unwrap();
-        println!("made default/{name} {}", done.revision);
+        let committed = store.commit(write).await.unwrap();
+        println!("made default/{name} {}", committed.revision);
     }
 }
 
-type Made = Arc<Mutex<BTreeMap<String, u64>>>;
+/// The last acknowledged revision of each object.
+type Acknowledged = Arc<Mutex<BTreeMap<String, u64>>>;
 
-/// The writer, and its acknowledgements.
-fn begin(dir: &Path) -> (Child, Made) {
+/// Starts the writer, and collects its acknowledgements.
+fn spawn_writer(dir: &Path) -> (Child, Acknowledged) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "child_writes_objects_of_all_sizes", "--nocapture"])
         .env(WRITES, dir)
@@ -57,11 +58,10 @@ fn begin(dir: &Path) -> (Child, Made) {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (made, lines) = (
-        Made::default(),
-        BufReader::new(child.stdout.take().unwrap()).lines(),
-    );
-    let told = made.clone();
+
+    let revisions = Acknowledged::default();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let recorded = revisions.clone();
     std::thread::spawn(move || {
         for line in lines.map_while(Result::ok) {
             // The first one follows the test harness's own output.
@@ -69,13 +69,18 @@ fn begin(dir: &Path) -> (Child, Made) {
                 .split_once("made ")
                 .and_then(|(_, rest)| rest.split_once(' '))
             {
-                told.lock()
+                recorded
+                    .lock()
                     .unwrap()
                     .insert(path.to_string(), revision.parse().unwrap());
             }
         }
     });
-    (child, made)
+    (child, revisions)
+}
+
+fn last_revision(revisions: &Acknowledged) -> u64 {
+    revisions.lock().unwrap().values().max().copied().unwrap_or(0)
 }
 
 fn run(command: &str) {
@@ -91,32 +96,36 @@ async fn child_cuts_the_power() {
     run(
         "mkdir live cut; truncate -s 256M image; PATH=$PATH:/sbin:/usr/sbin mke2fs -q -t ext4 image; mount -o loop image live",
     );
-    let (mut child, made) = begin(Path::new("live/store"));
+
+    let (mut child, revisions) = spawn_writer(Path::new("live/store"));
     for cut in 0..CUTS {
-        let wanted = (cut + 1) * 9;
-        let last = || made.lock().unwrap().values().max().copied().unwrap_or(0);
-        let begun = last();
-        while last() < begun + 9 || made.lock().unwrap().len() < wanted.min(17) {
+        let objects_min = (cut + 1) * 9;
+
+        let start_revision = last_revision(&revisions);
+        while last_revision(&revisions) < start_revision + 9
+            || revisions.lock().unwrap().len() < objects_min.min(17)
+        {
             assert!(child.try_wait().unwrap().is_none(), "the writer has ended");
             std::thread::sleep(Duration::from_millis(2));
         }
         // At another moment of a write each time. Everything acknowledged by then is on the disk.
         std::thread::sleep(Duration::from_millis(3 * cut as u64));
         run(&format!("kill -STOP {}", child.id()));
-        let acknowledged = made.lock().unwrap().clone();
+        let acknowledged = revisions.lock().unwrap().clone();
         run(&format!(
             "cp --sparse=always image image-cut; kill -CONT {}; mount -o loop image-cut cut",
             child.id()
         ));
+
         let store = open(Path::new("cut/store"));
         let maps = store.collection("configmaps").unwrap();
         let list = store.list(maps, &Range::default(), None).unwrap().entries;
-        let there: BTreeMap<_, _> = list
+        let stored: BTreeMap<_, _> = list
             .iter()
             .map(|(path, entry)| (path.to_string(), entry))
             .collect();
         for (path, revision) in &acknowledged {
-            let found = there
+            let found = stored
                 .get(path)
                 .unwrap_or_else(|| panic!("cut {cut}: {path} was acknowledged"));
             assert!(
@@ -124,10 +133,12 @@ async fn child_cuts_the_power() {
                 "cut {cut}: {path} is older than acknowledged"
             );
         }
+
         store.close().await;
         drop(store);
         run("umount cut");
     }
+
     child.kill().unwrap();
     child.wait().unwrap();
     run("umount live");
@@ -153,6 +164,7 @@ fn a_power_cut_loses_nothing_acknowledged() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     let mut text = String::new();
     child.stdout.take().unwrap().read_to_string(&mut text).unwrap();
     child.stderr.take().unwrap().read_to_string(&mut text).unwrap();

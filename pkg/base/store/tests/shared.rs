@@ -12,12 +12,15 @@ use svcnet_store::{
     Store, Template, Write, restore_etcd,
 };
 
-fn specs() -> Vec<CollectionSpec> {
-    let spec = |name: &str, encrypted| CollectionSpec {
+fn spec(name: &str, encrypted: bool) -> CollectionSpec {
+    CollectionSpec {
         name: name.to_string(),
         volatile: false,
         encrypted,
-    };
+    }
+}
+
+fn specs() -> Vec<CollectionSpec> {
     vec![spec("services", false), spec("secrets", true)]
 }
 
@@ -42,9 +45,9 @@ fn put(key: Key, text: &str, expect: Option<u64>) -> Write {
     }
 }
 
-async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SOON;
-    while !is().await {
+    while !condition().await {
         assert!(Instant::now() < deadline, "{what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -54,17 +57,23 @@ async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
 async fn two_stores_on_one_etcd_agree() {
     let etcd = Etcd::start().await;
     let config = etcd.config("/svcnet");
-    let (one, two) = (open(&config).await, open(&config).await);
+    let one = open(&config).await;
+    let two = open(&config).await;
+
     // A synced read sees what the other server has acknowledged.
-    for turn in 0..50 {
-        let name = format!("s{turn}");
-        let done = one
+    for iteration in 0..50 {
+        let name = format!("s{iteration}");
+        let committed = one
             .commit(put(key(&one, "services", &name), "x", None))
             .await
             .unwrap();
-        assert!(two.sync().await.unwrap() >= done.revision);
-        assert_eq!(two.get(&key(&two, "services", &name)).unwrap().value, done.value);
+        assert!(two.sync().await.unwrap() >= committed.revision);
+        assert_eq!(
+            two.get(&key(&two, "services", &name)).unwrap().value,
+            committed.value
+        );
     }
+
     // Of many conflicting writes on both servers, one succeeds.
     let tasks: Vec<_> = (0..20)
         .map(|i| {
@@ -76,36 +85,39 @@ async fn two_stores_on_one_etcd_agree() {
             })
         })
         .collect();
-    let mut won = 0;
+
+    let mut successes = 0;
     for task in tasks {
         match task.await.unwrap() {
-            Ok(_) => won += 1,
+            Ok(_) => successes += 1,
             Err(error) => assert!(
                 matches!(error, CommitError::Conflict { current: Some(_) }),
                 "{error}"
             ),
         }
     }
-    assert_eq!(won, 1);
+    assert_eq!(successes, 1);
+
     // Other users of the etcd advance its revision without events in the store's watch.
     let others = SharedValues::new(&etcd.config("/others")).unwrap();
-    for turn in 0..3 {
+    for iteration in 0..3 {
         let before = others.get("x").await.unwrap();
         assert!(
             others
-                .put("x", format!("{turn}").into(), before.as_ref())
+                .put("x", format!("{iteration}").into(), before.as_ref())
                 .await
                 .unwrap()
         );
         let revision = two.sync().await.unwrap();
         assert!(two.revision() >= revision);
     }
+
     // A closed store deletes the record of its server.
-    let there = key(&one, "services", "one");
-    one.present(&there, &template("here"));
-    until("one is announced", async || two.get(&there).is_some()).await;
+    let record = key(&one, "services", "one");
+    one.present(&record, &template("here"));
+    wait_until("one is announced", async || two.get(&record).is_some()).await;
     one.close().await;
-    until("one is gone", async || two.get(&there).is_none()).await;
+    wait_until("one is gone", async || two.get(&record).is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,13 +130,16 @@ async fn a_killed_etcd_loses_nothing_and_is_watched_again() {
         .commit(put(key(&store, "services", "a"), "one", None))
         .await
         .unwrap();
+
     etcd.kill();
+
     // Reads from memory still work, and synced reads fail instead of returning old data.
     assert_eq!(
         store.get(&key(&store, "services", "a")).unwrap().value,
         first.value
     );
     assert!(store.sync().await.is_err());
+
     let refused = store
         .commit(put(key(&store, "services", "b"), "two", None))
         .await
@@ -133,49 +148,56 @@ async fn a_killed_etcd_loses_nothing_and_is_watched_again() {
         matches!(refused, CommitError::Unavailable(_) | CommitError::Unknown(_)),
         "{refused}"
     );
+
     etcd.restart().await;
-    until("the store follows again", async || store.sync().await.is_ok()).await;
+    wait_until("the store follows again", async || store.sync().await.is_ok()).await;
     let before = store.get(&key(&store, "services", "b")).map(|e| e.revision);
     let second = store
         .commit(put(key(&store, "services", "b"), "two", before))
         .await
         .unwrap();
     assert!(second.revision > first.revision);
-    let mut seen = Vec::new();
-    while seen.last() != Some(&second.revision) {
-        seen.extend(watcher.next().await.unwrap().events.iter().map(|e| e.revision));
+
+    let mut observed = Vec::new();
+    while observed.last() != Some(&second.revision) {
+        observed.extend(watcher.next().await.unwrap().events.iter().map(|e| e.revision));
     }
-    assert_eq!(seen[0], first.revision);
-    assert!(seen.is_sorted_by(|a, b| a < b));
+    assert_eq!(observed[0], first.revision);
+    assert!(observed.is_sorted_by(|a, b| a < b));
 }
 
 #[tokio::test]
 async fn secrets_are_encrypted_in_etcd_too() {
     let etcd = Etcd::start().await;
     let config = etcd.config("/svcnet");
-    let keys = |path: &Path| Keyring::open_or_make(path).unwrap();
+
     let path = etcd.file("encryption.key");
-    let store = Store::open_etcd(&config, &specs(), Some(keys(&path)))
+    let store = Store::open_etcd(&config, &specs(), Some(keyring(&path)))
         .await
         .unwrap();
+
     let secret = key(&store, "secrets", "tls");
-    let done = store
+    let committed = store
         .commit(put(secret.clone(), "plain-text", None))
         .await
         .unwrap();
-    assert_eq!(store.get(&secret).unwrap().value, done.value);
+    assert_eq!(store.get(&secret).unwrap().value, committed.value);
+
     drop(store);
-    let again = Store::open_etcd(&config, &specs(), Some(keys(&path)))
+    let reopened = Store::open_etcd(&config, &specs(), Some(keyring(&path)))
         .await
         .unwrap();
-    assert_eq!(again.get(&secret).unwrap().value, done.value);
-    let other = keys(&etcd.file("other.key"));
+    assert_eq!(reopened.get(&secret).unwrap().value, committed.value);
+
+    let other = keyring(&etcd.file("other.key"));
     let refused = Store::open_etcd(&config, &specs(), Some(other))
         .await
         .unwrap_err();
     assert!(matches!(refused, OpenError::Key { .. }), "{refused}");
-    let files = walk(&etcd.file("data"));
+
+    let files = list_files(&etcd.file("data"));
     assert!(!files.is_empty());
+
     for file in files {
         let bytes = std::fs::read(&file).unwrap();
         assert!(
@@ -186,12 +208,16 @@ async fn secrets_are_encrypted_in_etcd_too() {
     }
 }
 
-fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
+fn keyring(path: &Path) -> Keyring {
+    Keyring::open_or_make(path).unwrap()
+}
+
+fn list_files(dir: &Path) -> Vec<std::path::PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files.extend(walk(&path));
+            files.extend(list_files(&path));
         } else {
             files.push(path);
         }
@@ -213,13 +239,15 @@ async fn an_unreachable_etcd_is_named() {
         refused.contains("--datastore-endpoint") && refused.contains("https://127.0.0.1:9"),
         "{refused}"
     );
-    // If another endpoint answers, it is used.
+
+    // If another endpoint responds, it is used.
     config.endpoints.extend(good);
     let store = open(&config).await;
     store
         .commit(put(key(&store, "services", "a"), "x", None))
         .await
         .unwrap();
+
     // A server that requires a client certificate.
     config.client_files = None;
     let refused = Store::open_etcd(&config, &specs(), None)
@@ -244,7 +272,7 @@ async fn restore(store: &Store, config: &EtcdConfig, file: &Path, force: bool) -
 }
 
 /// A watch from one of these revisions must list again.
-fn are_gone(store: &Store, revisions: &[u64]) {
+fn assert_compacted(store: &Store, revisions: &[u64]) {
     let services = store.collection("services").unwrap();
     for &revision in revisions {
         let watch = store.watch(services, revision).map(|_| ());
@@ -264,61 +292,76 @@ fn are_gone(store: &Store, revisions: &[u64]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_relist_after_etcd_was_restored() {
-    let (first, second) = (Etcd::start().await, Etcd::start().await);
+    let first = Etcd::start().await;
+    let second = Etcd::start().await;
     let before = open(&first.config("/svcnet")).await;
-    let mut seen = vec![before.revision()];
-    for turn in 0..5 {
-        let name = format!("s{turn}");
-        let done = before
+    let mut observed = vec![before.revision()];
+    for iteration in 0..5 {
+        let name = format!("s{iteration}");
+        let committed = before
             .commit(put(key(&before, "services", &name), "x", None))
             .await;
-        seen.push(done.unwrap().revision);
+        observed.push(committed.unwrap().revision);
     }
+
     let config = second.config("/svcnet");
     let file = second.file("snapshot");
-    let began = restore(&before, &config, &file, false).await;
+    let restored_at = restore(&before, &config, &file, false).await;
+
     // Clients have also seen revisions after the snapshot, which no longer exist.
     let lost = before
         .commit(put(key(&before, "services", "late"), "x", None))
         .await;
-    seen.push(lost.unwrap().revision);
+    observed.push(lost.unwrap().revision);
+
     // etcd's own revisions reach and exceed the previous ones.
     let others = SharedValues::new(&second.config("/others")).unwrap();
     for _ in 0..20 {
         others.set("x", "y".into()).await.unwrap();
     }
-    let (one, two) = (open(&config).await, open(&config).await);
-    assert!(one.revision() >= began);
-    are_gone(&one, &seen);
+
+    let one = open(&config).await;
+    let two = open(&config).await;
+    assert!(one.revision() >= restored_at);
+    assert_compacted(&one, &observed);
+
     // Restored objects have their new revision, and any server can write them with it.
     let s0 = key(&one, "services", "s0");
-    let is = one.get(&s0).unwrap();
-    assert!(is.revision > seen[6] && is.value == format!("x@{}", is.revision));
+    let entry = one.get(&s0).unwrap();
+    assert!(entry.revision > observed[6] && entry.value == format!("x@{}", entry.revision));
+
     let mut watcher = two
         .watch(two.collection("services").unwrap(), two.revision())
         .unwrap();
-    let refused = two.commit(put(s0.clone(), "y", Some(seen[1]))).await;
+    let refused = two.commit(put(s0.clone(), "y", Some(observed[1]))).await;
     assert_eq!(
         refused.unwrap_err(),
         CommitError::Conflict {
-            current: Some(is.revision)
+            current: Some(entry.revision)
         }
     );
-    let done = one.commit(put(s0.clone(), "y", Some(is.revision))).await.unwrap();
-    assert!(done.revision > began && two.sync().await.unwrap() >= done.revision);
+
+    let committed = one
+        .commit(put(s0.clone(), "y", Some(entry.revision)))
+        .await
+        .unwrap();
+    assert!(committed.revision > restored_at && two.sync().await.unwrap() >= committed.revision);
+
     let events = watcher.next().await.unwrap().events;
     assert_eq!(
         (events[0].revision, &events[0].value),
-        (done.revision, &done.value)
+        (committed.revision, &committed.value)
     );
+
     // Restored again over existing objects, revisions do not go back.
     for store in [&one, &two] {
         store.close().await;
     }
-    seen.extend([is.revision, done.revision]);
-    let again = restore(&before, &config, &file, true).await;
-    assert!(again > done.revision);
+    observed.extend([entry.revision, committed.revision]);
+    let restored_again_at = restore(&before, &config, &file, true).await;
+    assert!(restored_again_at > committed.revision);
+
     let three = open(&config).await;
-    are_gone(&three, &seen);
+    assert_compacted(&three, &observed);
     assert!(three.get(&key(&three, "services", "late")).is_some());
 }

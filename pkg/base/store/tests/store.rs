@@ -2,16 +2,23 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 
 use svcnet_store::{Change, CollectionSpec, Committed, Key, ListError, OpenError, Store, Template, Write};
 
-fn specs() -> Vec<CollectionSpec> {
-    let spec = |name: &str, volatile| CollectionSpec {
+fn spec(name: &str, volatile: bool) -> CollectionSpec {
+    CollectionSpec {
         name: name.to_string(),
         volatile,
         encrypted: false,
-    };
+    }
+}
+
+fn specs() -> Vec<CollectionSpec> {
     vec![spec("services", false), spec("leases", true)]
 }
 
@@ -37,19 +44,32 @@ async fn commit(store: &Store, write: Write) -> Committed {
     store.commit(write).await.unwrap()
 }
 
+/// The length and modification time of each file in a directory.
+fn file_states(dir: &Path) -> BTreeMap<OsString, (u64, SystemTime)> {
+    let mut states = BTreeMap::new();
+    for file in std::fs::read_dir(dir).unwrap() {
+        let file = file.unwrap();
+        let metadata = file.metadata().unwrap();
+        states.insert(file.file_name(), (metadata.len(), metadata.modified().unwrap()));
+    }
+    states
+}
+
 #[tokio::test]
 async fn a_restart_keeps_objects_and_drops_volatile_ones() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    let (a, l) = (key(&store, "services", "a"), key(&store, "leases", "n1"));
+    let a = key(&store, "services", "a");
+    let lease = key(&store, "leases", "n1");
     let kept = commit(&store, put(a.clone(), "one", None)).await;
-    let beat = commit(&store, put(l.clone(), "beat", None)).await;
+    let heartbeat = commit(&store, put(lease.clone(), "beat", None)).await;
     store.close().await;
 
     let store = open(dir.path());
     assert_eq!(store.get(&a).unwrap().value, kept.value);
-    assert_eq!(store.get(&l), None);
-    assert!(store.revision() > beat.revision, "revisions do not go back");
+    assert_eq!(store.get(&lease), None);
+    assert!(store.revision() > heartbeat.revision, "revisions do not go back");
+
     // A client that has seen the last change of the services continues, while one that watched leases must
     // list again.
     let services = store.collection("services").unwrap();
@@ -57,13 +77,14 @@ async fn a_restart_keeps_objects_and_drops_volatile_ones() {
     assert!(store.watch(services, kept.revision - 1).is_err());
     assert!(
         store
-            .watch(store.collection("leases").unwrap(), beat.revision)
+            .watch(store.collection("leases").unwrap(), heartbeat.revision)
             .is_err()
     );
     assert!(matches!(
         store.watch(services, store.revision() + 1),
         Err(ListError::Future { .. })
     ));
+
     store.close().await;
 }
 
@@ -72,21 +93,8 @@ async fn heartbeats_do_not_reach_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     commit(&store, put(key(&store, "services", "a"), "one", None)).await;
-    let size = || {
-        let files = std::fs::read_dir(dir.path()).unwrap();
-        let sizes = files.map(|f| {
-            let f = f.unwrap();
-            (
-                f.file_name(),
-                f.metadata().unwrap().len(),
-                f.metadata().unwrap().modified().unwrap(),
-            )
-        });
-        let mut sizes: Vec<_> = sizes.collect();
-        sizes.sort();
-        sizes
-    };
-    let before = size();
+
+    let before = file_states(dir.path());
     let mut at = None;
     for _ in 0..2000 {
         at = Some(
@@ -95,7 +103,7 @@ async fn heartbeats_do_not_reach_the_disk() {
                 .revision,
         );
     }
-    assert_eq!(size(), before);
+    assert_eq!(file_states(dir.path()), before);
 }
 
 #[tokio::test]
@@ -138,50 +146,61 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
+/// Opens a copy of a store whose log is replaced.
+fn open_copy_with_log(dir: &Path, log: &[u8]) -> Result<Store, OpenError> {
+    let copy = tempfile::tempdir().unwrap();
+    copy_files(dir, copy.path());
+    std::fs::write(copy.path().join("db"), log).unwrap();
+
+    for file in std::fs::read_dir(copy.path()).unwrap() {
+        let file = file.unwrap();
+        // sled reads this instead of the beginning of the log.
+        if file.file_name().to_string_lossy().starts_with("snap") {
+            std::fs::remove_file(file.path()).unwrap();
+        }
+    }
+
+    Store::open(copy.path(), &specs())
+}
+
 #[tokio::test]
 async fn damage_is_reported_and_not_served() {
     const OBJECTS: usize = 3000;
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    let name = |i| format!("s{i}");
+
     for i in 0..OBJECTS {
         // Enough for several segments of sled's log.
         let text = "x".repeat(700);
-        commit(&store, put(key(&store, "services", &name(i)), &text, None)).await;
+        commit(
+            &store,
+            put(key(&store, "services", &format!("s{i}")), &text, None),
+        )
+        .await;
     }
     store.close().await;
-    let whole = std::fs::read(dir.path().join("db")).unwrap();
-    let open_with = |db: &[u8]| {
-        let copy = tempfile::tempdir().unwrap();
-        copy_files(dir.path(), copy.path());
-        std::fs::write(copy.path().join("db"), db).unwrap();
-        for file in std::fs::read_dir(copy.path()).unwrap() {
-            let file = file.unwrap();
-            // sled reads this instead of the beginning of the log.
-            if file.file_name().to_string_lossy().starts_with("snap") {
-                std::fs::remove_file(file.path()).unwrap();
-            }
-        }
-        Store::open(copy.path(), &specs())
-    };
+    let log = std::fs::read(dir.path().join("db")).unwrap();
 
-    let refused = open_with(b"this is no database at all").unwrap_err();
+    let refused = open_copy_with_log(dir.path(), b"this is no database at all").unwrap_err();
     assert!(matches!(refused, OpenError::Damaged { .. }), "{refused}");
 
-    // Wherever the log is torn, either all objects are there, or the store does not open.
+    // Wherever the log is torn, either all objects are present, or the store does not open.
     let mut refused = Vec::new();
-    for at in (0..whole.len() - 600_000).step_by(300_000) {
-        let mut torn = whole.clone();
+    for at in (0..log.len() - 600_000).step_by(300_000) {
+        let mut torn = log.clone();
         torn[at..at + 600_000].fill(0);
-        match open_with(&torn) {
+        match open_copy_with_log(dir.path(), &torn) {
             Ok(store) => {
-                let there = |i: &usize| store.get(&key(&store, "services", &name(*i))).is_some();
-                assert_eq!((0..OBJECTS).filter(there).count(), OBJECTS, "torn at {at}");
+                for i in 0..OBJECTS {
+                    let entry = store.get(&key(&store, "services", &format!("s{i}")));
+                    assert!(entry.is_some(), "torn at {at}");
+                }
             }
             Err(OpenError::Damaged { .. } | OpenError::Cut { .. }) => refused.push(at),
             Err(other) => panic!("torn at {at}: {other}"),
         }
     }
+
     // Objects are at least a third of the log, so some tears must hit them.
     assert!(!refused.is_empty());
 }
@@ -189,9 +208,11 @@ async fn damage_is_reported_and_not_served() {
 /// sled treats a truncated log as one that ends there.
 #[tokio::test]
 async fn a_log_that_lost_acknowledged_writes_is_refused_unless_accepted() {
-    let (dir, before) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let before = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     commit(&store, put(key(&store, "services", "a"), "one", None)).await;
+
     copy_files(dir.path(), before.path());
     commit(&store, put(key(&store, "services", "b"), "two", None)).await;
     commit(&store, put(key(&store, "services", "c"), "three", None)).await;
@@ -202,10 +223,11 @@ async fn a_log_that_lost_acknowledged_writes_is_refused_unless_accepted() {
     for _ in 0..2 {
         let refused = Store::open(before.path(), &specs()).unwrap_err();
         assert!(
-            matches!(&refused, OpenError::Cut { missing: 2, tip: named, .. } if *named == tip),
+            matches!(&refused, OpenError::Cut { missing: 2, tip: marker_path, .. } if *marker_path == tip),
             "{refused}"
         );
     }
+
     std::fs::remove_file(&tip).unwrap();
     let store = open(before.path());
     assert!(store.get(&key(&store, "services", "a")).is_some());
@@ -218,27 +240,28 @@ async fn a_missing_or_outdated_marker_is_written_again() {
     let dir = tempfile::tempdir().unwrap();
     let tip = dir.path().join("TIP");
     let mut last = String::new();
-    for (turn, left) in [None, Some(""), Some("00000000000000000001\n"), Some("\0\0\0")]
+    for (iteration, content) in [None, Some(""), Some("00000000000000000001\n"), Some("\0\0\0")]
         .into_iter()
         .enumerate()
     {
         let store = open(dir.path());
         commit(
             &store,
-            put(key(&store, "services", &format!("s{turn}")), "one", None),
+            put(key(&store, "services", &format!("s{iteration}")), "one", None),
         )
         .await;
         store.close().await;
-        let tells = std::fs::read_to_string(&tip).unwrap();
-        assert!(tells > last, "{tells} {last}");
-        last = tells;
-        match left {
+        let marker = std::fs::read_to_string(&tip).unwrap();
+        assert!(marker > last, "{marker} {last}");
+        last = marker;
+        match content {
             None => std::fs::remove_file(&tip).unwrap(),
-            Some(left) => std::fs::write(&tip, left).unwrap(),
+            Some(content) => std::fs::write(&tip, content).unwrap(),
         }
     }
     let store = open(dir.path());
     assert!(store.get(&key(&store, "services", "s3")).is_some());
+
     store.close().await;
     assert!(std::fs::read_to_string(&tip).unwrap() >= last);
 }
@@ -248,19 +271,22 @@ async fn a_missing_or_outdated_marker_is_written_again() {
 async fn files_copied_in_the_middle_of_writing_hold_all_that_was_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    let acknowledged = std::sync::Arc::new(std::sync::Mutex::new(BTreeMap::<String, u64>::new()));
-    let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let acknowledged = Arc::new(Mutex::new(BTreeMap::<String, u64>::new()));
+    let stop = Arc::new(AtomicBool::new(false));
+
     let writers: Vec<_> = (0..4_u64)
         .map(|w| {
-            let (store, acknowledged, stop) = (store.clone(), acknowledged.clone(), stop.clone());
+            let store = store.clone();
+            let acknowledged = acknowledged.clone();
+            let stop = stop.clone();
             tokio::spawn(async move {
                 let mut last = BTreeMap::new();
-                for turn in 0_u64.. {
-                    if stop.load(std::sync::atomic::Ordering::Relaxed) {
+                for iteration in 0_u64.. {
+                    if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    let name = format!("w{w}-{}", turn % 30);
-                    let text = "x".repeat(turn as usize % 1500);
+                    let name = format!("w{w}-{}", iteration % 30);
+                    let text = "x".repeat(iteration as usize % 1500);
                     let write = put(key(&store, "services", &name), &text, last.get(&name).copied());
                     let revision = commit(&store, write).await.revision;
                     last.insert(name.clone(), revision);
@@ -269,19 +295,21 @@ async fn files_copied_in_the_middle_of_writing_hold_all_that_was_acknowledged() 
             })
         })
         .collect();
+
     for _ in 0..10 {
-        tokio::time::sleep(std::time::Duration::from_millis(150)).await;
+        tokio::time::sleep(Duration::from_millis(150)).await;
         let before = acknowledged.lock().unwrap().clone();
         let copy = tempfile::tempdir().unwrap();
         copy_files(dir.path(), copy.path());
         let copied = open(copy.path());
         for (name, revision) in before {
-            let there = copied.get(&key(&copied, "services", &name)).map(|e| e.revision);
-            assert!(there >= Some(revision), "{name} {there:?} {revision}");
+            let stored = copied.get(&key(&copied, "services", &name)).map(|e| e.revision);
+            assert!(stored >= Some(revision), "{name} {stored:?} {revision}");
         }
         copied.close().await;
     }
-    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+
+    stop.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await.unwrap();
     }
@@ -314,16 +342,18 @@ async fn disk_use_stays_within_a_multiple_of_the_live_data() {
         durable.change = Change::Put(Template::new(Vec::new(), Vec::new()).durable());
         commit(&store, durable).await;
 
-        let (text, mut revision, mut most) = ("x".repeat(size), None, 0);
+        let text = "x".repeat(size);
+        let mut revision = None;
+        let mut peak = 0;
         for _ in 0..rounds {
             let writes =
                 (0..objects).map(|i| put(key(&store, "services", &format!("s{i}")), &text, revision));
             revision = Some(store.commit_all(writes.collect()).await.unwrap()[0].revision);
-            most = most.max(disk_use(dir.path()));
+            peak = peak.max(disk_use(dir.path()));
         }
         // Five times the live data and 32 MiB, and what sled writes for one round.
         let live = (objects * size) as u64;
-        assert!(most < 8 * live + (32 << 20), "{objects} of {size} bytes: {most}");
+        assert!(peak < 8 * live + (32 << 20), "{objects} of {size} bytes: {peak}");
         store.close().await;
 
         let store = open(dir.path());
@@ -347,7 +377,7 @@ async fn opening_waits_for_the_threads_of_a_closed_store() {
     let file = std::fs::File::open(dir.path().join("db")).unwrap();
     file.lock().unwrap();
     let closing = std::thread::spawn(move || {
-        std::thread::sleep(std::time::Duration::from_millis(500));
+        std::thread::sleep(Duration::from_millis(500));
         file.unlock().unwrap();
     });
 
@@ -395,6 +425,7 @@ async fn a_watcher_takes_few_large_changes_at_a_time_until_they_are_trimmed() {
 
     let pending = watcher.pending().unwrap();
     assert_eq!((pending.events.len(), pending.more), (1, true));
+
     store.trim_history(store.revision());
     assert!(watcher.pending().is_err());
     assert!(store.watch(leases, store.revision()).is_ok());

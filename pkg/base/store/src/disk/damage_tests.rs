@@ -34,18 +34,24 @@ struct History {
     revision: u64,
 }
 
-fn specs() -> Vec<CollectionSpec> {
-    let spec = |name: &str| CollectionSpec {
+fn spec(name: &str) -> CollectionSpec {
+    CollectionSpec {
         name: name.to_string(),
         ..CollectionSpec::default()
-    };
+    }
+}
+
+fn specs() -> Vec<CollectionSpec> {
     COLLECTIONS.map(spec).into()
 }
 
 /// As in the API, an object contains its name.
-fn look(_: &str, path: &str, entry: &Entry) -> Result<(), String> {
+fn validate_name(_: &str, path: &str, entry: &Entry) -> Result<(), String> {
     let is_named = entry.value.starts_with(format!("{path} ").as_bytes());
-    is_named.then_some(()).ok_or_else(|| "another name".to_string())
+    if !is_named {
+        return Err("another name".to_string());
+    }
+    Ok(())
 }
 
 fn open(dir: &Path) -> Result<(Disk, Model), OpenError> {
@@ -86,14 +92,14 @@ impl History {
             revision,
         };
         let mut batch = Batch::default();
-        batch.limit(revision + REVISION_BLOCK);
+        batch.set_revision_limit(revision + REVISION_BLOCK);
         history.disk.write(batch).unwrap();
-        history.disk.seal(dir).unwrap();
+        history.disk.mark_complete(dir).unwrap();
         history
     }
 
-    /// Writes batches of which `deleting` percent are deletions, so that pages are split and merged.
-    fn write(&mut self, random: &mut Random, batches: usize, deleting: usize) {
+    /// Writes batches of which `delete_percent` percent are deletions, so that pages are split and merged.
+    fn write(&mut self, random: &mut Random, batches: usize, delete_percent: usize) {
         for _ in 0..batches {
             let mut batch = Batch::default();
             for _ in 0..=random.below(12) {
@@ -102,8 +108,10 @@ impl History {
                 let key = (collection.to_string(), path.clone());
                 let before = self.model.remove(&key).map(|entry| entry.revision);
                 self.revision += 1;
-                if random.below(100) < deleting {
-                    before.inspect(|before| batch.delete(collection, &path, self.revision, *before));
+                if random.below(100) < delete_percent {
+                    if let Some(before) = before {
+                        batch.delete(collection, &path, self.revision, before);
+                    }
                     continue;
                 }
 
@@ -136,17 +144,17 @@ impl History {
 fn random_store(dir: &Path, seed: u64) -> Model {
     let mut random = Random(seed);
     let mut model = Model::new();
-    for deleting in [10, 85, 20] {
+    for delete_percent in [10, 85, 20] {
         let mut history = History::new(dir);
         assert_eq!(history.model, model, "seed {seed}");
-        history.write(&mut random, 60, deleting);
-        if seed % 2 == 1 && deleting == 85 {
+        history.write(&mut random, 60, delete_percent);
+        if seed % 2 == 1 && delete_percent == 85 {
             history.start_compaction();
             history.write(&mut random, 10, 30);
             let compaction = history.disk.compaction.take().unwrap();
             history.disk.finish_compaction(compaction).unwrap();
             assert!(history.disk.compaction_failed.is_none());
-            history.write(&mut random, 20, deleting);
+            history.write(&mut random, 20, delete_percent);
         }
         assert_eq!(objects_in_sled(&history.disk), history.model, "seed {seed}");
         model = history.model;
@@ -174,9 +182,11 @@ fn damage(dir: &Path, random: &mut Random) -> String {
         0 => files.keys().nth(random.below(files.len())).unwrap().clone(),
         _ => dir.join(LOG_FILE),
     };
+
     let mut bytes = files.remove(&path).unwrap_or_default();
     let mut at = random.below(bytes.len() + 1);
-    let how = match random.below(8) {
+
+    let description = match random.below(8) {
         _ if at == bytes.len() => "unchanged",
         0 if !path.ends_with(LOG_FILE) || random.below(8) == 0 => {
             fs::remove_file(&path).unwrap();
@@ -206,18 +216,22 @@ fn damage(dir: &Path, random: &mut Random) -> String {
             "bit flipped"
         }
     };
+
     fs::write(&path, bytes).unwrap();
-    format!("{} {how} at {at}", path.display())
+    format!("{} {description} at {at}", path.display())
 }
 
 /// Restores a salvaged snapshot, and returns the content of the new store.
-fn restored(salvaged: &Salvaged, dir: &Path) -> Model {
-    let (file, store) = (dir.join("salvaged"), dir.join("restored"));
+fn restore_salvaged(salvaged: &Salvaged, dir: &Path) -> Model {
+    let file = dir.join("salvaged");
+    let store = dir.join("restored");
     _ = fs::remove_dir_all(&store);
     fs::write(&file, salvaged.snapshot.concat()).unwrap();
     crate::restore(&file, &store, &specs(), false).unwrap();
+
     let (disk, model) = open(&store).unwrap();
     assert_eq!(objects_in_sled(&disk), model);
+
     model
 }
 
@@ -236,13 +250,27 @@ fn assert_differences_are_reported(salvaged: &Salvaged, found: &Model, model: &M
     }
 }
 
+/// Replaces the log with a damaged one, which must not open, and salvages the store.
+fn salvage_log(store: &Path, log: &[u8]) -> Salvaged {
+    fs::write(store.join(LOG_FILE), log).unwrap();
+    assert!(open(store).is_err());
+
+    salvage(store, &specs(), None, validate_name).unwrap()
+}
+
+fn pod_path(number: u64) -> String {
+    format!("default/{number}")
+}
+
 #[test]
 fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
     let seeds = std::env::var("SVCNET_STORE_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
-    let (mut accepted, mut lossy) = (0, 0);
+    let mut accepted = 0;
+    let mut lossy = 0;
     for seed in 0..seeds {
         let dir = tempfile::tempdir().unwrap();
-        let (intact, image) = (dir.path().join("intact"), dir.path().join("image"));
+        let intact = dir.path().join("intact");
+        let image = dir.path().join("image");
         let model = random_store(&intact, seed);
         let mut random = Random(seed);
 
@@ -256,19 +284,19 @@ fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
             let before = files(&image);
             if !image.join("FORMAT").exists() && !image.join(LOG_FILE).exists() {
                 // There is no store left to salvage.
-                let checked = snapshot::check(&image, &specs(), None, look);
+                let checked = snapshot::check(&image, &specs(), None, validate_name);
                 assert!(checked.is_err() && files(&image) == before, "{case}");
                 continue;
             }
 
-            let is_intact = snapshot::check(&image, &specs(), None, look).is_ok();
+            let is_intact = snapshot::check(&image, &specs(), None, validate_name).is_ok();
             assert_eq!(
                 snapshot::snapshot_stopped(&image, &specs()).is_ok(),
                 is_intact,
                 "{case}"
             );
-            let salvaged = salvage(&image, &specs(), None, look).unwrap();
-            let found = restored(&salvaged, dir.path());
+            let salvaged = salvage(&image, &specs(), None, validate_name).unwrap();
+            let found = restore_salvaged(&salvaged, dir.path());
             assert_differences_are_reported(&salvaged, &found, &model, &case);
             lossy += usize::from(found != model);
 
@@ -303,6 +331,7 @@ fn damage_early_in_the_log_loses_little() {
     batch.put("configmaps", "default/early", 1, value.clone(), None);
     history.disk.write(batch).unwrap();
     history.write(&mut Random(1), 40, 20);
+
     let mut model = history.model;
     drop(history.disk);
     let key = ("configmaps".to_string(), "default/early".to_string());
@@ -312,32 +341,33 @@ fn damage_early_in_the_log_loses_little() {
     let copies: Vec<_> = (0..log.len())
         .filter(|at| log[*at..].starts_with(b"EARLY"))
         .collect();
-    let salvage = |log: &[u8]| {
-        fs::write(store.join(LOG_FILE), log).unwrap();
-        assert!(open(&store).is_err());
-        salvage(&store, &specs(), None, look).unwrap()
-    };
 
     // One bit in each copy of the object is corrected.
-    copies.iter().for_each(|at| log[*at] ^= 1);
-    let salvaged = salvage(&log);
-    assert_eq!(restored(&salvaged, dir.path()), model);
+    for at in &copies {
+        log[*at] ^= 1;
+    }
+    let salvaged = salvage_log(&store, &log);
+    assert_eq!(restore_salvaged(&salvaged, dir.path()), model);
+
     let mut problems = salvaged.findings.iter().map(|finding| &finding.problem);
     assert!(problems.all(|problem| matches!(problem, Problem::Corrected { .. })));
 
     // A lost message whose page was written again later costs nothing.
-    copies.iter().for_each(|at| log[*at] ^= 1);
+    for at in &copies {
+        log[*at] ^= 1;
+    }
     log[copies[0]..][..5].fill(0);
-    let salvaged = salvage(&log);
-    assert_eq!(restored(&salvaged, dir.path()), model);
+    let salvaged = salvage_log(&store, &log);
+    assert_eq!(restore_salvaged(&salvaged, dir.path()), model);
     assert_eq!(salvaged.findings, []);
 
     // A lost block in the middle costs a few pages at most.
     let middle = log.len() / 2;
     log[middle..][..4096].fill(0);
-    let salvaged = salvage(&log);
-    let found = restored(&salvaged, dir.path());
+    let salvaged = salvage_log(&store, &log);
+    let found = restore_salvaged(&salvaged, dir.path());
     assert_differences_are_reported(&salvaged, &found, &model, "one block");
+
     let differing = model
         .iter()
         .filter(|(key, entry)| found.get(*key) != Some(*entry));
@@ -347,9 +377,11 @@ fn damage_early_in_the_log_loses_little() {
 #[test]
 fn a_crash_at_any_step_of_a_compaction_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, image) = (dir.path().join("store"), dir.path().join("image"));
+    let store = dir.path().join("store");
+    let image = dir.path().join("image");
     let mut random = Random(7);
     History::new(&store).write(&mut random, 80, 0);
+
     // The saved page table has more pages than the new log needs.
     let mut history = History::new(&store);
     history.write(&mut random, 50, 80);
@@ -357,37 +389,43 @@ fn a_crash_at_any_step_of_a_compaction_loses_nothing() {
     history.write(&mut random, 10, 30);
 
     let mut compaction = history.disk.compaction.take().unwrap();
-    let mut crash = |step: &str| {
+    let mut assert_recovers = |step: &str| {
         _ = fs::remove_dir_all(&image);
         copy(&store, &image);
         let mut recovered = History::new(&image);
         assert!(recovered.model == history.model, "{step}");
         assert!(!image.join(compaction::DIR).exists(), "{step}");
+
         recovered.write(&mut random, 30, 20);
         assert!(objects_in_sled(&recovered.disk) == recovered.model, "{step}");
         drop(recovered.disk);
         assert!(open(&image).unwrap().1 == recovered.model, "{step}");
     };
+
     compaction
         .complete(history.disk.totals, history.disk.page_count)
         .unwrap();
-    crash("written");
+    assert_recovers("written");
+
     compaction.move_blobs().unwrap();
-    crash("blobs moved");
+    assert_recovers("blobs moved");
+
     compaction.replace_log().unwrap();
-    crash("log replaced");
+    assert_recovers("log replaced");
 }
 
 #[test]
 fn a_restore_leaves_the_replaced_store_unchanged() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, file) = (dir.path().join("store"), dir.path().join("snapshot"));
+    let store = dir.path().join("store");
+    let file = dir.path().join("snapshot");
     History::new(&store).write(&mut Random(3), 40, 0);
     fs::write(
         &file,
         snapshot::snapshot_stopped(&store, &specs()).unwrap().concat(),
     )
     .unwrap();
+
     let mut log = fs::read(store.join(LOG_FILE)).unwrap();
     log[1000..2000].fill(0);
     fs::write(store.join(LOG_FILE), log).unwrap();
@@ -407,17 +445,21 @@ fn a_restore_leaves_the_replaced_store_unchanged() {
 #[test]
 fn sled_can_change_a_built_tree_of_three_levels() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, file) = (dir.path().join("store"), dir.path().join("snapshot"));
-    let path = |number: u64| format!("default/{number}");
-    let objects = (1..=2500).map(|n| snapshot::Object::new("pods", &path(n), &Record::number(n)));
+    let store = dir.path().join("store");
+    let file = dir.path().join("snapshot");
+
+    let objects = (1..=2500).map(|n| snapshot::Object::new("pods", &pod_path(n), &Record::number(n)));
     let (pieces, _) = snapshot::from_objects(&store, 2500, objects.collect()).unwrap();
     fs::write(&file, pieces.concat()).unwrap();
     crate::restore(&file, &store, &specs(), false).unwrap();
 
     let (mut disk, model) = open(&store).unwrap();
     assert!(model.len() == 2500 && objects_in_sled(&disk) == model);
+
     let mut batch = Batch::default();
-    (101..=2500).for_each(|number| batch.delete("pods", &path(number), 3000, number));
+    for number in 101..=2500 {
+        batch.delete("pods", &pod_path(number), 3000, number);
+    }
     disk.write(batch).unwrap();
     drop(disk);
     assert_eq!(open(&store).unwrap().1.len(), 100);

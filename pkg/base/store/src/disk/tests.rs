@@ -1,4 +1,4 @@
-//! Power failures, simulated on copies of the files: synced data is there, and any part of the rest may be
+//! Power failures, simulated on copies of the files: synced data is present, and any part of the rest may be
 //! missing.
 
 use std::collections::BTreeMap;
@@ -12,6 +12,14 @@ const SIZES: [usize; 6] = [1_000, 300_000, 20_000, 1_000_000, 5, 140_000];
 
 /// Revision and size of each object, by path.
 type Objects = BTreeMap<String, (u64, usize)>;
+
+/// The state of a new blob file after a power failure.
+#[derive(Debug)]
+enum BlobState {
+    Intact,
+    Missing,
+    Empty,
+}
 
 fn specs() -> Vec<CollectionSpec> {
     vec![CollectionSpec {
@@ -28,9 +36,9 @@ fn open(dir: &Path) -> Result<(Disk, Objects), OpenError> {
 }
 
 /// Writes an object. It is acknowledged when this returns.
-fn put(disk: &mut Disk, there: &mut Objects, name: &str, revision: u64, size: usize) {
+fn put(disk: &mut Disk, objects: &mut Objects, name: &str, revision: u64, size: usize) {
     let mut batch = Batch::default();
-    let before = there
+    let before = objects
         .insert(name.to_string(), (revision, size))
         .map(|(revision, _)| revision);
     batch.put("configmaps", name, revision, vec![b'x'; size].into(), before);
@@ -50,7 +58,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn files(store: &Path) -> Vec<PathBuf> {
+fn blob_paths(store: &Path) -> Vec<PathBuf> {
     let files = crate::blobs::files(store).unwrap();
     files.into_iter().map(|(_, path)| path).collect()
 }
@@ -58,12 +66,12 @@ fn files(store: &Path) -> Vec<PathBuf> {
 #[test]
 fn large_items_are_on_the_disk_when_a_write_is_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut there) = open(dir.path()).unwrap();
-    disk.seal(dir.path()).unwrap();
+    let (mut disk, mut objects) = open(dir.path()).unwrap();
+    disk.mark_complete(dir.path()).unwrap();
     for (revision, size) in (1..).zip(SIZES.into_iter().cycle().take(60)) {
         put(
             &mut disk,
-            &mut there,
+            &mut objects,
             &format!("default/c{}", revision % 9),
             revision,
             size,
@@ -77,42 +85,50 @@ fn large_items_are_on_the_disk_when_a_write_is_acknowledged() {
             "revision {revision}: {newest:?}"
         );
     }
-    assert!(!files(dir.path()).is_empty());
+    assert!(!blob_paths(dir.path()).is_empty());
+
     drop(disk);
-    assert_eq!(open(dir.path()).unwrap().1, there);
+    assert_eq!(open(dir.path()).unwrap().1, objects);
 }
 
 #[test]
 fn an_interrupted_write_loses_nothing_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let (live, before) = (dir.path().join("live"), dir.path().join("before"));
-    let (mut disk, mut there) = open(&live).unwrap();
-    disk.seal(&live).unwrap();
+    let live = dir.path().join("live");
+    let before = dir.path().join("before");
+    let (mut disk, mut objects) = open(&live).unwrap();
+    disk.mark_complete(&live).unwrap();
     for (revision, size) in (1..).zip(SIZES) {
         put(
             &mut disk,
-            &mut there,
+            &mut objects,
             &format!("default/c{revision}"),
             revision,
             size,
         );
     }
+
     copy(&live, &before);
-    let acknowledged = there.clone();
-    put(&mut disk, &mut there, "default/c2", 50, 400_000);
+    let acknowledged = objects.clone();
+    put(&mut disk, &mut objects, "default/c2", 50, 400_000);
+
     let old = fs::read(before.join("db")).unwrap();
     let new = fs::read(live.join("db")).unwrap();
     let changed: Vec<usize> = (0..new.len()).filter(|i| old.get(*i) != new.get(*i)).collect();
-    let (first, end) = (changed[0], changed[changed.len() - 1] + 1);
-    let mut moments = vec![("before the flush", first)];
-    moments.extend((1..8).map(|part| ("during the flush", first + (end - first) * part / 8)));
-    moments.push(("after the flush", end));
-    for (moment, at) in moments {
+    let first = changed[0];
+    let end = changed[changed.len() - 1] + 1;
+    let mut crash_points = vec![("before the flush", first)];
+    crash_points.extend((1..8).map(|part| ("during the flush", first + (end - first) * part / 8)));
+    crash_points.push(("after the flush", end));
+
+    for (phase, at) in crash_points {
         // Unsynced files may be missing or empty.
-        for lost in [None, Some(true), Some(false)]
-            .into_iter()
-            .take(if at == end { 1 } else { 3 })
-        {
+        let blob_states: &[BlobState] = if at == end {
+            &[BlobState::Intact]
+        } else {
+            &[BlobState::Intact, BlobState::Missing, BlobState::Empty]
+        };
+        for blob_state in blob_states {
             let image = dir.path().join("image");
             _ = fs::remove_dir_all(&image);
             copy(&before, &image);
@@ -121,19 +137,23 @@ fn an_interrupted_write_loses_nothing_acknowledged() {
                 [&new[..at], old.get(at..).unwrap_or_default()].concat(),
             )
             .unwrap();
-            for file in files(&live) {
+
+            for file in blob_paths(&live) {
                 let target = image.join("blobs").join(file.file_name().unwrap());
-                match lost {
+                match blob_state {
                     _ if target.exists() => {}
-                    None => _ = fs::copy(&file, &target).unwrap(),
-                    Some(true) => {}
-                    Some(false) => fs::write(&target, b"").unwrap(),
+                    BlobState::Intact => {
+                        fs::copy(&file, &target).unwrap();
+                    }
+                    BlobState::Missing => {}
+                    BlobState::Empty => fs::write(&target, b"").unwrap(),
                 }
             }
+
             let (mut disk, mut found) =
-                open(&image).unwrap_or_else(|e| panic!("{moment}, at {at}, {lost:?}: {e}"));
-            let wanted = if at == end { &there } else { &acknowledged };
-            assert_eq!(found, *wanted, "{moment}, at {at}, {lost:?}");
+                open(&image).unwrap_or_else(|e| panic!("{phase}, at {at}, {blob_state:?}: {e}"));
+            let expected = if at == end { &objects } else { &acknowledged };
+            assert_eq!(found, *expected, "{phase}, at {at}, {blob_state:?}");
             // The store can reuse the numbers of lost files.
             put(&mut disk, &mut found, "default/c9", 60, 500_000);
             drop(disk);
@@ -145,14 +165,16 @@ fn an_interrupted_write_loses_nothing_acknowledged() {
 #[test]
 fn an_object_with_a_missing_file_is_not_served_in_an_older_version() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut there) = open(dir.path()).unwrap();
-    disk.seal(dir.path()).unwrap();
-    put(&mut disk, &mut there, "default/a", 1, 10);
-    put(&mut disk, &mut there, "default/a", 2, 300_000);
+    let (mut disk, mut objects) = open(dir.path()).unwrap();
+    disk.mark_complete(dir.path()).unwrap();
+    put(&mut disk, &mut objects, "default/a", 1, 10);
+    put(&mut disk, &mut objects, "default/a", 2, 300_000);
     drop(disk);
-    for file in files(dir.path()) {
+
+    for file in blob_paths(dir.path()) {
         fs::remove_file(file).unwrap();
     }
+
     let error = open(dir.path()).unwrap_err().to_string();
     assert!(
         error.contains("some objects are older than their last change"),
@@ -163,11 +185,12 @@ fn an_object_with_a_missing_file_is_not_served_in_an_older_version() {
 #[test]
 fn an_interrupted_start_does_not_prevent_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut there) = open(dir.path()).unwrap();
-    disk.seal(dir.path()).unwrap();
-    put(&mut disk, &mut there, "default/a", 1, 10);
+    let (mut disk, mut objects) = open(dir.path()).unwrap();
+    disk.mark_complete(dir.path()).unwrap();
+    put(&mut disk, &mut objects, "default/a", 1, 10);
     drop(disk);
+
     // A snapshot of the page table that sled was writing.
     fs::write(dir.path().join("snap.00000000000FFFFF.generating"), [0; 5]).unwrap();
-    assert_eq!(open(dir.path()).unwrap().1, there);
+    assert_eq!(open(dir.path()).unwrap().1, objects);
 }

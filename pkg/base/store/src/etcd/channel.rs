@@ -60,7 +60,7 @@ pub(crate) enum CallError {
 
 #[derive(Clone)]
 struct Connection {
-    sender: SendRequest<Messages>,
+    sender: SendRequest<MessageBody>,
     endpoint: usize,
     connection_id: usize,
 }
@@ -85,9 +85,9 @@ impl fmt::Debug for Channel {
 }
 
 /// A body of consecutive messages. Ends when its sender is dropped.
-pub(crate) struct Messages(mpsc::Receiver<Bytes>);
+pub(crate) struct MessageBody(mpsc::Receiver<Bytes>);
 
-impl Body for Messages {
+impl Body for MessageBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
@@ -182,12 +182,12 @@ impl Channel {
     async fn fail_over(&self, error: &CallError, connection_id: usize, started_at: Instant) -> bool {
         match error {
             CallError::Leaderless(_) => {
-                self.abandon(connection_id).await;
+                self.disconnect(connection_id).await;
                 sleep(ELECTION_RETRY_DELAY).await;
                 started_at.elapsed() < CALL_TIMEOUT
             }
             CallError::Broken(_) => {
-                self.abandon(connection_id).await;
+                self.disconnect(connection_id).await;
                 false
             }
             CallError::Unreachable(_) | CallError::Refused { .. } => false,
@@ -208,7 +208,7 @@ impl Channel {
         let request = grpc::request(format!("{authority}{method}"))
             // Makes a disconnected member refuse calls and close watches, instead of hanging.
             .header("hasleader", "true")
-            .body(Messages(body))
+            .body(MessageBody(body))
             .map_err(|e| CallError::Unreachable(e.to_string()))?;
         let response = connection
             .sender
@@ -241,7 +241,7 @@ impl Channel {
         }
 
         *current = None;
-        let mut why = Vec::new();
+        let mut errors = Vec::new();
         for _ in 0..self.endpoints.len() {
             let index = self.next.load(Ordering::Relaxed) % self.endpoints.len();
             match timeout(CONNECT_TIMEOUT, self.connect(index)).await {
@@ -254,8 +254,8 @@ impl Channel {
                     *current = Some(connection.clone());
                     return Ok(connection);
                 }
-                Ok(Err(error)) => why.push(format!("{}: {}", self.endpoints[index], error_chain(&error))),
-                Err(_) => why.push(format!(
+                Ok(Err(error)) => errors.push(format!("{}: {}", self.endpoints[index], error_chain(&error))),
+                Err(_) => errors.push(format!(
                     "{}: no response within {CONNECT_TIMEOUT:?}",
                     self.endpoints[index]
                 )),
@@ -263,11 +263,11 @@ impl Channel {
             self.next.fetch_add(1, Ordering::Relaxed);
         }
 
-        Err(CallError::Unreachable(why.join("; ")))
+        Err(CallError::Unreachable(errors.join("; ")))
     }
 
     /// Drops a connection and switches to the next endpoint, unless another call has already done so.
-    pub(crate) async fn abandon(&self, connection_id: usize) {
+    pub(crate) async fn disconnect(&self, connection_id: usize) {
         let mut current = self.connection.lock().await;
         if current
             .as_ref()
@@ -278,7 +278,7 @@ impl Channel {
         }
     }
 
-    async fn connect(&self, index: usize) -> io::Result<SendRequest<Messages>> {
+    async fn connect(&self, index: usize) -> io::Result<SendRequest<MessageBody>> {
         let Endpoint { host, port, tls } = &self.endpoints[index];
         let stream = match (host.parse::<std::net::IpAddr>(), &self.resolve) {
             (Ok(ip), _) => TcpStream::connect((ip, *port)).await?,
@@ -307,7 +307,7 @@ impl Channel {
     }
 }
 
-async fn handshake<I>(io: I) -> io::Result<SendRequest<Messages>>
+async fn handshake<I>(io: I) -> io::Result<SendRequest<MessageBody>>
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
 {

@@ -58,7 +58,7 @@ impl Codec {
         &self.prefix
     }
 
-    pub(crate) fn keys(&self) -> Option<std::path::PathBuf> {
+    pub(crate) fn key_file(&self) -> Option<std::path::PathBuf> {
         self.keyring.as_ref().map(|k| k.path().to_path_buf())
     }
 
@@ -166,11 +166,14 @@ pub(crate) type Path = Arc<str>;
 mod tests {
     use super::*;
 
-    fn codec() -> Codec {
-        let spec = |name: &str| CollectionSpec {
+    fn spec(name: &str) -> CollectionSpec {
+        CollectionSpec {
             name: name.to_string(),
             ..CollectionSpec::default()
-        };
+        }
+    }
+
+    fn codec() -> Codec {
         Codec::new("/svcnet/", &[spec("nodes"), spec("services")], None)
     }
 
@@ -179,13 +182,13 @@ mod tests {
         let codec = codec();
         for (collection, namespace) in [(1, "default"), (0, "")] {
             let key = Key::new(Collection(collection), namespace, "a");
-            let there = codec.key(&key);
+            let etcd_key = codec.key(&key);
             assert_eq!(
-                codec.parse_key(&there),
+                codec.parse_key(&etcd_key),
                 Some((key.collection, key.path().as_ref()))
             );
             let (first, end) = codec.all_keys();
-            assert!(first <= there && there < end);
+            assert!(first <= etcd_key && etcd_key < end);
         }
         for foreign in [
             "",
@@ -207,6 +210,7 @@ mod tests {
         let template = Template::new(b"{\"rv\":\"".to_vec(), b"\"}".to_vec());
         let stored = codec.encode(&key, &template).unwrap();
         assert_eq!(codec.decode(b"k", &stored, 42).unwrap(), "{\"rv\":\"42\"}");
+
         for at in 0..HEAD_LEN {
             assert!(codec.decode(b"k", &stored[..at], 1).is_err());
         }

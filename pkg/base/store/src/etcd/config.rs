@@ -132,13 +132,13 @@ impl EtcdConfig {
 
 fn certificates(path: &Path, flag: &'static str) -> Result<Vec<CertificateDer<'static>>, EtcdTlsError> {
     let text = svcnet_text::read(path).map_err(|e| file_error(path, "certificate", flag, &e))?;
-    let all: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|e| file_error(path, "certificate", flag, &e))?;
-    if all.is_empty() {
+    if chain.is_empty() {
         return Err(file_error(path, "certificate", flag, &"none found"));
     }
-    Ok(all)
+    Ok(chain)
 }
 
 fn private_key(path: &Path, flag: &'static str) -> Result<PrivateKeyDer<'static>, EtcdTlsError> {
@@ -158,6 +158,10 @@ fn file_error(path: &Path, what: &'static str, flag: &'static str, why: &impl fm
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn tls_error(config: &EtcdConfig) -> String {
+        config.tls().unwrap_err().to_string()
+    }
 
     #[test]
     fn endpoints_parse_and_print() {
@@ -183,12 +187,14 @@ mod tests {
             prefix: "/svcnet".to_string(),
             resolve: None,
         };
-        let text = |config: &EtcdConfig| config.tls().unwrap_err().to_string();
-        assert!(text(&config).contains("--datastore-cafile"));
+
+        assert!(tls_error(&config).contains("--datastore-cafile"));
+
         config.ca_file = Some("/nonexistent/ca".into());
-        assert!(text(&config).starts_with(
+        assert!(tls_error(&config).starts_with(
             "/nonexistent/ca (--datastore-cafile) does not contain a certificate in PEM format"
         ));
+
         config.endpoints = vec!["http://127.0.0.1".parse().unwrap()];
         assert!(config.tls().unwrap().is_none());
     }

@@ -50,12 +50,12 @@ impl Etcd {
     /// Applies the writes atomically. Returns etcd's revision, without the offset.
     pub(super) async fn commit_large(&self, writes: &[Write]) -> Result<TxnResponse, CommitError> {
         for _ in 0..ATTEMPTS_MAX {
-            let seen = {
+            let observed_revision = {
                 let state = self.shared.read();
                 check(&state, writes)?;
                 state.revision
             };
-            let request = self.large(writes, seen)?;
+            let request = self.nested_request(writes, observed_revision)?;
             let response: TxnResponse = self
                 .channel
                 .call("/etcdserverpb.KV/Txn", &request)
@@ -76,7 +76,7 @@ impl Etcd {
         Err(CommitError::Unavailable(why.into()))
     }
 
-    fn large(&self, writes: &[Write], seen: u64) -> Result<TxnRequest, CommitError> {
+    fn nested_request(&self, writes: &[Write], observed_revision: u64) -> Result<TxnRequest, CommitError> {
         let mut compare = Vec::new();
         let mut collections = BTreeSet::new();
         for (index, write) in writes.iter().enumerate() {
@@ -90,7 +90,7 @@ impl Etcd {
             }
         }
         for collection in collections {
-            compare.push(self.unchanged(collection, seen));
+            compare.push(self.compare_unchanged(collection, observed_revision));
         }
 
         let operations = writes
@@ -117,14 +117,14 @@ impl Etcd {
     }
 
     /// Requires that nothing in a collection was written after a revision.
-    fn unchanged(&self, collection: Collection, seen: u64) -> Compare {
+    fn compare_unchanged(&self, collection: Collection, observed_revision: u64) -> Compare {
         let (key, range_end) = self.codec.collection(collection);
         Compare {
             result: LESS,
             target: values::TARGET_MOD,
             key,
             range_end,
-            mod_revision: Some(self.codec.revisions.to_etcd(seen) + 1),
+            mod_revision: Some(self.codec.revisions.to_etcd(observed_revision) + 1),
         }
     }
 }

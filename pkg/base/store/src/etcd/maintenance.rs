@@ -22,11 +22,11 @@ use crate::memory::Shared;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How long a record outlives its server, in seconds. Pods are routed to a failed server for that long, so it
 /// equals a node's Lease.
-pub(super) const PRESENCE_TTL_SECS: i64 = 6;
-const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const LEASE_TTL_SECS: i64 = 6;
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to register at another member before the record expires.
-const PRESENCE_TIMEOUT: Duration = Duration::from_secs(3);
-const PRESENCE_RETRY: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Compacts etcd as kube-apiservers do: the first server to swap a key does it for all.
 pub(crate) struct Compactor {
@@ -34,7 +34,7 @@ pub(crate) struct Compactor {
     codec: Arc<Codec>,
     shared: Arc<Shared>,
     /// The revision at the last check. Everything older may be compacted.
-    seen: u64,
+    last_revision: u64,
     /// The newest revision after the last compaction. While the store stays there, there is nothing to
     /// compact.
     idle_at: u64,
@@ -42,12 +42,12 @@ pub(crate) struct Compactor {
 
 impl Compactor {
     pub(crate) fn new(channel: Arc<Channel>, codec: Arc<Codec>, shared: Arc<Shared>) -> Self {
-        let seen = shared.read().revision;
+        let last_revision = shared.read().revision;
         Self {
             channel,
             codec,
             shared,
-            seen,
+            last_revision,
             idle_at: 0,
         }
     }
@@ -64,9 +64,9 @@ impl Compactor {
 
     /// Compacts everything that was superseded before the last call.
     pub(crate) async fn compact(&mut self) -> Result<(), CallError> {
-        let now = self.shared.read().revision;
-        let until = std::mem::replace(&mut self.seen, now);
-        if now == self.idle_at {
+        let current = self.shared.read().revision;
+        let until = std::mem::replace(&mut self.last_revision, current);
+        if current == self.idle_at {
             return Ok(());
         }
 
@@ -86,14 +86,14 @@ impl Compactor {
         }
 
         let value = until.to_string().into();
-        if !values::swap(&self.channel, &self.codec, "compact", value, mod_revision).await? {
+        if !values::compare_and_swap(&self.channel, &self.codec, "compact", value, mod_revision).await? {
             return Ok(());
         }
 
         let request = CompactionRequest { revision: until };
         let _: CompactionResponse = self.channel.call("/etcdserverpb.KV/Compact", &request).await?;
         // The swap creates a revision too, which is the only one if nothing else was written.
-        self.idle_at = now + 1;
+        self.idle_at = current + 1;
         tracing::debug!(revision = until, "compacted etcd");
         Ok(())
     }
@@ -111,10 +111,10 @@ impl ServerRecord {
     pub(crate) async fn run(self) {
         loop {
             // The task stops when the store is closed, which deletes the object.
-            if let Err(error) = self.hold().await {
+            if let Err(error) = self.keep_alive().await {
                 tracing::debug!(reason = %error, "cannot register this server in etcd");
             }
-            let wait = sleep(PRESENCE_RETRY);
+            let wait = sleep(REGISTER_RETRY_DELAY);
             if self.stop.run_until_cancelled(wait).await.is_none() {
                 return;
             }
@@ -122,10 +122,8 @@ impl ServerRecord {
     }
 
     /// Returns when the lease is lost.
-    async fn hold(&self) -> Result<(), CallError> {
-        let request = LeaseGrantRequest {
-            ttl: PRESENCE_TTL_SECS,
-        };
+    async fn keep_alive(&self) -> Result<(), CallError> {
+        let request = LeaseGrantRequest { ttl: LEASE_TTL_SECS };
         let lease: LeaseGrantResponse = self
             .channel
             .call("/etcdserverpb.Lease/LeaseGrant", &request)
@@ -149,18 +147,18 @@ impl ServerRecord {
             .await?;
 
         loop {
-            match timeout(PRESENCE_TIMEOUT, responses.next::<LeaseKeepAliveResponse>()).await {
+            match timeout(KEEP_ALIVE_TIMEOUT, responses.next::<LeaseKeepAliveResponse>()).await {
                 Ok(Ok(Some(response))) if response.ttl > 0 => {}
                 Ok(Ok(_)) => return Ok(()),
                 // Try another member while the lease is still valid.
                 Ok(Err(_)) | Err(_) => {
-                    self.channel.abandon(responses.connection()).await;
+                    self.channel.disconnect(responses.connection()).await;
                     return Ok(());
                 }
             }
 
             tokio::select! {
-                () = sleep(PRESENCE_INTERVAL) => {}
+                () = sleep(KEEP_ALIVE_INTERVAL) => {}
                 () = self.stop.cancelled() => {
                     let request = LeaseRevokeRequest { id: lease.id };
                     let _: LeaseRevokeResponse = self.channel.call("/etcdserverpb.Lease/LeaseRevoke", &request).await?;

@@ -77,7 +77,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROGRESS_AFTER: Duration = Duration::from_millis(100);
 /// How long a full etcd is reported after it has refused a write. The controllers' Lease is written more
 /// often.
-const FULL_REPORTED_FOR: Duration = Duration::from_secs(5);
+const NO_SPACE_REPORT_DURATION: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Etcd {
@@ -86,11 +86,11 @@ pub(crate) struct Etcd {
     codec: Arc<Codec>,
     syncs: mpsc::Sender<oneshot::Sender<Result<u64, SyncError>>>,
     /// The last write that etcd refused because it is full.
-    full: Mutex<Option<NoSpace>>,
+    no_space: Mutex<Option<NoSpace>>,
     /// Tasks that clean up when the store is closed.
     tasks: TaskTracker,
     stop: CancellationToken,
-    _stops: DropGuard,
+    _stop_on_drop: DropGuard,
 }
 
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl Etcd {
         tokio::spawn(stop.clone().run_until_cancelled_owned(compactor.run()));
 
         let (syncs, requests) = mpsc::channel(1024);
-        let reader = Reader {
+        let reader = RevisionReader {
             channel: channel.clone(),
             codec: codec.clone(),
             shared: shared.clone(),
@@ -151,9 +151,9 @@ impl Etcd {
             channel,
             codec,
             syncs,
-            full: Mutex::default(),
+            no_space: Mutex::default(),
             tasks: TaskTracker::new(),
-            _stops: stop.clone().drop_guard(),
+            _stop_on_drop: stop.clone().drop_guard(),
             stop,
         })
     }
@@ -167,12 +167,12 @@ impl Etcd {
 
     /// Why etcd refuses all writes, if it has just done so.
     pub(crate) fn failure(&self) -> Option<Arc<str>> {
-        let full = self.full.lock();
-        let full = full.as_ref()?;
-        if full.at.elapsed() >= FULL_REPORTED_FOR {
+        let no_space = self.no_space.lock();
+        let no_space = no_space.as_ref()?;
+        if no_space.at.elapsed() >= NO_SPACE_REPORT_DURATION {
             return None;
         }
-        Some(full.reason.clone())
+        Some(no_space.reason.clone())
     }
 
     /// Applies writes atomically.
@@ -189,7 +189,7 @@ impl Etcd {
 
         let revision = self.codec.revisions.of_header(response?.header);
         // Wait, so that the next reader sees the write. If the watch is down, the write is committed anyway.
-        _ = timeout(VISIBILITY_TIMEOUT, self.shared.reached(revision)).await;
+        _ = timeout(VISIBILITY_TIMEOUT, self.shared.wait_for_revision(revision)).await;
         let committed = writes.into_iter().map(|write| Committed {
             revision,
             value: match write.change {
@@ -245,7 +245,7 @@ impl Etcd {
             return CommitError::Unavailable(why.into());
         }
         if refusal == Refusal::NoSpace {
-            *self.full.lock() = Some(NoSpace {
+            *self.no_space.lock() = Some(NoSpace {
                 at: Instant::now(),
                 reason: why.as_str().into(),
             });
@@ -301,7 +301,7 @@ impl Etcd {
 
     /// Stores an object with a lease, so that it exists until this server exits or the returned token is
     /// cancelled.
-    pub(crate) fn present(&self, key: &Key, value: &crate::Template) -> CancellationToken {
+    pub(crate) fn put_with_lease(&self, key: &Key, value: &crate::Template) -> CancellationToken {
         let stop = self.stop.child_token();
         let Ok(value) = self.codec.encode(key, value) else {
             return stop;
@@ -346,14 +346,14 @@ fn closed() -> SyncError {
 }
 
 /// Requests etcd's revision, once for all concurrent callers.
-struct Reader {
+struct RevisionReader {
     channel: Arc<Channel>,
     codec: Arc<Codec>,
     shared: Arc<Shared>,
     progress: watch::Sender<u64>,
 }
 
-impl Reader {
+impl RevisionReader {
     async fn run(self, mut requests: mpsc::Receiver<oneshot::Sender<Result<u64, SyncError>>>) {
         let mut waiting = Vec::new();
         while requests.recv_many(&mut waiting, 1024).await > 0 {
@@ -403,12 +403,15 @@ async fn wait_for_revision(
     revision: u64,
 ) -> Result<u64, SyncError> {
     let reached = async {
-        while timeout(PROGRESS_AFTER, shared.reached(revision)).await.is_err() {
-            progress.send_if_modified(|wanted| {
-                if *wanted >= revision {
+        while timeout(PROGRESS_AFTER, shared.wait_for_revision(revision))
+            .await
+            .is_err()
+        {
+            progress.send_if_modified(|requested| {
+                if *requested >= revision {
                     return false;
                 }
-                *wanted = revision;
+                *requested = revision;
                 true
             });
             tokio::time::sleep(PROGRESS_AFTER).await;

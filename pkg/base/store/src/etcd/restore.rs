@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::channel::{CallError, Channel};
 use super::codec::Codec;
 use super::config::EtcdConfig;
-use super::maintenance::PRESENCE_TTL_SECS;
+use super::maintenance::LEASE_TTL_SECS;
 use super::revisions::{self, Revisions};
 use super::wire::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
@@ -61,18 +61,18 @@ pub async fn restore_etcd(
     let mut contents = Contents::default();
     let mut puts = Vec::with_capacity(objects.len());
     for object in &objects {
-        let put = put(object, specs, keyring.as_deref(), &codec, &template)?;
+        let put = put_request(object, specs, keyring.as_deref(), &codec, &template)?;
         contents.add(&object.collection, put.value.len());
         puts.push(put);
     }
 
     let channel = Channel::new(config).map_err(OpenError::from)?;
-    let (existing, now) = existing_data(&channel, &codec).await.map_err(open_error)?;
+    let (existing, etcd_revision) = existing_data(&channel, &codec).await.map_err(open_error)?;
     match existing {
         // The objects of running servers would vanish.
         ExistingData::Servers => {
             bail!(
-                "servers are running on this etcd: stop all of them first (the record of a killed server expires after {PRESENCE_TTL_SECS} seconds)"
+                "servers are running on this etcd: stop all of them first (the record of a killed server expires after {LEASE_TTL_SECS} seconds)"
             )
         }
         ExistingData::Objects if !force => bail!(
@@ -83,7 +83,8 @@ pub async fn restore_etcd(
     }
 
     let before = Revisions::of(&channel, &codec).await.map_err(open_error)?;
-    let codec = codec.with_revisions(before.advanced_to(last + snapshot::RESTORE_REVISION_GAP, now));
+    let codec =
+        codec.with_revisions(before.advanced_to(last + snapshot::RESTORE_REVISION_GAP, etcd_revision));
     contents.revision = replace_objects(&channel, &codec, puts)
         .await
         .map_err(open_error)?;
@@ -94,7 +95,7 @@ pub async fn restore_etcd(
     })
 }
 
-fn put(
+fn put_request(
     object: &Object,
     specs: &[CollectionSpec],
     keyring: Option<&Keyring>,
@@ -116,28 +117,28 @@ fn put(
         })?;
 
     let plain = if keyring::is_sealed(value) {
-        let keyring = keyring.ok_or_else(|| unusable(object, "its encryption key is missing"))?;
+        let keyring = keyring.ok_or_else(|| restore_error(object, "its encryption key is missing"))?;
         let associated_data = disk::associated_data(collection, path, *revision);
         keyring
             .unseal(&associated_data, value)
-            .map_err(|why| unusable(object, &format!("it cannot be decrypted: {why:?}")))?
+            .map_err(|why| restore_error(object, &format!("it cannot be decrypted: {why:?}")))?
     } else {
         value.to_vec()
     };
-    let template = template(&plain).ok_or_else(|| unusable(object, "it is damaged"))?;
+    let template = template(&plain).ok_or_else(|| restore_error(object, "it is damaged"))?;
 
     let (namespace, name) = key::split(path);
     let key = Key::new(Collection(index), namespace, name);
     Ok(PutRequest {
         value: codec
             .encode(&key, &template)
-            .map_err(|error| unusable(object, &error.to_string()))?,
+            .map_err(|error| restore_error(object, &error.to_string()))?,
         key: codec.key(&key),
         lease: 0,
     })
 }
 
-fn unusable(object: &Object, why: &str) -> anyhow::Error {
+fn restore_error(object: &Object, why: &str) -> anyhow::Error {
     let Object { collection, path, .. } = object;
     anyhow!(
         "{collection} {path} of the snapshot cannot be restored: {why}; Secrets need DATA-DIR/encryption.key \
@@ -166,14 +167,14 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
             ..RangeRequest::default()
         };
         let response: RangeResponse = channel.call("/etcdserverpb.KV/Range", &request).await?;
-        let now = Revisions::default().of_header(response.header);
+        let etcd_revision = Revisions::default().of_header(response.header);
         if response.kvs.iter().any(|kv| kv.lease != 0) {
-            return Ok((ExistingData::Servers, now));
+            return Ok((ExistingData::Servers, etcd_revision));
         }
 
         match response.kvs.last() {
-            None => return Ok((found, now)),
-            Some(_) if !response.more => return Ok((ExistingData::Objects, now)),
+            None => return Ok((found, etcd_revision)),
+            Some(_) if !response.more => return Ok((ExistingData::Objects, etcd_revision)),
             Some(last) => {
                 key = [last.key.as_ref(), &[0]].concat().into();
                 found = ExistingData::Objects;
@@ -193,7 +194,7 @@ async fn replace_objects(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>
     });
     let set_offset = RequestOp::put(PutRequest {
         key: codec.value_key(revisions::OFFSET_KEY),
-        value: codec.revisions.stored().into(),
+        value: codec.revisions.encode().into(),
         lease: 0,
     });
     let delete_objects = RequestOp::delete(DeleteRangeRequest { key, range_end });

@@ -35,14 +35,14 @@ impl Revisions {
         })
     }
 
-    /// An offset with which etcd's next revisions, from `now` on, are at least `first`. It never decreases.
-    pub(super) fn advanced_to(self, first: u64, now: u64) -> Self {
+    /// An offset with which etcd's next revisions, from `current` on, are at least `first`. It never decreases.
+    pub(super) fn advanced_to(self, first: u64, current: u64) -> Self {
         Self {
-            offset: self.offset.max(first.saturating_sub(now)),
+            offset: self.offset.max(first.saturating_sub(current)),
         }
     }
 
-    pub(super) fn stored(self) -> String {
+    pub(super) fn encode(self) -> String {
         self.offset.to_string()
     }
 
@@ -57,8 +57,8 @@ impl Revisions {
     }
 
     /// Converts a client's revision to an etcd revision.
-    pub(crate) fn to_etcd(self, seen: u64) -> i64 {
-        i64::try_from(seen.saturating_sub(self.offset)).unwrap_or(i64::MAX)
+    pub(crate) fn to_etcd(self, revision: u64) -> i64 {
+        i64::try_from(revision.saturating_sub(self.offset)).unwrap_or(i64::MAX)
     }
 }
 
@@ -68,15 +68,17 @@ mod tests {
 
     #[test]
     fn revisions_never_decrease_after_a_restore() {
-        let none = Revisions::default();
-        assert_eq!((none.to_client(7), none.to_etcd(7)), (7, 7));
-        let moved = none.advanced_to(1000, 10);
-        assert_eq!((moved.to_client(11), moved.to_etcd(1001)), (1001, 11));
+        let initial = Revisions::default();
+        assert_eq!((initial.to_client(7), initial.to_etcd(7)), (7, 7));
+
+        let advanced = initial.advanced_to(1000, 10);
+        assert_eq!((advanced.to_client(11), advanced.to_etcd(1001)), (1001, 11));
+
         // A snapshot of this store is restored to a third one, and an older one to this, whose offset does
         // not decrease.
-        assert_eq!(moved.advanced_to(500, 12), moved);
-        assert_eq!(moved.advanced_to(5000, 12).to_client(13), 5001);
-        assert_eq!(Revisions::parse(moved.stored().as_bytes()), Some(moved));
+        assert_eq!(advanced.advanced_to(500, 12), advanced);
+        assert_eq!(advanced.advanced_to(5000, 12).to_client(13), 5001);
+        assert_eq!(Revisions::parse(advanced.encode().as_bytes()), Some(advanced));
         assert_eq!(Revisions::parse(b"x"), None);
     }
 }

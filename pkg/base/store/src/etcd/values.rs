@@ -34,7 +34,7 @@ impl SharedValues {
     pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         let response = read_value(&self.channel, &self.codec, name)
             .await
-            .map_err(failed)?;
+            .map_err(datastore_error)?;
         Ok(response.kvs.into_iter().next().map(|kv| kv.value))
     }
 
@@ -57,7 +57,7 @@ impl SharedValues {
             .channel
             .call("/etcdserverpb.KV/Put", &put)
             .await
-            .map_err(failed)?;
+            .map_err(datastore_error)?;
         Ok(())
     }
 
@@ -65,20 +65,20 @@ impl SharedValues {
     pub async fn put(&self, name: &str, value: Bytes, before: Option<&Bytes>) -> anyhow::Result<bool> {
         let response = read_value(&self.channel, &self.codec, name)
             .await
-            .map_err(failed)?;
+            .map_err(datastore_error)?;
         let stored = response.kvs.first();
         if stored.map(|kv| &kv.value) != before {
             return Ok(false);
         }
 
         let mod_revision = stored.map_or(0, |kv| kv.mod_revision);
-        swap(&self.channel, &self.codec, name, value, mod_revision)
+        compare_and_swap(&self.channel, &self.codec, name, value, mod_revision)
             .await
-            .map_err(failed)
+            .map_err(datastore_error)
     }
 }
 
-fn failed(error: CallError) -> anyhow::Error {
+fn datastore_error(error: CallError) -> anyhow::Error {
     anyhow!("cannot use etcd (--datastore-endpoint): {error}")
 }
 
@@ -95,7 +95,7 @@ pub(super) async fn read_value(
 }
 
 /// Puts a value if the current one has this revision (0 for none). Returns whether it had.
-pub(super) async fn swap(
+pub(super) async fn compare_and_swap(
     channel: &Channel,
     codec: &Codec,
     name: &str,

@@ -103,7 +103,7 @@ fn add_to_list(codec: &Codec, kv: &KeyValue, listed: &mut InitialList) -> Result
         match error {
             DecodeError::Key(id) => OpenError::Key {
                 path: codec.prefix().into(),
-                keys: codec.keys(),
+                keys: codec.key_file(),
                 id,
                 what,
             },
@@ -159,12 +159,12 @@ impl WatchDeadlines {
         }
     }
 
-    /// Resets the deadlines after a response. Memory is at `revision`, and should reach `wanted`.
-    fn renew(&mut self, revision: u64, wanted: u64) {
+    /// Resets the deadlines after a response. Memory is at `revision`, and should reach `requested`.
+    fn reset(&mut self, revision: u64, requested: u64) {
         self.idle = Instant::now() + IDLE_TIMEOUT;
         self.is_progress_requested = false;
         if self.lag.is_some_and(|lag| lag.revision <= revision) {
-            self.lag = (wanted > revision).then(|| Lag::new(wanted));
+            self.lag = (requested > revision).then(|| Lag::new(requested));
         }
     }
 
@@ -188,12 +188,12 @@ impl EtcdWatcher {
         let mut is_reported = false;
         loop {
             let before = self.shared.read().revision;
-            let ended = self.follow(&mut is_reported).await;
+            let end = self.watch_once(&mut is_reported).await;
             if self.shared.read().revision > before {
                 delay = RETRY_FIRST;
             }
 
-            let why = match ended {
+            let why = match end {
                 WatchEnd::Compacted => match list(&self.channel, &self.codec).await {
                     Ok(listed) => {
                         tracing::warn!(
@@ -220,7 +220,7 @@ impl EtcdWatcher {
         }
     }
 
-    async fn follow(&mut self, is_reported: &mut bool) -> WatchEnd {
+    async fn watch_once(&mut self, is_reported: &mut bool) -> WatchEnd {
         let position = self.shared.read().revision;
         let (key, range_end) = self.codec.all_keys();
         let create = WatchRequest {
@@ -240,12 +240,12 @@ impl EtcdWatcher {
             Err(error) => return error.into(),
         };
 
-        let ended = self.read(position, &requests, &mut responses, is_reported).await;
-        if matches!(ended, WatchEnd::Broken(_)) {
+        let end = self.read(position, &requests, &mut responses, is_reported).await;
+        if matches!(end, WatchEnd::Broken(_)) {
             // Watch another member next, as this one may be disconnected or lag behind.
-            self.channel.abandon(responses.connection()).await;
+            self.channel.disconnect(responses.connection()).await;
         }
-        ended
+        end
     }
 
     async fn read(
@@ -264,9 +264,9 @@ impl EtcdWatcher {
                     if changed.is_err() {
                         return WatchEnd::Broken("the store is closed".to_string());
                     }
-                    let wanted = *self.progress.borrow_and_update();
-                    deadlines.lag.get_or_insert(Lag::new(wanted));
-                    self.tick();
+                    let requested = *self.progress.borrow_and_update();
+                    deadlines.lag.get_or_insert(Lag::new(requested));
+                    self.write_progress_key();
                     continue;
                 }
                 () = sleep_until(deadlines.earliest()) => {
@@ -304,7 +304,7 @@ impl EtcdWatcher {
                         tracing::info!("etcd is reachable again");
                     }
                     self.apply(response);
-                    deadlines.renew(self.shared.read().revision, *self.progress.borrow());
+                    deadlines.reset(self.shared.read().revision, *self.progress.borrow());
                 }
             }
         }
@@ -328,7 +328,7 @@ impl EtcdWatcher {
 
     /// Writes a value that this watch will see after all earlier changes. etcd's own `WatchProgressRequest`
     /// is no alternative: before 3.4.25 and 3.5.8, its response may overtake events (etcd issue 15220).
-    fn tick(&self) {
+    fn write_progress_key(&self) {
         let channel = self.channel.clone();
         let put = PutRequest {
             key: self.codec.value_key("tick"),

@@ -271,6 +271,7 @@ mod tests {
             mod_revision: Some(0),
             ..Compare::default()
         };
+
         // Target MOD, the key, and mod_revision 0, which must not be omitted like other defaults.
         assert_eq!(compare.encode_to_vec(), [0x10, 2, 0x1a, 1, b'k', 0x30, 0]);
     }

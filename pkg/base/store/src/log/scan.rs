@@ -193,6 +193,7 @@ mod tests {
         intact.resize(400, 0);
 
         assert!(!correct_message(&mut intact.clone(), 3000));
+
         for bit in 0..len * 8 {
             let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -201,7 +201,7 @@ fn read(dir: &Path, is_plausible: replay::PlausibilityCheck<'_>) -> Result<Repla
         for version in replayed.versions.values_mut() {
             version.is_guessed = false;
         }
-    } else if !replayed.explains_a_difference() {
+    } else if !replayed.has_uncertain_range() {
         replayed.uncertain_ranges = [(Vec::new(), Some(0))].into();
     }
 
@@ -229,7 +229,7 @@ impl Replayed {
             .unwrap_or(0)
     }
 
-    fn explains_a_difference(&self) -> bool {
+    fn has_uncertain_range(&self) -> bool {
         self.uncertain_ranges.values().any(Option::is_some)
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
 use svcnet_store::{EtcdConfig, SharedValues};
 
-/// A generous deadline for things that should happen at once.
+/// The timeout for events that should happen immediately.
 pub const SOON: Duration = Duration::from_secs(60);
 
 pub struct Etcd {
@@ -29,11 +29,12 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    /// Starts an etcd and waits until it answers.
+    /// Starts an etcd and waits until it responds.
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        certificates(dir.path());
-        let (client_port, peer_port) = (port::reserve().unwrap(), port::reserve().unwrap());
+        write_certificates(dir.path());
+        let client_port = port::reserve().unwrap();
+        let peer_port = port::reserve().unwrap();
         let child = spawn(dir.path(), client_port, peer_port);
         let mut etcd = Self {
             dir,
@@ -41,7 +42,11 @@ impl Etcd {
             peer_port,
             child,
         };
-        assert!(etcd.until_answers().await, "etcd does not start: {}", etcd.log());
+        assert!(
+            etcd.wait_until_ready().await,
+            "etcd does not start: {}",
+            etcd.log()
+        );
         etcd
     }
 
@@ -50,7 +55,7 @@ impl Etcd {
         self.kill();
         self.child = spawn(self.dir.path(), self.client_port, self.peer_port);
         assert!(
-            self.until_answers().await,
+            self.wait_until_ready().await,
             "etcd does not start again: {}",
             self.log()
         );
@@ -88,7 +93,7 @@ impl Etcd {
         }
     }
 
-    async fn until_answers(&mut self) -> bool {
+    async fn wait_until_ready(&mut self) -> bool {
         let values = SharedValues::new(&self.config("/probe")).unwrap();
         let deadline = Instant::now() + SOON;
         while Instant::now() < deadline {
@@ -105,29 +110,28 @@ impl Etcd {
 }
 
 fn spawn(dir: &Path, client_port: u16, peer_port: u16) -> Child {
-    let (client, peer) = (
-        format!("https://127.0.0.1:{client_port}"),
-        format!("http://127.0.0.1:{peer_port}"),
-    );
+    let client_url = format!("https://127.0.0.1:{client_port}");
+    let peer_url = format!("http://127.0.0.1:{peer_port}");
     let log = fs::File::create(dir.join("log")).unwrap();
+
     Command::new("etcd")
         .arg("--data-dir")
         .arg(dir.join("data"))
         .args([
             "--listen-client-urls",
-            &client,
+            &client_url,
             "--advertise-client-urls",
-            &client,
+            &client_url,
         ])
         .args([
             "--listen-peer-urls",
-            &peer,
+            &peer_url,
             "--initial-advertise-peer-urls",
-            &peer,
+            &peer_url,
         ])
         .args([
             "--initial-cluster",
-            &format!("default={peer}"),
+            &format!("default={peer_url}"),
             "--client-cert-auth",
         ])
         .args(["--logger", "zap", "--log-level", "warn"])
@@ -143,11 +147,12 @@ fn spawn(dir: &Path, client_port: u16, peer_port: u16) -> Child {
         .expect("etcd on the PATH (Debian: etcd-server)")
 }
 
-fn certificates(dir: &Path) {
+fn write_certificates(dir: &Path) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     fs::write(dir.join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+
     let issuer = Issuer::new(params, key);
     for name in ["server", "client"] {
         let key = KeyPair::generate().unwrap();
