@@ -36,7 +36,7 @@ const PODS_TTL: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout of a request. Probes and measurements take seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
-const BUFFER: usize = 64 << 10;
+const RELAY_BUFFER_BYTES: usize = 64 << 10;
 /// No Node can have this name.
 const NO_NODE: &str = "-";
 
@@ -76,7 +76,7 @@ impl AskError {
         }
     }
 
-    fn silent(node: &str, why: impl ToString) -> Self {
+    fn unresponsive(node: &str, why: impl ToString) -> Self {
         Self::Silent {
             node: node.to_string(),
             why: why.to_string(),
@@ -90,8 +90,8 @@ impl AskError {
         }
     }
 
-    /// Classifies an error response of the API server. `is_through_kubelet` is whether the agent has a Pod.
-    fn from_response(node: &str, status: StatusCode, body: &[u8], is_through_kubelet: bool) -> Self {
+    /// Classifies an error response of the API server. `via_kubelet` is whether the agent has a Pod.
+    fn from_response(node: &str, status: StatusCode, body: &[u8], via_kubelet: bool) -> Self {
         let response: Value = serde_json::from_slice(body).unwrap_or_default();
         let why = response
             .get("message")
@@ -99,8 +99,8 @@ impl AskError {
             .unwrap_or(status.as_str());
 
         // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a reason.
-        if is_through_kubelet && status.is_server_error() && response.text("reason") != "InternalError" {
-            return Self::silent(node, why);
+        if via_kubelet && status.is_server_error() && response.text("reason") != "InternalError" {
+            return Self::unresponsive(node, why);
         }
 
         Self::failed(node, format!("the API server rejected it: {why}"))
@@ -111,13 +111,20 @@ impl AskError {
 #[derive(Clone)]
 pub struct Agents {
     client: kube::Client,
-    /// The node and the operations port of this host's agent.
-    local: Option<(String, SocketAddr)>,
+    local: Option<LocalAgent>,
     pods: Arc<Mutex<Option<AgentPods>>>,
 }
 
+/// The agent of this host.
+#[derive(Clone)]
+struct LocalAgent {
+    node: String,
+    /// The operations port.
+    address: SocketAddr,
+}
+
 struct AgentPods {
-    listed: Instant,
+    listed_at: Instant,
     by_node: HashMap<String, String>,
 }
 
@@ -134,7 +141,10 @@ impl Agents {
     #[must_use]
     pub fn with_local(self, node: &str, address: SocketAddr) -> Self {
         Self {
-            local: Some((node.to_string(), address)),
+            local: Some(LocalAgent {
+                node: node.to_string(),
+                address,
+            }),
             ..self
         }
     }
@@ -172,12 +182,12 @@ impl Agents {
         let error = match timeout(CONNECT_TIMEOUT, self.open(node)).await {
             Ok(Ok(socket)) => return send_forwarded(node, socket, request).await,
             Ok(Err(error)) => error,
-            Err(_) => AskError::silent(node, "the connection timed out"),
+            Err(_) => AskError::unresponsive(node, "the connection timed out"),
         };
 
         match &self.local {
-            Some((local, address)) if local == node => {
-                send_direct(node, *address, request).await.map_err(|_| error)
+            Some(local) if local.node == node => {
+                send_direct(node, local.address, request).await.map_err(|_| error)
             }
             _ => Err(error),
         }
@@ -190,13 +200,13 @@ impl Agents {
         }
 
         let pod = self.pod_on(node).await;
-        let is_through_kubelet = pod.is_some();
+        let via_kubelet = pod.is_some();
         let pod = pod.unwrap_or_else(|| format!("{AGENT_PREFIX}{node}"));
 
         let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/portforward?ports={POD_PORT}");
         let mut request = Request::get(path)
             .body(Body::empty())
-            .map_err(|error| AskError::silent(node, error))?;
+            .map_err(|error| AskError::unresponsive(node, error))?;
         *request.headers_mut() = svcnet_websocket::request_headers(port_forward::PROTOCOL);
 
         let response = self.client.send(request).await.map_err(|error| {
@@ -205,12 +215,12 @@ impl Agents {
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(response)
                 .await
-                .map_err(|error| AskError::silent(node, reason(&error))),
+                .map_err(|error| AskError::unresponsive(node, reason(&error))),
             StatusCode::FORBIDDEN => Err(AskError::Forbidden),
             StatusCode::NOT_FOUND => Err(AskError::no_agent(node)),
             status => {
                 let body = response.into_body().collect_bytes().await.unwrap_or_default();
-                Err(AskError::from_response(node, status, &body, is_through_kubelet))
+                Err(AskError::from_response(node, status, &body, via_kubelet))
             }
         }
     }
@@ -219,7 +229,9 @@ impl Agents {
     /// what is missing.
     async fn pod_on(&self, node: &str) -> Option<String> {
         let mut cache = self.pods.lock().await;
-        let is_stale = cache.as_ref().is_none_or(|pods| pods.listed.elapsed() > PODS_TTL);
+        let is_stale = cache
+            .as_ref()
+            .is_none_or(|pods| pods.listed_at.elapsed() > PODS_TTL);
         if is_stale {
             *cache = Some(self.list_pods().await);
         }
@@ -243,7 +255,7 @@ impl Agents {
             .filter_map(|pod| Some((pod::node_name(pod)?.to_string(), pod.metadata.name.clone()?)))
             .collect();
         AgentPods {
-            listed: Instant::now(),
+            listed_at: Instant::now(),
             by_node,
         }
     }
@@ -273,7 +285,7 @@ async fn send_direct(node: &str, address: SocketAddr, request: &AgentRequest<'_>
 }
 
 async fn send_forwarded(node: &str, socket: Upgraded, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
-    let (http_io, relay_io) = tokio::io::duplex(BUFFER);
+    let (http_io, relay_io) = tokio::io::duplex(RELAY_BUFFER_BYTES);
     let response = async {
         let relay = port_forward::relay(TokioIo::new(socket), relay_io, Side::Client);
         match tokio::join!(relay, exchange(http_io, request)) {
@@ -287,8 +299,9 @@ async fn send_forwarded(node: &str, socket: Upgraded, request: &AgentRequest<'_>
 
 /// Returns the body of a successful response. `response` is `None` after a timeout.
 fn response_body(node: &str, response: Option<anyhow::Result<AgentResponse>>) -> Result<Bytes, AskError> {
-    let response = response.ok_or_else(|| AskError::silent(node, "the request timed out"))?;
-    let AgentResponse { status, body } = response.map_err(|error| AskError::silent(node, reason(&*error)))?;
+    let response = response.ok_or_else(|| AskError::unresponsive(node, "the request timed out"))?;
+    let AgentResponse { status, body } =
+        response.map_err(|error| AskError::unresponsive(node, reason(&*error)))?;
 
     let node = node.to_string();
     match status {
@@ -305,11 +318,12 @@ fn response_body(node: &str, response: Option<anyhow::Result<AgentResponse>>) ->
 fn encode(node: &str, parameters: &impl Serialize) -> Result<Bytes, AskError> {
     serde_json::to_vec(parameters)
         .map(Bytes::from)
-        .map_err(|error| AskError::silent(node, error))
+        .map_err(|error| AskError::unresponsive(node, error))
 }
 
 fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, AskError> {
-    serde_json::from_slice(body).map_err(|error| AskError::silent(node, format!("{UNDECODABLE}: {error}")))
+    serde_json::from_slice(body)
+        .map_err(|error| AskError::unresponsive(node, format!("{UNDECODABLE}: {error}")))
 }
 
 #[cfg(test)]
@@ -324,25 +338,26 @@ mod tests {
         Agents::new(kube::Client::new(server, "default"))
     }
 
+    fn is_unresponsive(body: &str, via_kubelet: bool) -> bool {
+        let status = StatusCode::INTERNAL_SERVER_ERROR;
+        let error = AskError::from_response("n1", status, body.as_bytes(), via_kubelet);
+        matches!(error, AskError::Silent { .. })
+    }
+
     #[test]
     fn only_an_unreachable_kubelet_makes_an_agent_silent() {
-        let is_silent = |body: &str, is_through_kubelet| {
-            let status = StatusCode::INTERNAL_SERVER_ERROR;
-            let error = AskError::from_response("n1", status, body.as_bytes(), is_through_kubelet);
-            matches!(error, AskError::Silent { .. })
-        };
-        assert!(is_silent(r#"{"message": "error dialing backend"}"#, true));
-        assert!(!is_silent(WEBHOOK, true));
-        assert!(!is_silent(WEBHOOK, false));
+        assert!(is_unresponsive(r#"{"message": "error dialing backend"}"#, true));
+        assert!(!is_unresponsive(WEBHOOK, true));
+        assert!(!is_unresponsive(WEBHOOK, false));
     }
 
     #[tokio::test]
     async fn a_server_that_rejects_or_hangs_is_not_forwarding() {
-        let patient = Duration::from_secs(60);
-        assert!(agents(Router::new()).is_forwarding(patient).await);
+        let long_timeout = Duration::from_secs(60);
+        assert!(agents(Router::new()).is_forwarding(long_timeout).await);
 
         let rejecting = Router::new().fallback(async || (StatusCode::INTERNAL_SERVER_ERROR, WEBHOOK));
-        assert!(!agents(rejecting).is_forwarding(patient).await);
+        assert!(!agents(rejecting).is_forwarding(long_timeout).await);
 
         let hanging = Router::new().fallback(std::future::pending::<()>);
         assert!(!agents(hanging).is_forwarding(Duration::from_millis(50)).await);

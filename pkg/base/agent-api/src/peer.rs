@@ -59,7 +59,6 @@ fn format_address(ip: IpAddr, port: u16) -> String {
     };
 
     let mut hex = String::new();
-
     for word in octets.as_chunks::<4>().0 {
         _ = write!(hex, "{:08X}", u32::from_ne_bytes(*word));
     }
@@ -81,6 +80,7 @@ mod tests {
         let (_accepted, from) = listener.accept().unwrap();
         assert_eq!(user(from, to), Some(nix::unistd::geteuid().as_raw()));
         assert_eq!(user("192.0.2.1:40000".parse().unwrap(), to), None);
+
         drop(client);
         assert_eq!(user(from, to), None);
     }

@@ -23,13 +23,19 @@ use crate::{Access, peer};
 const PATTERN: &str = "/inspect/{*name}";
 /// The maximum number of concurrent handlers. Each takes a thread and may copy the state of all Services.
 /// Further requests wait.
-const RUNNING_MAX: usize = 8;
+const CONCURRENCY_MAX: usize = 8;
 /// The maximum size of a request. It fits a query about a Service with 20,000 endpoints.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// The status and the message of an error response.
 type Rejection = (StatusCode, String);
 type Handler = Arc<dyn Fn(&[u8]) -> Result<Response, Rejection> + Send + Sync>;
+
+#[derive(Clone)]
+struct Route {
+    required: Access,
+    handler: Handler,
+}
 
 /// The parameters of a handler that takes none.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -38,15 +44,15 @@ pub struct NoParameters {}
 /// Handlers by path. Roles add theirs as they start. Cheap to clone.
 #[derive(Clone)]
 pub struct Routes {
-    handlers: Arc<RwLock<BTreeMap<&'static str, (Access, Handler)>>>,
-    running: Arc<Semaphore>,
+    handlers: Arc<RwLock<BTreeMap<&'static str, Route>>>,
+    permits: Arc<Semaphore>,
 }
 
 impl Default for Routes {
     fn default() -> Self {
         Self {
             handlers: Arc::default(),
-            running: Arc::new(Semaphore::new(RUNNING_MAX)),
+            permits: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
         }
     }
 }
@@ -111,7 +117,7 @@ impl Routes {
         });
 
         let mut handlers = self.handlers.write();
-        handlers.insert(path, (required, handler));
+        handlers.insert(path, Route { required, handler });
     }
 
     /// Returns the routes for the operations port, which every user of the host can reach. The handlers
@@ -151,7 +157,7 @@ impl Routes {
     }
 
     async fn try_handle(&self, request: Request, access: Access) -> Result<Response, Rejection> {
-        let (required, handler) = self.handler(request.uri().path())?;
+        let Route { required, handler } = self.route(request.uri().path())?;
 
         if required == Access::Full && access != Access::Full {
             // Not 403, which clients report as a local user who is not root.
@@ -172,7 +178,7 @@ impl Routes {
         };
 
         // The thread keeps the permit, because it continues after the client disconnects.
-        let permit = self.running.clone().acquire_owned().await;
+        let permit = self.permits.clone().acquire_owned().await;
         spawn_blocking(move || {
             let _permit = permit;
             handler(&body)
@@ -181,7 +187,7 @@ impl Routes {
         .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
     }
 
-    fn handler(&self, path: &str) -> Result<(Access, Handler), Rejection> {
+    fn route(&self, path: &str) -> Result<Route, Rejection> {
         let handlers = self.handlers.read();
         handlers.get(path).cloned().ok_or_else(|| {
             let paths: Vec<&str> = handlers.keys().copied().collect();
@@ -192,6 +198,8 @@ impl Routes {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use serde_json::{Value, json};
     use tokio::net::{TcpListener, TcpStream};
 
@@ -204,21 +212,30 @@ mod tests {
         number: u32,
     }
 
+    async fn post(routes: &Routes, path: &str, access: Access) -> StatusCode {
+        let request = Request::post(path).body("{}".into()).unwrap();
+        routes.handle(request, access).await.status()
+    }
+
+    async fn query(address: SocketAddr, path: &str, number: u32) -> Result<Value, AskError> {
+        ask_local("n1", address, path, &json!({"number": number})).await
+    }
+
     #[tokio::test]
     async fn only_administrators_reach_handlers_that_act() {
         let routes = Routes::default();
         routes.add("/inspect/read", |NoParameters {}| Ok(1));
         routes.add_for_administrators("/inspect/act", |NoParameters {}| Ok(2));
-        let status = async |path: &str, access| {
-            let request = Request::post(path).body("{}".into()).unwrap();
-            routes.handle(request, access).await.status()
-        };
-        assert_eq!(status("/inspect/read", Access::Inspect).await, StatusCode::OK);
+
         assert_eq!(
-            status("/inspect/act", Access::Inspect).await,
+            post(&routes, "/inspect/read", Access::Inspect).await,
+            StatusCode::OK
+        );
+        assert_eq!(
+            post(&routes, "/inspect/act", Access::Inspect).await,
             StatusCode::UNAUTHORIZED
         );
-        assert_eq!(status("/inspect/act", Access::Full).await, StatusCode::OK);
+        assert_eq!(post(&routes, "/inspect/act", Access::Full).await, StatusCode::OK);
     }
 
     #[tokio::test]
@@ -228,19 +245,20 @@ mod tests {
             anyhow::ensure!(number % 2 == 0, "{number} is odd");
             Ok(number / 2)
         });
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(svcnet_runtime::serve::serve(listener, routes.for_root()));
-        let ask = async |path, number: u32| {
-            ask_local::<Value>("n1", address, path, &json!({"number": number})).await
-        };
-        assert_eq!(ask("/inspect/half", 8).await, Ok(json!(4)));
-        let odd = ask("/inspect/half", 7).await.unwrap_err();
+
+        assert_eq!(query(address, "/inspect/half", 8).await, Ok(json!(4)));
+
+        let odd = query(address, "/inspect/half", 7).await.unwrap_err();
         assert_eq!(odd.to_string(), "the query to the agent of n1 failed: 7 is odd");
         assert!(matches!(
-            ask("/inspect/third", 9).await,
+            query(address, "/inspect/third", 9).await,
             Err(AskError::TooOld { .. })
         ));
+
         let get = AgentRequest {
             path: "/inspect/half",
             body: None,
