@@ -44,14 +44,16 @@ pub fn remove_token(
 ) -> Option<LeftoverToken> {
     let mut is_removed = false;
     if let Some(path) = settings.file {
-        let shown = path.display();
+        let path_text = path.display();
         match config_file::remove(path, KEY) {
             Ok(()) => {
                 is_removed = true;
-                tracing::info!("removed the token from {shown}: this node has joined and no longer needs it");
+                tracing::info!(
+                    "removed the token from {path_text}: this node has joined and no longer needs it"
+                );
             }
             Err(error) => tracing::warn!(
-                "cannot remove the token from {shown}: {error}. This node has joined and no longer needs it: delete the key \
+                "cannot remove the token from {path_text}: {error}. This node has joined and no longer needs it: delete the key \
                  {KEY} there"
             ),
         }
@@ -62,13 +64,13 @@ pub fn remove_token(
         return None;
     }
 
-    let admits_others = match reach {
+    let admits_other_nodes = match reach {
         Some(reach) => reach.node.is_none(),
         // Older servers did not report the scope. The server's own token admits any node, and their other
         // tokens expired long ago.
         None => id == SERVER_TOKEN_ID,
     };
-    if !admits_others {
+    if !admits_other_nodes {
         return None;
     }
 
@@ -106,62 +108,87 @@ impl LeftoverToken {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+
+    /// Removes a token that admits `node`, or any node. Returns the setting that still contains it.
+    fn leftover_setting(settings: TokenSettings<'_>, node: Option<&str>) -> Option<String> {
+        let reach = TokenReach {
+            node: node.map(str::to_string),
+            expires: None,
+        };
+        remove_token(settings, "ab12", Some(&reach)).map(|token| token.setting)
+    }
+
+    fn leftover_token(id: &str, expires: Option<Timestamp>) -> LeftoverToken {
+        LeftoverToken {
+            setting: "SVCNET_TOKEN (--token)".to_string(),
+            id: id.to_string(),
+            expires,
+        }
+    }
 
     #[test]
     fn only_a_token_that_admits_others_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config.yaml");
-        let remove = |text: &str, in_effect, is_in_file, node: Option<&str>| {
-            std::fs::write(&file, text).unwrap();
-            let settings = TokenSettings {
-                file: Some(&file).filter(|_| !text.is_empty()).map(|file| &**file),
-                in_effect,
-                is_in_file,
-            };
-            let reach = TokenReach {
-                node: node.map(str::to_string),
-                expires: None,
-            };
-            let left = remove_token(settings, "ab12", Some(&reach));
-            (
-                left.map(|token| token.setting),
-                std::fs::read_to_string(&file).unwrap(),
-            )
+        let with_token = "token: x\nserver: a\n";
+        let without_token = "server: a\n";
+        let from_file = TokenSettings {
+            file: Some(&file),
+            in_effect: Some("file"),
+            is_in_file: true,
         };
-        let rest = "server: a\n".to_string();
-        let text = "token: x\nserver: a\n";
-        assert_eq!(remove(text, Some("file"), true, None), (None, rest.clone()));
+
+        fs::write(&file, with_token).unwrap();
+        assert_eq!(leftover_setting(from_file, None), None);
+        assert_eq!(fs::read_to_string(&file).unwrap(), without_token);
+
         // The variable overrides the file, and stays.
-        let variable = Some("SVCNET_TOKEN (--token)");
+        let from_variable = TokenSettings {
+            file: Some(&file),
+            in_effect: Some("SVCNET_TOKEN (--token)"),
+            is_in_file: false,
+        };
+        fs::write(&file, with_token).unwrap();
         assert_eq!(
-            remove(text, variable, false, None),
-            (variable.map(str::to_string), rest.clone())
+            leftover_setting(from_variable, None).as_deref(),
+            from_variable.in_effect
         );
-        assert_eq!(remove(text, variable, false, Some("n1")), (None, rest));
-        assert_eq!(remove("", None, false, None), (None, String::new()));
-        let one_line = "{token: x}\n".to_string();
-        assert_eq!(
-            remove(&one_line, Some("file"), true, None),
-            (Some("file".to_string()), one_line)
-        );
+        assert_eq!(fs::read_to_string(&file).unwrap(), without_token);
+
+        // A token for one node admits no others.
+        fs::write(&file, with_token).unwrap();
+        assert_eq!(leftover_setting(from_variable, Some("n1")), None);
+        assert_eq!(fs::read_to_string(&file).unwrap(), without_token);
+
+        let unset = TokenSettings {
+            file: None,
+            in_effect: None,
+            is_in_file: false,
+        };
+        fs::write(&file, "").unwrap();
+        assert_eq!(leftover_setting(unset, None), None);
+        assert_eq!(fs::read_to_string(&file).unwrap(), "");
+
+        // The key cannot be removed from a flow mapping.
+        let one_line = "{token: x}\n";
+        fs::write(&file, one_line).unwrap();
+        assert_eq!(leftover_setting(from_file, None).as_deref(), Some("file"));
+        assert_eq!(fs::read_to_string(&file).unwrap(), one_line);
     }
 
     #[test]
     fn status_names_the_remedy_until_the_token_expires() {
-        let held = |id: &str, expires| LeftoverToken {
-            setting: "SVCNET_TOKEN (--token)".to_string(),
-            id: id.to_string(),
-            expires,
-        };
         let now = Timestamp::from_second(1000).unwrap();
-        let note = held("server", None).note(now).unwrap();
+        let note = leftover_token("server", None).note(now).unwrap();
         assert_eq!(
             note,
             "Note: SVCNET_TOKEN (--token) still contains the server's own token, which admits any node. This \
                 node has joined and no longer needs it:\n  remove it there, restart svcnet, and run `svcnet \
                 token revoke server` on the server"
         );
-        assert_eq!(held("ab12", Some(now)).note(now), None);
+        assert_eq!(leftover_token("ab12", Some(now)).note(now), None);
     }
 }

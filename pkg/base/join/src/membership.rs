@@ -32,7 +32,7 @@ pub struct Membership {
 /// The stored result of a join. A different CA or node name requires a new certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Joined {
+struct JoinRecord {
     server: String,
     ca_hash: String,
     node: String,
@@ -66,13 +66,15 @@ pub async fn establish(
     }
 
     let Some(server) = &membership.server else {
-        return Ok(previous.map(|joined| joined.member(None)));
+        return Ok(previous.map(|joined| joined.into_member(None)));
     };
 
     let host = HostId::this(Some(address));
     let Some(token) = &membership.token else {
         let Some(joined) = previous else { return Ok(None) };
-        return Ok(Some(membership.without_token(server, joined)?.member(None)));
+        return Ok(Some(
+            membership.reuse_certificate(server, joined)?.into_member(None),
+        ));
     };
 
     let is_new = previous
@@ -80,7 +82,7 @@ pub async fn establish(
         .is_none_or(|joined| joined.ca_hash != token.ca_hash());
     let Some(joined) = previous.filter(|joined| !is_new && joined.node == membership.node) else {
         let response = join_with_retries(membership, server, token, &host, start).await?;
-        let member = membership.save(server, token, response)?.member(Some(token));
+        let member = membership.save(server, token, response)?.into_member(Some(token));
         return Ok(Some(Member { is_new, ..member }));
     };
 
@@ -88,7 +90,7 @@ pub async fn establish(
     let last_token_id = joined.token.as_ref().map_or(SERVER_TOKEN_ID, |(id, _)| id);
     if !has_expired && last_token_id == token.id() {
         let joined = membership.update_servers(server, joined)?;
-        return Ok(Some(joined.member(Some(token))));
+        return Ok(Some(joined.into_member(Some(token))));
     }
 
     // A new token requests a new certificate, for example after a revocation. The old one may still work,
@@ -101,7 +103,7 @@ pub async fn establish(
 
     match response {
         Ok(response) => Ok(Some(
-            membership.save(server, token, response)?.member(Some(token)),
+            membership.save(server, token, response)?.into_member(Some(token)),
         )),
         Err(error) => {
             let reason = reason(&error);
@@ -113,7 +115,7 @@ pub async fn establish(
             let joined = membership.update_servers(server, joined)?;
             // The next start tries again, unless the server refused the token permanently.
             let unneeded_token = if error.is_passing() { None } else { Some(token) };
-            Ok(Some(joined.member(unneeded_token)))
+            Ok(Some(joined.into_member(unneeded_token)))
         }
     }
 }
@@ -170,7 +172,7 @@ impl Membership {
     }
 
     /// Saves the result of a join.
-    fn save(&self, server: &str, token: &JoinToken, response: join::Joined) -> anyhow::Result<Joined> {
+    fn save(&self, server: &str, token: &JoinToken, response: join::Joined) -> anyhow::Result<JoinRecord> {
         response.write_kubeconfig(&self.kubeconfig, server)?;
 
         let ca_hash = token.ca_hash();
@@ -183,7 +185,7 @@ impl Membership {
                 .context("forget the servers of the former cluster")?;
         }
 
-        let joined = Joined {
+        let joined = JoinRecord {
             server: server.to_string(),
             pinned_server: previous
                 .filter(|previous| previous.ca_hash == ca_hash)
@@ -200,7 +202,7 @@ impl Membership {
     }
 
     /// Continues with the node's existing certificate.
-    fn without_token(&self, server: &str, joined: Joined) -> anyhow::Result<Joined> {
+    fn reuse_certificate(&self, server: &str, joined: JoinRecord) -> anyhow::Result<JoinRecord> {
         let node = &self.node;
         let remedy = format!(
             "To join again, create a token on the server (svcnet token create --role join --node {node}) and pass it with --token-file"
@@ -223,13 +225,13 @@ impl Membership {
     }
 
     /// Updates the servers in the kubeconfig to those of the settings.
-    fn update_servers(&self, server: &str, joined: Joined) -> anyhow::Result<Joined> {
+    fn update_servers(&self, server: &str, joined: JoinRecord) -> anyhow::Result<JoinRecord> {
         if joined.server == server {
             return Ok(joined);
         }
 
         renew::set_servers(&self.kubeconfig, server)?;
-        let joined = Joined {
+        let joined = JoinRecord {
             server: server.to_string(),
             ..joined
         };
@@ -239,8 +241,8 @@ impl Membership {
     }
 }
 
-impl Joined {
-    fn member(self, unneeded_token: Option<&JoinToken>) -> Member {
+impl JoinRecord {
+    fn into_member(self, unneeded_token: Option<&JoinToken>) -> Member {
         let unneeded_token = unneeded_token.map(|token| {
             let reach = match self.token {
                 Some((id, reach)) if id == token.id() => Some(reach),
@@ -271,12 +273,12 @@ pub fn facts_path(data_dir: &Path) -> PathBuf {
     data_dir.join("agent/cluster.json")
 }
 
-fn load(path: &Path) -> Option<serde_json::Result<Joined>> {
+fn load(path: &Path) -> Option<serde_json::Result<JoinRecord>> {
     Some(serde_json::from_slice(&std::fs::read(path).ok()?))
 }
 
 /// A damaged file counts as missing: joining writes a new one.
-fn read(path: &Path) -> Option<Joined> {
+fn read(path: &Path) -> Option<JoinRecord> {
     match load(path)? {
         Ok(joined) => Some(joined),
         Err(error) => {

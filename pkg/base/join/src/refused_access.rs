@@ -14,8 +14,8 @@ impl AccessRefused {
     pub fn of(error: &anyhow::Error, kubeconfig: &Path) -> Option<Self> {
         let user = renew::user(kubeconfig);
         if let Some(at) = renew::expired_at(kubeconfig) {
-            let why = format!("expired at {at}");
-            return Some(Self(describe_credential(user.as_deref(), kubeconfig, &why)));
+            let problem = format!("expired at {at}");
+            return Some(Self(describe_credential(user.as_deref(), kubeconfig, &problem)));
         }
 
         let is_unauthorized = error
@@ -36,13 +36,13 @@ impl AccessRefused {
 }
 
 /// `user` is the certificate's user name; a kubeconfig without a certificate has a token.
-fn describe_credential(user: Option<&str>, kubeconfig: &Path, why: &str) -> String {
+fn describe_credential(user: Option<&str>, kubeconfig: &Path, problem: &str) -> String {
     let file = kubeconfig.display();
     match user {
         Some(user) => match user.strip_prefix("system:node:") {
-            Some(node) => format!("the certificate of node {node:?} {why}: {}", join_again(node)),
+            Some(node) => format!("the certificate of node {node:?} {problem}: {}", join_again(node)),
             None => format!(
-                "the certificate of {user:?} in {file} {why}: copy the kubeconfig of the server again (/etc/svcnet/kubeconfig.yaml)"
+                "the certificate of {user:?} in {file} {problem}: copy the kubeconfig of the server again (/etc/svcnet/kubeconfig.yaml)"
             ),
         },
         None => format!(
@@ -56,15 +56,18 @@ fn describe_credential(user: Option<&str>, kubeconfig: &Path, why: &str) -> Stri
 mod tests {
     use super::*;
 
+    fn describe_revoked(user: Option<&str>) -> String {
+        describe_credential(user, Path::new("/etc/k.yaml"), "was revoked")
+    }
+
     #[test]
     fn each_kind_of_user_gets_its_remedy() {
-        let text = |user| describe_credential(user, Path::new("/etc/k.yaml"), "was revoked");
         assert_eq!(
-            text(Some("system:node:n2")),
+            describe_revoked(Some("system:node:n2")),
             "the certificate of node \"n2\" was revoked: create a token on the server (svcnet token create --role join --node n2) \
              and start the agent with it (--token-file)"
         );
-        assert!(text(Some("svcnet-admin")).contains("copy the kubeconfig of the server again"));
-        assert!(text(None).contains("the token in /etc/k.yaml"));
+        assert!(describe_revoked(Some("svcnet-admin")).contains("copy the kubeconfig of the server again"));
+        assert!(describe_revoked(None).contains("the token in /etc/k.yaml"));
     }
 }

@@ -32,10 +32,10 @@ pub async fn joined_with_server_token(client: &kube::Client) -> Vec<String> {
         return Vec::new();
     };
 
-    let all = client
+    let response = client
         .request::<serde_json::Value>(request)
         .await
         .unwrap_or_default();
-    let list: TokenList = serde_json::from_value(all).unwrap_or_default();
+    let list: TokenList = serde_json::from_value(response).unwrap_or_default();
     list.items.into_iter().flat_map(|token| token.nodes).collect()
 }
