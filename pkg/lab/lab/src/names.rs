@@ -436,7 +436,8 @@ mod tests {
         #[test]
         fn no_two_nodes_share_an_address_or_take_the_clients(a in 1u32..=80, b in 1u32..=80) {
             let nodes = NodeId::first(80).unwrap();
-            let (a, b) = (nodes[a as usize - 1], nodes[b as usize - 1]);
+            let a = nodes[a as usize - 1];
+            let b = nodes[b as usize - 1];
             prop_assert_eq!(a.address() == b.address(), a == b);
             prop_assert_ne!(Some(a.address()), Member::Client.segment_address());
             prop_assert!(SEGMENT.contains(&a.address()));

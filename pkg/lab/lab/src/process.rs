@@ -35,7 +35,7 @@ impl ProcessId {
     pub fn of(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (state, started) = parse_stat(&stat)?;
-        if is_gone(pid, state) {
+        if has_exited(pid, state) {
             return None;
         }
 
@@ -61,7 +61,7 @@ impl ProcessId {
 
 /// Whether a process is gone, with its sockets. If its main thread is a zombie, other threads may still hold
 /// ports.
-fn is_gone(pid: i32, state: char) -> bool {
+fn has_exited(pid: i32, state: char) -> bool {
     match state {
         'X' => true,
         'Z' => fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count) <= 1,

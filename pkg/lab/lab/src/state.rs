@@ -170,8 +170,8 @@ impl LabDir {
             return None;
         }
 
-        let maker: ProcessId = read(&self.path.join("maker.json")).ok()??;
-        if maker.is_alive() { Some(maker) } else { None }
+        let creator: ProcessId = read(&self.path.join("maker.json")).ok()??;
+        if creator.is_alive() { Some(creator) } else { None }
     }
 
     /// Whether the lab exists, complete or not.
@@ -182,9 +182,9 @@ impl LabDir {
     pub fn record(&self) -> Result<LabRecord, StateError> {
         let record = read(&self.path.join("lab.json"))?;
         record.ok_or_else(|| match self.maker() {
-            Some(maker) => StateError::Starting {
+            Some(creator) => StateError::Starting {
                 lab: self.name.clone(),
-                pid: maker.pid,
+                pid: creator.pid,
             },
             None => StateError::NoLab(self.name.clone()),
         })
@@ -193,12 +193,12 @@ impl LabDir {
     /// Fails if the lab has no such node, or another process is creating the lab.
     pub fn expect_node(&self, node: NodeId) -> Result<(), StateError> {
         let nodes = self.record()?.nodes;
-        if let Some(maker) = self.maker()
-            && Some(maker) != ProcessId::this()
+        if let Some(creator) = self.maker()
+            && Some(creator) != ProcessId::this()
         {
             return Err(StateError::Starting {
                 lab: self.name.clone(),
-                pid: maker.pid,
+                pid: creator.pid,
             });
         }
 

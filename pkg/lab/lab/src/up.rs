@@ -144,8 +144,8 @@ fn record(options: &UpOptions) -> LabRecord {
 
 /// Waits while another process creates the lab.
 fn wait_for_creator(dir: &LabDir, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::Result<()> {
-    if let Some(maker) = dir.maker() {
-        progress(Progress::Waiting(maker.pid));
+    if let Some(creator) = dir.maker() {
+        progress(Progress::Waiting(creator.pid));
     }
     while dir.maker().is_some() {
         check_interrupt()?;
@@ -418,10 +418,10 @@ pub fn ready(address: SocketAddr) -> io::Result<(bool, String)> {
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
 
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
 
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let failed: Vec<&str> = body.lines().filter_map(|line| line.strip_prefix("[-]")).collect();
     Ok((head.starts_with("HTTP/1.1 200"), failed.join("; ")))
 }

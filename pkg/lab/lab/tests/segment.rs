@@ -37,6 +37,7 @@ impl Segment {
             server_args: Vec::new(),
             agent_args: Vec::new(),
         };
+
         let dir = LabDir::of(&name);
         dir.claim().unwrap();
         let segment = Self(name);
@@ -73,16 +74,16 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        let gone = down::down(&self.0);
+        let result = down::down(&self.0);
         if !std::thread::panicking() {
-            gone.unwrap();
+            result.unwrap();
         }
     }
 }
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
-    while !holds() {
+    while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
     }
 }
@@ -90,23 +91,25 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
 #[test]
 fn members_reach_each_other_until_a_cable_is_cut() {
     let segment = Segment::new("cable", 2);
-    until("n1 reaches n2", || segment.pings("n1", "172.30.0.12"));
-    until("the client reaches n1", || segment.pings("client", "172.30.0.11"));
-    until("and over IPv6", || segment.pings("client", "fd00:172:30::11"));
+    wait_until("n1 reaches n2", || segment.pings("n1", "172.30.0.12"));
+    wait_until("the client reaches n1", || segment.pings("client", "172.30.0.11"));
+    wait_until("and over IPv6", || segment.pings("client", "fd00:172:30::11"));
+
     let n2: Member = "n2".parse().unwrap();
     segment::set_cable(&segment.0, &n2, false).unwrap();
     assert_eq!(segment::cut_cables(&segment.0), ["n2"]);
     assert!(!segment.pings("n1", "172.30.0.12"));
     assert!(segment.pings("client", "172.30.0.11"), "other cables are whole");
+
     segment::set_cable(&segment.0, &n2, true).unwrap();
-    until("n1 reaches n2 again", || segment.pings("n1", "172.30.0.12"));
+    wait_until("n1 reaches n2 again", || segment.pings("n1", "172.30.0.12"));
     assert!(segment::cut_cables(&segment.0).is_empty());
 }
 
-/// From where the receiver sees the sender's packets to this address.
-fn seen(sender: &UdpSocket, to: &str, receiver: &UdpSocket) -> SocketAddr {
+/// The source address that `receiver` observes for packets sent to `to`.
+fn observed_source(sender: &UdpSocket, to: &str, receiver: &UdpSocket) -> SocketAddr {
     let mut from = None;
-    until("a packet arrives", || {
+    wait_until("a packet arrives", || {
         // Late copies of an earlier packet.
         while receiver.recv(&mut [0]).is_ok() {}
         _ = sender.send_to(b"x", to);
@@ -122,22 +125,34 @@ fn routers_hide_their_sites() {
     let server = lab.socket("n1", "0.0.0.0:4000");
     let home = lab.socket("n2", "0.0.0.0:5000");
     let shop = lab.socket("n4", "0.0.0.0:5000");
+
     let to = "172.30.0.11:4000";
-    assert_eq!(seen(&home, to, &server).to_string(), "172.30.0.101:5000");
-    assert_eq!(seen(&server, "172.30.0.101:5000", &home).to_string(), to);
+    assert_eq!(
+        observed_source(&home, to, &server).to_string(),
+        "172.30.0.101:5000"
+    );
+    assert_eq!(
+        observed_source(&server, "172.30.0.101:5000", &home).to_string(),
+        to
+    );
+
     let ports = [4001, 4002, 4003].map(|port| {
         let to = format!("172.30.0.11:{port}");
-        seen(&shop, &to, &lab.socket("n1", &to)).port()
+        observed_source(&shop, &to, &lab.socket("n1", &to)).port()
     });
     assert_ne!(ports, [5000; 3], "a strict router chooses ports");
-    until("neighbours reach each other", || lab.pings("n2", "192.168.1.13"));
-    until("IPv6 leaves the site", || lab.pings("n2", "fd00:172:30::11"));
+
+    wait_until("neighbours reach each other", || lab.pings("n2", "192.168.1.13"));
+    wait_until("IPv6 leaves the site", || lab.pings("n2", "fd00:172:30::11"));
     assert!(!lab.pings("n2", "192.168.1.14"), "another site");
     assert!(!lab.pings("client", "172.30.0.101"), "routers admit nothing");
 
-    let moved = router::renumber(&lab.0, &"home".parse().unwrap()).unwrap();
-    assert_eq!(moved.to_string(), "172.30.0.121");
-    assert_eq!(seen(&home, to, &server).to_string(), "172.30.0.121:5000");
+    let new_address = router::renumber(&lab.0, &"home".parse().unwrap()).unwrap();
+    assert_eq!(new_address.to_string(), "172.30.0.121");
+    assert_eq!(
+        observed_source(&home, to, &server).to_string(),
+        "172.30.0.121:5000"
+    );
 
     for member in ["n3", "shop"] {
         segment::set_cable(&lab.0, &member.parse().unwrap(), false).unwrap();
@@ -153,6 +168,7 @@ fn a_command_in_a_member_has_its_name_and_its_resolver() {
     let resolv_conf = svcnet_lab::exec::resolv_conf_of(&netns);
     std::fs::create_dir_all(resolv_conf.parent().unwrap()).unwrap();
     std::fs::write(&resolv_conf, "nameserver 10.96.0.10\n").unwrap();
+
     let mut command = Command::new("sh");
     command
         .args(["-c", "hostname; cat /etc/resolv.conf"])
@@ -163,11 +179,13 @@ fn a_command_in_a_member_has_its_name_and_its_resolver() {
         String::from_utf8(output.stdout).unwrap(),
         "client\nnameserver 10.96.0.10\n"
     );
+
     // Nothing of it is visible outside.
     assert_ne!(
         std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
         "nameserver 10.96.0.10\n"
     );
+
     let name = segment.0.clone();
     drop(segment);
     assert!(!resolv_conf.exists(), "it goes with the lab");
@@ -180,6 +198,7 @@ fn down_removes_all_processes_and_half_created_labs() {
     let mut sleeper = Command::new("sleep");
     sleeper.arg("1000");
     let mut child = segment.sandbox("n1").spawn(&mut sleeper).unwrap();
+
     let id = NetNs::open(&segment.0.netns(&"n1".parse().unwrap()))
         .unwrap()
         .id()
@@ -189,14 +208,17 @@ fn down_removes_all_processes_and_half_created_labs() {
         inside.iter().map(|p| p.pid).collect::<Vec<_>>(),
         [i32::try_from(child.id()).unwrap()]
     );
+
     assert!(!LabDir::of(&segment.0).is_complete());
     assert!(matches!(
         LabDir::of(&segment.0).claim(),
         Err(StateError::Exists(_))
     ));
+
     let removed = down::down(&segment.0).unwrap().unwrap();
     assert_eq!((removed.processes, removed.namespaces), (1, 3));
     assert!(!child.wait().unwrap().success());
+
     let prefix = format!("{}-", segment.0);
     assert!(
         !netns::list()

@@ -129,29 +129,34 @@ mod tests {
 
     use super::*;
 
+    async fn read_all(stream: LogStream) -> Vec<u8> {
+        stream.try_collect::<Vec<_>>().await.unwrap().concat()
+    }
+
     #[tokio::test]
     async fn the_last_two_attempts_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         assert!(PodLogs::new(dir.path(), "../x").is_err());
+
         let logs = PodLogs::new(dir.path(), "u-1").unwrap();
         let stream = |query: &str| logs.read(logs::options(query).unwrap());
-        let text = async |stream: LogStream| stream.try_collect::<Vec<_>>().await.unwrap().concat();
-        let run = |output: &str| {
-            let (log, mut copied) = (Mutex::new(logs.begin().ok()), Vec::new());
+        let run_attempt = |output: &str| {
+            let log = Mutex::new(logs.begin().ok());
+            let mut copied = Vec::new();
             copy(output.as_bytes(), &mut copied, Entries::of("stdout"), &log);
             assert_eq!(copied, output.as_bytes());
         };
         assert!(stream("").is_err());
 
-        run("a\n");
+        run_attempt("a\n");
         assert!(stream("previous=true").is_err());
         let followed = stream("follow=true").unwrap();
-        run("b\n");
-        assert_eq!(text(followed).await, b"a\n");
+        run_attempt("b\n");
+        assert_eq!(read_all(followed).await, b"a\n");
 
-        run("c\nd");
-        assert_eq!(text(stream("tailLines=1").unwrap()).await, b"d\n");
-        assert_eq!(text(stream("previous=true").unwrap()).await, b"b\n");
+        run_attempt("c\nd");
+        assert_eq!(read_all(stream("tailLines=1").unwrap()).await, b"d\n");
+        assert_eq!(read_all(stream("previous=true").unwrap()).await, b"b\n");
         assert_eq!(logs.files().count(), 2);
     }
 }

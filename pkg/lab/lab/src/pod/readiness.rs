@@ -46,7 +46,7 @@ fn first_closed_port_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Op
         let v4 = fs::read_to_string(format!("/proc/{pid}/net/{name}"))?;
         // Missing in kernels without IPv6.
         let v6 = fs::read_to_string(format!("/proc/{pid}/net/{name}6")).unwrap_or_default();
-        if !listens(&v4, port) && !listens(&v6, port) {
+        if !has_listener(&v4, port) && !has_listener(&v6, port) {
             return Ok(Some(port));
         }
     }
@@ -55,7 +55,7 @@ fn first_closed_port_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Op
 }
 
 /// Whether a table of /proc/net has a listening (TCP) or bound (UDP) socket on the port.
-fn listens(table: &str, port: &ContainerPort) -> bool {
+fn has_listener(table: &str, port: &ContainerPort) -> bool {
     table.lines().any(|line| {
         let mut fields = line.split_ascii_whitespace();
         let local = fields.nth(1);
@@ -77,12 +77,12 @@ mod tests {
 
     #[test]
     fn only_listening_sockets_count() {
-        assert!(listens(TCP, &"80".parse().unwrap()));
+        assert!(has_listener(TCP, &"80".parse().unwrap()));
         assert!(
-            !listens(TCP, &"8080".parse().unwrap()),
+            !has_listener(TCP, &"8080".parse().unwrap()),
             "an established connection"
         );
-        assert!(!listens(TCP, &"81".parse().unwrap()));
+        assert!(!has_listener(TCP, &"81".parse().unwrap()));
     }
 
     #[test]
@@ -96,9 +96,12 @@ mod tests {
                 .unwrap(),
         ];
         let pid = std::process::id();
-        let silent = || [first_silent, first_closed_port_in_proc].map(|first| first(pid, &ports).unwrap());
-        assert_eq!(silent(), [None; 2]);
+        let closed_ports =
+            || [first_silent, first_closed_port_in_proc].map(|first| first(pid, &ports).unwrap());
+
+        assert_eq!(closed_ports(), [None; 2]);
+
         drop(tcp);
-        assert_eq!(silent(), [Some(&ports[0]); 2]);
+        assert_eq!(closed_ports(), [Some(&ports[0]); 2]);
     }
 }

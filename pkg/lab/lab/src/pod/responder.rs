@@ -39,7 +39,7 @@ struct Names {
 }
 
 /// Returns the response to `word`, which is the path of an HTTP request, or a line over plain TCP or UDP.
-fn answer(word: &str, names: &Names, client: SocketAddr) -> Option<String> {
+fn response_text(word: &str, names: &Names, client: SocketAddr) -> Option<String> {
     match word {
         "" => Some(format!("{}\n", names.greeting)),
         "hostname" => Some(format!("{}\n", names.name)),
@@ -143,7 +143,7 @@ async fn serve_connection(stream: TcpStream, client: SocketAddr, names: Arc<Name
 }
 
 fn respond(path: &str, names: &Names, client: SocketAddr) -> Response<Full<Bytes>> {
-    let (status, text) = match answer(path.trim_start_matches('/'), names, client) {
+    let (status, text) = match response_text(path.trim_start_matches('/'), names, client) {
         Some(text) => (StatusCode::OK, text),
         None => (
             StatusCode::NOT_FOUND,
@@ -178,20 +178,22 @@ async fn serve_plain(stream: TcpStream, client: SocketAddr, names: &Names) -> io
                 // An incomplete line: wait for the rest.
                 let mut line = Vec::new();
                 (&mut read).take(LINE_MAX).read_until(b'\n', &mut line).await?;
-                write.write_all(plain(&line, client, names).as_bytes()).await?;
+                write
+                    .write_all(plain_response(&line, client, names).as_bytes())
+                    .await?;
                 continue;
             }
         };
 
-        let text = plain(word, client, names);
+        let text = plain_response(word, client, names);
         read.consume(length);
         write.write_all(text.as_bytes()).await?;
     }
 }
 
-fn plain(line: &[u8], client: SocketAddr, names: &Names) -> String {
+fn plain_response(line: &[u8], client: SocketAddr, names: &Names) -> String {
     let word = String::from_utf8_lossy(line);
-    answer(word.trim(), names, client)
+    response_text(word.trim(), names, client)
         .unwrap_or_else(|| format!("{} answers hostname and clientip\n", names.name))
 }
 
@@ -200,7 +202,7 @@ async fn serve_udp(socket: UdpSocket, names: Arc<Names>) {
     loop {
         match socket.recv_from(&mut datagram).await {
             Ok((length, client)) => {
-                let text = plain(&datagram[..length], client, &names);
+                let text = plain_response(&datagram[..length], client, &names);
                 if let Err(error) = socket.send_to(text.as_bytes(), client).await {
                     tracing::debug!(%error, dst.addr = %client, "cannot send a response");
                 }
@@ -231,11 +233,11 @@ mod tests {
         address
     }
 
-    async fn ask(stream: &mut TcpStream, question: &str) -> String {
-        stream.write_all(question.as_bytes()).await.unwrap();
-        let mut answer = [0; 1024];
-        let length = stream.read(&mut answer).await.unwrap();
-        String::from_utf8_lossy(&answer[..length]).into_owned()
+    async fn exchange(stream: &mut TcpStream, request: &str) -> String {
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = [0; 1024];
+        let length = stream.read(&mut response).await.unwrap();
+        String::from_utf8_lossy(&response[..length]).into_owned()
     }
 
     #[tokio::test]
@@ -248,9 +250,12 @@ mod tests {
             ("/clientip", "200", names.as_str()),
             ("/else", "404", "/clientip"),
         ] {
-            let got = ask(&mut stream, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")).await;
-            assert!(got.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {got}");
-            assert!(got.contains(body), "{path}: {got}");
+            let response = exchange(&mut stream, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")).await;
+            assert!(
+                response.starts_with(&format!("HTTP/1.1 {status}")),
+                "{path}: {response}"
+            );
+            assert!(response.contains(body), "{path}: {response}");
         }
     }
 
@@ -258,14 +263,14 @@ mod tests {
     async fn plain_words_are_answered_with_and_without_a_line_end() {
         let mut stream = TcpStream::connect(start().await).await.unwrap();
         let names = format!("{}\n", stream.local_addr().unwrap());
-        assert_eq!(ask(&mut stream, "hostname\n").await, "web1\n");
-        assert_eq!(ask(&mut stream, "clientip\r\n").await, names);
-        assert_eq!(ask(&mut stream, "hostname").await, "web1\n");
+        assert_eq!(exchange(&mut stream, "hostname\n").await, "web1\n");
+        assert_eq!(exchange(&mut stream, "clientip\r\n").await, names);
+        assert_eq!(exchange(&mut stream, "hostname").await, "web1\n");
         stream.write_all(b"clie").await.unwrap();
         tokio::task::yield_now().await;
-        assert_eq!(ask(&mut stream, "ntip\n").await, names);
+        assert_eq!(exchange(&mut stream, "ntip\n").await, names);
         assert_eq!(
-            ask(&mut stream, "what\n").await,
+            exchange(&mut stream, "what\n").await,
             "web1 answers hostname and clientip\n"
         );
     }
@@ -277,11 +282,11 @@ mod tests {
         tokio::spawn(serve_udp(socket, names()));
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let names = format!("{}\n", client.local_addr().unwrap());
-        for (word, wanted) in [("hostname", "web1\n"), ("clientip\n", names.as_str())] {
+        for (word, expected) in [("hostname", "web1\n"), ("clientip\n", names.as_str())] {
             client.send_to(word.as_bytes(), address).await.unwrap();
-            let mut answer = [0; 100];
-            let length = client.recv(&mut answer).await.unwrap();
-            assert_eq!(std::str::from_utf8(&answer[..length]), Ok(wanted));
+            let mut response = [0; 100];
+            let length = client.recv(&mut response).await.unwrap();
+            assert_eq!(std::str::from_utf8(&response[..length]), Ok(expected));
         }
     }
 }
