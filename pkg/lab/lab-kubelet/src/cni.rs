@@ -234,12 +234,12 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
     }
 
     Err(match serde_json::from_str::<ErrorResult>(&answer) {
-        Ok(refusal) => CniError::Refused {
+        Ok(result) => CniError::Refused {
             command,
-            code: refusal.code,
-            message: match refusal.details.as_str() {
-                "" => refusal.msg,
-                details => format!("{}: {details}", refusal.msg),
+            code: result.code,
+            message: match result.details.as_str() {
+                "" => result.msg,
+                details => format!("{}: {details}", result.msg),
             },
         },
         Err(_) => CniError::Answer { command, answer },

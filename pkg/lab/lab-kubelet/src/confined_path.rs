@@ -71,18 +71,21 @@ mod tests {
 
     #[test]
     fn links_stay_inside() {
-        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         fs::write(outside.path().join("secret"), "host").unwrap();
         symlink(outside.path(), dir.path().join("out")).unwrap();
         symlink("/data", dir.path().join("in")).unwrap();
         fs::create_dir(dir.path().join("data")).unwrap();
         fs::write(dir.path().join("data/a"), "1").unwrap();
+
         let read = |path: &str| {
             let opened = ConfinedPath::open(dir.path(), Path::new(path), None)?;
             fs::read_to_string(opened.path())
         };
         assert_eq!(read("in/a").unwrap(), "1");
         assert!(read("out/secret").is_err());
+
         assert!(ConfinedPath::open(dir.path(), Path::new("/new/dir"), None).is_err());
         let new = ConfinedPath::open(dir.path(), Path::new("/new/dir"), Some(0o777)).unwrap();
         assert_eq!(

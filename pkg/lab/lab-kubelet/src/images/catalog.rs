@@ -78,25 +78,25 @@ const ECHO_SERVERS: &[EchoServer] = &[
         owner: Some("ealen"),
         name: "echo-server",
         port: 80,
-        template: SERVED,
+        template: REQUEST_TEMPLATE,
     },
     EchoServer {
         owner: None,
         name: "echo-server",
         port: 8080,
-        template: SERVED,
+        template: REQUEST_TEMPLATE,
     },
     EchoServer {
         owner: None,
         name: "echoserver",
         port: 8080,
-        template: ECHOED,
+        template: ECHOSERVER_TEMPLATE,
     },
     EchoServer {
         owner: None,
         name: "http-https-echo",
         port: 8080,
-        template: SERVED,
+        template: REQUEST_TEMPLATE,
     },
     EchoServer {
         owner: None,
@@ -148,8 +148,8 @@ const ECHO_SERVERS: &[EchoServer] = &[
     },
 ];
 
-const SERVED: &str = "Request served by {host}\n\n{request}";
-const ECHOED: &str = "\n\nHostname: {host}\n\nRequest Information:\n\tclient_address={client_ip}\n\tmethod={method}\n\treal path={path}\n\
+const REQUEST_TEMPLATE: &str = "Request served by {host}\n\n{request}";
+const ECHOSERVER_TEMPLATE: &str = "\n\nHostname: {host}\n\nRequest Information:\n\tclient_address={client_ip}\n\tmethod={method}\n\treal path={path}\n\
                       \tquery={query}\n\nRequest Headers:\n{headers}\nRequest Body:\n\t{body}\n\n";
 
 /// Returns the stand-in for an image.

@@ -233,14 +233,15 @@ mod tests {
                 visible: Vec::new(),
             });
         }
-        let found = |image: &str| Some(images.find(&image.parse().unwrap())?.command[0].clone());
+
+        let find_command = |image: &str| Some(images.find(&image.parse().unwrap())?.command[0].clone());
         assert_eq!(
-            found("shop/api:1.2").as_deref(),
+            find_command("shop/api:1.2").as_deref(),
             Some("two"),
             "the last one of that name"
         );
-        assert_eq!(found("shop/api:2").as_deref(), Some("any"));
-        assert_eq!(found("shop/web"), None);
+        assert_eq!(find_command("shop/api:2").as_deref(), Some("any"));
+        assert_eq!(find_command("shop/web"), None);
         assert!(images.remove("shop/api:1.2") && !images.remove("shop/api:1.2"));
     }
 
@@ -251,6 +252,7 @@ mod tests {
         std::fs::create_dir(current_dir.join("bin")).unwrap();
         std::fs::write(current_dir.join("bin/api"), "").unwrap();
         std::fs::write(current_dir.join("app.yaml"), "").unwrap();
+
         let add = |line: &str| OwnImage::of("shop/api:1.2", &words(line), &current_dir);
         assert!(matches!(add("bin/api"), Err(OwnImageError::NotExecutable(_))));
         assert!(matches!(add("./nothing"), Err(OwnImageError::NoProgram(_))));
@@ -272,14 +274,14 @@ mod tests {
 
     #[test]
     fn a_home_stays_hidden() {
-        for (file, shown) in [
+        for (file, expected) in [
             ("/root/api", Some("/root/api")),
             ("/home/me/api", Some("/home/me/api")),
             ("/home/me/shop/api", Some("/home/me/shop")),
             ("/srv/shop/api", Some("/srv/shop")),
             ("/usr/bin/python3", None),
         ] {
-            assert_eq!(path_to_mount(file.into()), shown.map(PathBuf::from), "{file}");
+            assert_eq!(path_to_mount(file.into()), expected.map(PathBuf::from), "{file}");
         }
     }
 }

@@ -67,11 +67,13 @@ mod tests {
             let file = files.iter().find(|file| file.path.ends_with(name))?;
             Some(String::from_utf8(file.content.clone()).unwrap())
         };
+
         assert!(
             script("nslookup")
                 .unwrap()
                 .contains("install the package bind9-dnsutils")
         );
+
         std::fs::write(dir.path().join("busybox"), "").unwrap();
         assert!(
             script("nslookup")
@@ -79,6 +81,7 @@ mod tests {
                 .ends_with("/busybox nslookup \"$@\"\n")
         );
         assert!(script("curl").unwrap().contains("install the package curl"));
+
         std::fs::write(dir.path().join("nslookup"), "").unwrap();
         assert_eq!(script("nslookup"), None);
     }

@@ -43,11 +43,13 @@ mod tests {
 
     #[test]
     fn only_forward_steps_are_followed() {
-        let (mut clock, start) = (SteadyClock::default(), Instant::now());
+        let mut clock = SteadyClock::default();
+        let start = Instant::now();
         let mut read = |wall, elapsed| {
             let wall = Timestamp::from_second(wall).unwrap();
             clock.read(wall, start + Duration::from_secs(elapsed)).as_second()
         };
+
         assert_eq!(read(10_000, 0), 10_000);
         assert_eq!(read(2_801, 1), 10_001);
         assert_eq!(read(2_803, 3), 10_003);

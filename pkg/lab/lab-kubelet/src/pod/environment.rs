@@ -360,7 +360,7 @@ mod tests {
     use super::super::view::tests::view;
     use super::*;
 
-    fn resolved(spec: Value, sources: &Sources) -> Result<String, String> {
+    fn resolve(spec: Value, sources: &Sources) -> Result<String, String> {
         let mut view = view(spec);
         view.labels = [("app".to_string(), "web".to_string())].into();
         let context = PodContext {
@@ -373,9 +373,10 @@ mod tests {
             },
             sources,
         };
-        let found = variables(&context, &view.spec.containers[0], &ServiceTable::default())
+
+        let variables = variables(&context, &view.spec.containers[0], &ServiceTable::default())
             .map_err(|error| error.to_string())?;
-        let texts: Vec<String> = found
+        let texts: Vec<String> = variables
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
@@ -393,32 +394,44 @@ mod tests {
         let env = json!([
             {"name": "A", "value": "1"}, {"name": "B", "value": "$(A)2 $(C) $$(A) $"}, {"name": "C", "value": "3"}, {"name": "A", "value": "4"},
         ]);
+
         assert_eq!(
-            resolved(container(env, json!([])), &Sources::default()).unwrap(),
+            resolve(container(env, json!([])), &Sources::default()).unwrap(),
             "A=4 B=12 $(C) $(A) $ C=3"
         );
     }
 
+    fn field_env(name: &str, path: &str) -> Value {
+        json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}})
+    }
+
+    fn resource_env(name: &str, resource: &str, divisor: &str) -> Value {
+        json!({"name": name, "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}}})
+    }
+
     #[test]
     fn a_pod_learns_about_itself() {
-        let field =
-            |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
-        let resource = |name: &str, resource: &str, divisor: &str| json!({"name": name, "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}}});
         let env = json!([
-            field("NAME", "metadata.name"),
-            field("APP", "metadata.labels['app']"),
-            field("IP", "status.podIP"),
-            field("HOST", "status.hostIP"),
-            field("NODE", "spec.nodeName"),
-            resource("MEMORY", "limits.memory", "1Mi"),
-            resource("CPU", "limits.cpu", "0"),
-            resource("ASKED", "requests.cpu", "1m"),
-            resource("ROUND", "requests.cpu", "0"),
+            field_env("NAME", "metadata.name"),
+            field_env("APP", "metadata.labels['app']"),
+            field_env("IP", "status.podIP"),
+            field_env("HOST", "status.hostIP"),
+            field_env("NODE", "spec.nodeName"),
+            resource_env("MEMORY", "limits.memory", "1Mi"),
+            resource_env("CPU", "limits.cpu", "0"),
+            resource_env("ASKED", "requests.cpu", "1m"),
+            resource_env("ROUND", "requests.cpu", "0"),
         ]);
+
         assert_eq!(
-            resolved(container(env, json!([])), &Sources::default()).unwrap(),
+            resolve(container(env, json!([])), &Sources::default()).unwrap(),
             "NAME=web APP=web IP=10.244.1.2 HOST=172.30.0.11 NODE=n1 MEMORY=64 CPU=4 ASKED=250 ROUND=1"
         );
+    }
+
+    fn secret_env(name: &str, key: &str, optional: bool) -> Value {
+        let reference = json!({"name": name, "key": key, "optional": optional});
+        json!([{"name": "V", "valueFrom": {"secretKeyRef": reference}}])
     }
 
     #[test]
@@ -429,27 +442,31 @@ mod tests {
         ]
         .into();
         let sources: Sources = [(Source::Secret("login".to_string()), SourceState::Content(content))].into();
-        let key = |name: &str, key: &str, optional: bool| {
-            let reference = json!({"name": name, "key": key, "optional": optional});
-            json!([{"name": "V", "valueFrom": {"secretKeyRef": reference}}])
-        };
         let all = json!([{"prefix": "DB_", "secretRef": {"name": "login"}}, {"configMapRef": {"name": "none", "optional": true}}]);
-        let found = |env, from| resolved(container(env, from), &sources);
-        assert_eq!(found(json!([]), all).unwrap(), "DB_user=ada");
-        assert_eq!(found(key("login", "user", false), json!([])).unwrap(), "V=ada");
-        assert_eq!(found(key("login", "key", true), json!([])).unwrap(), "");
+        let resolve_env = |env, from| resolve(container(env, from), &sources);
+
+        assert_eq!(resolve_env(json!([]), all).unwrap(), "DB_user=ada");
         assert_eq!(
-            found(key("login", "key", false), json!([])).unwrap_err(),
+            resolve_env(secret_env("login", "user", false), json!([])).unwrap(),
+            "V=ada"
+        );
+        assert_eq!(
+            resolve_env(secret_env("login", "key", true), json!([])).unwrap(),
+            ""
+        );
+        assert_eq!(
+            resolve_env(secret_env("login", "key", false), json!([])).unwrap_err(),
             "couldn't find key key in Secret default/login"
         );
         assert_eq!(
-            found(key("other", "key", false), json!([])).unwrap_err(),
+            resolve_env(secret_env("other", "key", false), json!([])).unwrap_err(),
             "secret \"other\" not found"
         );
+
         let file =
             json!([{"name": "V", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "a", "key": "V"}}}]);
         assert!(
-            found(file, json!([]))
+            resolve_env(file, json!([]))
                 .unwrap_err()
                 .contains("do not support fileKeyRef")
         );

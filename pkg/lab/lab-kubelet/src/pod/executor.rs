@@ -22,7 +22,7 @@ use super::files::PodFiles;
 use super::payload;
 use super::shared::Shared;
 use super::sources::{PodSources, Sources};
-use super::state::later;
+use super::state::saturating_add;
 use super::view::{PodView, TokenFile, Volume};
 use super::volumes::{self, Tokens};
 use crate::cni::{self, Attachment};
@@ -260,7 +260,7 @@ impl Executor {
         // The kubelet renews a token after 80 % of its lifetime, or after a day.
         let now = Timestamp::now();
         let delay = issued.status.expiration_timestamp.duration_since(now).as_secs() * 4 / 5;
-        let renewal = later(now, SignedDuration::from_secs(delay.clamp(60, 24 * 3600)));
+        let renewal = saturating_add(now, SignedDuration::from_secs(delay.clamp(60, 24 * 3600)));
         Ok((issued.status.token, renewal))
     }
 

@@ -96,7 +96,7 @@ impl PodFiles {
     }
 
     /// Creates a container's log directory, and deletes the logs of old runs.
-    pub(crate) fn begin_log(&self, container: &str, attempt: u32) -> io::Result<()> {
+    pub(crate) fn prepare_log(&self, container: &str, attempt: u32) -> io::Result<()> {
         fs::create_dir_all(self.logs(container))?;
         for old in self.attempts(container) {
             if old + PREVIOUS_LOGS < attempt {

@@ -116,41 +116,61 @@ mod tests {
     use super::super::volumes::VolumeFile;
     use super::*;
 
+    fn files(list: &[(&str, &str)]) -> Files {
+        let mut files = Files::new();
+        for (path, content) in list {
+            let file = VolumeFile {
+                content: (*content).into(),
+                mode: 0o600,
+            };
+            files.insert(path.to_string(), file);
+        }
+        files
+    }
+
+    fn names(dir: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .filter(|name| !name.starts_with("..2") && !name.starts_with("..1"))
+            .collect();
+        names.sort();
+        names
+    }
+
+    fn timestamp(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
     #[test]
     fn files_are_replaced_together() {
         let dir = tempfile::tempdir().unwrap();
-        let files = |list: &[(&str, &str)]| -> Files {
-            let file = |content: &str| VolumeFile {
-                content: content.into(),
-                mode: 0o600,
-            };
-            list.iter()
-                .map(|(path, content)| (path.to_string(), file(content)))
-                .collect()
-        };
-        let names = || {
-            let mut names: Vec<String> = fs::read_dir(dir.path())
-                .unwrap()
-                .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-                .filter(|name| !name.starts_with("..2") && !name.starts_with("..1"))
-                .collect();
-            names.sort();
-            names
-        };
-        let at = |second: i64| Timestamp::from_second(second).unwrap();
-        write(dir.path(), &files(&[("a", "1"), ("b/c", "2")]), None, at(1)).unwrap();
-        assert_eq!(names(), ["..data", "a", "b"]);
+        write(
+            dir.path(),
+            &files(&[("a", "1"), ("b/c", "2")]),
+            None,
+            timestamp(1),
+        )
+        .unwrap();
+        assert_eq!(names(dir.path()), ["..data", "a", "b"]);
         assert_eq!(fs::read_to_string(dir.path().join("b/c")).unwrap(), "2");
+
         let first = fs::read_link(dir.path().join(DATA)).unwrap();
-        write(dir.path(), &files(&[("a", "1"), ("b/c", "2")]), None, at(2)).unwrap();
+        write(
+            dir.path(),
+            &files(&[("a", "1"), ("b/c", "2")]),
+            None,
+            timestamp(2),
+        )
+        .unwrap();
         assert_eq!(
             fs::read_link(dir.path().join(DATA)).unwrap(),
             first,
             "nothing changed"
         );
 
-        write(dir.path(), &files(&[("a", "3")]), None, at(3)).unwrap();
-        assert_eq!(names(), ["..data", "a"]);
+        write(dir.path(), &files(&[("a", "3")]), None, timestamp(3)).unwrap();
+        assert_eq!(names(dir.path()), ["..data", "a"]);
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "3");
         assert!(!dir.path().join(first).exists());
     }

@@ -2,7 +2,9 @@
 
 use jiff::Timestamp;
 
-use super::state::{Hook, PodFailure, PodState, Run, Running, StopSignal, later, outcome, restarts, seconds};
+use super::state::{
+    Hook, PodFailure, PodState, Run, Running, StopSignal, outcome, restarts, saturating_add, seconds,
+};
 use super::view::{Container, ContainerKind, PodView, ProbeKind};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub(crate) fn plan(view: &PodView, state: &PodState, now: Timestamp) -> Plan {
         plan.terminate(view, state);
     } else {
         if let Some(limit) = view.spec.active_deadline_seconds {
-            let deadline = later(state.since, seconds(limit));
+            let deadline = saturating_add(state.since, seconds(limit));
             plan.schedule(deadline, Operation::Fail(PodFailure::DeadlineExceeded));
         }
         plan.run(view, state);
@@ -135,11 +137,11 @@ impl Plan {
             }
             Run::Starting => false,
             Run::Running(running) => kind != ContainerKind::Init && is_started(container, running),
-            Run::Ended(ended) if restarts(view, name, ended.code) => {
+            Run::Terminated(termination) if restarts(view, name, termination.code) => {
                 self.schedule(retry_at, Operation::Start(name.clone()));
                 false
             }
-            Run::Ended(_) => true,
+            Run::Terminated(_) => true,
         }
     }
 
@@ -178,7 +180,7 @@ impl Plan {
             return;
         }
 
-        if state.network.is_begun() && !state.disconnection.is_done() {
+        if state.network.has_started() && !state.disconnection.is_done() {
             if let Some(due) = state.disconnection.due() {
                 self.schedule(due, Operation::Disconnect);
             }
@@ -223,7 +225,7 @@ impl Plan {
             Hook::Done | Hook::Failed => {}
         }
 
-        if let Some((reason, grace)) = failure(container, running) {
+        if let Some((reason, grace)) = restart_reason(container, running) {
             self.operations.push(Operation::Stop {
                 container: name.clone(),
                 grace: grace.unwrap_or_else(|| view.grace()),
@@ -249,7 +251,7 @@ impl Plan {
 }
 
 /// Why a container has to be restarted, and the grace period that its probe sets.
-fn failure(container: &Container, running: &Running) -> Option<(StopReason, Option<u64>)> {
+fn restart_reason(container: &Container, running: &Running) -> Option<(StopReason, Option<u64>)> {
     if running.post_start == Hook::Failed {
         return Some((StopReason::FailedPostStart, None));
     }

@@ -31,6 +31,7 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     let mut servers = Vec::new();
     let mut searches = Vec::new();
     let mut options = Vec::new();
+
     if uses_cluster && !cluster.addresses.is_empty() {
         let namespace = &view.key.namespace;
         let domain = &cluster.domain;
@@ -158,19 +159,21 @@ mod tests {
     fn the_policy_chooses_the_servers() {
         let host = ResolvConf::parse("nameserver 192.0.2.1\nsearch example.com\n");
         let text = |spec: Value| resolv_conf(&view(spec), &cluster(), &host);
-        let first = "search default.svc.cluster.local svc.cluster.local cluster.local example.com\n\
+        let cluster_conf = "search default.svc.cluster.local svc.cluster.local cluster.local example.com\n\
                      nameserver 10.96.0.10\noptions ndots:5\n";
-        let own = "search example.com\nnameserver 192.0.2.1\n";
-        assert_eq!(text(json!({"dnsPolicy": "ClusterFirst"})), first);
+        let host_conf = "search example.com\nnameserver 192.0.2.1\n";
+
+        assert_eq!(text(json!({"dnsPolicy": "ClusterFirst"})), cluster_conf);
         assert_eq!(
             text(json!({"dnsPolicy": "ClusterFirst", "hostNetwork": true})),
-            own
+            host_conf
         );
         assert_eq!(
             text(json!({"dnsPolicy": "ClusterFirstWithHostNet", "hostNetwork": true})),
-            first
+            cluster_conf
         );
-        assert_eq!(text(json!({"dnsPolicy": "Default"})), own);
+        assert_eq!(text(json!({"dnsPolicy": "Default"})), host_conf);
+
         let config = json!({
             "nameservers": ["192.0.2.9"], "searches": ["a.example"], "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}],
         });

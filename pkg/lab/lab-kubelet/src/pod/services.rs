@@ -111,15 +111,16 @@ mod tests {
 
     use super::*;
 
+    fn service(namespace: &str, name: &str, address: &str) -> Arc<Service> {
+        let ports = json!([{"name": "http-web", "port": 80, "protocol": "TCP"}]);
+        let object = json!({
+            "metadata": {"name": name, "namespace": namespace}, "spec": {"clusterIP": address, "ports": ports},
+        });
+        Arc::new(serde_json::from_value(object).unwrap())
+    }
+
     #[test]
     fn containers_find_the_services_of_their_namespace_and_the_api() {
-        let service = |namespace: &str, name: &str, address: &str| -> Arc<Service> {
-            let ports = json!([{"name": "http-web", "port": 80, "protocol": "TCP"}]);
-            let object = json!({
-                "metadata": {"name": name, "namespace": namespace}, "spec": {"clusterIP": address, "ports": ports},
-            });
-            Arc::new(serde_json::from_value(object).unwrap())
-        };
         let mut table = ServiceTable::default();
         table.take(Change::Reset(vec![
             service("default", "kubernetes", "10.96.0.1"),
@@ -127,17 +128,18 @@ mod tests {
             service("shop", "headless", "None"),
             service("other", "web", "10.96.0.8"),
         ]));
-        let found = table.variables("shop", true);
+
+        let variables = table.variables("shop", true);
         for (name, value) in [
             ("KUBERNETES_SERVICE_HOST", "10.96.0.1"),
             ("MY_DB_SERVICE_PORT_HTTP_WEB", "80"),
             ("MY_DB_PORT", "tcp://10.96.0.7:80"),
             ("MY_DB_PORT_80_TCP_ADDR", "10.96.0.7"),
         ] {
-            assert_eq!(found.get(name).map(String::as_str), Some(value), "{name}");
+            assert_eq!(variables.get(name).map(String::as_str), Some(value), "{name}");
         }
         assert!(
-            !found
+            !variables
                 .keys()
                 .any(|name| name.starts_with("WEB") || name.starts_with("HEADLESS"))
         );

@@ -41,7 +41,7 @@ pub(crate) struct StartedProgram {
 }
 
 fn config_error(message: impl ToString) -> StartError {
-    StartError::Refused(StartRejection {
+    StartError::Rejected(StartRejection {
         reason: "CreateContainerConfigError".to_string(),
         message: message.to_string(),
     })
@@ -82,7 +82,7 @@ impl Executor {
         };
 
         self.files
-            .begin_log(&name, attempt)
+            .prepare_log(&name, attempt)
             .map_err(|error| StartError::Failed(format!("create the log {}: {error}", spec.log.display())))?;
         let started = match container.target_container_name.as_str() {
             "" => self.shared.runtime.start(&spec).await,
@@ -180,7 +180,7 @@ impl Executor {
                 PullError::BackOff(_) => ("ImagePullBackOff", "Back-off pulling"),
                 PullError::Failed(_) => ("ErrImagePull", "Failed to pull"),
             };
-            StartError::Refused(StartRejection {
+            StartError::Rejected(StartRejection {
                 reason: reason.to_string(),
                 message: format!("{what} image {:?}: {error}", container.image),
             })
@@ -226,7 +226,7 @@ impl Executor {
         images
             .program_in(&self.request(container, env), &context)
             .map_err(|error| {
-                StartError::Refused(StartRejection {
+                StartError::Rejected(StartRejection {
                     reason: "InvalidImageName".to_string(),
                     message: format!("Failed to apply default image tag {:?}: {error}", container.image),
                 })

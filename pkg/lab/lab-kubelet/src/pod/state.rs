@@ -37,7 +37,8 @@ pub(crate) struct PodState {
     /// Why the node has terminated the pod.
     pub(crate) failure: Option<PodFailure>,
     /// When the pod began to terminate.
-    pub(crate) ending: Option<Timestamp>,
+    #[serde(rename = "ending")]
+    pub(crate) terminating_since: Option<Timestamp>,
     pub(crate) disconnection: RetriedAction,
     pub(crate) removal: RetriedAction,
     /// The status and the last transition time of each condition, by type.
@@ -49,7 +50,8 @@ pub(crate) struct PodState {
 pub(crate) struct RetriedAction {
     phase: Phase,
     /// Whether the action was ever started.
-    is_begun: bool,
+    #[serde(rename = "is_begun")]
+    has_started: bool,
     /// The time of the next attempt after a failure.
     #[serde(rename = "again")]
     retry_at: Timestamp,
@@ -79,7 +81,8 @@ pub(crate) enum PodFailure {
 pub(crate) struct ContainerState {
     pub(crate) run: Run,
     /// Why the container cannot start, for example because a ConfigMap is missing.
-    pub(crate) refusal: Option<StartRejection>,
+    #[serde(rename = "refusal")]
+    pub(crate) rejection: Option<StartRejection>,
     /// Identifies what runs in place of the image.
     pub(crate) image_id: String,
     pub(crate) restarts: u32,
@@ -99,7 +102,8 @@ pub(crate) enum Run {
     Created,
     Starting,
     Running(Running),
-    Ended(Termination),
+    #[serde(rename = "Ended")]
+    Terminated(Termination),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,16 +200,16 @@ impl RetriedAction {
         self.phase == Phase::Done
     }
 
-    pub(crate) fn is_begun(self) -> bool {
-        self.is_begun
+    pub(crate) fn has_started(self) -> bool {
+        self.has_started
     }
 
     pub(super) fn begin(&mut self) {
         self.phase = Phase::Running;
-        self.is_begun = true;
+        self.has_started = true;
     }
 
-    pub(super) fn ended(&mut self, has_succeeded: bool, now: Timestamp) {
+    pub(super) fn complete(&mut self, has_succeeded: bool, now: Timestamp) {
         if has_succeeded {
             let is_outdated = self.phase == Phase::Outdated;
             self.phase = if is_outdated { Phase::Due } else { Phase::Done };
@@ -214,7 +218,7 @@ impl RetriedAction {
         } else {
             self.phase = Phase::Due;
             self.backoff_ms = (self.backoff_ms * 2).clamp(RETRY_FIRST_MS, RETRY_MAX_MS);
-            self.retry_at = later(now, SignedDuration::from_millis(self.backoff_ms.into()));
+            self.retry_at = saturating_add(now, SignedDuration::from_millis(self.backoff_ms.into()));
         }
     }
 
@@ -236,7 +240,7 @@ impl RetriedAction {
 }
 
 /// Adds a duration, saturating at the maximum timestamp.
-pub(crate) fn later(from: Timestamp, by: SignedDuration) -> Timestamp {
+pub(crate) fn saturating_add(from: Timestamp, by: SignedDuration) -> Timestamp {
     from.checked_add(by).unwrap_or(Timestamp::MAX)
 }
 
@@ -272,7 +276,7 @@ impl PodState {
         }
     }
 
-    /// Resumes after a restart of the agent. `survivors` has the IDs of the containers that are still
+    /// Resumes after a restart of the agent. `adopted` has the IDs of the containers that are still
     /// reachable, by name. If the network namespace is gone, the pod is restarted.
     pub(crate) fn resume(
         &mut self,
@@ -294,7 +298,7 @@ impl PodState {
         for (name, container) in &mut self.containers {
             container.resume(adopted.get(name), now);
         }
-        if has_network || has_finished || self.ending.is_some() {
+        if has_network || has_finished || self.terminating_since.is_some() {
             return;
         }
 
@@ -304,9 +308,11 @@ impl PodState {
             let Some(state) = self.containers.get_mut(&container.name) else {
                 continue;
             };
-            let Run::Ended(ended) = &state.run else { continue };
-            if kind == ContainerKind::Init || restarts(view, &container.name, ended.code) {
-                state.last = Some(ended.clone());
+            let Run::Terminated(termination) = &state.run else {
+                continue;
+            };
+            if kind == ContainerKind::Init || restarts(view, &container.name, termination.code) {
+                state.last = Some(termination.clone());
                 state.restarts += 1;
                 state.run = Run::Created;
             }
@@ -321,7 +327,7 @@ impl Run {
 
     pub(crate) fn exit_code(&self) -> Option<i32> {
         match self {
-            Self::Ended(ended) => Some(ended.code),
+            Self::Terminated(termination) => Some(termination.code),
             _ => None,
         }
     }
@@ -352,13 +358,13 @@ impl ContainerState {
                 self.mark_lost(id, started, now);
             }
             Run::Starting => self.mark_lost(String::new(), now, now),
-            Run::Created | Run::Ended(_) => {}
+            Run::Created | Run::Terminated(_) => {}
         }
     }
 
     /// Records an exit whose status is unknown, as after a reboot.
     fn mark_lost(&mut self, id: String, started: Timestamp, now: Timestamp) {
-        self.run = Run::Ended(Termination {
+        self.run = Run::Terminated(Termination {
             id,
             code: 255,
             reason: "Unknown".to_string(),
@@ -368,15 +374,15 @@ impl ContainerState {
         });
     }
 
-    pub(super) fn ended(&mut self, termination: Termination) {
-        let ran = termination.finished.duration_since(termination.started);
-        if ran >= BACKOFF_RESET {
+    pub(super) fn record_termination(&mut self, termination: Termination) {
+        let run_time = termination.finished.duration_since(termination.started);
+        if run_time >= BACKOFF_RESET {
             self.backoff_seconds = 0;
         }
 
-        self.retry_at = later(termination.finished, seconds(self.backoff_seconds));
+        self.retry_at = saturating_add(termination.finished, seconds(self.backoff_seconds));
         self.backoff_seconds = (self.backoff_seconds * 2).clamp(BACKOFF_FIRST, BACKOFF_MAX);
-        self.run = Run::Ended(termination);
+        self.run = Run::Terminated(termination);
     }
 }
 
@@ -409,7 +415,8 @@ impl Running {
 impl ProbeState {
     /// When to probe next.
     pub(crate) fn due(&self, probe: &Probe, since: Timestamp) -> Timestamp {
-        self.next.max(later(since, seconds(probe.initial_delay_seconds)))
+        self.next
+            .max(saturating_add(since, seconds(probe.initial_delay_seconds)))
     }
 
     /// Records a result, and returns whether it counts.
@@ -418,17 +425,17 @@ impl ProbeState {
     /// early as possible. These additional failures do not count.
     pub(super) fn record(&mut self, passes: bool, probe: &Probe, since: Timestamp, now: Timestamp) -> bool {
         self.is_running = false;
-        let first = later(since, seconds(probe.initial_delay_seconds.max(1)));
+        let first = saturating_add(since, seconds(probe.initial_delay_seconds.max(1)));
         self.counts_from = self.counts_from.max(first);
 
         let is_counted = passes || now >= self.counts_from;
         if is_counted {
-            self.counts_from = later(now, seconds(probe.period_seconds.max(1)));
+            self.counts_from = saturating_add(now, seconds(probe.period_seconds.max(1)));
         }
 
         self.next = self.counts_from;
         if self.passes.is_none() && !passes {
-            let early_retry = later(
+            let early_retry = saturating_add(
                 now,
                 SignedDuration::from_millis(PROBE_DELAY_FIRST_MS << self.early_attempts),
             );

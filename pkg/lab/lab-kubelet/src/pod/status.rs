@@ -157,16 +157,16 @@ fn has_ever_started(state: &PodState, container: &Container) -> bool {
         .get(&container.name)
         .is_some_and(|state| match state.run {
             Run::Created | Run::Starting => state.last.is_some(),
-            Run::Running(_) | Run::Ended(_) => true,
+            Run::Running(_) | Run::Terminated(_) => true,
         })
 }
 
 fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Condition> {
     let has_sandbox = state.is_mounted && state.network.is_done() && !state.disconnection.is_done();
-    let mut all = vec![Condition::plain("PodReadyToStartContainers", has_sandbox)];
+    let mut all = vec![Condition::new("PodReadyToStartContainers", has_sandbox)];
 
     let initializing = container_names(view, |kind, container| match (kind, state.run(&container.name)) {
-        (ContainerKind::Init, Run::Ended(ended)) => ended.code != 0,
+        (ContainerKind::Init, Run::Terminated(termination)) => termination.code != 0,
         (ContainerKind::Sidecar, Run::Running(running)) => !is_started(container, running),
         (kind, _) => matches!(kind, ContainerKind::Init | ContainerKind::Sidecar),
     });
@@ -175,7 +175,7 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
         let is_ready = running.is_some_and(|running| is_ready(container, running));
         matches!(kind, ContainerKind::Main | ContainerKind::Sidecar) && !is_ready
     });
-    let initialized = Condition::unless(
+    let initialized = Condition::for_containers(
         "Initialized",
         &initializing,
         "ContainersNotInitialized",
@@ -197,15 +197,15 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
             initialized,
             apply_readiness_gates(
                 view,
-                Condition::unless("Ready", &unready, REASON_NOT_READY, "unready"),
+                Condition::for_containers("Ready", &unready, REASON_NOT_READY, "unready"),
             ),
-            Condition::unless("ContainersReady", &unready, REASON_NOT_READY, "unready"),
+            Condition::for_containers("ContainersReady", &unready, REASON_NOT_READY, "unready"),
         ],
     });
 
     // The scheduler sets this condition, unless the pod specifies `nodeName` itself.
     if state.conditions.contains_key("PodScheduled") || view.observed.condition("PodScheduled").is_none() {
-        all.push(Condition::plain("PodScheduled", true));
+        all.push(Condition::new("PodScheduled", true));
     }
 
     all
@@ -221,7 +221,7 @@ fn container_names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -
 }
 
 impl Condition {
-    fn plain(type_: &'static str, is_true: bool) -> Self {
+    fn new(type_: &'static str, is_true: bool) -> Self {
         Self {
             type_,
             is_true,
@@ -233,14 +233,19 @@ impl Condition {
     fn with_reason(type_: &'static str, is_true: bool, reason: &'static str) -> Self {
         Self {
             reason: Some(reason),
-            ..Self::plain(type_, is_true)
+            ..Self::new(type_, is_true)
         }
     }
 
     /// A condition that is true if `names` is empty.
-    fn unless(type_: &'static str, container_names: &[String], reason: &'static str, what: &str) -> Self {
+    fn for_containers(
+        type_: &'static str,
+        container_names: &[String],
+        reason: &'static str,
+        what: &str,
+    ) -> Self {
         if container_names.is_empty() {
-            return Self::plain(type_, true);
+            return Self::new(type_, true);
         }
 
         Self {
@@ -249,7 +254,7 @@ impl Condition {
                 "containers with {what} status: [{}]",
                 container_names.join(" ")
             )),
-            ..Self::plain(type_, false)
+            ..Self::new(type_, false)
         }
     }
 }
@@ -321,7 +326,7 @@ fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, conta
 
     let id = match &container_state.run {
         Run::Running(running) => Some(&running.id),
-        Run::Ended(ended) => Some(&ended.id),
+        Run::Terminated(termination) => Some(&termination.id),
         _ => container_state.last.as_ref().map(|last| &last.id),
     };
 
@@ -353,24 +358,28 @@ fn states<'a>(
     };
 
     match &container_state.run {
-        Run::Created | Run::Starting => match &container_state.refusal {
-            Some(refusal) => (waiting(&refusal.reason, Some(&refusal.message)), last),
+        Run::Created | Run::Starting => match &container_state.rejection {
+            Some(rejection) => (waiting(&rejection.reason, Some(&rejection.message)), last),
             None => (waiting(starting, None), last),
         },
         Run::Running(running) => (json!({"running": {"startedAt": time(running.since)}}), last),
-        Run::Ended(ended) => {
-            let will_restart = !is_terminating(view, state) && restarts(view, &container.name, ended.code);
+        Run::Terminated(termination) => {
+            let will_restart =
+                !is_terminating(view, state) && restarts(view, &container.name, termination.code);
             if !will_restart {
-                return (json!({"terminated": terminated(ended)}), last);
+                return (json!({"terminated": terminated(termination)}), last);
             }
 
-            let delay = container_state.retry_at.duration_since(ended.finished).as_secs();
+            let delay = container_state
+                .retry_at
+                .duration_since(termination.finished)
+                .as_secs();
             let message = format!(
                 "back-off {delay}s restarting failed container={} pod={}",
                 container.name,
                 format_pod(view)
             );
-            (waiting("CrashLoopBackOff", Some(&message)), Some(ended))
+            (waiting("CrashLoopBackOff", Some(&message)), Some(termination))
         }
     }
 }
@@ -379,14 +388,14 @@ fn waiting(reason: &str, message: Option<&str>) -> Value {
     json!({"waiting": {"reason": reason, "message": message}})
 }
 
-fn terminated(ended: &Termination) -> Value {
+fn terminated(termination: &Termination) -> Value {
     json!({
-        "exitCode": ended.code,
-        "reason": ended.reason,
-        "message": non_empty(&ended.message),
-        "startedAt": time(ended.started),
-        "finishedAt": time(ended.finished),
-        "containerID": non_empty(&ended.id),
+        "exitCode": termination.code,
+        "reason": termination.reason,
+        "message": non_empty(&termination.message),
+        "startedAt": time(termination.started),
+        "finishedAt": time(termination.finished),
+        "containerID": non_empty(&termination.id),
     })
 }
 

@@ -1,4 +1,4 @@
-//! The life of pods, without any process: plans are begun, and their results made up.
+//! The pod lifecycle without processes: operations are planned, and their results simulated.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::error::PodError;
 use super::plan::{Operation, is_started, plan};
-use super::state::{PodState, Run, StartRejection, StopSignal, later};
+use super::state::{PodState, Run, StartRejection, StopSignal, saturating_add};
 use super::status::status;
 use super::transition::{ContainerExit, Observation, PodEvent, StartError, StartedContainer};
 use super::view::tests::view;
@@ -18,7 +18,7 @@ struct Simulation {
     view: PodView,
     state: PodState,
     now: Timestamp,
-    /// Begun and not completed.
+    /// Operations that have started and not completed.
     pending: Vec<Operation>,
     events: Vec<String>,
     log: Vec<String>,
@@ -39,19 +39,19 @@ impl Simulation {
         simulation
     }
 
-    /// With its volumes and its network.
+    /// Creates a pod whose volumes and network are set up.
     fn connected(spec: Value) -> Self {
         let mut simulation = Self::new(spec);
         simulation.complete_all();
         simulation
     }
 
-    fn tell(&mut self, event: Option<PodEvent>) {
+    fn record_event(&mut self, event: Option<PodEvent>) {
         self.events
             .extend(event.map(|event| format!("{}: {}", event.reason, event.message)));
     }
 
-    /// Begins everything that is due.
+    /// Starts all operations that are due.
     fn settle(&mut self) {
         for _ in 0..20 {
             let plan = plan(&self.view, &self.state, self.now);
@@ -62,7 +62,7 @@ impl Simulation {
             for operation in plan.operations {
                 self.check(&operation);
                 let event = self.state.begin(&operation, self.now);
-                self.tell(event);
+                self.record_event(event);
                 self.log.push(format!("{operation:?}"));
                 if !matches!(operation, Operation::Stop { .. } | Operation::Fail(_)) {
                     self.pending.push(operation);
@@ -79,18 +79,21 @@ impl Simulation {
             self.view.deletion.is_none(),
             "{name} starts in a pod that is being deleted"
         );
+
         let (kind, _) = self.view.spec.container(name).unwrap();
         let run = self.state.run(name);
         assert!(
             !matches!(run, Run::Starting | Run::Running(_)),
             "{name} runs already"
         );
+
         if kind != ContainerKind::Main || *run != Run::Created {
             return;
         }
+
         for (kind, container) in self.view.spec.all() {
             let is_up = match (kind, self.state.run(&container.name)) {
-                (ContainerKind::Init, Run::Ended(ended)) => ended.code == 0,
+                (ContainerKind::Init, Run::Terminated(ended)) => ended.code == 0,
                 (ContainerKind::Sidecar, Run::Running(running)) => is_started(container, running),
                 (kind, _) => !matches!(kind, ContainerKind::Init | ContainerKind::Sidecar),
             };
@@ -100,26 +103,25 @@ impl Simulation {
 
     fn observe(&mut self, observation: Observation) {
         let event = self.state.record(&self.view, observation, self.now);
-        self.tell(event);
+        self.record_event(event);
         self.settle();
     }
 
     fn complete(&mut self, operation: &Operation, is_ok: bool) {
         self.pending.retain(|pending| pending != operation);
-        let result = || {
-            if is_ok {
-                Ok(())
-            } else {
-                Err(PodError::new("refused"))
-            }
+        let result = if is_ok {
+            Ok(())
+        } else {
+            Err(PodError::new("refused"))
         };
+
         let observation = match operation.clone() {
-            Operation::WriteVolumes => Observation::VolumesWritten(result().map(|()| None)),
+            Operation::WriteVolumes => Observation::VolumesWritten(result.map(|()| None)),
             Operation::Connect => {
-                Observation::Connected(result().map(|()| vec!["10.244.1.2".parse().unwrap()]))
+                Observation::Connected(result.map(|()| vec!["10.244.1.2".parse().unwrap()]))
             }
-            Operation::Disconnect => Observation::Disconnected(result()),
-            Operation::Remove => Observation::Removed(result()),
+            Operation::Disconnect => Observation::Disconnected(result),
+            Operation::Remove => Observation::Removed(result),
             Operation::Start(name) => {
                 let started = StartedContainer {
                     id: "svcnet://1".to_string(),
@@ -127,14 +129,14 @@ impl Simulation {
                 };
                 Observation::Started(
                     name,
-                    result()
+                    result
                         .map(|()| started)
                         .map_err(|error| StartError::Failed(error.to_string())),
                 )
             }
-            Operation::PostStart(name) => Observation::PostStartEnded(name, result()),
-            Operation::PreStop(name) => Observation::PreStopEnded(name, result()),
-            Operation::Probe(name, kind) => Observation::Probed(name, kind, result()),
+            Operation::PostStart(name) => Observation::PostStartCompleted(name, result),
+            Operation::PreStop(name) => Observation::PreStopCompleted(name, result),
+            Operation::Probe(name, kind) => Observation::Probed(name, kind, result),
             Operation::Signal(name, signal) => {
                 if is_ok || signal == StopSignal::Kill {
                     return self.exit(&name, 137);
@@ -158,7 +160,7 @@ impl Simulation {
         }
     }
 
-    /// Ends a container, and with it what was begun for it.
+    /// Exits a container and cancels its pending operations.
     fn exit(&mut self, name: &str, code: i32) {
         if self.state.running(name).is_some() {
             self.pending.retain(|pending| match pending {
@@ -177,11 +179,11 @@ impl Simulation {
     }
 
     fn wait(&mut self, seconds: i64) {
-        self.now = later(self.now, SignedDuration::from_secs(seconds));
+        self.now = saturating_add(self.now, SignedDuration::from_secs(seconds));
         self.settle();
     }
 
-    /// Until the next time at which something is due.
+    /// Advances the clock to the next requeue time.
     fn wait_until_due(&mut self) {
         if let Some(retry_at) = plan(&self.view, &self.state, self.now).requeue_at {
             self.now = retry_at;
@@ -206,17 +208,12 @@ impl Simulation {
     /// `PHASE`, and what `kubectl get pods` shows of the containers.
     fn summary(&mut self) -> String {
         let status = self.status();
-        let state = |status: &Value| {
-            let (name, state) = (&status["name"], status["state"].as_object().unwrap());
-            let (kind, detail) = state.iter().next().unwrap();
-            let reason = detail["reason"].as_str().unwrap_or(kind);
-            format!(" {}={reason}/{}", name.as_str().unwrap(), status["restartCount"])
-        };
         let lists = ["initContainerStatuses", "containerStatuses"];
         let all = lists
             .iter()
             .flat_map(|list| status[list].as_array().into_iter().flatten());
-        let states: String = all.map(state).collect();
+        let states: String = all.map(container_summary).collect();
+
         let ready = status["conditions"].as_array().unwrap().iter();
         let ready: Vec<&Value> = ready.filter(|condition| condition["type"] == "Ready").collect();
         format!(
@@ -227,17 +224,25 @@ impl Simulation {
     }
 }
 
-fn container(name: &str, more: Value) -> Value {
+fn container_summary(status: &Value) -> String {
+    let name = &status["name"];
+    let state = status["state"].as_object().unwrap();
+    let (kind, detail) = state.iter().next().unwrap();
+    let reason = detail["reason"].as_str().unwrap_or(kind);
+    format!(" {}={reason}/{}", name.as_str().unwrap(), status["restartCount"])
+}
+
+fn container(name: &str, overrides: Value) -> Value {
     let mut container = json!({"name": name, "image": "nginx"});
     container
         .as_object_mut()
         .unwrap()
-        .extend(more.as_object().unwrap().clone());
+        .extend(overrides.as_object().unwrap().clone());
     container
 }
 
-fn web(more: Value) -> Value {
-    json!({"containers": [container("web", more)]})
+fn web(overrides: Value) -> Value {
+    json!({"containers": [container("web", overrides)]})
 }
 
 #[test]
@@ -246,16 +251,19 @@ fn a_pod_starts_becomes_ready_and_is_deleted() {
     let mut pod = Simulation::new(web(json!({"readinessProbe": get})));
     assert_eq!(pod.pending, [Operation::WriteVolumes, Operation::Connect]);
     assert_eq!(pod.summary(), "Pending ready=False web=ContainerCreating/0");
+
     pod.complete_all();
     let probe = Operation::Probe("web".to_string(), ProbeKind::Readiness);
     assert_eq!(pod.pending, std::slice::from_ref(&probe));
     assert_eq!(pod.summary(), "Running ready=False web=running/0");
+
     pod.complete(&probe, false);
     // It is tried again at once, and does not count.
     pod.wait_until_due();
     pod.complete(&probe, true);
     assert_eq!(pod.summary(), "Running ready=True web=running/0");
     assert_eq!(pod.events, ["Started: Started container web"]);
+
     let status = pod.status();
     assert_eq!(status["podIPs"], json!([{"ip": "10.244.1.2"}]));
     assert_eq!(status["containerStatuses"][0]["containerID"], "svcnet://1");
@@ -286,17 +294,19 @@ fn an_idle_pod_waits_for_nothing() {
 #[test]
 fn restarts_wait_longer_each_time() {
     let mut pod = Simulation::connected(web(json!({})));
-    let mut pauses = Vec::new();
+    let mut delays = Vec::new();
     for _ in 0..8 {
         let ended = pod.now;
         pod.exit("web", 1);
         if pod.pending.is_empty() {
             pod.wait_until_due();
         }
-        pauses.push(pod.now.duration_since(ended).as_secs());
+        delays.push(pod.now.duration_since(ended).as_secs());
         pod.complete_all();
     }
-    assert_eq!(pauses, [0, 10, 20, 40, 80, 160, 300, 300]);
+
+    assert_eq!(delays, [0, 10, 20, 40, 80, 160, 300, 300]);
+
     pod.exit("web", 1);
     assert_eq!(pod.summary(), "Running ready=False web=CrashLoopBackOff/8");
     let state = &pod.status()["containerStatuses"][0];
@@ -310,6 +320,7 @@ fn restarts_wait_longer_each_time() {
             &"BackOff: Back-off restarting failed container web in pod web_default(u-1)".to_string()
         )
     );
+
     // After ten minutes it counts as stable.
     pod.wait(300);
     pod.complete_all();
@@ -369,6 +380,7 @@ fn init_containers_run_in_order_and_sidecars_go_on() {
         pod.summary(),
         "Pending ready=False a=running/0 side=PodInitializing/0 b=PodInitializing/0 web=PodInitializing/0"
     );
+
     pod.exit("a", 0);
     pod.complete_all();
     pod.exit("b", 0);
@@ -377,6 +389,7 @@ fn init_containers_run_in_order_and_sidecars_go_on() {
         pod.summary(),
         "Running ready=True a=Completed/0 side=running/0 b=Completed/0 web=running/0"
     );
+
     pod.exit("web", 0);
     assert!(
         pod.log
@@ -393,6 +406,7 @@ fn a_failed_liveness_probe_restarts_the_container() {
     let mut pod = Simulation::connected(web(json!({"livenessProbe": probe})));
     let probe = Operation::Probe("web".to_string(), ProbeKind::Liveness);
     pod.complete(&probe, true);
+
     for _ in 0..2 {
         assert!(!pod.log.iter().any(|line| line.starts_with("Stop")));
         pod.wait(5);
@@ -415,9 +429,11 @@ fn a_container_that_does_not_end_is_killed() {
     let mut pod = Simulation::connected(web(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 60}}}})));
     pod.delete(30);
     assert_eq!(pod.pending, [Operation::PreStop("web".to_string())]);
+
     pod.wait(30);
-    let ask = Operation::Signal("web".to_string(), StopSignal::Ask);
-    pod.complete(&ask, false);
+    let terminate = Operation::Signal("web".to_string(), StopSignal::Ask);
+    pod.complete(&terminate, false);
+
     // A second deletion with less time changes nothing any more.
     pod.delete(5);
     pod.wait(2);
@@ -431,14 +447,15 @@ fn a_missing_object_is_named_and_its_arrival_starts_the_container() {
     let mut pod = Simulation::new(web(json!({})));
     pod.complete(&Operation::WriteVolumes, true);
     pod.complete(&Operation::Connect, true);
-    let refusal = StartRejection {
+
+    let rejection = StartRejection {
         reason: "CreateContainerConfigError".to_string(),
         message: "configmap \"conf\" not found".to_string(),
     };
     pod.pending.clear();
     pod.observe(Observation::Started(
         "web".to_string(),
-        Err(StartError::Refused(refusal)),
+        Err(StartError::Rejected(rejection)),
     ));
     assert_eq!(
         pod.summary(),
@@ -446,6 +463,7 @@ fn a_missing_object_is_named_and_its_arrival_starts_the_container() {
     );
     assert_eq!(pod.events, ["Failed: Error: configmap \"conf\" not found"]);
     assert!(pod.pending.is_empty());
+
     pod.observe(Observation::SourceChanged);
     pod.complete_all();
     assert_eq!(pod.summary(), "Running ready=True web=running/0");
@@ -480,6 +498,7 @@ fn a_restarted_agent_continues() {
     let mut pod = Simulation::connected(spec);
     pod.exit("init", 0);
     pod.complete_all();
+
     let stored = serde_json::to_string(&pod.state).unwrap();
     let restart = |pod: &mut Simulation, adopted: &[&str], has_network: bool| {
         pod.state = serde_json::from_str(&stored).unwrap();
@@ -491,12 +510,15 @@ fn a_restarted_agent_continues() {
         pod.settle();
         pod.complete_all();
     };
+
     let running = "Running ready=True init=Completed/0 web=running/0";
     restart(&mut pod, &["init", "web"], true);
     assert_eq!((pod.summary().as_str(), pod.log.len()), (running, 0));
-    // The container has ended meanwhile, without a trace.
+
+    // The container exited while the agent was down, and its exit status is lost.
     restart(&mut pod, &[], true);
     assert_eq!(pod.summary(), "Running ready=True init=Completed/0 web=running/1");
+
     // The machine was restarted.
     restart(&mut pod, &[], false);
     assert_eq!(
@@ -505,42 +527,49 @@ fn a_restarted_agent_continues() {
     );
 }
 
+fn tcp_probe() -> Value {
+    json!({"tcpSocket": {"port": 1}, "failureThreshold": 1, "periodSeconds": 1})
+}
+
+fn sleep_hook() -> Value {
+    json!({"sleep": {"seconds": 1}})
+}
+
 fn any_pod() -> impl Strategy<Value = Value> {
     let policy = prop_oneof![Just("Always"), Just("OnFailure"), Just("Never")];
-    let probe = || json!({"tcpSocket": {"port": 1}, "failureThreshold": 1, "periodSeconds": 1});
-    let hook = || json!({"sleep": {"seconds": 1}});
     let main = (any::<[bool; 5]>()).prop_map(move |[startup, liveness, readiness, start, stop]| {
-        let mut more = json!({"lifecycle": {}});
+        let mut overrides = json!({"lifecycle": {}});
         for (is_set, name) in [
             (startup, "startupProbe"),
             (liveness, "livenessProbe"),
             (readiness, "readinessProbe"),
         ] {
             if is_set {
-                more[name] = probe();
+                overrides[name] = tcp_probe();
             }
         }
         for (is_set, name) in [(start, "postStart"), (stop, "preStop")] {
             if is_set {
-                more["lifecycle"][name] = hook();
+                overrides["lifecycle"][name] = sleep_hook();
             }
         }
-        more
+        overrides
     });
+
     let init = proptest::collection::vec(any::<bool>(), 0..3);
     (policy, init, proptest::collection::vec(main, 1..3)).prop_map(|(policy, init, main)| {
         let init = init.iter().enumerate().map(|(number, is_sidecar)| {
-            let more = if *is_sidecar {
+            let overrides = if *is_sidecar {
                 json!({"restartPolicy": "Always"})
             } else {
                 json!({})
             };
-            container(&format!("i{number}"), more)
+            container(&format!("i{number}"), overrides)
         });
         let main = main
             .into_iter()
             .enumerate()
-            .map(|(number, more)| container(&format!("c{number}"), more));
+            .map(|(number, overrides)| container(&format!("c{number}"), overrides));
         json!({
             "initContainers": init.collect::<Vec<_>>(), "containers": main.collect::<Vec<_>>(), "restartPolicy": policy,
         })
@@ -556,13 +585,14 @@ proptest! {
     ) {
         let mut pod = Simulation::new(spec);
         let names: Vec<String> = pod.view.spec.all().map(|(_, container)| container.name.clone()).collect();
-        for (what, which, code) in steps {
-            match what {
+
+        for (action, index, code) in steps {
+            match action {
                 0..=2 if !pod.pending.is_empty() => {
-                    let next = which.get(&pod.pending).clone();
-                    pod.complete(&next, what > 0);
+                    let next = index.get(&pod.pending).clone();
+                    pod.complete(&next, action > 0);
                 }
-                3 => pod.exit(which.get::<String>(&names), code),
+                3 => pod.exit(index.get::<String>(&names), code),
                 4 => pod.wait_until_due(),
                 _ => pod.wait(1),
             }
@@ -570,6 +600,7 @@ proptest! {
             let known: BTreeSet<&str> = ["Pending", "Running", "Succeeded", "Failed"].into();
             prop_assert!(known.contains(status["phase"].as_str().unwrap()));
         }
+
         pod.delete(30);
         for _ in 0..40 {
             while let Some(next) = pod.pending.first().cloned() {
@@ -577,6 +608,7 @@ proptest! {
             }
             pod.wait_until_due();
         }
+
         prop_assert!(pod.state.removal.is_done(), "{:?}", pod.log);
         prop_assert!(plan(&pod.view, &pod.state, pod.now).operations.is_empty());
     }

@@ -8,7 +8,7 @@ use super::error::PodError;
 use super::plan::{Operation, StopReason, is_terminating};
 use super::state::{
     ContainerState, Hook, PodFailure, PodState, RetriedAction, Run, Running, StartRejection, Stop,
-    Termination, later, restarts, seconds,
+    Termination, restarts, saturating_add, seconds,
 };
 use super::view::{Container, PodView, ProbeKind};
 
@@ -18,7 +18,7 @@ pub(super) const REASON_BACK_OFF: &str = "BackOff";
 const GRACE_MIN: i64 = 2;
 /// Delay before retrying a rejected container, in seconds. A change to its ConfigMaps or Secrets retries it
 /// immediately.
-const REFUSED_RETRY_SECONDS: i64 = 10;
+const REJECTION_RETRY_SECONDS: i64 = 10;
 /// The exit code of a container that did not start, as container runtimes report it.
 const CODE_NOT_STARTED: i32 = 128;
 
@@ -29,8 +29,8 @@ pub(crate) enum Observation {
     VolumesWritten(Result<Option<Timestamp>, PodError>),
     Connected(Result<Vec<IpAddr>, PodError>),
     Started(String, Result<StartedContainer, StartError>),
-    PostStartEnded(String, Result<(), PodError>),
-    PreStopEnded(String, Result<(), PodError>),
+    PostStartCompleted(String, Result<(), PodError>),
+    PreStopCompleted(String, Result<(), PodError>),
     Probed(String, ProbeKind, Result<(), PodError>),
     Exited(String, ContainerExit),
     Disconnected(Result<(), PodError>),
@@ -49,7 +49,7 @@ pub(crate) struct StartedContainer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartError {
     /// The container cannot start with this configuration.
-    Refused(StartRejection),
+    Rejected(StartRejection),
     /// The start was attempted and failed.
     Failed(String),
 }
@@ -113,7 +113,7 @@ impl PodState {
             Operation::Signal(name, signal) => {
                 let stop = self.running_mut(name)?.stop.as_mut()?;
                 stop.sent = Some(*signal);
-                stop.deadline = stop.deadline.max(later(now, seconds(GRACE_MIN)));
+                stop.deadline = stop.deadline.max(saturating_add(now, seconds(GRACE_MIN)));
             }
             Operation::Fail(failure) => {
                 self.failure = Some(*failure);
@@ -131,11 +131,11 @@ impl PodState {
 
     fn stop(&mut self, name: &str, grace: u64, reason: StopReason, now: Timestamp) -> Option<PodEvent> {
         let since = match reason {
-            StopReason::PodEnds => *self.ending.get_or_insert(now),
+            StopReason::PodEnds => *self.terminating_since.get_or_insert(now),
             _ => now,
         };
-        let deadline = later(since, seconds(i64::try_from(grace).unwrap_or(i64::MAX)))
-            .max(later(now, seconds(GRACE_MIN)));
+        let deadline = saturating_add(since, seconds(i64::try_from(grace).unwrap_or(i64::MAX)))
+            .max(saturating_add(now, seconds(GRACE_MIN)));
 
         let running = self.running_mut(name)?;
         if let Some(stop) = &mut running.stop {
@@ -178,6 +178,7 @@ impl PodState {
                     self.is_mounted = true;
                     self.renewal = *renewal;
                 }
+
                 let failure = self.volumes.record(written.map(drop), now, "FailedMount");
                 if failure.is_none() && is_first {
                     host_path_event(view)
@@ -192,15 +193,15 @@ impl PodState {
                 self.network
                     .record(connected.map(drop), now, "FailedCreatePodSandBox")
             }
-            Observation::Disconnected(done) => self.disconnection.record(done, now, "FailedKillPod"),
-            Observation::Removed(done) => self.removal.record(done, now, "FailedKillPod"),
+            Observation::Disconnected(result) => self.disconnection.record(result, now, "FailedKillPod"),
+            Observation::Removed(result) => self.removal.record(result, now, "FailedKillPod"),
             Observation::Started(name, started) => {
                 let (_, container) = view.spec.container(&name)?;
                 let state = self.containers.entry(name).or_default();
-                state.started(container, started, now)
+                state.record_start(container, started, now)
             }
-            Observation::Exited(name, exit) => self.exited(view, &name, exit, now),
-            Observation::PostStartEnded(name, result) => {
+            Observation::Exited(name, exit) => self.record_exit(view, &name, exit, now),
+            Observation::PostStartCompleted(name, result) => {
                 let running = self.running_mut(&name)?;
                 running.post_start = if result.is_ok() { Hook::Done } else { Hook::Failed };
                 let message = result.err()?;
@@ -210,7 +211,7 @@ impl PodState {
                     message.to_string(),
                 ))
             }
-            Observation::PreStopEnded(name, result) => {
+            Observation::PreStopCompleted(name, result) => {
                 self.running_mut(&name)?.stop.as_mut()?.pre_stop = Hook::Done;
                 let message = result.err()?;
                 Some(PodEvent::warning(&name, "FailedPreStopHook", message.to_string()))
@@ -219,6 +220,7 @@ impl PodState {
                 let (_, container) = view.spec.container(&name)?;
                 let running = self.running_mut(&name)?;
                 let probe = container.probe(kind)?;
+
                 let since = running.since;
                 let is_counted = running.probe_mut(kind).record(result.is_ok(), probe, since, now);
                 if !is_counted {
@@ -232,7 +234,7 @@ impl PodState {
             Observation::SourceChanged => {
                 self.volumes.invalidate();
                 for container in self.containers.values_mut() {
-                    if container.refusal.is_some() {
+                    if container.rejection.is_some() {
                         container.retry_at = now;
                     }
                 }
@@ -241,7 +243,7 @@ impl PodState {
         }
     }
 
-    fn exited(
+    fn record_exit(
         &mut self,
         view: &PodView,
         name: &str,
@@ -265,12 +267,12 @@ impl PodState {
             finished: now,
         };
 
-        self.containers.get_mut(name)?.ended(termination);
-        self.backoff(view, name, exit.code, now)
+        self.containers.get_mut(name)?.record_termination(termination);
+        self.backoff_event(view, name, exit.code, now)
     }
 
     /// Returns the Event for a delayed restart.
-    fn backoff(&self, view: &PodView, name: &str, code: i32, now: Timestamp) -> Option<PodEvent> {
+    fn backoff_event(&self, view: &PodView, name: &str, code: i32, now: Timestamp) -> Option<PodEvent> {
         let is_delayed = self.containers.get(name)?.retry_at > now;
         if !is_delayed || is_terminating(view, self) || !restarts(view, name, code) {
             return None;
@@ -319,7 +321,7 @@ impl RetriedAction {
         now: Timestamp,
         reason: &'static str,
     ) -> Option<PodEvent> {
-        self.ended(result.is_ok(), now);
+        self.complete(result.is_ok(), now);
         result
             .err()
             .map(|message| PodEvent::of_pod(reason, message.to_string()))
@@ -328,20 +330,20 @@ impl RetriedAction {
 
 impl ContainerState {
     fn begin(&mut self) {
-        if let Run::Ended(ended) = std::mem::replace(&mut self.run, Run::Starting) {
-            self.last = Some(ended);
+        if let Run::Terminated(termination) = std::mem::replace(&mut self.run, Run::Starting) {
+            self.last = Some(termination);
             self.restarts += 1;
         }
     }
 
-    fn started(
+    fn record_start(
         &mut self,
         container: &Container,
         started: Result<StartedContainer, StartError>,
         now: Timestamp,
     ) -> Option<PodEvent> {
         let name = &container.name;
-        self.refusal = None;
+        self.rejection = None;
 
         match started {
             Ok(started) => {
@@ -362,15 +364,15 @@ impl ContainerState {
                     format!("Started container {name}"),
                 ))
             }
-            Err(StartError::Refused(refusal)) => {
-                let message = format!("Error: {}", refusal.message);
+            Err(StartError::Rejected(rejection)) => {
+                let message = format!("Error: {}", rejection.message);
                 self.run = Run::Created;
-                self.refusal = Some(refusal);
-                self.retry_at = later(now, seconds(REFUSED_RETRY_SECONDS));
+                self.rejection = Some(rejection);
+                self.retry_at = saturating_add(now, seconds(REJECTION_RETRY_SECONDS));
                 Some(PodEvent::warning(name, "Failed", message))
             }
             Err(StartError::Failed(message)) => {
-                self.ended(Termination {
+                self.record_termination(Termination {
                     id: String::new(),
                     code: CODE_NOT_STARTED,
                     reason: "StartError".to_string(),

@@ -154,8 +154,16 @@ mod tests {
     use super::super::view::tests::view;
     use super::*;
 
+    fn describe_file(path: &str, file: &VolumeFile) -> String {
+        format!(
+            "{path} {:o} {}",
+            file.mode,
+            String::from_utf8_lossy(&file.content)
+        )
+    }
+
     /// `PATH MODE CONTENT` for each file.
-    fn shown(volume: Value) -> Result<Vec<String>, String> {
+    fn render(volume: Value) -> Result<Vec<String>, String> {
         let view = view(json!({"volumes": [volume]}));
         let content: Content = [
             ("a.conf".to_string(), b"1".to_vec()),
@@ -178,50 +186,58 @@ mod tests {
             capacity: Capacity::default(),
             sources: &sources,
         };
+
         let tokens = tokens_needed(&view.spec.volumes).map(|token| (token.clone(), "jwt".to_string()));
-        let found =
+        let volume_files =
             files(&view.spec.volumes[0], &context, &tokens.collect()).map_err(|error| error.to_string())?;
-        let line = |(path, file): (&String, &VolumeFile)| {
-            format!(
-                "{path} {:o} {}",
-                file.mode,
-                String::from_utf8_lossy(&file.content)
-            )
-        };
-        Ok(found.unwrap_or_default().iter().map(line).collect())
+        Ok(volume_files
+            .unwrap_or_default()
+            .iter()
+            .map(|(path, file)| describe_file(path, file))
+            .collect())
     }
 
     #[test]
     fn objects_become_files() {
         assert_eq!(
-            shown(json!({"name": "v", "configMap": {"name": "conf"}})).unwrap(),
+            render(json!({"name": "v", "configMap": {"name": "conf"}})).unwrap(),
             ["a.conf 644 1", "b 644 2"]
         );
+
         let items = json!([{"key": "b", "path": "x/y", "mode": 0o400}]);
         assert_eq!(
-            shown(json!({"name": "v", "secret": {"secretName": "tls", "items": items}})).unwrap(),
+            render(json!({"name": "v", "secret": {"secretName": "tls", "items": items}})).unwrap(),
             ["x/y 400 2"]
         );
+
         let sources = json!([
             {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
             {"configMap": {"name": "conf", "items": [{"key": "b", "path": "ca.crt"}]}},
             {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}},
         ]);
         assert_eq!(
-            shown(json!({"name": "v", "projected": {"sources": sources, "defaultMode": 0o640}})).unwrap(),
+            render(json!({"name": "v", "projected": {"sources": sources, "defaultMode": 0o640}})).unwrap(),
             ["ca.crt 640 2", "namespace 640 default", "token 640 jwt"]
         );
     }
 
+    fn missing_config_map(optional: bool) -> Value {
+        json!({"name": "v", "configMap": {"name": "gone", "optional": optional}})
+    }
+
     #[test]
     fn what_is_missing_is_named() {
-        let gone = |optional: bool| json!({"name": "v", "configMap": {"name": "gone", "optional": optional}});
-        assert_eq!(shown(gone(false)).unwrap_err(), "configmap \"gone\" not found");
-        assert_eq!(shown(gone(true)).unwrap(), [""; 0]);
+        assert_eq!(
+            render(missing_config_map(false)).unwrap_err(),
+            "configmap \"gone\" not found"
+        );
+        assert_eq!(render(missing_config_map(true)).unwrap(), [""; 0]);
+
         let key = json!({"name": "v", "secret": {"secretName": "tls", "items": [{"key": "c", "path": "c"}]}});
-        assert_eq!(shown(key).unwrap_err(), "references non-existent secret key: c");
-        let out =
+        assert_eq!(render(key).unwrap_err(), "references non-existent secret key: c");
+
+        let escaping =
             json!({"name": "v", "secret": {"secretName": "tls", "items": [{"key": "b", "path": "../c"}]}});
-        assert!(shown(out).is_err());
+        assert!(render(escaping).is_err());
     }
 }

@@ -35,22 +35,22 @@ pub(crate) struct Worker {
     /// The last run of each container, which may have exited.
     containers: BTreeMap<String, Arc<dyn Container>>,
     sources: PodSources,
-    work: FuturesUnordered<BoxFuture<'static, Outcome>>,
-    report: StatusWriter,
+    tasks: FuturesUnordered<BoxFuture<'static, Outcome>>,
+    status_writer: StatusWriter,
 }
 
 /// The result of an asynchronous operation.
 enum Outcome {
     Observed(Observation),
     /// An observation of one run of a container, which may have exited meanwhile.
-    ObservedOfRun {
+    ObservedInAttempt {
         name: String,
         attempt: u32,
         observation: Observation,
     },
     Started(String, Launched),
-    Reported(Value, Result<(), kube::Error>),
-    Nothing,
+    StatusWritten(Value, Result<(), kube::Error>),
+    NoChange,
 }
 
 #[derive(Clone, Copy)]
@@ -84,8 +84,8 @@ impl Worker {
             state,
             containers: BTreeMap::new(),
             sources,
-            work: FuturesUnordered::new(),
-            report: StatusWriter::default(),
+            tasks: FuturesUnordered::new(),
+            status_writer: StatusWriter::default(),
         };
 
         for (name, container) in adopted {
@@ -106,15 +106,15 @@ impl Worker {
                 tracing::debug!(object.ns = %self.view.key.namespace, object.name = %self.view.key.name, ?operation, "pod");
                 let event = self.state.begin(operation, now);
                 self.record_events(event);
-                let work = self.execute(operation);
-                self.work.push(work);
+                let task = self.execute(operation);
+                self.tasks.push(task);
             }
             if !plan.operations.is_empty() {
                 continue;
             }
 
-            self.report(now);
-            if !self.state.removal.is_begun() {
+            self.sync_status(now);
+            if !self.state.removal.has_started() {
                 self.driver.save(&self.state);
             }
             if self.state.removal.is_done() {
@@ -130,20 +130,20 @@ impl Worker {
             let delay = time.duration_since(self.driver.now());
             Instant::now() + Duration::try_from(delay).unwrap_or_default()
         });
-        let deadline = match (planned, self.report.retry_at) {
+        let deadline = match (planned, self.status_writer.retry_at) {
             (Some(planned), Some(retry)) => Some(planned.min(retry)),
             (planned, retry) => planned.or(retry),
         };
 
         let observation = tokio::select! {
-            Some(outcome) = self.work.next() => return self.handle_outcome(outcome),
+            Some(outcome) = self.tasks.next() => return self.handle_outcome(outcome),
             Ok(()) = self.views.changed() => {
                 let view = self.views.borrow_and_update().clone();
                 return self.update(view);
             }
             () = self.sources.changed() => Observation::SourceChanged,
             () = self.driver.status_outdated() => {
-                self.report.accepted = None;
+                self.status_writer.accepted = None;
                 return;
             }
             () = svcnet_runtime::if_any(deadline.map(tokio::time::sleep_until)) => return,
@@ -175,9 +175,9 @@ impl Worker {
 
     fn handle_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Nothing => {}
+            Outcome::NoChange => {}
             Outcome::Observed(observation) => self.observe(observation),
-            Outcome::ObservedOfRun {
+            Outcome::ObservedInAttempt {
                 name,
                 attempt,
                 observation,
@@ -191,7 +191,7 @@ impl Worker {
                 self.observe(Observation::Started(name.clone(), Ok(launched.started)));
                 self.supervise(name, launched.container);
             }
-            Outcome::Reported(status, result) => self.report.complete(status, result),
+            Outcome::StatusWritten(status, result) => self.status_writer.complete(status, result),
         }
     }
 
@@ -202,7 +202,7 @@ impl Worker {
 
         let driver = self.driver.clone();
         let pod = self.snapshot();
-        self.work.push(Box::pin(async move {
+        self.tasks.push(Box::pin(async move {
             let exit = container.wait().await;
             let message = driver.exited(pod, &name, exit.code).await;
             let exit = ContainerExit {
@@ -261,7 +261,7 @@ impl Worker {
             Operation::PreStop(name) => self.hook(name, HookKind::PreStop),
             Operation::Probe(name, kind) => self.probe(name, kind),
             Operation::Signal(name, signal) => self.signal(&name, signal),
-            Operation::Stop { .. } | Operation::Fail(_) => Box::pin(std::future::ready(Outcome::Nothing)),
+            Operation::Stop { .. } | Operation::Fail(_) => Box::pin(std::future::ready(Outcome::NoChange)),
         }
     }
 
@@ -294,10 +294,10 @@ impl Worker {
                 _ => Ok(()),
             };
             let observation = match kind {
-                HookKind::PostStart => Observation::PostStartEnded(name.clone(), result),
-                HookKind::PreStop => Observation::PreStopEnded(name.clone(), result),
+                HookKind::PostStart => Observation::PostStartCompleted(name.clone(), result),
+                HookKind::PreStop => Observation::PreStopCompleted(name.clone(), result),
             };
-            Outcome::ObservedOfRun {
+            Outcome::ObservedInAttempt {
                 name,
                 attempt,
                 observation,
@@ -312,14 +312,14 @@ impl Worker {
 
         Box::pin(async move {
             let Some(target) = target else {
-                return Outcome::Nothing;
+                return Outcome::NoChange;
             };
             let Some(probe) = target.view.probe(kind) else {
-                return Outcome::Nothing;
+                return Outcome::NoChange;
             };
             let result = driver.probe(&target, probe).await;
             let observation = Observation::Probed(name.clone(), kind, result);
-            Outcome::ObservedOfRun {
+            Outcome::ObservedInAttempt {
                 name,
                 attempt,
                 observation,
@@ -329,7 +329,7 @@ impl Worker {
 
     fn signal(&self, name: &str, signal: StopSignal) -> BoxFuture<'static, Outcome> {
         let Some(target) = self.target(name) else {
-            return Box::pin(std::future::ready(Outcome::Nothing));
+            return Box::pin(std::future::ready(Outcome::NoChange));
         };
 
         let custom: Option<Signal> = target.view.lifecycle.stop_signal.parse().ok();
@@ -342,7 +342,7 @@ impl Worker {
             if let Err(error) = target.container.signal(signal).await {
                 tracing::debug!(%error, "cannot signal a container, which may have exited");
             }
-            Outcome::Nothing
+            Outcome::NoChange
         })
     }
 
@@ -351,39 +351,39 @@ impl Worker {
         let status = status(&self.view, &mut self.state, self.driver.node_ips(), now);
         self.driver
             .prepare_status(status)
-            .filter(|status| self.report.accepted.as_ref() != Some(status))
+            .filter(|status| self.status_writer.accepted.as_ref() != Some(status))
     }
 
     /// Writes the status, unless the API server has it.
-    fn report(&mut self, now: Timestamp) {
-        if self.state.removal.is_begun() {
+    fn sync_status(&mut self, now: Timestamp) {
+        if self.state.removal.has_started() {
             // The removal writes the last status. A stale deadline would wake the worker forever.
-            self.report.retry_at = None;
+            self.status_writer.retry_at = None;
             return;
         }
 
         let Some(status) = self.unreported_status(now) else {
-            self.report.retry_at = None;
+            self.status_writer.retry_at = None;
             return;
         };
 
-        if self.report.is_running
+        if self.status_writer.is_running
             || self
-                .report
+                .status_writer
                 .retry_at
                 .is_some_and(|retry_at| retry_at > Instant::now())
         {
             return;
         }
 
-        self.report.is_running = true;
-        self.report.retry_at = None;
+        self.status_writer.is_running = true;
+        self.status_writer.retry_at = None;
 
         let driver = self.driver.clone();
         let view = self.view.clone();
-        self.work.push(Box::pin(async move {
+        self.tasks.push(Box::pin(async move {
             let result = driver.write_status(&view, &status).await;
-            Outcome::Reported(status, result)
+            Outcome::StatusWritten(status, result)
         }));
     }
 }

@@ -35,28 +35,30 @@ struct Server {
     greeting: Mutex<String>,
     events: Mutex<Vec<String>>,
     is_deleted: Mutex<bool>,
-    /// Answers to GET, by path.
+    /// Responses to GET requests, by path.
     objects: Mutex<BTreeMap<&'static str, Value>>,
     is_down: AtomicBool,
-    refused: Mutex<Vec<Method>>,
+    failed_requests: Mutex<Vec<Method>>,
 }
 
-async fn answer(server: Arc<Server>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+async fn handle(server: Arc<Server>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let path = parts.uri.path();
+
     if server.is_down.load(SeqCst) {
-        server.refused.lock().unwrap().push(parts.method);
+        server.failed_requests.lock().unwrap().push(parts.method);
         return Ok(Response::builder().status(500).body(Body::empty()).unwrap());
     }
+
     let stored = server
         .objects
         .lock()
         .unwrap()
         .get(path.trim_end_matches('?'))
         .cloned();
-    let answer = match parts.method {
+    let response = match parts.method {
         Method::GET if stored.is_some() => stored.unwrap(),
         Method::PATCH if path.ends_with("/status") => {
             assert_eq!(body["metadata"]["uid"], "u-1");
@@ -79,10 +81,11 @@ async fn answer(server: Arc<Server>, request: Request<Body>) -> Result<Response<
             "metadata": {"resourceVersion": "1"}, "items": [{"data": {"greeting": *server.greeting.lock().unwrap()}}],
         }),
     };
-    let text = if answer.is_null() {
+
+    let text = if response.is_null() {
         String::new()
     } else {
-        answer.to_string()
+        response.to_string()
     };
     Ok(Response::new(text.into_bytes().into()))
 }
@@ -90,14 +93,14 @@ async fn answer(server: Arc<Server>, request: Request<Body>) -> Result<Response<
 #[derive(Default)]
 struct Runtime {
     containers: Mutex<Vec<(ContainerSpec, Arc<FakeContainer>)>>,
-    /// What the container found in its volume when it started.
-    found: Mutex<String>,
+    /// The content of the container's volume at its start.
+    volume_content: Mutex<String>,
 }
 
 struct FakeContainer(watch::Sender<Option<Exit>>);
 
 impl FakeContainer {
-    fn end(&self, code: i32) {
+    fn exit(&self, code: i32) {
         let exit = Exit {
             code,
             out_of_memory: false,
@@ -111,7 +114,7 @@ impl ContainerRuntime for Runtime {
     async fn start(&self, spec: &ContainerSpec) -> anyhow::Result<Arc<dyn Container>> {
         let volume = spec.mounts.iter().find(|mount| mount.to == Path::new("/config"));
         let text = std::fs::read_to_string(volume.unwrap().from.join("greeting"))?;
-        *self.found.lock().unwrap() = text;
+        *self.volume_content.lock().unwrap() = text;
         let container = Arc::new(FakeContainer(watch::Sender::new(None)));
         self.containers
             .lock()
@@ -142,7 +145,7 @@ impl Container for FakeContainer {
     }
 
     async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        self.end(128 + signal as i32);
+        self.exit(128 + signal as i32);
         Ok(())
     }
 
@@ -155,9 +158,9 @@ impl Container for FakeContainer {
     }
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     for _ in 0..1000 {
-        if holds() {
+        if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -180,7 +183,7 @@ fn pod() -> WholeObject {
 }
 
 fn context(dir: &Path, server: Arc<Server>) -> Context {
-    let service = tower::service_fn(move |request| answer(server.clone(), request));
+    let service = tower::service_fn(move |request| handle(server.clone(), request));
     let client = kube::Client::new(service, "default");
     let shutdown = CancellationToken::new();
     Context {
@@ -217,6 +220,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     let runtime = Arc::new(Runtime::default());
     let (shared, events) = Shared::new(config(dir.path()), &context, runtime.clone());
     tokio::spawn(events);
+
     let object = pod();
     let view = Arc::new(PodView::of(&object).unwrap());
     let files = PodFiles::new(&context.run_dir, &view.uid);
@@ -226,6 +230,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
         view: view.clone(),
     };
     let entry = Arc::new(PodEntry::new(files.clone(), None, latest));
+
     let (views, receiver) = watch::channel(view.clone());
     shared.apply_service_change(Change::Reset(Vec::new()));
     let worker = node_driver::worker(Arc::new(shared), entry, receiver, AdoptedContainers::new());
@@ -236,8 +241,8 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
         let first = &status["containerStatuses"][0];
         (first["ready"] == true).then(|| first["restartCount"].as_u64().unwrap())
     };
-    until("ready", || ready() == Some(0)).await;
-    assert_eq!(*runtime.found.lock().unwrap(), "hello");
+    wait_until("ready", || ready() == Some(0)).await;
+    assert_eq!(*runtime.volume_content.lock().unwrap(), "hello");
     let (spec, container) = runtime.containers.lock().unwrap()[0].clone();
     assert!(
         spec.mounts
@@ -249,13 +254,14 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
 
     *server.greeting.lock().unwrap() = "bye".to_string();
     let file = files.volume("v").join("greeting");
-    until("the new file", || {
+    wait_until("the new file", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == "bye")
     })
     .await;
 
-    container.end(1);
-    until("restarted", || ready() == Some(1)).await;
+    container.exit(1);
+    wait_until("restarted", || ready() == Some(1)).await;
+
     views.send_replace(Arc::new(PodView {
         deletion: Some(30),
         ..(*view).clone()
@@ -263,7 +269,8 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     work.await.unwrap();
     assert!(*server.is_deleted.lock().unwrap() && !files.state().exists());
     assert_eq!(server.status.lock().unwrap()["phase"], "Failed");
-    until("events", || {
+
+    wait_until("events", || {
         server.events.lock().unwrap().contains(&"Killing".to_string())
     })
     .await;
@@ -280,6 +287,7 @@ async fn a_worker_sleeps_while_its_removal_fails() {
     server.is_down.store(true, SeqCst);
     let context = context(dir.path(), server.clone());
     let (shared, _) = Shared::new(config(dir.path()), &context, Arc::new(Runtime::default()));
+
     let mut object = pod();
     object.fields["spec"] = json!({"hostNetwork": true, "containers": []});
     let view = Arc::new(PodView::of(&object).unwrap());
@@ -289,10 +297,12 @@ async fn a_worker_sleeps_while_its_removal_fails() {
         object: Arc::new(object),
         view: view.clone(),
     };
+
     let (views, receiver) = watch::channel(view.clone());
     let entry = Arc::new(PodEntry::new(files, None, latest));
     let mut work =
         Box::pin(node_driver::worker(Arc::new(shared), entry, receiver, AdoptedContainers::new()).run());
+
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = polls.clone();
     tokio::spawn(std::future::poll_fn(move |context| {
@@ -300,30 +310,31 @@ async fn a_worker_sleeps_while_its_removal_fails() {
         work.as_mut().poll(context)
     }));
 
-    let refused = |method: Method| {
+    let failed_requests = |method: Method| {
         server
-            .refused
+            .failed_requests
             .lock()
             .unwrap()
             .iter()
             .filter(|seen| **seen == method)
             .count()
     };
-    until("a failed status write", || refused(Method::PATCH) > 0).await;
+    wait_until("a failed status write", || failed_requests(Method::PATCH) > 0).await;
+
     views.send_replace(Arc::new(PodView {
         deletion: Some(1),
         ..(*view).clone()
     }));
-    until("repeated removals", || refused(Method::DELETE) >= 4).await;
+    wait_until("repeated removals", || failed_requests(Method::DELETE) >= 4).await;
 
-    let requests = server.refused.lock().unwrap().len();
+    let requests = server.failed_requests.lock().unwrap().len();
     assert!(
         polls.load(SeqCst) < 10 * requests,
         "{polls:?} polls for {requests} requests"
     );
 }
 
-/// Starts the pods of a node whose journal has `journal`, and whose server has `current`, if it answers.
+/// Starts the pods of a node whose journal has `journal`, and whose server has `current`, if it is reachable.
 /// Returns the pod afterwards.
 async fn after_restart(
     journal: Vec<WholeObject>,
@@ -347,21 +358,25 @@ async fn after_restart(
     tasks.access().get("u-1").map(|entry| entry.latest().view)
 }
 
+fn is_terminating(view: Option<Arc<PodView>>) -> Option<bool> {
+    view.map(|view| view.deletion.is_some())
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_journal_neither_revives_nor_ends_a_pod() {
-    let is_terminating = |view: Option<Arc<PodView>>| view.map(|view| view.deletion.is_some());
-    let (none, one) = (|| Some(json!([])), || Some(json!([pod()])));
+    let no_pods = Some(json!([]));
+    let one_pod = Some(json!([pod()]));
 
     assert_eq!(
-        is_terminating(after_restart(vec![pod()], none(), false).await),
+        is_terminating(after_restart(vec![pod()], no_pods.clone(), false).await),
         None
     );
     assert_eq!(
-        is_terminating(after_restart(vec![pod()], none(), true).await),
+        is_terminating(after_restart(vec![pod()], no_pods, true).await),
         Some(true)
     );
     assert_eq!(
-        is_terminating(after_restart(vec![], one(), true).await),
+        is_terminating(after_restart(vec![], one_pod, true).await),
         Some(false)
     );
 
@@ -385,6 +400,7 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     let claim = json!({
         "metadata": {"namespace": "default", "name": "data"}, "spec": {"volumeName": "disk"}, "status": {"phase": "Bound"},
     });
+
     let store = |path, object| server.objects.lock().unwrap().insert(path, object);
     let move_to = |rack: &str| {
         store(
@@ -399,6 +415,7 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     let (shared, _) = Shared::new(config(dir.path()), &context, Arc::new(Runtime::default()));
     std::fs::create_dir_all(&shared.node_dir).unwrap();
     let directory = shared.node_dir.join("mnt/disk");
+
     let mut object = pod();
     object.fields["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
     let executor = Executor {
@@ -410,10 +427,10 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     };
 
     move_to("b");
-    let refusal = executor.clone().write_volumes().await.unwrap_err().to_string();
+    let error = executor.clone().write_volumes().await.unwrap_err().to_string();
     assert!(
-        refusal.contains("NodeAffinity check failed") && !directory.exists(),
-        "{refusal}"
+        error.contains("NodeAffinity check failed") && !directory.exists(),
+        "{error}"
     );
 
     move_to("a");

@@ -304,14 +304,16 @@ mod tests {
 32 24 0:28 /docker/1 /sys/fs/cgroup/pids rw,relatime - cgroup cgroup rw,pids
 33 24 0:29 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw
 ";
-        let own =
+        let own_cgroups =
             "4:memory:/user.slice\n3:cpu,cpuacct:/\n2:pids:/docker/1/lab\n1:name=systemd:/\n0::/user.slice\n";
-        let found = Hierarchies::of_version_1(&mountinfo::parse(mounts.as_bytes()), own);
-        let paths: Vec<(&str, &str)> = found
+
+        let hierarchies = Hierarchies::of_version_1(&mountinfo::parse(mounts.as_bytes()), own_cgroups);
+        let paths: Vec<(&str, &str)> = hierarchies
             .controllers
             .iter()
             .map(|(name, path)| (name.as_str(), path.components().as_path().to_str().unwrap()))
             .collect();
+
         assert_eq!(
             paths,
             [
@@ -322,6 +324,15 @@ mod tests {
         );
     }
 
+    fn render(limits: &Limits, is_unified: bool) -> String {
+        let written: Vec<String> = settings(limits, is_unified)
+            .iter()
+            .flat_map(|settings| &settings.files)
+            .map(|(file, value)| format!("{file}={value}"))
+            .collect();
+        written.join(" ")
+    }
+
     #[test]
     fn limits_are_written_in_the_units_of_the_kernel() {
         let limits = Limits {
@@ -329,20 +340,12 @@ mod tests {
             cpu: Some(250),
             processes: Some(100),
         };
-        let text = |is_unified| {
-            let written: Vec<String> = settings(&limits, is_unified)
-                .iter()
-                .flat_map(|settings| &settings.files)
-                .map(|(file, value)| format!("{file}={value}"))
-                .collect();
-            written.join(" ")
-        };
         assert_eq!(
-            text(true),
+            render(&limits, true),
             "pids.max=100 memory.max=67108864 memory.swap.max=0 memory.oom.group=1 cpu.max=25000 100000"
         );
         assert_eq!(
-            text(false),
+            render(&limits, false),
             "pids.max=100 memory.limit_in_bytes=67108864 memory.memsw.limit_in_bytes=67108864 cpu.cfs_quota_us=25000"
         );
     }

@@ -204,16 +204,16 @@ mod tests {
     #[test]
     fn files_of_an_image_lie_over_programs_or_in_the_root() {
         let directory = Directory::new("/d".into());
-        let place = |path: &str| directory.host_path_of(Path::new(path)).ok();
+        let host_path = |path: &str| directory.host_path_of(Path::new(path)).ok();
         assert_eq!(
-            place("/usr/share/nginx/html/index.html"),
+            host_path("/usr/share/nginx/html/index.html"),
             Some("/d/image/usr/share/nginx/html/index.html".into())
         );
         assert_eq!(
-            place("/etc/nginx/nginx.conf"),
+            host_path("/etc/nginx/nginx.conf"),
             Some("/d/root/etc/nginx/nginx.conf".into())
         );
-        assert_eq!(place("/"), None);
-        assert_eq!(place("/etc/../../x"), None);
+        assert_eq!(host_path("/"), None);
+        assert_eq!(host_path("/etc/../../x"), None);
     }
 }

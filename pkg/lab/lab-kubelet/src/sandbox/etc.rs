@@ -9,7 +9,7 @@ use svcnet_netlink::mounts::DetachedMount;
 use crate::container::ContainerSpec;
 
 /// Files that are copied, so that the container may change them.
-const COPIED: [&str; 18] = [
+const COPIED_FILES: [&str; 18] = [
     "bash.bashrc",
     "debian_version",
     "gai.conf",
@@ -30,7 +30,7 @@ const COPIED: [&str; 18] = [
     "timezone",
 ];
 /// Directories that are mounted read-only. None contains keys.
-const MOUNTED: [&str; 9] = [
+const MOUNTED_PATHS: [&str; 9] = [
     "alternatives",
     "ca-certificates/extracted",
     "crypto-policies",
@@ -54,7 +54,7 @@ const NAME_SERVICES: &str =
 /// Writes /etc to a directory. Files of the image that are already there are kept.
 pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
     let host = Path::new("/etc");
-    for name in COPIED {
+    for name in COPIED_FILES {
         if let Ok(content) = fs::read(host.join(name)) {
             add(to, name, &content)?;
         }
@@ -79,7 +79,7 @@ pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| LANGUAGES.iter().any(|language| name.starts_with(language)));
-    for name in MOUNTED.into_iter().map(str::to_string).chain(languages) {
+    for name in MOUNTED_PATHS.into_iter().map(str::to_string).chain(languages) {
         let from = host.join(&name);
         let at = to.join(&name);
         if from.is_dir() && !at.exists() {

@@ -154,18 +154,23 @@ mod tests {
         assert_eq!(written.matches('x').count(), LINE_MAX + 1);
     }
 
+    fn file_size(path: &Path) -> u64 {
+        fs::metadata(path).unwrap().len()
+    }
+
     #[test]
     fn a_full_log_is_rotated_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pod/0.log");
         let mut log = Log::open(&path).unwrap();
         let part = vec![b'x'; 4 << 20];
+
         for _ in 0..6 {
             log.append(&part).unwrap();
         }
-        let size = |path: &Path| fs::metadata(path).unwrap().len();
-        assert_eq!(size(&path), 8 << 20);
-        assert_eq!(size(&rotated(&path)), 8 << 20);
+
+        assert_eq!(file_size(&path), 8 << 20);
+        assert_eq!(file_size(&rotated(&path)), 8 << 20);
         assert_eq!(fs::read_dir(dir.path().join("pod")).unwrap().count(), 2);
     }
 }

@@ -133,7 +133,7 @@ pub(super) struct Attached {
     pub(super) is_stderr: bool,
     /// Output that the client has not read yet.
     pending: Vec<u8>,
-    is_gone: bool,
+    is_disconnected: bool,
 }
 
 impl Attached {
@@ -143,21 +143,21 @@ impl Attached {
             to: to.into(),
             is_stderr,
             pending: Vec::new(),
-            is_gone: false,
+            is_disconnected: false,
         })
     }
 
     /// Whether the client must read before the container may write more.
-    pub(super) fn is_behind(&self) -> bool {
-        !self.pending.is_empty() && !self.is_gone
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.pending.is_empty() && !self.is_disconnected
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        self.is_gone
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.is_disconnected
     }
 
     pub(super) fn close(&mut self) {
-        self.is_gone = true;
+        self.is_disconnected = true;
     }
 
     /// Writes as much as the client accepts.
@@ -170,7 +170,7 @@ impl Attached {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.is_gone = error.kind() != io::ErrorKind::WouldBlock;
+                    self.is_disconnected = error.kind() != io::ErrorKind::WouldBlock;
                     return;
                 }
             }

@@ -50,7 +50,7 @@ const CAPABILITIES: Capabilities = Capabilities(
 /// System calls that reach resources without a namespace, or create new namespaces with all capabilities. A
 /// filter cannot inspect the flags of `clone3`, and the C library falls back if it does not exist. `io_uring`
 /// would bypass the filter.
-const REFUSED: [Refused; 14] = [
+const DENIED_SYSCALLS: [Refused; 14] = [
     Refused::Always(libc::SYS_add_key, libc::EPERM),
     Refused::Always(libc::SYS_keyctl, libc::EPERM),
     Refused::Always(libc::SYS_request_key, libc::EPERM),
@@ -256,7 +256,7 @@ fn restrict(spec: &ContainerSpec) -> anyhow::Result<()> {
     // Changing the user clears the parent-death signal, so set it afterwards.
     prctl::set_pdeathsig(Signal::SIGKILL).context(failed)?;
     prctl::set_no_new_privs().context(failed)?;
-    syscall_filter::refuse(&REFUSED).context("refuse system calls")
+    syscall_filter::refuse(&DENIED_SYSCALLS).context("refuse system calls")
 }
 
 /// Executes the program. Error messages match those of runc, which users search for.
@@ -306,7 +306,7 @@ fn exec_error(name: &str, reason: Option<Errno>) -> anyhow::Error {
 }
 
 /// Runs the body in a child, which must not return from it, and writes its error to `errors`.
-pub(super) fn become_or_report(errors: OwnedFd, body: impl FnOnce() -> anyhow::Result<Infallible>) -> ! {
+pub(super) fn exec_or_report(errors: OwnedFd, body: impl FnOnce() -> anyhow::Result<Infallible>) -> ! {
     let Err(error) = body();
     _ = fs::File::from(errors).write_all(format!("{error:#}").as_bytes());
     std::process::exit(1)

@@ -218,7 +218,7 @@ impl Container for Sandbox {
         }
 
         let directory = self.directory.clone();
-        _ = spawn_blocking(move || kill_leftovers(&directory)).await;
+        _ = spawn_blocking(move || kill_orphans(&directory)).await;
         KILLED
     }
 
@@ -240,9 +240,9 @@ impl Container for Sandbox {
 
         let mut connection = into_async(program.connection)?;
         let exit = async move {
-            let mut answer = Vec::new();
-            _ = connection.read_to_end(&mut answer).await;
-            serde_json::from_slice(&answer).unwrap_or(KILLED)
+            let mut response = Vec::new();
+            _ = connection.read_to_end(&mut response).await;
+            serde_json::from_slice(&response).unwrap_or(KILLED)
         };
         session(program.streams, io, Box::pin(exit))
     }
@@ -289,24 +289,27 @@ impl StartedProgram {
             streams.output = streams.terminal.as_ref().map(OwnedFd::try_clone).transpose()?;
             connection
         } else {
-            let (input, ours) = if io.stdin {
+            let (input, client_end) = if io.stdin {
                 pipe(Direction::ToProgram)?
             } else {
                 (null()?, None)
             };
-            streams.input = ours;
-            let (output, ours) = if io.stdout {
+            streams.input = client_end;
+
+            let (output, client_end) = if io.stdout {
                 pipe(Direction::FromProgram)?
             } else {
                 (null()?, None)
             };
-            streams.output = ours;
-            let (error_output, ours) = if io.stderr {
+            streams.output = client_end;
+
+            let (error_output, client_end) = if io.stderr {
                 pipe(Direction::FromProgram)?
             } else {
                 (null()?, None)
             };
-            streams.errors = ours;
+            streams.errors = client_end;
+
             let fds = [&error_pipe, &input, &output, &error_output].map(AsFd::as_fd);
             request.send(directory, &fds).map_err(exited_error)?
         };
@@ -330,26 +333,27 @@ fn exited_error(_: io::Error) -> anyhow::Error {
 
 fn attach(directory: &Directory, io: Io) -> anyhow::Result<Streams> {
     let mut streams = Streams::default();
-    let mut theirs = Vec::new();
+    let mut program_ends = Vec::new();
     let mut is_stderr = Vec::new();
+
     if io.stdout {
-        let (their_end, our_end) = pipe(Direction::FromProgram)?;
-        theirs.push(their_end);
+        let (program_end, client_end) = pipe(Direction::FromProgram)?;
+        program_ends.push(program_end);
         is_stderr.push(false);
-        streams.output = our_end;
+        streams.output = client_end;
     }
     if io.stderr {
-        let (their_end, our_end) = pipe(Direction::FromProgram)?;
-        theirs.push(their_end);
+        let (program_end, client_end) = pipe(Direction::FromProgram)?;
+        program_ends.push(program_end);
         is_stderr.push(true);
-        streams.errors = our_end;
+        streams.errors = client_end;
     }
 
     let request = Request::Attach {
         stdin: io.stdin,
         streams: is_stderr,
     };
-    let fds: Vec<BorrowedFd<'_>> = theirs.iter().map(AsFd::as_fd).collect();
+    let fds: Vec<BorrowedFd<'_>> = program_ends.iter().map(AsFd::as_fd).collect();
     let connection = request.send(directory, &fds).map_err(exited_error)?;
     let input = descriptors::receive(&connection)?.pop();
 
@@ -442,12 +446,12 @@ fn remove(directory: &Directory) -> anyhow::Result<()> {
         _ = running.read_to_end(&mut Vec::new());
     }
 
-    kill_leftovers(directory);
+    kill_orphans(directory);
     delete(directory.path())
 }
 
 /// Kills the processes that a killed supervisor has left.
-fn kill_leftovers(directory: &Directory) {
+fn kill_orphans(directory: &Directory) {
     if let Ok(record) = directory.record() {
         record.cgroup.kill();
         record.cgroup.remove();

@@ -79,7 +79,7 @@ struct Supervisor<'a> {
 struct Client {
     connection: UnixStream,
     program: Option<Pid>,
-    is_gone: bool,
+    is_disconnected: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -149,9 +149,9 @@ impl<'a> Supervisor<'a> {
             // A client learns that a stream has ended when its copy is closed.
             self.attached.retain(|client| {
                 let is_open = outputs.iter().any(|output| output.is_stderr == client.is_stderr);
-                !client.is_gone() && (is_open || client.is_behind())
+                !client.is_disconnected() && (is_open || client.has_backlog())
             });
-            self.clients.retain(|client| !client.is_gone);
+            self.clients.retain(|client| !client.is_disconnected);
         }
     }
 
@@ -168,7 +168,7 @@ impl<'a> Supervisor<'a> {
             let is_blocked = self
                 .attached
                 .iter()
-                .any(|client| client.is_stderr == output.is_stderr && client.is_behind());
+                .any(|client| client.is_stderr == output.is_stderr && client.has_backlog());
             if !is_blocked {
                 sources.push(Source::Output(index));
                 fds.push(PollFd::new(output.from.as_fd(), PollFlags::POLLIN));
@@ -176,7 +176,7 @@ impl<'a> Supervisor<'a> {
         }
 
         for (index, client) in self.attached.iter().enumerate() {
-            let events = if client.is_behind() {
+            let events = if client.has_backlog() {
                 PollFlags::POLLOUT
             } else {
                 PollFlags::empty()
@@ -246,7 +246,7 @@ impl<'a> Supervisor<'a> {
         self.clients.push(Client {
             connection,
             program,
-            is_gone: false,
+            is_disconnected: false,
         });
     }
 
@@ -276,7 +276,7 @@ impl<'a> Supervisor<'a> {
         match process::fork() {
             Ok(ForkResult::Parent { child }) => Ok(child),
             Ok(ForkResult::Child) => {
-                program::become_or_report(error_pipe, || program.join_container(self.main_pid))
+                program::exec_or_report(error_pipe, || program.join_container(self.main_pid))
             }
             // The container's main process has just exited.
             Err(error) => {
@@ -335,7 +335,7 @@ impl<'a> Supervisor<'a> {
                 .filter(|client| client.program == Some(pid))
             {
                 client.program = None;
-                client.is_gone = true;
+                client.is_disconnected = true;
                 // The client may have disconnected.
                 _ = client
                     .connection
@@ -356,7 +356,7 @@ impl<'a> Supervisor<'a> {
         }
 
         let deadline = Instant::now() + LAST_OUTPUT_TIMEOUT;
-        while let Some(client) = self.attached.iter_mut().find(|client| client.is_behind()) {
+        while let Some(client) = self.attached.iter_mut().find(|client| client.has_backlog()) {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let mut polled = [PollFd::new(client.to.as_fd(), PollFlags::POLLOUT)];
             if poll(&mut polled, PollTimeout::try_from(remaining)?)? == 0 {
@@ -381,7 +381,7 @@ impl Client {
         if let Some(program) = self.program {
             _ = kill(program, Signal::SIGHUP);
         }
-        self.is_gone = true;
+        self.is_disconnected = true;
     }
 }
 
@@ -411,7 +411,7 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
 
     let main_pid = match process::fork()? {
         ForkResult::Parent { child } => child,
-        ForkResult::Child => program::become_or_report(error_pipe, || program.start_container(directory)),
+        ForkResult::Child => program::exec_or_report(error_pipe, || program.start_container(directory)),
     };
     drop(program);
     drop(error_pipe);

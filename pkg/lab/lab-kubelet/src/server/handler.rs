@@ -240,34 +240,33 @@ fn text(text: impl Into<Bytes>) -> Response<Body> {
 mod tests {
     use super::*;
 
-    fn agreed(headers: &[(&str, &str)], is_port_forward: bool) -> Result<(String, Version), String> {
+    fn negotiated(headers: &[(&str, &str)], is_port_forward: bool) -> Result<(String, Version), String> {
         let mut request = http::Request::get("/");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let agreed = negotiate(&request.body(()).unwrap(), is_port_forward).map_err(|error| error.message)?;
-        let name = if agreed.is_websocket {
+
+        let negotiated =
+            negotiate(&request.body(()).unwrap(), is_port_forward).map_err(|error| error.message)?;
+        let name = if negotiated.is_websocket {
             "sec-websocket-protocol"
         } else {
             "x-stream-protocol-version"
         };
-        let protocol = agreed
+        let protocol = negotiated
             .headers
             .get(name)
             .map_or("", |value| value.to_str().unwrap());
-        Ok((protocol.to_string(), agreed.version))
+        Ok((protocol.to_string(), negotiated.version))
     }
 
     fn spdy(protocols: &str, is_port_forward: bool) -> Result<(String, Version), String> {
-        let upgrade = [("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
-        let protocol = [("x-stream-protocol-version", protocols)];
-        let protocol = protocol
-            .into_iter()
-            .filter(|(_, protocols)| !protocols.is_empty());
-        agreed(
-            &upgrade.into_iter().chain(protocol).collect::<Vec<_>>(),
-            is_port_forward,
-        )
+        let mut headers = vec![("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
+        if !protocols.is_empty() {
+            headers.push(("x-stream-protocol-version", protocols));
+        }
+
+        negotiated(&headers, is_port_forward)
     }
 
     fn websocket(protocols: &str, is_port_forward: bool) -> Result<(String, Version), String> {
@@ -278,32 +277,38 @@ mod tests {
             ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
             ("sec-websocket-protocol", protocols),
         ];
-        agreed(&headers, is_port_forward)
+        negotiated(&headers, is_port_forward)
+    }
+
+    fn accepted(protocol: &str) -> Result<(String, Version), String> {
+        Ok((protocol.to_string(), Version::of(protocol)))
     }
 
     #[test]
     fn every_kubectl_finds_its_protocol() {
-        let found = |protocol: &str| Ok((protocol.to_string(), Version::of(protocol)));
         // 1.28, 1.29, and the Python client.
         let old = "v4.channel.k8s.io,v3.channel.k8s.io,v2.channel.k8s.io,channel.k8s.io";
-        assert_eq!(spdy(old, false), found("v4.channel.k8s.io"));
+        assert_eq!(spdy(old, false), accepted("v4.channel.k8s.io"));
         assert_eq!(
             spdy(&format!("v5.channel.k8s.io,{old}"), false),
-            found("v5.channel.k8s.io")
+            accepted("v5.channel.k8s.io")
         );
-        assert_eq!(websocket("v4.channel.k8s.io", false), found("v4.channel.k8s.io"));
-        assert_eq!(spdy("portforward.k8s.io", true), found("portforward.k8s.io"));
-        assert_eq!(spdy("", false), found(""));
+        assert_eq!(
+            websocket("v4.channel.k8s.io", false),
+            accepted("v4.channel.k8s.io")
+        );
+        assert_eq!(spdy("portforward.k8s.io", true), accepted("portforward.k8s.io"));
+        assert_eq!(spdy("", false), accepted(""));
         assert!(Version::of("channel.k8s.io") < Version::of("v4.channel.k8s.io"));
     }
 
     #[test]
     fn other_requests_are_refused_with_the_reason() {
-        let refused = websocket("v5.channel.k8s.io", false).unwrap_err();
-        assert!(refused.contains("server accepts v4.channel.k8s.io"), "{refused}");
+        let error = websocket("v5.channel.k8s.io", false).unwrap_err();
+        assert!(error.contains("server accepts v4.channel.k8s.io"), "{error}");
         assert!(websocket("SPDY/3.1+portforward.k8s.io", true).is_err());
         assert!(
-            agreed(&[], false)
+            negotiated(&[], false)
                 .unwrap_err()
                 .contains("requires a connection upgrade")
         );

@@ -213,17 +213,21 @@ mod tests {
         };
         let command = Command::Exec(["sh", "-c", "echo \"a b\" &"].map(str::to_string).into());
         let exec = |uid| {
-            let (of, command) = (container(uid), command.clone());
+            let of = container(uid);
+            let command = command.clone();
             Request::Session(Session::Command { of, command, io })
         };
+
         let query = "input=1&output=1&error=1&tty=1&command=sh&command=-c&command=echo+%22a+b%22+%26";
         assert_eq!(parse(&format!("/exec/d/web/c?{query}")), Ok(exec(None)));
         assert_eq!(
             parse(&format!("/exec/d/web/u-1/c?{query}")),
             Ok(exec(Some("u-1")))
         );
+
         assert_eq!(parse("/exec/d/web/c?output=1").unwrap_err().0, 400);
         assert_eq!(parse("/exec/d/web/c?command=sh").unwrap_err().0, 400);
+
         let attach = parse("/attach/d/web/c?error=1").unwrap();
         assert_eq!(attach.verb(), "create");
         assert!(matches!(
@@ -246,21 +250,26 @@ mod tests {
         assert_eq!(parse("/healthz"), Ok(Request::Health));
         assert_eq!(parse("/pods/"), Ok(Request::Pods));
         assert_eq!(parse("/pods").unwrap().verb(), "get");
+
         for unknown in ["/", "/exec/d/web", "/containerLogs/d/web/u/c", "/run/d/web/c"] {
             assert_eq!(parse(unknown).unwrap_err().0, 404, "{unknown}");
         }
     }
 
-    #[test]
-    fn logs_begin_at_the_later_of_two_times() {
-        let options = |query: &str| match parse(&format!("/containerLogs/d/web/c?{query}")) {
+    fn parse_log_options(query: &str) -> Result<LogOptions, String> {
+        match parse(&format!("/containerLogs/d/web/c?{query}")) {
             Ok(Request::Logs(of, options)) => {
                 assert_eq!(of, container(None));
                 Ok(options)
             }
             other => Err(other.unwrap_err().1),
-        };
-        assert_eq!(options(""), Ok(LogOptions::default()));
+        }
+    }
+
+    #[test]
+    fn logs_begin_at_the_later_of_two_times() {
+        assert_eq!(parse_log_options(""), Ok(LogOptions::default()));
+
         let all = "follow=true&previous=true&timestamps=true&tailLines=0&limitBytes=10&sinceSeconds=60&sinceTime=2025-01-01T00%3A00%3A00Z";
         let expected = LogOptions {
             follow: true,
@@ -270,11 +279,15 @@ mod tests {
             tail_lines: Some(0),
             limit_bytes: Some(10),
         };
-        assert_eq!(options(all), Ok(expected));
+        assert_eq!(parse_log_options(all), Ok(expected));
         assert_eq!(
-            options("tailLines=-1"),
+            parse_log_options("tailLines=-1"),
             Err("tailLines must be a number".to_string())
         );
-        assert!(options("sinceTime=yesterday").unwrap_err().contains("RFC 3339"));
+        assert!(
+            parse_log_options("sinceTime=yesterday")
+                .unwrap_err()
+                .contains("RFC 3339")
+        );
     }
 }

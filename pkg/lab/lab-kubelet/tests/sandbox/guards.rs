@@ -23,26 +23,27 @@ pub(crate) const TESTS: &[Test] = &[
 
 fn writes_stay_in_the_container() {
     on_node(async |node| {
-        let places = [
+        let directories = [
             "/usr/bin", "/etc", "/tmp", "/var/lib", "/root", "/home", "/run", "/opt", "/",
         ];
         let script = format!(
             "for d in {}; do echo x >$d/svcnet-guard || echo $d; done",
-            places.join(" ")
+            directories.join(" ")
         );
         assert_eq!(node.output(&script).await, Vec::<String>::new());
-        for place in places {
-            assert!(!Path::new(place).join("svcnet-guard").exists(), "{place}");
+        for directory in directories {
+            assert!(!Path::new(directory).join("svcnet-guard").exists(), "{directory}");
         }
+
         let mut spec = node.shell(&format!(
             "for d in {}; do echo x >$d/svcnet-guard || echo $d; done",
-            places.join(" ")
+            directories.join(" ")
         ));
         spec.read_only_root = true;
         let (_, lines) = node.run(&spec).await;
         assert_eq!(
             lines.iter().filter(|line| line.starts_with("stdout")).count(),
-            places.len(),
+            directories.len(),
             "{lines:?}"
         );
     });
@@ -55,12 +56,14 @@ fn the_hosts_secrets_and_processes_are_not_visible() {
             .output(&format!("ls -A {secrets} 2>/dev/null | grep -v -e '^$' -e ':$'"))
             .await;
         assert_eq!(found, Vec::<String>::new());
+
         let programs = node.output("cat /proc/[0-9]*/comm").await;
         assert!(
             programs.iter().all(|name| name == "sh" || name == "cat"),
             "{programs:?}"
         );
         assert_eq!(node.output("wc -c </proc/keys").await, ["0"]);
+
         let devices = "fd full null ptmx pts random shm stderr stdin stdout tty urandom zero";
         assert_eq!(node.output("echo $(ls /dev)").await, [devices]);
         assert_eq!(
@@ -114,11 +117,13 @@ fn files_give_no_rights() {
             });
             spec
         };
+
         node.run(&with_volume("cp /usr/bin/id /data/id && chmod 4755 /data/id", 0))
             .await;
+
         let script = "/data/id -u; id -u; id -g; grep CapEff /proc/self/status; echo hi >/dev/stdout; [ -w /etc/hosts ] && echo writes";
         let (_, lines) = node.run(&with_volume(script, 65534)).await;
-        let wanted = ["65534", "65534", "65534", "CapEff:\t0000000000000000", "hi"];
-        assert_eq!(lines, wanted.map(|line| format!("stdout F {line}")));
+        let expected = ["65534", "65534", "65534", "CapEff:\t0000000000000000", "hi"];
+        assert_eq!(lines, expected.map(|line| format!("stdout F {line}")));
     });
 }

@@ -14,40 +14,47 @@ use svcnet_netlink::process;
 
 pub(crate) type Test = (&'static str, fn());
 
+fn is_selected(name: &str, filters: &[&str], is_exact: bool) -> bool {
+    if filters.is_empty() {
+        return true;
+    }
+
+    if is_exact {
+        filters.contains(&name)
+    } else {
+        filters.iter().any(|filter| name.contains(filter))
+    }
+}
+
 /// Understands the arguments of cargo and nextest that matter here.
 pub(crate) fn run(tests: &[Test], args: &[String]) -> ExitCode {
     if args.iter().any(|arg| arg == "--list") {
-        // None is ignored.
-        for (name, _) in tests
-            .iter()
-            .filter(|_| !args.iter().any(|arg| arg == "--ignored"))
-        {
-            println!("{name}: test");
+        // No test is ignored.
+        if !args.iter().any(|arg| arg == "--ignored") {
+            for (name, _) in tests {
+                println!("{name}: test");
+            }
         }
         return ExitCode::SUCCESS;
     }
+
     let filters: Vec<&str> = args
         .iter()
         .filter(|arg| !arg.starts_with("--"))
         .map(String::as_str)
         .collect();
     let is_exact = args.iter().any(|arg| arg == "--exact");
-    let is_chosen = |name: &str| {
-        let matches = |filter: &&str| {
-            if is_exact {
-                name == *filter
-            } else {
-                name.contains(*filter)
-            }
-        };
-        filters.is_empty() || filters.iter().any(matches)
-    };
+
     let mut all_pass = true;
-    for (name, test) in tests.iter().filter(|(name, _)| is_chosen(name)) {
-        let passes = run_alone(*test);
+    for (name, test) in tests
+        .iter()
+        .filter(|(name, _)| is_selected(name, &filters, is_exact))
+    {
+        let passes = run_isolated(*test);
         println!("{} {name}", if passes { "ok    " } else { "FAILED" });
         all_pass &= passes;
     }
+
     if all_pass {
         ExitCode::SUCCESS
     } else {
@@ -55,7 +62,7 @@ pub(crate) fn run(tests: &[Test], args: &[String]) -> ExitCode {
     }
 }
 
-fn run_alone(test: fn()) -> bool {
+fn run_isolated(test: fn()) -> bool {
     in_child(|| {
         unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).unwrap();
         // The first process of its namespace: all others end with it.
@@ -77,12 +84,14 @@ fn in_child(body: impl FnOnce() -> bool) -> bool {
     }
 }
 
+fn mount_filesystem(kind: &str, path: &str, flags: MsFlags) {
+    mount(None::<&str>, path, Some(kind), flags, None::<&str>).unwrap();
+}
+
 fn isolate() {
-    let mount =
-        |kind: &str, path: &str, flags| mount(None::<&str>, path, Some(kind), flags, None::<&str>).unwrap();
-    mount("", "/", MsFlags::MS_PRIVATE | MsFlags::MS_REC);
-    mount("proc", "/proc", MsFlags::empty());
+    mount_filesystem("", "/", MsFlags::MS_PRIVATE | MsFlags::MS_REC);
+    mount_filesystem("proc", "/proc", MsFlags::empty());
     // Names of network namespaces.
-    mount("tmpfs", "/run", MsFlags::empty());
+    mount_filesystem("tmpfs", "/run", MsFlags::empty());
     fs::create_dir("/run/netns").unwrap();
 }

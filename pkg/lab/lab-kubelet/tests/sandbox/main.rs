@@ -141,8 +141,8 @@ fn a_debug_container_sees_its_target() {
             name: "debug".to_string(),
             ..node.shell("sleep 1001 & cat /proc/1/comm")
         };
-        let refused = node.runtime.start_beside(&debug, "main").await.err().unwrap();
-        assert_eq!(refused.to_string(), "the target container main is not running");
+        let error = node.runtime.start_beside(&debug, "main").await.err().unwrap();
+        assert_eq!(error.to_string(), "the target container main is not running");
 
         let target = node.start(&node.spec(&["sleep", "1000"])).await;
         let container = node.runtime.start_beside(&debug, "main").await.unwrap();
@@ -154,6 +154,7 @@ fn a_debug_container_sees_its_target() {
         let processes = fs::read_dir("/proc").unwrap().flatten();
         let mut commands = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
         assert!(!commands.any(|command| command.ends_with(b"1001\0")));
+
         let waiting = ContainerSpec {
             command: ["sleep", "1002"].map(str::to_string).to_vec(),
             ..debug
@@ -173,7 +174,7 @@ fn exited(code: i32) -> Exit {
 }
 
 /// The control groups of svcnet on this host.
-fn control_groups() -> Vec<PathBuf> {
+fn list_cgroups() -> Vec<PathBuf> {
     fn add(directory: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             if entry.file_type().unwrap().is_dir() {
@@ -185,18 +186,16 @@ fn control_groups() -> Vec<PathBuf> {
             }
         }
     }
+
     let mut found = Vec::new();
     add(Path::new("/sys/fs/cgroup"), &mut found);
     found
 }
 
-fn groups_of(container: &dyn Container) -> usize {
+fn count_cgroups(container: &dyn Container) -> usize {
     let id = container.id();
     let name = format!("svcnet-{}", &id.strip_prefix("svcnet://").unwrap()[..16]);
-    control_groups()
-        .iter()
-        .filter(|path| path.ends_with(&name))
-        .count()
+    list_cgroups().iter().filter(|path| path.ends_with(&name)).count()
 }
 
 fn a_command_is_process_1_and_its_output_is_logged() {
@@ -213,22 +212,26 @@ fn a_command_is_process_1_and_its_output_is_logged() {
     });
 }
 
+fn image_file(path: &str, text: &str, executable: bool) -> ImageFile {
+    ImageFile {
+        path: path.into(),
+        content: text.into(),
+        executable,
+    }
+}
+
 fn files_of_the_image_lie_over_the_hosts_programs() {
     on_node(async |node| {
         let page = "/usr/share/svcnet-test/html/index.html";
         let mut spec = node.shell(&format!(
             "cat {page}; echo mine >{page}; cat {page}; /usr/bin/svcnet-test; cat /etc/svcnet"
         ));
-        let file = |path: &str, text: &str, executable| ImageFile {
-            path: path.into(),
-            content: text.into(),
-            executable,
-        };
         spec.files = vec![
-            file(page, "Welcome\n", false),
-            file("/bin/svcnet-test", "#!/bin/sh\necho runs\n", true),
-            file("/etc/svcnet", "configured\n", false),
+            image_file(page, "Welcome\n", false),
+            image_file("/bin/svcnet-test", "#!/bin/sh\necho runs\n", true),
+            image_file("/etc/svcnet", "configured\n", false),
         ];
+
         for _ in 0..2 {
             // What the first container wrote is gone.
             let (_, lines) = node.run(&spec).await;
@@ -246,16 +249,20 @@ fn files_of_the_image_lie_over_the_hosts_programs() {
     });
 }
 
+fn mount(from: &Path, to: &str, read_only: bool) -> Mount {
+    Mount {
+        from: from.to_path_buf(),
+        to: to.into(),
+        read_only,
+    }
+}
+
 fn volumes_are_mounted() {
     on_node(async |node| {
         let volume = node.directory.path().join("volume");
         fs::create_dir(&volume).unwrap();
         fs::write(volume.join("file"), "text\n").unwrap();
-        let mount = |from: &Path, to: &str, read_only| Mount {
-            from: from.to_path_buf(),
-            to: to.into(),
-            read_only,
-        };
+
         let script = "cat /data/file /etc/one; echo new >/data/new; echo no >/config/new || echo refused";
         let mut spec = node.shell(script);
         spec.mounts = vec![
@@ -263,6 +270,7 @@ fn volumes_are_mounted() {
             mount(&volume, "/config", true),
             mount(&volume.join("file"), "/etc/one", true),
         ];
+
         let (_, lines) = node.run(&spec).await;
         let output: Vec<&str> = lines
             .iter()
@@ -283,7 +291,7 @@ fn volumes_are_mounted() {
 
 fn a_program_that_does_not_exist_is_an_error() {
     on_node(async |node| {
-        for (program, wanted) in [
+        for (program, expected) in [
             (
                 "svcnet-nothing",
                 r#"exec: "svcnet-nothing": executable file not found in $PATH"#,
@@ -295,7 +303,7 @@ fn a_program_that_does_not_exist_is_an_error() {
             ("/etc/hosts", r#"exec: "/etc/hosts": permission denied"#),
         ] {
             let error = node.runtime.start(&node.spec(&[program])).await.err().unwrap();
-            assert_eq!(error.to_string(), wanted);
+            assert_eq!(error.to_string(), expected);
         }
         assert!(node.runtime.running().await.unwrap().is_empty());
     });
@@ -306,9 +314,9 @@ fn limits_hold() {
         let mut spec = node.shell("head -c 200m /dev/zero | tail -c 200m | wc -c; sleep 0.1; exit 9");
         spec.limits.memory = Some(32 << 20);
         let container = node.start(&spec).await;
-        assert!(groups_of(&*container) > 0);
+        assert!(count_cgroups(&*container) > 0);
         assert!(container.wait().await.out_of_memory);
-        assert_eq!(groups_of(&*container), 0);
+        assert_eq!(count_cgroups(&*container), 0);
 
         let mut spec = node.shell("for i in 1 2 3 4 5 6 7 8; do sleep 60 & done; exit 0");
         spec.limits = Limits {
@@ -324,11 +332,13 @@ fn containers_outlive_the_agent() {
     on_node(async |node| {
         let spec = node.shell("while [ ! -e /tmp/end ]; do sleep 0.02; done; echo bye; exit 4");
         let before = node.start(&spec).await;
+
         // As another process of the agent would do.
         let next = SandboxRuntime::new(node.directory.path().join("containers"), [SUPERVISOR.into()]);
         let mut found = next.running().await.unwrap();
         let (found_spec, container) = found.pop().unwrap();
         assert_eq!((found_spec, container.id()), (spec.clone(), before.id()));
+
         let touch = ["touch".to_string(), "/tmp/end".to_string()];
         let session = container.exec(&touch, Default::default()).await.unwrap();
         assert_eq!(session.exit.await, exited(0));
@@ -339,7 +349,7 @@ fn containers_outlive_the_agent() {
                 .ends_with(" stdout F bye\n")
         );
 
-        // An ended one is still known, until its pod is removed.
+        // An exited container is still listed until its pod is removed.
         let found = next.running().await.unwrap();
         assert_eq!(found[0].1.wait().await, exited(4));
         next.remove_pod("pod").await.unwrap();
@@ -370,14 +380,17 @@ fn nothing_remains_of_a_killed_supervisor() {
         let container = node
             .start(&node.spec(&["setpriv", "--reuid=65534", "--clear-groups", "sleep", "300"]))
             .await;
+
         for pid in supervisors() {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
         }
         assert_eq!(container.wait().await, exited(137));
-        assert_eq!(groups_of(&*container), 0);
-        let left = fs::read_dir("/proc").unwrap().flatten();
-        let mut left = left.map(|entry| fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default());
-        assert!(!left.any(|line| line.starts_with("sleep")));
+        assert_eq!(count_cgroups(&*container), 0);
+
+        let processes = fs::read_dir("/proc").unwrap().flatten();
+        let mut processes =
+            processes.map(|entry| fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default());
+        assert!(!processes.any(|line| line.starts_with("sleep")));
         node.runtime.remove_pod("pod").await.unwrap();
     });
 }
@@ -390,6 +403,7 @@ fn signals_reach_the_first_process() {
         while !fs::read_to_string(node.log()).unwrap().contains("up") {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
+
         container.signal(Signal::SIGTERM).await.unwrap();
         assert_eq!(container.wait().await, exited(5));
         assert!(container.signal(Signal::SIGTERM).await.is_err());

@@ -23,7 +23,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("attach_to_a_terminal", attach_to_a_terminal),
 ];
 
-const ALL: Io = Io {
+const ALL_STREAMS: Io = Io {
     stdin: true,
     stdout: true,
     stderr: true,
@@ -68,7 +68,7 @@ async fn expect(session: &mut Session, text: &str) {
     }
 }
 
-async fn rest(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
+async fn read_to_end(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
     text
@@ -80,23 +80,33 @@ fn exec_has_three_streams_and_an_exit_code() {
         let mut session = exec(
             &*container,
             "wc -c; echo $HOSTNAME; echo problem >&2; exit 7",
-            ALL,
+            ALL_STREAMS,
         )
         .await;
+
         write(&mut session, "12345").await;
         session.stdin.as_mut().unwrap().shutdown().await.unwrap();
-        assert_eq!(rest(session.stdout.as_mut().unwrap()).await, "5\nweb-1\n");
-        assert_eq!(rest(session.stderr.as_mut().unwrap()).await, "problem\n");
+        assert_eq!(read_to_end(session.stdout.as_mut().unwrap()).await, "5\nweb-1\n");
+        assert_eq!(read_to_end(session.stderr.as_mut().unwrap()).await, "problem\n");
         assert_eq!(session.exit.await, exited(7));
 
-        let error = container.exec(&["nothing".to_string()], ALL).await.err().unwrap();
+        let error = container
+            .exec(&["nothing".to_string()], ALL_STREAMS)
+            .await
+            .err()
+            .unwrap();
         assert_eq!(
             error.to_string(),
             r#"exec: "nothing": executable file not found in $PATH"#
         );
+
         container.signal(nix::sys::signal::Signal::SIGKILL).await.unwrap();
         container.wait().await;
-        let error = container.exec(&["true".to_string()], ALL).await.err().unwrap();
+        let error = container
+            .exec(&["true".to_string()], ALL_STREAMS)
+            .await
+            .err()
+            .unwrap();
         assert_eq!(error.to_string(), "the container has exited");
     });
 }
@@ -111,6 +121,7 @@ fn exec_with_a_terminal() {
         )
         .await;
         expect(&mut session, "/dev/pts/0\r\nxterm\r\n").await;
+
         let size = TerminalSize {
             width: 132,
             height: 50,
@@ -120,18 +131,20 @@ fn exec_with_a_terminal() {
         for _ in 0..2 {
             session.resize.as_ref().unwrap().send(size).await.unwrap();
         }
+
         write(&mut session, "\n").await;
         expect(&mut session, "50 132").await;
+
         // A shell that gets the signal just before it starts `sleep` waits for that to end.
         let exit = loop {
             write(&mut session, "\x03").await;
-            let ending = tokio::time::timeout(std::time::Duration::from_secs(5), &mut session.exit);
-            if let Ok(exit) = ending.await {
+            let wait = tokio::time::timeout(std::time::Duration::from_secs(5), &mut session.exit);
+            if let Ok(exit) = wait.await {
                 break exit;
             }
         };
         assert_eq!(exit, exited(130));
-        assert!(rest(session.stdout.as_mut().unwrap()).await.contains("^C"));
+        assert!(read_to_end(session.stdout.as_mut().unwrap()).await.contains("^C"));
     });
 }
 
@@ -141,8 +154,9 @@ fn a_program_hangs_up_with_its_client() {
             .start(&node.shell("while [ ! -e /tmp/gone ]; do sleep 0.02; done"))
             .await;
         let script = "trap 'echo >/tmp/gone; exit' HUP; echo up; while :; do sleep 0.02; done";
-        let mut session = exec(&*container, script, ALL).await;
+        let mut session = exec(&*container, script, ALL_STREAMS).await;
         expect(&mut session, "up").await;
+
         drop(session);
         assert_eq!(container.wait().await, exited(0));
     });
@@ -151,13 +165,16 @@ fn a_program_hangs_up_with_its_client() {
 fn attach_connects_to_the_first_process() {
     on_node(async |node| {
         let mut spec = node.shell("cat; echo end >&2");
-        (spec.stdin, spec.stdin_once) = (true, true);
+        spec.stdin = true;
+        spec.stdin_once = true;
         let container = node.start(&spec).await;
-        let mut session = container.attach(ALL).await.unwrap();
+
+        let mut session = container.attach(ALL_STREAMS).await.unwrap();
         write(&mut session, "one\n").await;
         expect(&mut session, "one\n").await;
+
         session.stdin.as_mut().unwrap().shutdown().await.unwrap();
-        assert_eq!(rest(session.stderr.as_mut().unwrap()).await, "end\n");
+        assert_eq!(read_to_end(session.stderr.as_mut().unwrap()).await, "end\n");
         assert_eq!(session.exit.await, exited(0));
     });
 }
@@ -165,14 +182,17 @@ fn attach_connects_to_the_first_process() {
 fn attach_to_a_terminal() {
     on_node(async |node| {
         let mut spec = node.spec(&["sh"]);
-        (spec.stdin, spec.terminal) = (true, true);
+        spec.stdin = true;
+        spec.terminal = true;
         let container = node.start(&spec).await;
-        // A client that goes leaves the shell running.
+
+        // A client that disconnects leaves the shell running.
         for _ in 0..2 {
             let mut session = container.attach(TERMINAL).await.unwrap();
             write(&mut session, "echo $((40 + 2))\n").await;
             expect(&mut session, "42\r\n").await;
         }
+
         let mut session = container.attach(TERMINAL).await.unwrap();
         write(&mut session, "exit 6\n").await;
         assert_eq!(session.exit.await, exited(6));

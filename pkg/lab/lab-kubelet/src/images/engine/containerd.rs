@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{Engine, ImageConfig, Stored};
+use super::{Engine, ImageConfig, StoredImage};
 use crate::images::reference::Reference;
 
 /// Mirrors and certificates of registries. Unlike containerd's CRI service, `ctr` reads them only with a
@@ -53,7 +53,7 @@ struct Configuration {
     config: ImageConfig,
 }
 
-pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<Stored>> {
+pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<StoredImage>> {
     let table = engine.run(["images", "list", &format!("name=={:?}", name.qualified())])?;
     // REF TYPE DIGEST …
     let row = table.lines().nth(1);
@@ -66,7 +66,7 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
         if let Some(Descriptor { digest, .. }) = manifest.config {
             let Configuration { config } = content(engine, &digest)?;
             let id = digest.trim_start_matches("sha256:").to_string();
-            return Ok(Some(Stored { id, config }));
+            return Ok(Some(StoredImage { id, config }));
         }
 
         match manifest

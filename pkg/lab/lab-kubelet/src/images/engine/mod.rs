@@ -67,7 +67,7 @@ pub enum PullError {
 }
 
 /// An image in an engine's storage.
-struct Stored {
+struct StoredImage {
     /// 64 hexadecimal digits.
     id: String,
     config: ImageConfig,
@@ -169,20 +169,20 @@ impl Engine {
         Ok(RealImage::new(self.kind(), stored, root)?)
     }
 
-    fn find(&self, name: &Reference) -> anyhow::Result<Option<Stored>> {
+    fn find(&self, name: &Reference) -> anyhow::Result<Option<StoredImage>> {
         let found = match self.kind() {
             EngineKind::Podman => podman::find(self, name),
             EngineKind::Containerd => containerd::find(self, name),
         }?;
 
-        if let Some(Stored { id, .. }) = &found {
+        if let Some(StoredImage { id, .. }) = &found {
             let is_digest = id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
             ensure!(is_digest, "{} reports the image ID {id:?}", self.kind());
         }
         Ok(found)
     }
 
-    fn pull(&self, name: &Reference, record: &mut File) -> Result<Stored, PullError> {
+    fn pull(&self, name: &Reference, record: &mut File) -> Result<StoredImage, PullError> {
         let mut failure = String::new();
         _ = record.read_to_string(&mut failure);
         let is_recent = record

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use super::{Engine, ImageConfig, Stored};
+use super::{Engine, ImageConfig, StoredImage};
 use crate::images::reference::Reference;
 
 #[derive(Deserialize)]
@@ -18,7 +18,7 @@ struct InspectedImage {
 }
 
 /// Looks up an image by its short name, under which podman also finds the result of `podman build -t NAME`.
-pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<Stored>> {
+pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<StoredImage>> {
     let text = match engine.run(["image", "inspect", "--", &name.to_string()]) {
         Ok(text) => text,
         // The exit code is 125 for all errors. The message is `ErrImageUnknown` of containers/storage.
@@ -28,7 +28,7 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
 
     let found: Vec<InspectedImage> =
         serde_json::from_str(&text).context("parse the output of podman image inspect")?;
-    Ok(found.into_iter().next().map(|found| Stored {
+    Ok(found.into_iter().next().map(|found| StoredImage {
         id: found.id,
         config: found.config,
     }))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use super::{EngineKind, Stored};
+use super::{EngineKind, StoredImage};
 use crate::confined_path::ConfinedPath;
 use crate::container::User;
 use crate::images::{ImageProgram, ImageRequest};
@@ -37,7 +37,7 @@ pub struct RealImage {
 }
 
 impl RealImage {
-    pub(super) fn new(engine: EngineKind, stored: Stored, root: PathBuf) -> anyhow::Result<Self> {
+    pub(super) fn new(engine: EngineKind, stored: StoredImage, root: PathBuf) -> anyhow::Result<Self> {
         let users = read(&root, "etc/passwd").unwrap_or_default();
         let groups = read(&root, "etc/group").unwrap_or_default();
 

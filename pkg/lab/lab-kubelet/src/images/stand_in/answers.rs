@@ -9,16 +9,16 @@ use super::event_loop::Peer;
 use super::http::{Handler, Request, Response};
 
 const NAME: &str = "svcnet stand-in";
-const PLAIN: &str = "text/plain; charset=utf-8";
+const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 
 /// Responds to every request with the same text, so that probes of any path succeed.
-pub(super) struct Answer {
+pub(super) struct TextHandler {
     text: String,
     /// Whether to substitute `{method}` and similar placeholders.
     is_template: bool,
 }
 
-impl Answer {
+impl TextHandler {
     pub(super) fn template(text: &str) -> Self {
         Self {
             text: text.to_string(),
@@ -52,18 +52,18 @@ impl Answer {
     }
 }
 
-impl Handler for Answer {
+impl Handler for TextHandler {
     fn name(&self) -> &str {
         NAME
     }
 
-    fn answer(&mut self, request: &Request<'_>) -> Response {
+    fn handle(&mut self, request: &Request<'_>) -> Response {
         let text = if self.is_template {
             render_template(&self.text, request)
         } else {
             self.text.clone()
         };
-        Response::text(StatusCode::OK, PLAIN, text)
+        Response::text(StatusCode::OK, TEXT_PLAIN, text)
     }
 }
 
@@ -176,7 +176,7 @@ impl Handler for Agnhost {
         NAME
     }
 
-    fn answer(&mut self, request: &Request<'_>) -> Response {
+    fn handle(&mut self, request: &Request<'_>) -> Response {
         let text = match request.path() {
             "/" => format!("NOW: {}\n", Timestamp::now()),
             "/hostname" | "/hostName" => self.hostname.clone(),
@@ -189,11 +189,11 @@ impl Handler for Agnhost {
                     "{path}: the lab's agnhost only supports /, /hostname, /clientip, /echo, /header and \
                      /healthz\n"
                 );
-                return Response::text(StatusCode::NOT_FOUND, PLAIN, text);
+                return Response::text(StatusCode::NOT_FOUND, TEXT_PLAIN, text);
             }
         };
 
-        Response::text(StatusCode::OK, PLAIN, text)
+        Response::text(StatusCode::OK, TEXT_PLAIN, text)
     }
 
     fn datagram(&mut self, input: &[u8], peer: &Peer) -> Vec<u8> {

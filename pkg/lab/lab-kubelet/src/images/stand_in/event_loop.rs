@@ -308,6 +308,7 @@ impl Connection {
             } else {
                 protocol.next(&self.input, &self.peer)
             };
+
             match next {
                 Next::Reply(reply) => {
                     self.input.drain(..reply.read.min(self.input.len()));
@@ -379,7 +380,7 @@ impl Connection {
 mod tests {
     use std::net::{TcpStream, UdpSocket};
 
-    use super::super::answers::{Agnhost, Answer};
+    use super::super::answers::{Agnhost, TextHandler};
     use super::super::http::{Handler, Http};
     use super::super::threaded::AnyProtocol;
     use super::*;
@@ -389,36 +390,37 @@ mod tests {
         start_protocol(Http(handler))
     }
 
+    fn on_loopback(address: io::Result<SocketAddr>) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, address.unwrap().port()))
+    }
+
     fn start_protocol(mut protocol: impl Protocol + Send + 'static) -> (SocketAddr, SocketAddr) {
         let sockets = Sockets::listen(&[0], &[0]).unwrap();
-        let local = |address: io::Result<SocketAddr>| {
-            SocketAddr::from((Ipv4Addr::LOCALHOST, address.unwrap().port()))
-        };
         let addresses = (
-            local(sockets.tcp[0].local_addr()),
-            local(sockets.udp[0].local_addr()),
+            on_loopback(sockets.tcp[0].local_addr()),
+            on_loopback(sockets.udp[0].local_addr()),
         );
         std::thread::spawn(move || run(sockets, &mut protocol).unwrap());
         addresses
     }
 
-    fn exchange(stream: &mut TcpStream, question: &str, end: &str) -> String {
-        stream.write_all(question.as_bytes()).unwrap();
-        let mut answer = String::new();
+    fn exchange(stream: &mut TcpStream, request: &str, end: &str) -> String {
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut response = String::new();
         let mut chunk = [0; 4096];
-        while !answer.contains(end) {
+        while !response.contains(end) {
             let length = stream.read(&mut chunk).unwrap();
-            assert_ne!(length, 0, "{question}: {answer}");
-            answer += std::str::from_utf8(&chunk[..length]).unwrap();
+            assert_ne!(length, 0, "{request}: {response}");
+            response += std::str::from_utf8(&chunk[..length]).unwrap();
         }
-        answer
+        response
     }
 
     #[test]
     fn one_connection_carries_many_requests() {
-        let (address, _) = start(Answer::template("{method} {uri} {body}."));
+        let (address, _) = start(TextHandler::template("{method} {uri} {body}."));
         let mut stream = TcpStream::connect(address).unwrap();
-        for (question, answer) in [
+        for (request, response) in [
             ("GET /a HTTP/1.1\r\n\r\n", "GET /a -no body in request-."),
             // Two at once.
             (
@@ -440,7 +442,7 @@ mod tests {
                 "Connection: close\r\n",
             ),
         ] {
-            exchange(&mut stream, question, answer);
+            exchange(&mut stream, request, response);
         }
         let mut rest = String::new();
         stream.read_to_string(&mut rest).unwrap();
@@ -450,7 +452,7 @@ mod tests {
 
     #[test]
     fn idle_connections_make_room_for_new_ones() {
-        let (address, _) = start(Answer::text("hi"));
+        let (address, _) = start(TextHandler::text("hi"));
         let mut streams: Vec<TcpStream> = (0..CONNECTIONS_MAX + 5)
             .map(|_| TcpStream::connect(address).unwrap())
             .collect();
@@ -464,9 +466,9 @@ mod tests {
         let (_, address) = start(Agnhost::new());
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.send_to(b"echo hi", address).unwrap();
-        let mut answer = [0; 10];
-        let length = client.recv(&mut answer).unwrap();
-        assert_eq!(&answer[..length], b"hi");
+        let mut response = [0; 10];
+        let length = client.recv(&mut response).unwrap();
+        assert_eq!(&response[..length], b"hi");
     }
 
     #[tokio::test]

@@ -40,7 +40,7 @@ pub(super) enum Body {
 pub(super) trait Handler {
     /// The value of the `Server` header.
     fn name(&self) -> &str;
-    fn answer(&mut self, request: &Request<'_>) -> Response;
+    fn handle(&mut self, request: &Request<'_>) -> Response;
     fn datagram(&mut self, _input: &[u8], _peer: &Peer) -> Vec<u8> {
         Vec::new()
     }
@@ -112,7 +112,7 @@ enum Content<'a> {
     /// The body, and its length as it was sent.
     Complete(Cow<'a, [u8]>, usize),
     Incomplete,
-    Refused(StatusCode),
+    Rejected(StatusCode),
 }
 
 impl<H: Handler> Protocol for Http<H> {
@@ -123,9 +123,9 @@ impl<H: Handler> Protocol for Http<H> {
             Ok(Status::Complete(length)) => length,
             Ok(Status::Partial) if input.len() < HEAD_MAX => return Next::Incomplete,
             Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => {
-                return self.refuse(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, peer);
+                return self.reject(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, peer);
             }
-            Err(_) => return self.refuse(StatusCode::BAD_REQUEST, peer),
+            Err(_) => return self.reject(StatusCode::BAD_REQUEST, peer),
         };
 
         let method = head.method.unwrap_or_default();
@@ -137,7 +137,7 @@ impl<H: Handler> Protocol for Http<H> {
                 return Next::Interim(b"HTTP/1.1 100 Continue\r\n\r\n");
             }
             Content::Incomplete => return Next::Incomplete,
-            Content::Refused(status) => return self.refuse(status, peer),
+            Content::Rejected(status) => return self.reject(status, peer),
         };
 
         let connection = header(headers, "Connection").to_ascii_lowercase();
@@ -157,7 +157,7 @@ impl<H: Handler> Protocol for Http<H> {
             body,
             peer,
         };
-        let response = self.0.answer(&request);
+        let response = self.0.handle(&request);
         self.reply(response, &exchange, peer)
     }
 
@@ -172,7 +172,7 @@ impl<H: Handler> Protocol for Http<H> {
 
 impl<H: Handler> Http<H> {
     /// Responds to a malformed request. The input after it cannot be parsed either.
-    fn refuse(&self, status: StatusCode, peer: &Peer) -> Next {
+    fn reject(&self, status: StatusCode, peer: &Peer) -> Next {
         let exchange = Exchange {
             line: String::new(),
             headers: &[],
@@ -263,15 +263,15 @@ fn content<'a>(headers: &[Header<'_>], rest: &'a [u8]) -> Content<'a> {
     if coding.eq_ignore_ascii_case("chunked") {
         return chunked(rest);
     } else if !coding.is_empty() {
-        return Content::Refused(StatusCode::NOT_IMPLEMENTED);
+        return Content::Rejected(StatusCode::NOT_IMPLEMENTED);
     }
 
     let length = match &*header(headers, "Content-Length") {
         "" => 0,
         text => match text.parse::<usize>() {
-            Ok(length) if length > BODY_MAX => return Content::Refused(StatusCode::PAYLOAD_TOO_LARGE),
+            Ok(length) if length > BODY_MAX => return Content::Rejected(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(length) => length,
-            Err(_) => return Content::Refused(StatusCode::BAD_REQUEST),
+            Err(_) => return Content::Rejected(StatusCode::BAD_REQUEST),
         },
     };
 
@@ -288,12 +288,12 @@ fn chunked(input: &[u8]) -> Content<'static> {
         let (size_line, size) = match httparse::parse_chunk_size(&input[read..]) {
             Ok(Status::Complete(found)) => found,
             Ok(Status::Partial) => return Content::Incomplete,
-            Err(_) => return Content::Refused(StatusCode::BAD_REQUEST),
+            Err(_) => return Content::Rejected(StatusCode::BAD_REQUEST),
         };
 
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         if size > BODY_MAX - body.len() {
-            return Content::Refused(StatusCode::PAYLOAD_TOO_LARGE);
+            return Content::Rejected(StatusCode::PAYLOAD_TOO_LARGE);
         }
 
         let begin = read + size_line;
@@ -305,7 +305,7 @@ fn chunked(input: &[u8]) -> Content<'static> {
             }
             return match rest.windows(4).position(|end| end == b"\r\n\r\n") {
                 Some(end) => Content::Complete(body.into(), begin + end + 4),
-                None if rest.len() > HEAD_MAX => Content::Refused(StatusCode::BAD_REQUEST),
+                None if rest.len() > HEAD_MAX => Content::Rejected(StatusCode::BAD_REQUEST),
                 None => Content::Incomplete,
             };
         }

@@ -28,7 +28,7 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use self::answers::{Agnhost, Answer};
+use self::answers::{Agnhost, TextHandler};
 use self::event_loop::Sockets;
 use self::http::Http;
 use self::redis::Redis;
@@ -61,7 +61,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
             );
             serve(&[80], &[], site)
         }
-        "answer" => answer(arguments),
+        "answer" => serve_template(arguments),
         "http-echo" => {
             let text = flags
                 .last("text")
@@ -69,7 +69,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
                 .or_else(|| std::env::var("ECHO_TEXT").ok())
                 .filter(|text| !text.is_empty())
                 .context("-text is missing, and the variable ECHO_TEXT is empty")?;
-            serve(&flags.ports("listen", &[5678])?, &[], Answer::text(&text))
+            serve(&flags.ports("listen", &[5678])?, &[], TextHandler::text(&text))
         }
         "whoami" => {
             let port = std::env::var("WHOAMI_PORT_NUMBER")
@@ -82,7 +82,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
             serve(
                 &flags.ports("port", &[port.unwrap_or(80)])?,
                 &[],
-                Answer::whoami(name.as_deref()),
+                TextHandler::whoami(name.as_deref()),
             )
         }
         "agnhost" => agnhost(&flags),
@@ -125,7 +125,7 @@ fn serve(tcp: &[u16], udp: &[u16], handler: impl http::Handler) -> anyhow::Resul
 }
 
 /// Arguments after `--` are those of the container, for the program that this one replaces.
-fn answer(arguments: &[String]) -> anyhow::Result<()> {
+fn serve_template(arguments: &[String]) -> anyhow::Result<()> {
     let flags = Flags(arguments.split(|word| word == "--").next().unwrap_or_default());
     let mut sockets = Sockets::listen(&flags.ports("port", &[])?, &[])?;
 
@@ -141,7 +141,7 @@ fn answer(arguments: &[String]) -> anyhow::Result<()> {
 
 /// Sleeps until a signal arrives.
 fn wait() -> anyhow::Result<()> {
-    serve(&[], &[], Answer::text(""))
+    serve(&[], &[], TextHandler::text(""))
 }
 
 const NGINX_CONFIG: &str = "/etc/nginx/nginx.conf";
@@ -188,9 +188,9 @@ fn agnhost(flags: &Flags<'_>) -> anyhow::Result<()> {
         Some("serve-hostname") => serve(
             &flags.ports("port", &[9376])?,
             &[],
-            Answer::text(&answers::hostname()),
+            TextHandler::text(&answers::hostname()),
         ),
-        Some("test-webserver") => serve(&flags.ports("port", &[80])?, &[], Answer::text("")),
+        Some("test-webserver") => serve(&flags.ports("port", &[80])?, &[], TextHandler::text("")),
         Some("pause") | None => wait(),
         Some(other) => {
             bail!("agnhost {other}: the lab only supports netexec, serve-hostname, test-webserver and pause")

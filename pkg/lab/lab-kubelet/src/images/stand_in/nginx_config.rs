@@ -44,7 +44,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
     let main = directives(path, 0)?;
 
     let mut servers = Vec::new();
-    for http in named(&main, "http") {
+    for http in find_directives(&main, "http") {
         let defaults = Rules {
             root: "/etc/nginx/html".into(),
             index: vec!["index.html".to_string()],
@@ -56,14 +56,15 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
             ..rules(http.inner(), &defaults)
         };
         servers.extend(
-            named(http.inner(), "server").filter_map(|directive| server(directive.inner(), &inherited)),
+            find_directives(http.inner(), "server")
+                .filter_map(|directive| server(directive.inner(), &inherited)),
         );
     }
 
     Ok(servers)
 }
 
-fn named<'a>(block: &'a [Directive], name: &'static str) -> impl Iterator<Item = &'a Directive> {
+fn find_directives<'a>(block: &'a [Directive], name: &'static str) -> impl Iterator<Item = &'a Directive> {
     block.iter().filter(move |directive| directive.name() == name)
 }
 
@@ -86,12 +87,12 @@ fn location(directive: &Directive, inherited: &Rules) -> Option<Location> {
 
 fn server(block: &[Directive], inherited: &Rules) -> Option<Server> {
     let rules = rules(block, inherited);
-    let locations = named(block, "location")
+    let locations = find_directives(block, "location")
         .filter_map(|directive| location(directive, &rules))
         .collect();
 
     let mut ports = Vec::new();
-    for listen in named(block, "listen") {
+    for listen in find_directives(block, "listen") {
         let address = listen.args().first().map_or("", String::as_str);
         if listen.args().iter().any(|arg| arg == "ssl" || arg == "quic") {
             eprintln!(
@@ -105,7 +106,7 @@ fn server(block: &[Directive], inherited: &Rules) -> Option<Server> {
         ports.push(port.parse().unwrap_or(80));
     }
 
-    if named(block, "listen").next().is_none() {
+    if find_directives(block, "listen").next().is_none() {
         ports.push(80);
     }
     if ports.is_empty() {
@@ -114,7 +115,7 @@ fn server(block: &[Directive], inherited: &Rules) -> Option<Server> {
 
     Some(Server {
         ports,
-        names: named(block, "server_name")
+        names: find_directives(block, "server_name")
             .flat_map(|directive| directive.args().to_vec())
             .collect(),
         locations,

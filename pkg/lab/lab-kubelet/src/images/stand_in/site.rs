@@ -254,7 +254,7 @@ impl Handler for Site {
         self.name
     }
 
-    fn answer(&mut self, request: &Request<'_>) -> Response {
+    fn handle(&mut self, request: &Request<'_>) -> Response {
         let Some(server) = self.server(request.peer.server.port(), &request.header("Host")) else {
             return self.page(StatusCode::NOT_FOUND);
         };
@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     /// The answer to a request, with its file.
-    fn ask(site: &mut Http<Site>, request: &str) -> String {
+    fn exchange(site: &mut Http<Site>, request: &str) -> String {
         let peer = Peer {
             client: "10.244.1.2:5000".parse().unwrap(),
             server: "10.244.2.3:80".parse().unwrap(),
@@ -389,7 +389,7 @@ mod tests {
     }
 
     fn get(site: &mut Http<Site>, path: &str) -> String {
-        ask(site, &format!("GET {path} HTTP/1.1\r\nHost: shop.test\r\n\r\n"))
+        exchange(site, &format!("GET {path} HTTP/1.1\r\nHost: shop.test\r\n\r\n"))
     }
 
     #[test]
@@ -400,27 +400,29 @@ mod tests {
         assert!(
             get(&mut site, "/").starts_with("HTTP/1.1 403 Forbidden\r\nServer: nginx (svcnet stand-in)\r\n")
         );
+
         fs::write(dir.path().join("index.html"), "hi").unwrap();
-        let answer = get(&mut site, "/?a=1");
+        let response = get(&mut site, "/?a=1");
         assert!(
-            answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("Connection: keep-alive\r\n\r\nhi"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 200 OK\r\n")
+                && response.ends_with("Connection: keep-alive\r\n\r\nhi"),
+            "{response}"
         );
         assert!(
-            answer.contains("Content-Type: text/html\r\nContent-Length: 2\r\n"),
-            "{answer}"
+            response.contains("Content-Type: text/html\r\nContent-Length: 2\r\n"),
+            "{response}"
         );
 
-        let tag = answer
+        let tag = response
             .lines()
             .find_map(|line| line.strip_prefix("ETag: "))
             .unwrap();
-        let again = ask(
+        let revalidation = exchange(
             &mut site,
             &format!("GET / HTTP/1.1\r\nIf-None-Match: {tag}\r\n\r\n"),
         );
-        assert!(again.starts_with("HTTP/1.1 304"), "{again}");
-        assert!(ask(&mut site, "HEAD / HTTP/1.1\r\n\r\n").ends_with("\r\n\r\n"));
+        assert!(revalidation.starts_with("HTTP/1.1 304"), "{revalidation}");
+        assert!(exchange(&mut site, "HEAD / HTTP/1.1\r\n\r\n").ends_with("\r\n\r\n"));
 
         fs::create_dir(dir.path().join("a b")).unwrap();
         fs::write(dir.path().join("a b/c.css"), "c").unwrap();
@@ -433,11 +435,11 @@ mod tests {
             ("/%2e%2e/index.html", "400 Bad Request"),
             ("/no", "<h1>404 Not Found</h1>"),
         ] {
-            let answer = get(&mut site, path);
-            assert!(answer.contains(found), "{path}: {answer}");
+            let response = get(&mut site, path);
+            assert!(response.contains(found), "{path}: {response}");
         }
         assert!(
-            ask(&mut site, "POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nab")
+            exchange(&mut site, "POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nab")
                 .contains("405 Method Not Allowed")
         );
     }
@@ -462,8 +464,8 @@ mod tests {
             ("/old/x", "Location: /new\r\n"),
             ("/api/x", "does not support `proxy_pass`"),
         ] {
-            let answer = get(&mut site, path);
-            assert!(answer.contains(found), "{path}: {answer}");
+            let response = get(&mut site, path);
+            assert!(response.contains(found), "{path}: {response}");
         }
     }
 }

@@ -20,7 +20,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::crypto::ring::default_provider;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use super::answers::{Answer, hostname};
+use super::answers::{TextHandler, hostname};
 use super::event_loop::{Next, Peer, Protocol};
 use super::http::Http;
 
@@ -37,7 +37,7 @@ const SERVING: &[u8] = &[0, 0, 0, 0, 2, 0x08, 1];
 
 /// Responds to HTTP and HTTPS with a template, and to gRPC health checks with `SERVING`.
 pub(super) struct AnyProtocol {
-    plain: Http<Answer>,
+    plain: Http<TextHandler>,
     /// Each thread holds a reference, so the reference count is the number of threads.
     shared: Arc<Shared>,
 }
@@ -51,7 +51,7 @@ struct Shared {
 impl AnyProtocol {
     pub(super) fn new(template: &str) -> Self {
         Self {
-            plain: Http(Answer::template(template)),
+            plain: Http(TextHandler::template(template)),
             shared: Arc::new(Shared {
                 template: template.to_string(),
                 tls: OnceLock::new(),
@@ -120,7 +120,7 @@ fn serve_tls(stream: TcpStream, mut hello: &[u8], peer: &Peer, shared: &Shared) 
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     let mut stream = StreamOwned::new(connection, stream);
 
-    let mut http = Http(Answer::template(&shared.template));
+    let mut http = Http(TextHandler::template(&shared.template));
     let mut input = Vec::new();
     let mut chunk = [0; 8 << 10];
     while input.len() <= INPUT_MAX {

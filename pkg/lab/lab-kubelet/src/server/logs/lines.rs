@@ -133,10 +133,15 @@ mod tests {
                        2026-01-01T00:00:03Z stdout F \n\
                        2026-01-01T00:00:04Z stdout P $ ";
 
+    fn entries() -> impl Iterator<Item = Entry<'static>> {
+        LOG.split('\n').filter_map(|entry| Entry::parse(entry.as_bytes()))
+    }
+
     fn select(options: &LogOptions) -> String {
-        let entries = || LOG.split('\n').filter_map(|entry| Entry::parse(entry.as_bytes()));
         let lines = entries().filter(Entry::ends_line).count() as u64;
-        let (mut selection, mut output) = (Selection::new(options, lines), Vec::new());
+
+        let mut selection = Selection::new(options, lines);
+        let mut output = Vec::new();
         for entry in entries() {
             if !selection.is_complete() {
                 selection.add(&entry, &mut output);
@@ -150,21 +155,26 @@ mod tests {
         assert_eq!(select(&LogOptions::default()), "one\ntw oops \no\n\n$ ");
     }
 
-    #[test]
-    fn lines_are_chosen_from_the_end_by_time_and_by_length() {
-        let tail = |lines| LogOptions {
+    fn tail(lines: u64) -> LogOptions {
+        LogOptions {
             tail_lines: Some(lines),
             ..LogOptions::default()
-        };
+        }
+    }
+
+    #[test]
+    fn lines_are_chosen_from_the_end_by_time_and_by_length() {
         assert_eq!(select(&tail(2)), "o\n\n$ ");
         assert_eq!(select(&tail(0)), "$ ");
         assert_eq!(select(&tail(9)), select(&LogOptions::default()));
+
         let since = LogOptions {
             since: Some("2026-01-01T00:00:03Z".parse().unwrap()),
             timestamps: true,
             ..LogOptions::default()
         };
         assert_eq!(select(&since), "2026-01-01T00:00:03Z \n2026-01-01T00:00:04Z $ ");
+
         let limit = LogOptions {
             limit_bytes: Some(6),
             ..LogOptions::default()

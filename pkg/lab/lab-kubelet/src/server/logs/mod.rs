@@ -82,7 +82,7 @@ impl Reader {
         let newer = open(&log).await?;
         let mut files = VecDeque::from_iter(open(&rotated(&log)).await?);
         if let Some(newer) = newer
-            && !is_same(files.back(), &newer).await?
+            && !is_same_file(files.back(), &newer).await?
         {
             files.push_back(newer);
         }
@@ -139,7 +139,7 @@ impl Reader {
     async fn has_more(&mut self) -> io::Result<bool> {
         // The rotated file is read to its end before its successor.
         if let Some(newer) = open(&self.log).await?
-            && !is_same(self.files.back(), &newer).await?
+            && !is_same_file(self.files.back(), &newer).await?
         {
             self.files.push_back(newer);
             return Ok(true);
@@ -166,7 +166,7 @@ async fn open(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-async fn is_same(known: Option<&File>, other: &File) -> io::Result<bool> {
+async fn is_same_file(known: Option<&File>, other: &File) -> io::Result<bool> {
     let Some(known) = known else { return Ok(false) };
     Ok(known.metadata().await?.ino() == other.metadata().await?.ino())
 }
@@ -235,7 +235,7 @@ mod tests {
         fs::write(path, text).unwrap();
     }
 
-    async fn all(log: &Path, options: LogOptions) -> String {
+    async fn read_all(log: &Path, options: LogOptions) -> String {
         let chunks: Vec<Bytes> = read(log.to_path_buf(), options, pending().boxed())
             .try_collect()
             .await
@@ -252,15 +252,17 @@ mod tests {
     async fn the_rotated_file_comes_first() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
-        assert_eq!(all(&log, LogOptions::default()).await, "");
+        assert_eq!(read_all(&log, LogOptions::default()).await, "");
+
         append(&rotated(&log), &["a", "b"]);
         append(&log, &["c"]);
-        assert_eq!(all(&log, LogOptions::default()).await, "a\nb\nc\n");
+        assert_eq!(read_all(&log, LogOptions::default()).await, "a\nb\nc\n");
+
         let tail = LogOptions {
             tail_lines: Some(2),
             ..LogOptions::default()
         };
-        assert_eq!(all(&log, tail).await, "b\nc\n");
+        assert_eq!(read_all(&log, tail).await, "b\nc\n");
     }
 
     #[tokio::test]
@@ -274,32 +276,40 @@ mod tests {
         let (end, ended) = oneshot::channel::<()>();
         let mut stream = read(log.clone(), follow.clone(), ended.map(|_| ()).boxed());
         assert_eq!(next(&mut stream).now_or_never(), None);
+
         append(&log, &["a"]);
         assert_eq!(next(&mut stream).await.as_deref(), Some("a\n"));
+
         // Two lines reach the file before it is rotated, and one its successor.
         append(&log, &["b", "c"]);
         fs::rename(&log, rotated(&log)).unwrap();
         append(&log, &["d"]);
         assert_eq!(next(&mut stream).await.as_deref(), Some("b\nc\n"));
         assert_eq!(next(&mut stream).await.as_deref(), Some("d\n"));
+
         append(&log, &["e"]);
         drop(end);
         assert_eq!(next(&mut stream).await.as_deref(), Some("e\n"));
         assert_eq!(next(&mut stream).await, None);
-        // Of a container that had ended before, nothing is missing.
+
+        // The log of a container that has already exited is complete.
         let mut late = read(log, follow, ready(()).boxed());
         assert_eq!(next(&mut late).await.as_deref(), Some("a\nb\nc\n"));
         assert_eq!(next(&mut late).await.as_deref(), Some("d\ne\n"));
         assert_eq!(next(&mut late).await, None);
     }
 
+    fn line(second: i64, text: &str) -> (Timestamp, String) {
+        (Timestamp::from_second(second).unwrap(), text.to_string())
+    }
+
     #[tokio::test]
     async fn lines_from_memory_are_selected_like_those_of_files() {
-        let line = |second: i64, text: &str| (Timestamp::from_second(second).unwrap(), text.to_string());
         let batches = [vec![line(1, "old")], vec![line(2, "new"), line(3, "cut")]];
         // The limit also ends a log that is followed.
         let batches = futures::stream::iter(batches).chain(futures::stream::pending());
         let options = options("timestamps=true&sinceTime=1970-01-01T00%3A00%3A02Z&limitBytes=39").unwrap();
+
         let chunks: Vec<Bytes> = format(batches, &options).try_collect().await.unwrap();
         assert_eq!(chunks.concat(), b"1970-01-01T00:00:02.000000000Z new\n1970");
     }

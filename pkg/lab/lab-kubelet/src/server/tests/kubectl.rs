@@ -17,16 +17,16 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::Processes;
+use super::FakePods;
 
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Cluster {
     dir: tempfile::TempDir,
-    pods: Arc<Processes>,
+    pods: Arc<FakePods>,
     kubeconfig: PathBuf,
-    /// That of the node.
-    agent: PathBuf,
+    /// The node's kubeconfig.
+    agent_kubeconfig: PathBuf,
     port: u16,
     _stop: DropGuard,
 }
@@ -57,13 +57,13 @@ impl Cluster {
             admissions: Vec::new(),
             metrics: None,
         };
+
         let server = ApiServer::start(config).await.unwrap();
-        let (kubeconfig, agent) = (
-            server.admin_kubeconfig().to_path_buf(),
-            server.agent_kubeconfig().to_path_buf(),
-        );
+        let kubeconfig = server.admin_kubeconfig().to_path_buf();
+        let agent_kubeconfig = server.agent_kubeconfig().to_path_buf();
         tokio::spawn(server.run(stop.clone()));
-        let client = connect::client(&agent).await.unwrap();
+
+        let client = connect::client(&agent_kubeconfig).await.unwrap();
         let context = Context {
             node_name: "n1".to_string(),
             informers: Informers::new(client.clone(), None, stop.clone()),
@@ -73,20 +73,23 @@ impl Cluster {
             data_dir: dir.path().to_path_buf(),
             run_dir: dir.path().to_path_buf(),
         };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let pods = Arc::new(Processes::new());
-        let (access, node) = (pods.clone(), agent.clone());
+        let pods = Arc::new(FakePods::new());
+        let access = pods.clone();
+        let node = agent_kubeconfig.clone();
         tokio::spawn(async move {
             super::super::serve_on(listener, &context, &node, access)
                 .await
                 .unwrap()
         });
+
         let cluster = Self {
             dir,
             pods,
             kubeconfig,
-            agent,
+            agent_kubeconfig,
             port,
             _stop: stop.drop_guard(),
         };
@@ -99,11 +102,13 @@ impl Cluster {
         let containers = json!([{"name": "c", "image": "x"}]);
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": {"nodeName": "n1", "containers": containers}});
         let objects = json!({"apiVersion": "v1", "kind": "List", "items": [node, pod]});
+
         let program = &kubectls()[0];
         let created = self
             .kubectl(program, &["create", "-f", "-"], &objects.to_string())
             .await;
         assert!(created.status.success(), "{created:?}");
+
         let address = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
         let endpoint = json!({"kubeletEndpoint": {"Port": self.port}});
         self.status(
@@ -111,6 +116,7 @@ impl Cluster {
             &json!({"addresses": address, "daemonEndpoints": endpoint}),
         )
         .await;
+
         let running = json!([{"name": "c", "ready": true, "started": true, "image": "x", "imageID": "", "restartCount": 1, "state": {"running": {}}}]);
         self.status(
             "pod/web",
@@ -155,30 +161,42 @@ impl Cluster {
         let mut child = self.command(program, args).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
         let input = async move { stdin.write_all(input.as_bytes()).await };
-        let (_, output) = timeout(SOON, async { tokio::join!(input, child.wait_with_output()) })
+        let (_, output) = timeout(TIMEOUT, async { tokio::join!(input, child.wait_with_output()) })
             .await
             .unwrap();
         output.unwrap()
     }
 }
 
+/// The versioned kubectl in the directory of `default`, if it exists.
+fn versioned_kubectl(default: &Path, version: u8) -> Option<PathBuf> {
+    let file = default
+        .canonicalize()
+        .unwrap()
+        .with_file_name(format!("kubectl.1.{version}"));
+    if file.is_file() { Some(file) } else { None }
+}
+
 /// The kubectls of this machine between which the protocols changed, and the newest one. They are beside the
 /// one on the PATH, as `kubectl.1.NN`.
 fn kubectls() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut found = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
-    let found = found.find(|file| file.is_file()).expect("kubectl on the PATH");
-    let beside = |version: u8| {
-        let file = found
-            .canonicalize()
-            .unwrap()
-            .with_file_name(format!("kubectl.1.{version}"));
-        Some(file).filter(|file| file.is_file())
-    };
-    let mut versions: Vec<PathBuf> = [28, 29, 30].into_iter().filter_map(beside).collect();
-    versions.extend((31..99).rev().find_map(beside));
+    let mut default_kubectl = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
+    let default_kubectl = default_kubectl
+        .find(|file| file.is_file())
+        .expect("kubectl on the PATH");
+
+    let mut versions: Vec<PathBuf> = [28, 29, 30]
+        .into_iter()
+        .filter_map(|version| versioned_kubectl(&default_kubectl, version))
+        .collect();
+    versions.extend(
+        (31..99)
+            .rev()
+            .find_map(|version| versioned_kubectl(&default_kubectl, version)),
+    );
     if versions.is_empty() {
-        vec![found]
+        vec![default_kubectl]
     } else {
         versions
     }
@@ -202,12 +220,18 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
     let cluster = Cluster::start().await;
     let log = "2026-01-01T00:00:01Z stdout F one\n2026-01-01T00:00:02Z stdout F two\n";
     std::fs::write(cluster.pods.path().join("1.log"), log).unwrap();
+
     for program in kubectls() {
         let version = program.display();
         let run = async |args: &[&str], input: &str| {
-            let ran = cluster.kubectl(&program, args, input).await;
-            (ran.status.code().unwrap(), text(&ran.stdout), text(&ran.stderr))
+            let output = cluster.kubectl(&program, args, input).await;
+            (
+                output.status.code().unwrap(),
+                text(&output.stdout),
+                text(&output.stderr),
+            )
         };
+
         let script = "cat; echo error >&2; exit 3";
         let (code, output, error) = run(&["exec", "-i", "web", "--", "sh", "-c", script], "hello").await;
         assert_eq!((code, output.as_str()), (3, "hello"), "{version}: {error}");
@@ -215,6 +239,7 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
             error.starts_with("error\n") && error.contains("exit code 3"),
             "{version}: {error}"
         );
+
         for words in [
             &["-v=6", "exec", "web", "--", "true"][..],
             &["-v=6", "attach", "web"],
@@ -223,13 +248,16 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
             assert_eq!(code, 0, "{version}: {log}");
             assert_no_fallback(&log);
         }
+
         let (code, output, _) = run(&["exec", "web", "--", "seq", "100000"], "").await;
         assert_eq!((code, output.len()), (0, 588_895), "{version}");
+
         let (code, _, error) = run(&["exec", "web", "--", "/missing"], "").await;
         assert!(
             code == 1 && error.contains("/missing"),
             "{version}: {code} {error}"
         );
+
         let (code, output, _) = run(&["attach", "web"], "").await;
         assert_eq!((code, output.contains("main")), (0, true), "{version}: {output}");
         assert_eq!(
@@ -237,17 +265,20 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
             "two\n",
             "{version}"
         );
+
         // A directory to the container and back.
-        let (from, back) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let from = tempfile::tempdir().unwrap();
+        let destination = tempfile::tempdir().unwrap();
         let large: String = (0..50_000).map(|number| format!("{number}\n")).collect();
         std::fs::write(from.path().join("large"), &large).unwrap();
-        let there = format!("web:{}/copy", cluster.pods.path().display());
-        let copied = run(&["cp", from.path().to_str().unwrap(), &there], "").await;
+
+        let remote = format!("web:{}/copy", cluster.pods.path().display());
+        let copied = run(&["cp", from.path().to_str().unwrap(), &remote], "").await;
         assert_eq!(copied.0, 0, "{version}: {copied:?}");
-        let copied = run(&["cp", &there, back.path().to_str().unwrap()], "").await;
+        let copied = run(&["cp", &remote, destination.path().to_str().unwrap()], "").await;
         assert_eq!(copied.0, 0, "{version}: {copied:?}");
         assert!(
-            std::fs::read_to_string(back.path().join("large")).unwrap() == large,
+            std::fs::read_to_string(destination.path().join("large")).unwrap() == large,
             "{version}"
         );
         std::fs::remove_dir_all(cluster.pods.path().join("copy")).unwrap();
@@ -267,29 +298,36 @@ async fn every_kubectl_forwards_ports() {
             });
         }
     });
+
     for program in kubectls() {
         let args = ["-v=6", "port-forward", "pod/web", &format!(":{port}")];
         let mut child = cluster.command(&program, &args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let line = timeout(SOON, lines.next_line()).await.unwrap().unwrap().unwrap();
+        let line = timeout(TIMEOUT, lines.next_line())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
         let local = line
             .strip_prefix("Forwarding from 127.0.0.1:")
             .and_then(|rest| rest.split(' ').next())
             .unwrap_or_else(|| panic!("{line}"));
         let local: u16 = local.parse().unwrap();
+
         for length in [5, 300_000] {
             let mut stream = TcpStream::connect(("127.0.0.1", local)).await.unwrap();
             let (mut from, mut to) = stream.split();
-            let (sent, mut got) = (vec![7; length], vec![0; length]);
-            let both = async { tokio::join!(to.write_all(&sent), from.read_exact(&mut got)) };
-            let (written, read) = timeout(SOON, both).await.unwrap();
+            let sent = vec![7; length];
+            let mut received = vec![0; length];
+            let both = async { tokio::join!(to.write_all(&sent), from.read_exact(&mut received)) };
+            let (written, read) = timeout(TIMEOUT, both).await.unwrap();
             assert_eq!(
                 (written.unwrap(), read.unwrap()),
                 ((), length),
                 "{}",
                 program.display()
             );
-            assert!(got == sent);
+            assert!(received == sent);
         }
 
         child.start_kill().unwrap();
@@ -305,44 +343,47 @@ async fn get(port: u16, config: ClientConfig, path: &str) -> String {
     let mut stream = connector.connect(name, stream).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    // The server ends the connection after its answer.
-    _ = stream.read_to_end(&mut answer).await;
-    let answer = text(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+
+    let mut response = Vec::new();
+    // The server closes the connection after its response.
+    _ = stream.read_to_end(&mut response).await;
+    let response = text(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     format!("{} {}", head.split(' ').nth(1).unwrap(), body.trim())
+}
+
+async fn client_config(kubeconfig: &Path) -> ClientConfig {
+    let config = svcnet_runtime::kubeconfig::read(kubeconfig).unwrap();
+    let options = kube::config::KubeConfigOptions::default();
+    let config = kube::Config::from_custom_kubeconfig(config, &options)
+        .await
+        .unwrap();
+    let (certificates, key) = super::super::identity::pair(&config.auth_info).unwrap();
+    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(any_certificate::AnyCertificate::new(Arc::new(
+            ring::default_provider(),
+        ))))
+        .with_client_auth_cert(certificates, key)
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_get_in() {
     let cluster = Cluster::start().await;
-    let without_certificate = svcnet_tls::unverified_config;
     assert_eq!(
-        get(cluster.port, without_certificate(), "/pods").await,
+        get(cluster.port, svcnet_tls::unverified_config(), "/pods").await,
         "401 Unauthorized"
     );
-    let of = async |kubeconfig: &Path| {
-        let config = svcnet_runtime::kubeconfig::read(kubeconfig).unwrap();
-        let options = kube::config::KubeConfigOptions::default();
-        let config = kube::Config::from_custom_kubeconfig(config, &options)
-            .await
-            .unwrap();
-        let (certificates, key) = super::super::identity::pair(&config.auth_info).unwrap();
-        ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(any_certificate::AnyCertificate::new(Arc::new(
-                ring::default_provider(),
-            ))))
-            .with_client_auth_cert(certificates, key)
-            .unwrap()
-    };
-    let admin = of(&cluster.kubeconfig).await;
+
+    let admin = client_config(&cluster.kubeconfig).await;
     assert_eq!(get(cluster.port, admin.clone(), "/healthz").await, "200 ok");
     let pods = get(cluster.port, admin, "/pods").await;
     assert!(pods.starts_with("200 {") && pods.contains("\"web\""), "{pods}");
-    let node = of(&cluster.agent).await;
+
+    let node = client_config(&cluster.agent_kubeconfig).await;
     let refused = get(cluster.port, node, "/pods").await;
     assert!(
         refused.starts_with("403 Forbidden (user=system:node:n1, verb=get"),

@@ -20,7 +20,7 @@ use super::logs::{self, LogStream};
 use crate::container::{AccessError, ContainerRef, Exit, Io, LogOptions, PodAccess, Session, TerminalSize};
 
 /// Each container is this directory.
-struct Processes {
+struct FakePods {
     dir: tempfile::TempDir,
     /// What [`PodAccess::attach`] connects to.
     main: Vec<String>,
@@ -28,7 +28,7 @@ struct Processes {
     sizes: Mutex<Option<mpsc::Receiver<TerminalSize>>>,
 }
 
-impl Processes {
+impl FakePods {
     fn new() -> Self {
         Self {
             dir: tempfile::tempdir().unwrap(),
@@ -42,8 +42,12 @@ impl Processes {
     }
 }
 
+fn stdio(is_piped: bool) -> Stdio {
+    if is_piped { Stdio::piped() } else { Stdio::null() }
+}
+
 #[async_trait]
-impl PodAccess for Processes {
+impl PodAccess for FakePods {
     async fn exec(&self, of: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError> {
         if of.container != "c" {
             return Err(AccessError::NotFound(format!(
@@ -51,17 +55,18 @@ impl PodAccess for Processes {
                 of.container
             )));
         }
-        let stream = |is_wanted| if is_wanted { Stdio::piped() } else { Stdio::null() };
+
         let (program, args) = command.split_first().unwrap();
         let child = Command::new(program)
             .args(args)
             .current_dir(self.path())
-            .stdin(stream(io.stdin))
-            .stdout(stream(io.stdout))
-            .stderr(stream(io.stderr))
+            .stdin(stdio(io.stdin))
+            .stdout(stdio(io.stdout))
+            .stderr(stdio(io.stderr))
             .kill_on_drop(true)
             .spawn();
         let mut child = child.map_err(|error| anyhow::anyhow!("exec: {program:?}: {error}"))?;
+
         let (resize, sizes) = mpsc::channel(4);
         *self.sizes.lock().unwrap() = Some(sizes);
         Ok(Session {

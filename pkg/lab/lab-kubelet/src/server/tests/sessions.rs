@@ -15,16 +15,16 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::Processes;
+use super::FakePods;
 use crate::container::{ContainerRef, Io, PodAccess as _, TerminalSize};
 use crate::server::command::{self, ClientStreams, Command, Version};
 use crate::server::handler::connect;
 
-/// A generous limit for what should happen at once.
-const SOON: Duration = Duration::from_secs(60);
-const SMALL: usize = 1 << 10;
+/// A generous timeout for steps that should complete immediately.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const BUFFER_SIZE: usize = 1 << 10;
 
-const ALL: Io = Io {
+const ALL_STREAMS: Io = Io {
     stdin: true,
     stdout: true,
     stderr: true,
@@ -45,10 +45,10 @@ fn shell(script: &str) -> Command {
 }
 
 /// A client of a command over a WebSocket.
-fn over_websocket(command: Command, io: Io) -> (DuplexStream, JoinHandle<Processes>) {
-    let (client, server) = duplex(SMALL);
+fn connect_websocket(command: Command, io: Io) -> (DuplexStream, JoinHandle<FakePods>) {
+    let (client, server) = duplex(BUFFER_SIZE);
     let task = tokio::spawn(async move {
-        let pods = Processes::new();
+        let pods = FakePods::new();
         let session = async |streams| {
             let streams = ClientStreams::of_websocket(streams, io);
             let version = Version::of("v5.channel.k8s.io");
@@ -67,7 +67,7 @@ fn message(content: &[u8]) -> Vec<u8> {
 }
 
 /// What the server has sent on each stream until it closed the connection.
-async fn messages(client: &mut DuplexStream) -> BTreeMap<u8, Vec<u8>> {
+async fn read_messages(client: &mut DuplexStream) -> BTreeMap<u8, Vec<u8>> {
     let mut streams: BTreeMap<u8, Vec<u8>> = BTreeMap::new();
     loop {
         let kind = client.read_u8().await.unwrap();
@@ -84,7 +84,7 @@ async fn messages(client: &mut DuplexStream) -> BTreeMap<u8, Vec<u8>> {
                 assert_eq!(content, [3, 0xe8]);
                 return streams;
             }
-            // A sign of life.
+            // A pong, sent as a keepalive.
             0x8a => {}
             other => panic!("frame {other:x}"),
         }
@@ -93,12 +93,13 @@ async fn messages(client: &mut DuplexStream) -> BTreeMap<u8, Vec<u8>> {
 
 #[tokio::test]
 async fn a_program_reads_until_the_client_ends_its_input() {
-    let (mut client, task) = over_websocket(shell("cat; echo end >&2; exit 3"), ALL);
+    let (mut client, task) = connect_websocket(shell("cat; echo end >&2; exit 3"), ALL_STREAMS);
     // The second message also ends a stream of the server, which means nothing.
     for content in [&b"\0hello"[..], b"\xff\0\x01"] {
         client.write_all(&message(content)).await.unwrap();
     }
-    let streams = messages(&mut client).await;
+
+    let streams = read_messages(&mut client).await;
     assert_eq!(
         (&streams[&1][..], &streams[&2][..]),
         (&b"hello"[..], &b"end\n"[..])
@@ -115,14 +116,15 @@ async fn a_program_reads_until_the_client_ends_its_input() {
 
 #[tokio::test]
 async fn pings_are_answered_and_failures_explained() {
-    let (mut client, _task) = over_websocket(shell("read x"), ALL);
+    let (mut client, _task) = connect_websocket(shell("read x"), ALL_STREAMS);
     client.write_all(b"\x89\x82\0\0\0\0hi").await.unwrap();
     let mut pong = [0; 4];
     client.read_exact(&mut pong).await.unwrap();
     assert_eq!(&pong, b"\x8a\x02hi");
+
     let missing = Command::Exec(vec!["/missing".to_string()]);
-    let (mut client, _task) = over_websocket(missing, ALL);
-    let streams = messages(&mut client).await;
+    let (mut client, _task) = connect_websocket(missing, ALL_STREAMS);
+    let streams = read_messages(&mut client).await;
     let status: Value = serde_json::from_slice(&streams[&3]).unwrap();
     assert!(
         status["message"].as_str().unwrap().contains("/missing"),
@@ -132,16 +134,16 @@ async fn pings_are_answered_and_failures_explained() {
 
 #[tokio::test]
 async fn what_a_program_leaves_behind_does_not_hold_the_client() {
-    let (mut client, _task) = over_websocket(shell("sleep 600 & echo $!"), ALL);
-    let streams = timeout(SOON, messages(&mut client)).await.unwrap();
-    let left = String::from_utf8(streams[&1].clone()).unwrap();
-    kill(Pid::from_raw(left.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
+    let (mut client, _task) = connect_websocket(shell("sleep 600 & echo $!"), ALL_STREAMS);
+    let streams = timeout(TIMEOUT, read_messages(&mut client)).await.unwrap();
+    let orphan_pid = String::from_utf8(streams[&1].clone()).unwrap();
+    kill(Pid::from_raw(orphan_pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
 }
 
 #[tokio::test]
 async fn a_program_ends_with_its_client() {
     // It never reads its input, and its client never reads its output.
-    let (mut client, task) = over_websocket(shell("echo $$ > pid; exec yes"), ALL);
+    let (mut client, task) = connect_websocket(shell("echo $$ > pid; exec yes"), ALL_STREAMS);
     for _ in 0..20 {
         let input = message(&[0; 100]);
         if timeout(Duration::from_millis(10), client.write_all(&input))
@@ -151,17 +153,23 @@ async fn a_program_ends_with_its_client() {
             break;
         }
     }
+
     client.read_u8().await.unwrap();
     drop(client);
-    let pods = timeout(SOON, task).await.unwrap().unwrap();
+    let pods = timeout(TIMEOUT, task).await.unwrap().unwrap();
+
     let pid = std::fs::read_to_string(pods.path().join("pid")).unwrap();
-    let gone = async {
+    let exited = async {
         while std::fs::read_to_string(format!("/proc/{}/comm", pid.trim())).is_ok_and(|name| name == "yes\n")
         {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(SOON, gone).await.unwrap();
+    timeout(TIMEOUT, exited).await.unwrap();
+}
+
+fn terminal_size(width: u16, height: u16) -> TerminalSize {
+    TerminalSize { width, height }
 }
 
 #[tokio::test]
@@ -169,21 +177,22 @@ async fn terminal_sizes_arrive() {
     let io = Io {
         terminal: true,
         stderr: false,
-        ..ALL
+        ..ALL_STREAMS
     };
-    let (mut client, task) = over_websocket(shell("cat"), io);
+    let (mut client, task) = connect_websocket(shell("cat"), io);
+
     let size = b"\x04{\"Width\":80,\"Height\":24}\n{\"Width\":81,";
     for content in [&size[..], b"\x04\"Height\":25}", b"\xff\0"] {
         client.write_all(&message(content)).await.unwrap();
     }
-    messages(&mut client).await;
+    read_messages(&mut client).await;
     drop(client);
     let pods = task.await.unwrap();
+
     let mut sizes = pods.sizes.lock().unwrap().take().unwrap();
-    let size = |width, height| Some(TerminalSize { width, height });
     assert_eq!(
         (sizes.recv().await, sizes.recv().await),
-        (size(80, 24), size(81, 25))
+        (Some(terminal_size(80, 24)), Some(terminal_size(81, 25)))
     );
 }
 
@@ -191,7 +200,7 @@ async fn terminal_sizes_arrive() {
 struct Spdy {
     client: DuplexStream,
     headers: HeaderWriter,
-    last: u32,
+    last_stream_id: u32,
 }
 
 impl Spdy {
@@ -199,15 +208,15 @@ impl Spdy {
         Self {
             client,
             headers: HeaderWriter::new(),
-            last: 0,
+            last_stream_id: 0,
         }
     }
 
     async fn open(&mut self, headers: &[(&str, &str)]) -> u32 {
-        self.last += if self.last == 0 { 1 } else { 2 };
-        let frame = open(self.last, headers, &mut self.headers);
+        self.last_stream_id += if self.last_stream_id == 0 { 1 } else { 2 };
+        let frame = open(self.last_stream_id, headers, &mut self.headers);
         self.client.write_all(&frame).await.unwrap();
-        self.last
+        self.last_stream_id
     }
 
     async fn send(&mut self, frame: Frame) {
@@ -216,9 +225,9 @@ impl Spdy {
 
     /// What the server sends until these streams have ended. The reader cannot be kept, as it may not be
     /// cancelled.
-    async fn until_ended(&mut self, mut streams: Vec<u32>) -> BTreeMap<u32, Vec<u8>> {
+    async fn read_until_closed(&mut self, mut streams: Vec<u32>) -> BTreeMap<u32, Vec<u8>> {
         let mut reader = Reader::new(&mut self.client);
-        let mut got: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
+        let mut received: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         while !streams.is_empty() {
             if let Event::Data {
                 stream,
@@ -226,11 +235,11 @@ impl Spdy {
                 is_last,
             } = reader.next().await.unwrap()
             {
-                got.entry(stream).or_default().extend(bytes);
+                received.entry(stream).or_default().extend(bytes);
                 streams.retain(|open| !(is_last && *open == stream));
             }
         }
-        got
+        received
     }
 }
 
@@ -243,27 +252,41 @@ async fn older_clients_run_commands_over_spdy() {
             "command terminated with non-zero exit code: 3",
         ),
     ] {
-        let (client, server) = duplex(SMALL);
+        let (client, server) = duplex(BUFFER_SIZE);
         let version = Version::of(protocol);
         let task = tokio::spawn(async move {
-            let pods = Processes::new();
+            let pods = FakePods::new();
             let session = async |mut opened| {
-                let streams = ClientStreams::of_spdy(&mut opened, ALL, version).await.unwrap();
-                command::run(&pods, &container(), &shell("cat; exit 3"), ALL, streams, version).await;
+                let streams = ClientStreams::of_spdy(&mut opened, ALL_STREAMS, version)
+                    .await
+                    .unwrap();
+                command::run(
+                    &pods,
+                    &container(),
+                    &shell("cat; exit 3"),
+                    ALL_STREAMS,
+                    streams,
+                    version,
+                )
+                .await;
             };
             spdy::serve(server, session).await;
         });
+
         let mut spdy = Spdy::new(client);
         let errors = spdy.open(&[("streamtype", "error")]).await;
         let stdin = spdy.open(&[("streamtype", "stdin")]).await;
         let stdout = spdy.open(&[("streamtype", "stdout")]).await;
         let stderr = spdy.open(&[("streamtype", "stderr")]).await;
+
         spdy.send(Frame::Data(stdin, Bytes::from_static(b"hello"))).await;
         spdy.send(Frame::End(stdin)).await;
-        let got = spdy.until_ended(vec![errors, stdout, stderr]).await;
-        assert_eq!(got[&stdout], b"hello");
-        let status = String::from_utf8(got[&errors].clone()).unwrap();
+
+        let received = spdy.read_until_closed(vec![errors, stdout, stderr]).await;
+        assert_eq!(received[&stdout], b"hello");
+        let status = String::from_utf8(received[&errors].clone()).unwrap();
         assert!(status.contains(error), "{status}");
+
         drop(spdy);
         task.await.unwrap();
     }
@@ -283,11 +306,13 @@ async fn ports_are_forwarded_each_by_itself() {
             });
         }
     });
-    let (client, server) = duplex(SMALL);
+
+    let (client, server) = duplex(BUFFER_SIZE);
     let task = tokio::spawn(async move {
-        let pods = Processes::new();
+        let pods = FakePods::new();
         port_forward::serve(server, false, "web", |port| connect(&pods, "d", "web", port)).await;
     });
+
     let mut spdy = Spdy::new(client);
     let mut streams = Vec::new();
     // Nothing listens on port 1: only root may.
@@ -296,37 +321,41 @@ async fn ports_are_forwarded_each_by_itself() {
         let errors = spdy.open(&headers("error")).await;
         streams.push((errors, spdy.open(&headers("data")).await));
     }
+
     for (number, (_, data)) in streams.iter().enumerate() {
         let text = format!("{number}abc");
         spdy.send(Frame::Data(*data, text.into())).await;
         spdy.send(Frame::End(*data)).await;
     }
+
     let all = streams
         .iter()
         .flat_map(|(errors, data)| [*errors, *data])
         .collect();
-    let got = spdy.until_ended(all).await;
-    let text = |stream: u32| String::from_utf8(got[&stream].clone()).unwrap();
+    let received = spdy.read_until_closed(all).await;
+    let text = |stream: u32| String::from_utf8(received[&stream].clone()).unwrap();
     let texts: Vec<(String, String)> = streams
         .iter()
         .map(|(errors, data)| (text(*errors), text(*data)))
         .collect();
+
     assert_eq!(texts[0], (String::new(), "cba0".to_string()));
     assert!(
         texts[1].0.starts_with("error forwarding port 1 to pod web: "),
         "{texts:?}"
     );
     assert_eq!(texts[2], (String::new(), "cba2".to_string()));
+
     drop(spdy);
-    timeout(SOON, task).await.unwrap().unwrap();
+    timeout(TIMEOUT, task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn attached_clients_learn_nothing_of_the_exit_code() {
-    let (mut client, _task) = over_websocket(Command::Attach, ALL);
-    let streams = messages(&mut client).await;
+    let (mut client, _task) = connect_websocket(Command::Attach, ALL_STREAMS);
+    let streams = read_messages(&mut client).await;
     assert_eq!(streams[&1], b"main\n");
     assert_eq!(streams[&3], b"{\"metadata\":{},\"status\":\"Success\"}");
     // Only to name the trait's method.
-    assert_eq!(Processes::new().pods().len(), 1);
+    assert_eq!(FakePods::new().pods().len(), 1);
 }
