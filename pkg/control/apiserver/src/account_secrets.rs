@@ -51,26 +51,26 @@ impl TokenSecrets<'_> {
         let accounts = registry.collection(self.accounts);
 
         loop {
-            let Ok(all) = registry.store.list(secrets, &Range::default(), None) else {
+            let Ok(snapshot) = registry.store.list(secrets, &Range::default(), None) else {
                 return;
             };
-            for (_, entry) in all.entries {
+            for (_, entry) in snapshot.entries {
                 self.populate(&entry.value).await;
             }
 
-            let Ok(mut secrets) = registry.store.watch(secrets, all.revision) else {
+            let Ok(mut secrets) = registry.store.watch(secrets, snapshot.revision) else {
                 continue;
             };
-            let Ok(mut accounts) = registry.store.watch(accounts, all.revision) else {
+            let Ok(mut accounts) = registry.store.watch(accounts, snapshot.revision) else {
                 continue;
             };
 
             loop {
-                let done = tokio::select! {
+                let result = tokio::select! {
                     changes = secrets.next() => self.secrets_changed(changes).await,
                     changes = accounts.next() => self.accounts_changed(changes).await,
                 };
-                match done {
+                match result {
                     Ok(()) => {}
                     Err(WatchError::Compacted(_)) => break,
                     Err(WatchError::Closed) => return,
@@ -106,7 +106,7 @@ impl TokenSecrets<'_> {
 
     /// Populates a Secret whose ServiceAccount exists.
     async fn populate(&self, stored: &Bytes) {
-        let Some(secret) = parse(stored) else {
+        let Some(secret) = parse_token_secret(stored) else {
             return;
         };
         if secret["data"].has("token") {
@@ -157,7 +157,7 @@ impl TokenSecrets<'_> {
         let registry = &self.server.registry;
 
         for entry in registry.entries(self.secrets, Some(account.namespace())) {
-            let Some(secret) = parse(&entry.value) else {
+            let Some(secret) = parse_token_secret(&entry.value) else {
                 continue;
             };
             if secret["metadata"]["annotations"].text(ACCOUNT_UID) != uid {
@@ -177,7 +177,7 @@ impl TokenSecrets<'_> {
 }
 
 /// Parses the Secret only if it is a token Secret.
-fn parse(stored: &Bytes) -> Option<Value> {
+fn parse_token_secret(stored: &Bytes) -> Option<Value> {
     if !stored.windows(TYPE.len()).any(|window| window == TYPE.as_bytes()) {
         return None;
     }
@@ -186,8 +186,8 @@ fn parse(stored: &Bytes) -> Option<Value> {
     (secret.text("type") == TYPE).then_some(secret)
 }
 
-fn log_failure(done: Result<(), ApiError>, namespace: &str, name: &str) {
-    if let Err(error) = done
+fn log_failure(result: Result<(), ApiError>, namespace: &str, name: &str) {
+    if let Err(error) = result
         && !matches!(error.reason, Reason::NotFound | Reason::Conflict)
     {
         tracing::warn!(

@@ -54,7 +54,7 @@ ipvs:
 ";
 
 /// An object that must exist with these fields. It may have others.
-pub(crate) struct Desired<'a> {
+pub(crate) struct DesiredObject<'a> {
     group: &'static str,
     plural: &'static str,
     namespace: &'a str,
@@ -66,7 +66,7 @@ pub(crate) struct Desired<'a> {
     user_owned: bool,
 }
 
-impl<'a> Desired<'a> {
+impl<'a> DesiredObject<'a> {
     pub(crate) fn new(
         group: &'static str,
         plural: &'static str,
@@ -182,10 +182,10 @@ pub(crate) async fn leave(server: &Server, port: u16) {
     }
 }
 
-fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
+fn desired(registry: &Registry, port: u16) -> Vec<DesiredObject<'static>> {
     let config = &registry.config;
 
-    let mut desired: Vec<Desired<'static>> = NAMESPACES.into_iter().map(namespace).collect();
+    let mut desired: Vec<DesiredObject<'static>> = NAMESPACES.into_iter().map(namespace).collect();
     desired.push(service_cidr(&config.service_cidrs));
 
     if let Some(first) = config.service_cidrs.first().and_then(|c| first_host(*c)) {
@@ -200,8 +200,10 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     }
 
     desired.push(proxy_config());
-    desired.extend(SYSTEM_PRIORITY_CLASSES.map(priority_class));
-    desired.push(Desired::new(
+    for (name, value) in SYSTEM_PRIORITY_CLASSES {
+        desired.push(priority_class(name, value));
+    }
+    desired.push(DesiredObject::new(
         "",
         "configmaps",
         NAMESPACE_SYSTEM,
@@ -212,15 +214,15 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     desired
 }
 
-fn namespace(name: &'static str) -> Desired<'static> {
+fn namespace(name: &'static str) -> DesiredObject<'static> {
     let labels = json!({"metadata": {"labels": {"kubernetes.io/metadata.name": name}}});
-    Desired::new("", "namespaces", "", name, labels)
+    DesiredObject::new("", "namespaces", "", name, labels)
 }
 
-fn priority_class((name, value): (&'static str, i64)) -> Desired<'static> {
-    Desired {
+fn priority_class(name: &'static str, value: i64) -> DesiredObject<'static> {
+    DesiredObject {
         user_owned: true,
-        ..Desired::new(
+        ..DesiredObject::new(
             "scheduling.k8s.io",
             "priorityclasses",
             "",
@@ -232,11 +234,11 @@ fn priority_class((name, value): (&'static str, i64)) -> Desired<'static> {
 
 /// The default ServiceCIDR. If the flag changes, the existing one is kept for the Services that use it. Once
 /// a user deletes it, it is removed with the last of those Services, and recreated with the new ranges.
-fn service_cidr(cidrs: &[ipnet::IpNet]) -> Desired<'static> {
+fn service_cidr(cidrs: &[ipnet::IpNet]) -> DesiredObject<'static> {
     let cidrs: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
-    Desired {
+    DesiredObject {
         user_owned: true,
-        ..Desired::new(
+        ..DesiredObject::new(
             "networking.k8s.io",
             "servicecidrs",
             "",
@@ -247,18 +249,18 @@ fn service_cidr(cidrs: &[ipnet::IpNet]) -> Desired<'static> {
 }
 
 /// The ConfigMap that configures the proxies of all nodes.
-fn proxy_config() -> Desired<'static> {
+fn proxy_config() -> DesiredObject<'static> {
     let object = json!({
         "metadata": {"labels": {"app": "kube-proxy"}},
         "data": {"config.conf": PROXY_CONFIG},
     });
-    Desired {
+    DesiredObject {
         user_owned: true,
-        ..Desired::new("", "configmaps", NAMESPACE_SYSTEM, "kube-proxy", object)
+        ..DesiredObject::new("", "configmaps", NAMESPACE_SYSTEM, "kube-proxy", object)
     }
 }
 
-fn extension_authentication(server: &Server) -> Desired<'static> {
+fn extension_authentication(server: &Server) -> DesiredObject<'static> {
     let object = json!({"data": {
         "client-ca-file": server.authority.pem(),
         "requestheader-allowed-names": json_list(pki::FrontProxy::CLIENT_NAME),
@@ -268,7 +270,7 @@ fn extension_authentication(server: &Server) -> Desired<'static> {
         "requestheader-uid-headers": json_list("X-Remote-Uid"),
         "requestheader-username-headers": json_list("X-Remote-User"),
     }});
-    Desired::new("", "configmaps", NAMESPACE_SYSTEM, AUTHENTICATION_INFO, object)
+    DesiredObject::new("", "configmaps", NAMESPACE_SYSTEM, AUTHENTICATION_INFO, object)
 }
 
 fn json_list(item: &str) -> String {
@@ -280,11 +282,11 @@ fn service(
     name: &'static str,
     address: IpAddr,
     mut object: Value,
-) -> Desired<'static> {
+) -> DesiredObject<'static> {
     object["spec"]["clusterIP"] = address.to_string().into();
-    Desired {
+    DesiredObject {
         immutable: Some("clusterIP"),
-        ..Desired::new("", "services", namespace, name, object)
+        ..DesiredObject::new("", "services", namespace, name, object)
     }
 }
 
@@ -316,7 +318,7 @@ fn dns_service() -> Value {
 
 /// The endpoints of the Service `kubernetes`: all servers. A slice has a single set of ports, so if the
 /// servers' ports differ, only those that use the first port are listed.
-fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
+fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [DesiredObject<'static>; 2] {
     let ports: BTreeSet<u16> = servers.iter().map(SocketAddr::port).collect();
     let mut subsets = Vec::new();
     for &port in &ports {
@@ -348,10 +350,10 @@ fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
     });
 
     [
-        Desired::new("", "endpoints", "default", "kubernetes", endpoints),
-        Desired {
+        DesiredObject::new("", "endpoints", "default", "kubernetes", endpoints),
+        DesiredObject {
             immutable: Some("addressType"),
-            ..Desired::new(
+            ..DesiredObject::new(
                 "discovery.k8s.io",
                 "endpointslices",
                 "default",
@@ -362,7 +364,7 @@ fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
     ]
 }
 
-pub(crate) async fn ensure(registry: &Registry, desired: &Desired<'_>) -> Result<(), ApiError> {
+pub(crate) async fn ensure(registry: &Registry, desired: &DesiredObject<'_>) -> Result<(), ApiError> {
     let Some(kind) = by_resource(desired.group, "v1", desired.plural) else {
         return Ok(());
     };
@@ -479,16 +481,20 @@ async fn expire_kind(registry: &Registry, kind: &'static Kind, lifetime: Duratio
 mod tests {
     use super::*;
 
+    fn last_written_text(event: &Value) -> String {
+        last_written(event).unwrap().to_string()
+    }
+
     #[test]
     fn the_age_of_an_object_counts_from_the_last_write_of_the_server() {
         let mut event = json!({
             "metadata": {"creationTimestamp": "2026-01-01T10:00:00Z"}, "lastTimestamp": "1970-01-01T00:00:00Z",
             "eventTime": "2099-01-01T00:00:00.000000Z",
         });
-        let written = |event: &Value| last_written(event).unwrap().to_string();
-        assert_eq!(written(&event), "2026-01-01T10:00:00Z");
+        assert_eq!(last_written_text(&event), "2026-01-01T10:00:00Z");
+
         event["metadata"]["managedFields"] =
             json!([{"time": "2026-01-01T10:00:00Z"}, {"time": "2026-01-01T10:30:00Z"}]);
-        assert_eq!(written(&event), "2026-01-01T10:30:00Z");
+        assert_eq!(last_written_text(&event), "2026-01-01T10:30:00Z");
     }
 }

@@ -62,9 +62,9 @@ async fn restore(registry: &Registry) {
             .collect();
         let is_adopted = storage_class::is_adopted(registry);
         was_adopted = is_adopted.unwrap_or(was_adopted);
-        let lacks_class = was_adopted && is_adopted.is_none();
+        let is_class_missing = was_adopted && is_adopted.is_none();
 
-        if missing.is_empty() && !lacks_class && !watchers.is_empty() {
+        if missing.is_empty() && !is_class_missing && !watchers.is_empty() {
             let changes = watchers.iter_mut().map(|watcher| Box::pin(watcher.changed()));
             let (changed, ..) = select_all(changes).await;
             if changed.is_err() {
@@ -76,7 +76,7 @@ async fn restore(registry: &Registry) {
 
         tokio::time::sleep(RESTORE_DELAY).await;
         let mut result = publish_all(registry, missing).await;
-        if lacks_class {
+        if is_class_missing {
             result = result.and(replaced::ignore_race(storage_class::recreate(registry).await));
             was_adopted = result.is_err();
         }

@@ -98,14 +98,14 @@ async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Resu
     };
 
     let is_empty = store.contents().objects() == 0;
-    let pieces = store.snapshot();
+    let chunks = store.snapshot();
     store.close().await;
     if is_empty {
         return Ok(None);
     }
 
     let path = unused_backup_path(&data_dir.join("store"));
-    let snapshot = pieces.map_err(|why| anyhow!(why))?.concat();
+    let snapshot = chunks.map_err(|why| anyhow!(why))?.concat();
     svcnet_files::replace(&path, &snapshot, PRIVATE)
         .with_context(|| format!("cannot back up the objects in etcd to {}", path.display()))?;
     Ok(Some(path))
@@ -131,16 +131,16 @@ pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
         return Err(locked.into());
     }
 
-    let aside = if dir.exists() {
-        let aside = unused_backup_path(&dir);
-        fs::rename(&dir, &aside).with_context(|| format!("cannot rename {}", dir.display()))?;
-        Some(aside)
+    let backup_path = if dir.exists() {
+        let backup_path = unused_backup_path(&dir);
+        fs::rename(&dir, &backup_path).with_context(|| format!("cannot rename {}", dir.display()))?;
+        Some(backup_path)
     } else {
         None
     };
 
     Authority::open(&dir, CERTIFICATES_LAST)?;
-    Ok(aside)
+    Ok(backup_path)
 }
 
 /// Rejects a data directory with a local store if part of the cluster's data is missing. Changes nothing.

@@ -44,7 +44,7 @@ struct StoredEvent {
 /// The object that an Event is about.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Subject {
+struct InvolvedObject {
     api_version: String,
     kind: String,
     namespace: String,
@@ -109,7 +109,7 @@ fn stored_events(registry: &Registry, kind: &Kind) -> Vec<StoredEvent> {
             revision: entry.revision,
             bytes: entry.value.len(),
             is_warning: memchr::memmem::find(&entry.value, br#""type":"Warning""#).is_some(),
-            is_orphaned: Subject::of(&entry.value).is_some_and(|subject| subject.is_deleted(registry)),
+            is_orphaned: InvolvedObject::of(&entry.value).is_some_and(|object| object.is_deleted(registry)),
         });
     }
     events
@@ -173,7 +173,7 @@ impl StoredEvent {
     }
 }
 
-impl Subject {
+impl InvolvedObject {
     /// Parses only this field of a stored Event, because all Events are read at each check.
     fn of(event: &[u8]) -> Option<Self> {
         const FIELD: &[u8] = br#""involvedObject":{"#;
@@ -210,14 +210,15 @@ mod tests {
 
     /// Events of 1 KiB.
     fn events(namespace: &str, revisions: std::ops::Range<u64>, is_orphaned: bool) -> Vec<StoredEvent> {
-        let event = |revision| StoredEvent {
-            path: format!("{namespace}/{revision}").into(),
-            revision,
-            bytes: 1 << 10,
-            is_warning: false,
-            is_orphaned,
-        };
-        revisions.map(event).collect()
+        revisions
+            .map(|revision| StoredEvent {
+                path: format!("{namespace}/{revision}").into(),
+                revision,
+                bytes: 1 << 10,
+                is_warning: false,
+                is_orphaned,
+            })
+            .collect()
     }
 
     #[test]
@@ -251,12 +252,13 @@ mod tests {
             "involvedObject": {"kind": "Pod", "name": "web", "uid": "u"},
             "message": "}",
         });
-        let expected = Subject {
+        let expected = InvolvedObject {
             kind: "Pod".to_string(),
             name: "web".to_string(),
-            ..Subject::default()
+            ..InvolvedObject::default()
         };
-        assert_eq!(Subject::of(event.to_string().as_bytes()), Some(expected));
-        assert_eq!(Subject::of(b"{}"), None);
+
+        assert_eq!(InvolvedObject::of(event.to_string().as_bytes()), Some(expected));
+        assert_eq!(InvolvedObject::of(b"{}"), None);
     }
 }

@@ -18,7 +18,7 @@ use rcgen::CertificateSigningRequestParams;
 use serde_json::{Value, json};
 use svcnet_api::columns::IncludeObject;
 use svcnet_api::selector::field_value;
-use svcnet_api::{Kind, registry, schema};
+use svcnet_api::{Fields as _, Kind, registry, schema};
 use svcnet_store::{Keyring, Store};
 use tokio::runtime::Runtime;
 use tower::ServiceExt as _;
@@ -36,12 +36,12 @@ use crate::server::Server;
 use crate::{CERTIFICATES_LAST, Config, IngressSecrets, Limits, bootstrap, handlers, readable};
 
 /// Splits off the first line.
-fn line(text: &str) -> (&str, &str) {
+fn split_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
 
 /// The kind with that plural. Any other word selects some kind, so that no input is wasted.
-fn kind_named(word: &str) -> &'static Kind {
+fn select_kind(word: &str) -> &'static Kind {
     let named = registry::kinds().iter().find(|kind| kind.plural == word);
     let sum: usize = word.bytes().map(usize::from).sum();
     named.unwrap_or(&registry::kinds()[sum % registry::kinds().len()])
@@ -52,47 +52,51 @@ pub fn patch(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
-    let (head, rest) = line(text);
-    let (current, body) = line(rest);
-    let (kind, form) = head.split_once(' ').unwrap_or((head, ""));
-    let kind = kind_named(kind);
-    let media = match form {
+
+    let (head, rest) = split_line(text);
+    let (current, body) = split_line(rest);
+    let (kind, patch_type) = head.split_once(' ').unwrap_or((head, ""));
+    let kind = select_kind(kind);
+    let media = match patch_type {
         "json" => "application/json-patch+json",
         "merge" => "application/merge-patch+json",
         _ => "application/strategic-merge-patch+json",
     };
-    let how = PatchKind::of(media).expect("a form that is served");
-    let current = match serde_json::from_str::<Value>(current) {
+    let patch_kind = PatchKind::of(media).expect("a form that is served");
+
+    let mut current = match serde_json::from_str::<Value>(current) {
         Ok(current) if current.is_object() => current,
         _ => json!({"metadata": {"name": "a", "labels": {"x": "y"}}, "spec": {"ports": [{"port": 80}]}}),
     };
+
     // Stored objects have passed these steps.
-    let mut current = current;
     if decode::checked(kind, None, &mut current, &[], FieldValidation::Warn).is_err() {
         return;
     }
     (kind.default)(&mut current, None);
-    let Ok((patch, _)) = patch::parse(how, body.as_bytes()) else {
+
+    let Ok((patch, _)) = patch::parse(patch_kind, body.as_bytes()) else {
         return;
     };
-    let Ok(new) = patch::apply(kind, how, &patch, &current) else {
+    let Ok(mut new) = patch::apply(kind, patch_kind, &patch, &current) else {
         return;
     };
     assert!(new.is_object());
-    if how == PatchKind::Json && object::check_depth(&current).is_ok() {
+
+    if patch_kind == PatchKind::Json && object::check_depth(&current).is_ok() {
         object::check_depth(&new).expect("patches respect the depth limit");
     }
-    if how == PatchKind::Merge {
-        let again = patch::apply(kind, how, &patch, &new).expect("RFC 7396 refuses nothing");
+    if patch_kind == PatchKind::Merge {
+        let again = patch::apply(kind, patch_kind, &patch, &new).expect("RFC 7396 refuses nothing");
         assert_eq!(again, new, "a merge patch that is applied twice");
     }
-    if how == PatchKind::Strategic {
-        let same = patch::apply(kind, how, &json!({}), &new).expect("nothing to refuse");
+    if patch_kind == PatchKind::Strategic {
+        let same = patch::apply(kind, patch_kind, &json!({}), &new).expect("nothing to refuse");
         assert_eq!(same, new, "an empty patch");
     }
-    let mut new = new;
+
     if decode::checked(kind, None, &mut new, &[], FieldValidation::Strict).is_ok() {
-        through(kind, new, Some(&current));
+        check_write_path(kind, new, Some(&current));
     }
 }
 
@@ -102,7 +106,8 @@ pub fn manifest(data: &[u8]) {
     let (head, body) = data.split_at(end);
     let head = String::from_utf8_lossy(head);
     let mut words = head.split(' ');
-    let kind = kind_named(words.next().unwrap_or_default());
+    let kind = select_kind(words.next().unwrap_or_default());
+
     let media = match words.next() {
         Some("yaml") => "application/yaml",
         Some("protobuf") => "application/vnd.kubernetes.protobuf",
@@ -113,18 +118,21 @@ pub fn manifest(data: &[u8]) {
         Some("Ignore") => FieldValidation::Ignore,
         _ => FieldValidation::Warn,
     };
+
     let body = body.get(1..).unwrap_or_default();
     if let Ok((object, _)) = decode::object(kind, None, media, body, validation) {
-        through(kind, object, None);
+        check_write_path(kind, object, None);
     }
 }
 
 /// Defaults, validation and columns, as in a write and a `kubectl get`.
-fn through(served: &'static Kind, object: Value, old: Option<&Value>) {
-    let (kind, mut object) = (served.stored(), served.to_stored(object));
+fn check_write_path(served: &'static Kind, object: Value, old: Option<&Value>) {
+    let kind = served.stored();
+    let mut object = served.to_stored(object);
     let old = old.map(|old| served.to_stored(old.clone()));
     let old = old.as_ref();
     (kind.default)(&mut object, old);
+
     let checked = schema::check(kind, &object);
     assert_eq!(checked.type_error, None, "what defaulting made of {object}");
     assert_eq!(
@@ -132,25 +140,30 @@ fn through(served: &'static Kind, object: Value, old: Option<&Value>) {
         Vec::<String>::new(),
         "what defaulting made of {object}"
     );
+
     let mut again = object.clone();
     (kind.default)(&mut again, old);
     assert_eq!(again, object, "defaulting twice");
+
     let errors = kind.validate(&object, old);
     let causes: Vec<Value> = errors.iter().map(svcnet_api::FieldError::to_cause).collect();
     assert_eq!(causes.len(), errors.len());
     if errors.is_empty() {
         readable::read(kind, &object).unwrap_or_else(|why| panic!("clients cannot read {object}: {why}"));
     }
+
     if errors.is_empty() && old.is_none() {
         let again = kind.validate(&object, Some(&object));
         assert!(
             again.is_empty(),
             "writing back what was created is refused: {object}: {again:?}"
         );
+
         let mut updated = object.clone();
         (kind.default)(&mut updated, Some(&object));
         assert_eq!(updated, object, "writing back what was created changes it");
     }
+
     table::table(kind, None, &object, IncludeObject::Metadata, &json!({}));
     for field in kind.selectable_fields {
         field_value(&object, field);
@@ -161,17 +174,18 @@ pub fn protobuf(data: &[u8]) {
     let Ok(object) = protobuf::decode(data) else {
         return;
     };
+
     let text = object.to_string();
     assert_eq!(
         serde_json::from_str::<Value>(&text).expect("JSON"),
         object,
         "through JSON and back"
     );
-    let said = |field: &str| object.get(field).and_then(Value::as_str).unwrap_or_default();
-    if let Some(kind) = registry::by_kind(said("apiVersion"), said("kind")) {
+
+    if let Some(kind) = registry::by_kind(object.text("apiVersion"), object.text("kind")) {
         let media = "application/vnd.kubernetes.protobuf";
         if let Ok((object, _)) = decode::object(kind, None, media, data, FieldValidation::Warn) {
-            through(kind, object, None);
+            check_write_path(kind, object, None);
         }
     }
 }
@@ -207,13 +221,16 @@ impl Bench {
             datastore: None,
             token: None,
         };
+
         std::fs::create_dir_all(dir).unwrap();
         let keyring = Keyring::open_or_make(&dir.join("encryption.key")).unwrap();
         let store =
             Store::open_encrypted(&dir.join("store"), &crate::registry::collection_specs(), keyring).unwrap();
+
         let authority = Arc::new(Authority::open(&dir.join("pki"), CERTIFICATES_LAST).unwrap());
         let serving = Serving::open(authority.clone(), config.sans(config.advertise_address)).unwrap();
         let token = Token::open(&dir.join("token"), &authority).unwrap();
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -223,6 +240,7 @@ impl Bench {
             .block_on(auth::SigningKey::open(&records, &authority))
             .unwrap();
         let tokens = auth::Tokens::new(records, token, None);
+
         let server = Arc::new(Server::new(config, store, authority, serving, tokens, signing_key).unwrap());
         runtime.block_on(bootstrap::repair(&server, 6443));
         Self {
@@ -238,13 +256,16 @@ impl Bench {
         let Ok(text) = std::str::from_utf8(data) else {
             return;
         };
-        let (uri, accept) = line(text);
+        let (uri, accept) = split_line(text);
         let (path, query) = uri
             .split_once('?')
             .map_or((uri, None), |(path, query)| (path, Some(query)));
+
         let info = request_info::parse(&Method::GET, path, &mut Query::parse(query));
         let info = info.ok().flatten();
-        if let Some(info) = info.as_ref().filter(|info| info.verb != "watch") {
+        if let Some(info) = &info
+            && info.verb != "watch"
+        {
             check_round_trip(info);
             _ = Options::of(
                 "create",
@@ -259,28 +280,30 @@ impl Bench {
                 &HeaderMap::new(),
             );
         }
-        let accept = HeaderValue::from_str(line(accept).0).ok();
+
+        let accept = HeaderValue::from_str(split_line(accept).0).ok();
         if let Ok(uri) = uri.parse::<Uri>() {
-            let answer = |user| self.get(uri.clone(), accept.clone(), user).status();
-            let anonymous = answer(User::anonymous());
+            let anonymous = self.get(uri.clone(), accept.clone(), User::anonymous()).status();
             assert!(
                 info.is_none() || anonymous.is_client_error(),
                 "{anonymous} for anonymous {uri}"
             );
-            answer(User::apiserver());
+
+            self.get(uri, accept, User::apiserver());
         }
     }
 
     fn get(&self, uri: Uri, accept: Option<HeaderValue>, user: User) -> Response {
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = uri;
-        let accept = accept
-            .into_iter()
-            .flat_map(|a| [(ACCEPT, a.clone()), (ACCEPT_ENCODING, a)]);
-        request.headers_mut().extend(accept);
+        if let Some(accept) = accept {
+            request.headers_mut().insert(ACCEPT, accept.clone());
+            request.headers_mut().insert(ACCEPT_ENCODING, accept);
+        }
         request
             .extensions_mut()
             .insert(Arc::new(Connection::new(user, None)));
+
         let response = self.runtime.block_on(self.router.clone().oneshot(request));
         response.unwrap_or_else(|never| match never {})
     }
@@ -291,41 +314,42 @@ impl Bench {
             return;
         };
         let (head, request) = text.split_once("\n\n").unwrap_or((text, ""));
+
         let mut headers = HeaderMap::new();
         for (name, value) in head.lines().filter_map(|line| line.split_once(": ")) {
             if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), HeaderValue::from_str(value)) {
                 headers.append(name, value);
             }
         }
-        let authorizer = &self.server.registry.authorizer;
-        let holder = |token: &str| self.server.tokens.check(token);
-        if let Ok(caller) = auth::authenticate(
-            &self.server.tokens,
-            authorizer,
-            User::anonymous(),
-            &headers,
-            holder,
-        ) {
-            assert_eq!(caller.user.role, Role::Anonymous, "{head}");
+
+        if let Some(user) = self.authenticate(User::anonymous(), &headers) {
+            assert_eq!(user.role, Role::Anonymous, "{head}");
         }
+
         let viewer = User::new("alice", ["svcnet:viewers".to_string()]);
-        if let Ok(caller) =
-            auth::authenticate(&self.server.tokens, authorizer, viewer.clone(), &headers, holder)
-        {
-            assert_eq!(caller.user, viewer, "{head}");
+        if let Some(user) = self.authenticate(viewer.clone(), &headers) {
+            assert_eq!(user, viewer, "{head}");
         }
-        _ = auth::authenticate(
-            &self.server.tokens,
-            authorizer,
-            User::apiserver(),
-            &headers,
-            holder,
-        );
+        self.authenticate(User::apiserver(), &headers);
+
         for value in headers.values() {
             _ = serde_json::from_slice::<auth::NewToken>(value.as_bytes());
         }
         _ = CertificateSigningRequestParams::from_pem(request);
     }
+
+    /// Returns the effective user of a request from `peer`, or `None` if authentication fails.
+    fn authenticate(&self, peer: User, headers: &HeaderMap) -> Option<User> {
+        let tokens = &self.server.tokens;
+        let authorizer = &self.server.registry.authorizer;
+        let caller =
+            auth::authenticate(tokens, authorizer, peer, headers, |token| tokens.check(token)).ok()?;
+        Some(caller.user)
+    }
+}
+
+fn encode_segment(text: &str) -> String {
+    percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
 /// Checks that the path built from a parsed request parses back to the same request.
@@ -337,12 +361,10 @@ fn check_round_trip(info: &RequestInfo) {
         subresource,
         ..
     } = info;
-    let segment = |text: &str| {
-        percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
-    };
     for part in [namespace, name, subresource] {
         assert!(!part.contains(['/', '\0']) && part != "..", "{info:?}");
     }
+
     let root = if kind.group.is_empty() {
         "api".to_string()
     } else {
@@ -350,14 +372,15 @@ fn check_round_trip(info: &RequestInfo) {
     };
     let mut path = format!("/{root}/{}", kind.version);
     if !namespace.is_empty() {
-        path += &format!("/namespaces/{}", segment(namespace));
+        path += &format!("/namespaces/{}", encode_segment(namespace));
     }
     path += &format!("/{}", kind.plural);
     for part in [name, subresource] {
         if !part.is_empty() {
-            path += &format!("/{}", segment(part));
+            path += &format!("/{}", encode_segment(part));
         }
     }
+
     let again = request_info::parse(&Method::GET, &path, &mut Query::default());
     let again = again.ok().flatten();
     assert!(
@@ -390,6 +413,7 @@ mod tests {
             ("url", &|data| bench.url(data)),
             ("token", &|data| bench.token(data)),
         ];
+
         for (target, run) in targets {
             over_seeds(target, run);
         }

@@ -93,7 +93,7 @@ impl Kubeconfigs {
     pub(crate) async fn run(self, server: Arc<Server>) {
         let interval =
             (server.config.certificates_last / 12).clamp(Duration::from_millis(200), CHECK_INTERVAL_MAX);
-        let mut failing = false;
+        let mut is_failing = false;
         let mut revocations = server.tokens.changes();
         let mut advertised = server.registry.servers.advertised.subscribe();
 
@@ -107,22 +107,22 @@ impl Kubeconfigs {
                 }
             };
             tokio::select! {
-                () = tokio::time::sleep(if failing { interval.min(RETRY) } else { interval }) => {}
+                () = tokio::time::sleep(if is_failing { interval.min(RETRY) } else { interval }) => {}
                 () = revoked => {}
                 () = server.authority.clock_changed() => {}
                 Ok(()) = advertised.changed() => {}
                 () = server.shutdown.cancelled() => return,
             }
 
-            let done = server
+            let result = server
                 .serving
                 .renew(server.config.sans(server.registry.servers.address()))
                 .and_then(|()| self.write(&server));
-            match done {
-                Ok(()) => failing = false,
-                Err(_) if failing => {}
+            match result {
+                Ok(()) => is_failing = false,
+                Err(_) if is_failing => {}
                 Err(error) => {
-                    failing = true;
+                    is_failing = true;
                     tracing::warn!(reason = %error, "cannot renew certificates");
                 }
             }

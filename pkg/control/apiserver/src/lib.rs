@@ -96,7 +96,7 @@ pub enum Error {
     Other(#[from] anyhow::Error),
 }
 
-const NOT_WRITTEN: &str = "cannot write to the shared datastore";
+const DATASTORE_WRITE_FAILED: &str = "cannot write to the shared datastore";
 
 /// An API server that has bound its ports and opened its data, and is ready to run.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl ApiServer {
         let records = Records::new(&store, TOKEN_COLLECTION);
         let signing_key = SigningKey::open(&records, &authority)
             .await
-            .context(NOT_WRITTEN)?;
+            .context(DATASTORE_WRITE_FAILED)?;
         let tokens = Tokens::new(records, token, cluster);
 
         let server = Arc::new(Server::new(
@@ -168,8 +168,8 @@ impl ApiServer {
         server.set_virtual_address(virtual_address);
 
         server.registry.restore_admissions()?;
-        server.registry.complete_stored().await;
-        server.tokens.share().await.context(NOT_WRITTEN)?;
+        server.registry.migrate_stored().await;
+        server.tokens.share().await.context(DATASTORE_WRITE_FAILED)?;
 
         let tls = connections::tls_config(&server.authority, server.serving.clone())
             .context("cannot serve with the certificate")?;
@@ -193,7 +193,10 @@ impl ApiServer {
         let registry = &started.server.registry;
         let port = started.kubeconfigs.port();
         registry.servers.announce(port);
-        registry.repair_allocations().await.context(NOT_WRITTEN)?;
+        registry
+            .repair_allocations()
+            .await
+            .context(DATASTORE_WRITE_FAILED)?;
         publish_built_in_objects(&started.server, port).await;
         Ok(started)
     }
@@ -227,46 +230,46 @@ impl ApiServer {
     fn spawn_tasks(&self, shutdown: CancellationToken) -> Vec<JoinHandle<()>> {
         let server = &self.server;
         let registry = &server.registry;
-        let stopping = &server.shutdown;
+        let stop = &server.shutdown;
         let port = self.kubeconfigs.port();
 
-        let followed = registry.clone();
-        let indexer = async move { followed.authorizer.follow_pods().await };
-        let indexer = stopping.clone().run_until_cancelled_owned(indexer).map(drop);
-        let aggregating = aggregation::run(registry.clone(), server.aggregator.clone(), stopping.clone());
-        let retaining = event_retention::run(registry.clone());
-        let leaving = server.clone();
-        let stopper = async move {
+        let indexed = registry.clone();
+        let indexer = async move { indexed.authorizer.follow_pods().await };
+        let indexer = stop.clone().run_until_cancelled_owned(indexer).map(drop);
+        let aggregation_task = aggregation::run(registry.clone(), server.aggregator.clone(), stop.clone());
+        let retention = event_retention::run(registry.clone());
+        let stopping_server = server.clone();
+        let shutdown_task = async move {
             shutdown.cancelled().await;
-            bootstrap::leave(&leaving, port).await;
-            leaving.shutdown.cancel();
+            bootstrap::leave(&stopping_server, port).await;
+            stopping_server.shutdown.cancel();
         };
 
         vec![
             spawn(bootstrap::run(server.clone(), port)),
             spawn(self.kubeconfigs.clone().run(server.clone())),
-            spawn(garbage_collector::run(registry.clone(), stopping.clone())),
+            spawn(garbage_collector::run(registry.clone(), stop.clone())),
             spawn(aggregation::objects::run(
                 registry.clone(),
                 server.aggregator.clone(),
-                stopping.clone(),
+                stop.clone(),
             )),
             spawn(namespace_objects::run(server.clone())),
             spawn(account_secrets::run(server.clone())),
             spawn(built_in_definitions::run(server.clone())),
-            spawn(quota::run(registry.clone(), stopping.clone())),
-            spawn(compaction::run(registry.clone(), stopping.clone())),
-            spawn(stopping.clone().run_until_cancelled_owned(retaining).map(drop)),
-            spawn(default_roles::run(registry.clone(), stopping.clone())),
+            spawn(quota::run(registry.clone(), stop.clone())),
+            spawn(compaction::run(registry.clone(), stop.clone())),
+            spawn(stop.clone().run_until_cancelled_owned(retention).map(drop)),
+            spawn(default_roles::run(registry.clone(), stop.clone())),
             server.track(
                 Task::Definitions,
-                spawn(definitions::run(registry.clone(), stopping.clone())),
+                spawn(definitions::run(registry.clone(), stop.clone())),
             ),
-            spawn(interception::run(registry.clone(), stopping.clone())),
-            server.track(Task::Aggregation, spawn(aggregating)),
+            spawn(interception::run(registry.clone(), stop.clone())),
+            server.track(Task::Aggregation, spawn(aggregation_task)),
             spawn(signing_requests::run(server.clone())),
             server.track(Task::PodIndex, spawn(indexer)),
-            spawn(stopper),
+            spawn(shutdown_task),
         ]
     }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use svcnet_api::Reason;
 use svcnet_api::registry::by_resource;
 
-use crate::bootstrap::{self, Desired};
+use crate::bootstrap::{self, DesiredObject};
 use crate::object;
 use crate::registry::service_account::DEFAULT;
 use crate::server::Server;
@@ -33,6 +33,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         let store = &server.registry.store;
         let changes = store.watch(server.registry.collection(namespaces), store.revision());
         publisher.publish(&server).await;
+
         let changed = async {
             match changes {
                 Ok(mut changes) => _ = changes.changed().await,
@@ -133,7 +134,7 @@ impl Publisher {
             DefaultObject::ServiceAccount => json!({}),
         };
 
-        let desired = Desired::new("", id.object.plural(), namespace, name, object);
+        let desired = DesiredObject::new("", id.object.plural(), namespace, name, object);
         let Err(error) = bootstrap::ensure(&server.registry, &desired).await else {
             self.failing.remove(id);
             return true;

@@ -290,7 +290,7 @@ mod tests {
     #[tokio::test]
     async fn a_watch_is_woken_when_a_pod_enters_or_leaves_its_node() {
         let mut fixture = Fixture::new();
-        for (node, is_concerned) in [
+        for (node, is_affected) in [
             ("", false),
             ("n10", false),
             ("n1", true),
@@ -299,8 +299,8 @@ mod tests {
             ("n2", false),
         ] {
             fixture.put("web", node).await;
-            assert_eq!(fixture.is_woken(), is_concerned, "{node}");
-            assert_eq!(fixture.take().unwrap().len(), usize::from(is_concerned), "{node}");
+            assert_eq!(fixture.is_woken(), is_affected, "{node}");
+            assert_eq!(fixture.take().unwrap().len(), usize::from(is_affected), "{node}");
             assert_eq!(fixture.watcher.position(), fixture.store.revision());
         }
 

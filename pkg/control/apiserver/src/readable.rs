@@ -33,9 +33,11 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
     let mut object = object.clone();
     object["apiVersion"] = kind.api_version().into();
     object["kind"] = kind.kind.into();
+
     fn as_type<T: DeserializeOwned>(object: &Value) -> Result<(), serde_json::Error> {
         serde_json::from_slice::<T>(object.to_string().as_bytes()).map(drop)
     }
+
     macro_rules! types {
         ($($type:ident),* $(,)?) => {
             match kind.kind {
@@ -46,6 +48,7 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
             }
         };
     }
+
     types!(
         APIService,
         CSIDriver,
@@ -119,7 +122,7 @@ mod tests {
     #[test]
     fn accepted_times_can_be_read() {
         let lease = registry::by_kind("coordination.k8s.io/v1", "Lease").unwrap();
-        let mut taken = 0;
+        let mut accepted = 0;
         for time in [
             "2026-01-01T00:00:00Z",
             "2026-01-01T00:00:00.123456Z",
@@ -147,10 +150,11 @@ mod tests {
         ] {
             let object = json!({"metadata": {"name": "a"}, "spec": {"renewTime": time}});
             if schema::check(lease, &object).type_error.is_none() {
-                taken += 1;
+                accepted += 1;
                 read(lease, &object).unwrap_or_else(|why| panic!("{time}: {why}"));
             }
         }
-        assert!(taken > 4, "{taken}");
+
+        assert!(accepted > 4, "{accepted}");
     }
 }

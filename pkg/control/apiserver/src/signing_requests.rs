@@ -36,7 +36,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         let mut signer = Signer {
             server: &server,
             kind,
-            due: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
             is_failing: false,
         };
         server.shutdown.run_until_cancelled(signer.follow()).await;
@@ -47,7 +47,7 @@ struct Signer<'a> {
     server: &'a Server,
     kind: &'static Kind,
     /// When each request must be examined again, as Unix time in seconds.
-    due: BTreeMap<String, i64>,
+    deadlines: BTreeMap<String, i64>,
     is_failing: bool,
 }
 
@@ -56,7 +56,7 @@ impl Signer<'_> {
         let registry = &self.server.registry;
         let collection = registry.collection(self.kind);
         while let Ok(all) = registry.store.list(collection, &Range::default(), None) {
-            self.due = all
+            self.deadlines = all
                 .entries
                 .into_iter()
                 .filter_map(|(_, entry)| object::parse(&entry).ok())
@@ -76,7 +76,7 @@ impl Signer<'_> {
                 match changed {
                     Ok(changed) => {
                         for event in &changed.events {
-                            self.due.insert(event.name().to_string(), i64::MIN);
+                            self.deadlines.insert(event.name().to_string(), i64::MIN);
                         }
                     }
                     Err(WatchError::Compacted(_)) => break,
@@ -90,7 +90,7 @@ impl Signer<'_> {
     async fn handle_due(&mut self) -> Option<Duration> {
         let now = Timestamp::now().as_second();
         let names: Vec<String> = self
-            .due
+            .deadlines
             .extract_if(.., |_, due| *due <= now)
             .map(|(name, _)| name)
             .collect();
@@ -110,11 +110,15 @@ impl Signer<'_> {
                 }
             };
             if let Some(due) = due {
-                self.due.insert(name, due);
+                self.deadlines.insert(name, due);
             }
         }
 
-        let next = self.due.values().min().map(|due| (due - now).clamp(1, SLEEP_MAX));
+        let next = self
+            .deadlines
+            .values()
+            .min()
+            .map(|due| (due - now).clamp(1, SLEEP_MAX));
 
         // Repeated failures are logged once, until no retry is pending.
         if next.is_none_or(|next| next > RETRY_DELAY) {
@@ -248,20 +252,21 @@ fn seconds_after(time: &str, ttl: i64) -> Option<i64> {
 mod tests {
     use super::*;
 
+    fn expiry_with(types: &[&str], certificate: &str) -> Option<i64> {
+        let conditions = types
+            .iter()
+            .map(|type_| json!({"type": type_, "lastUpdateTime": "1970-01-01T00:00:10Z"}));
+        let status = json!({"conditions": conditions.collect::<Value>(), "certificate": certificate});
+        expiry(&json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:01Z"}, "status": status}))
+    }
+
     #[test]
     fn requests_expire_as_in_kubernetes() {
-        let of = |types: &[&str], certificate: &str| {
-            let conditions = types
-                .iter()
-                .map(|type_| json!({"type": type_, "lastUpdateTime": "1970-01-01T00:00:10Z"}));
-            let status = json!({"conditions": conditions.collect::<Value>(), "certificate": certificate});
-            expiry(&json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:01Z"}, "status": status}))
-        };
-        assert_eq!(of(&[], ""), Some(86_401));
-        assert_eq!(of(&["Approved"], ""), Some(86_410));
-        assert_eq!(of(&["Approved"], "YQ=="), Some(3610));
-        assert_eq!(of(&["Approved", "Failed"], ""), Some(3610));
-        assert_eq!(of(&["Denied"], ""), Some(3610));
-        assert_eq!(of(&["Reviewed"], ""), None);
+        assert_eq!(expiry_with(&[], ""), Some(86_401));
+        assert_eq!(expiry_with(&["Approved"], ""), Some(86_410));
+        assert_eq!(expiry_with(&["Approved"], "YQ=="), Some(3610));
+        assert_eq!(expiry_with(&["Approved", "Failed"], ""), Some(3610));
+        assert_eq!(expiry_with(&["Denied"], ""), Some(3610));
+        assert_eq!(expiry_with(&["Reviewed"], ""), None);
     }
 }

@@ -48,17 +48,17 @@ impl Standbys {
     async fn take(&self, node: &str) -> Option<DuplexStream> {
         loop {
             let opened = self.opened.notified();
-            let taken = {
+            let taken_at = {
                 let mut all = self.by_node.lock();
                 let standby = all.get_mut(node)?;
                 match std::mem::replace(standby, Standby::Taken(Instant::now())) {
                     Standby::Idle(sender) => {
-                        let (near, far) = duplex(BUFFER);
-                        if sender.send(far).is_err() {
+                        let (client_end, agent_end) = duplex(BUFFER);
+                        if sender.send(agent_end).is_err() {
                             all.remove(node);
                             return None;
                         }
-                        return Some(near);
+                        return Some(client_end);
                     }
                     Standby::Taken(at) => {
                         *standby = Standby::Taken(at);
@@ -66,7 +66,7 @@ impl Standbys {
                     }
                 }
             };
-            timeout_at((taken + AGENT_TIMEOUT).into(), opened).await.ok()?;
+            timeout_at((taken_at + AGENT_TIMEOUT).into(), opened).await.ok()?;
         }
     }
 
@@ -74,11 +74,11 @@ impl Standbys {
     /// open for a while.
     pub(crate) async fn connect(&self, node: &str, access: Access) -> Option<DuplexStream> {
         let mut stream = self.take(node).await?;
-        let greeted = async {
+        let handshake = async {
             stream.write_u8(access.greeting()).await?;
             stream.read_u8().await
         };
-        timeout(AGENT_TIMEOUT, greeted).await.ok()?.ok()?;
+        timeout(AGENT_TIMEOUT, handshake).await.ok()?.ok()?;
         Some(stream)
     }
 }

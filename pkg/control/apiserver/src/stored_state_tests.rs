@@ -77,28 +77,33 @@ fn an_undecodable_admission_configuration_fails_closed() {
     });
 }
 
+fn pool_definition(registry: &Registry) -> Value {
+    let entry = registry.get(definitions::kind().unwrap(), "", "ipaddresspools.metallb.io");
+    object::parse(&entry.unwrap()).unwrap()
+}
+
 #[test]
 fn definitions_of_an_earlier_release_get_their_schemas() {
     let dir = tempfile::tempdir().unwrap();
     let bench = Bench::new(dir.path());
     let registry = &bench.server.registry;
-    let read = || {
-        let entry = registry.get(definitions::kind().unwrap(), "", "ipaddresspools.metallb.io");
-        object::parse(&entry.unwrap()).unwrap()
-    };
 
     bench.runtime.block_on(async {
         built_in_definitions::publish(&bench.server).await;
-        let current = read();
+        let current = pool_definition(registry);
+
         let mut earlier = current.clone();
         earlier["spec"]["versions"][0]["schema"]["openAPIV3Schema"] =
             json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         store(registry, &earlier).await;
-        assert_ne!(read()["spec"], current["spec"]);
+        assert_ne!(pool_definition(registry)["spec"], current["spec"]);
 
         built_in_definitions::publish(&bench.server).await;
-        assert_eq!(read()["spec"], current["spec"]);
-        assert_eq!(read()["metadata"]["uid"], current["metadata"]["uid"]);
+        assert_eq!(pool_definition(registry)["spec"], current["spec"]);
+        assert_eq!(
+            pool_definition(registry)["metadata"]["uid"],
+            current["metadata"]["uid"]
+        );
     });
 }
 
@@ -109,12 +114,12 @@ fn an_invalid_stored_object_can_lose_its_last_finalizer() {
     let registry = &bench.server.registry;
 
     bench.runtime.block_on(async {
-        for (kind, holder, subresource) in [("Node", "metadata", ""), ("Namespace", "spec", "finalize")] {
+        for (kind, parent, subresource) in [("Node", "metadata", ""), ("Namespace", "spec", "finalize")] {
             let metadata = json!({
                 "name": "a", "labels": {"not a key": ""}, "deletionTimestamp": "2020-01-01T00:00:00Z",
             });
             let mut invalid = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata});
-            invalid[holder]["finalizers"] = json!(["example.com/hold"]);
+            invalid[parent]["finalizers"] = json!(["example.com/hold"]);
             store(registry, &invalid).await;
 
             let kind = by_kind("v1", kind).unwrap();
@@ -124,7 +129,7 @@ fn an_invalid_stored_object_can_lose_its_last_finalizer() {
             };
             let released = registry.modify(request, |stored| {
                 let mut new = stored.clone();
-                new[holder]["finalizers"] = json!([]);
+                new[parent]["finalizers"] = json!([]);
                 Ok(new)
             });
             assert_eq!(released.await.map(drop), Ok(()));

@@ -116,8 +116,8 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
             backoff.reset();
             PROBE_INTERVAL
         };
-        let wait_until_outdated = wait_until_outdated(&registry, &remote, &checked, written.is_ok());
-        _ = timeout(delay, wait_until_outdated).await;
+        let outdated = wait_until_outdated(&registry, &remote, &checked, written.is_ok());
+        _ = timeout(delay, outdated).await;
     }
 }
 
@@ -189,7 +189,7 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
     }
 
     let name = port.text("name");
-    if !slices.any(|slice| serves(&slice, name)) {
+    if !slices.any(|slice| has_ready_port(&slice, name)) {
         let message = format!("endpointslices for {description} have no addresses with port name {name:?}");
         return Err(Unavailable::new("MissingEndpoints", message));
     }
@@ -197,7 +197,7 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
     Ok(())
 }
 
-fn serves(slice: &Value, port_name: &str) -> bool {
+fn has_ready_port(slice: &Value, port_name: &str) -> bool {
     let has_ready_endpoint = slice
         .list("endpoints")
         .iter()

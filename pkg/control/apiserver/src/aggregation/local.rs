@@ -74,7 +74,7 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
     for (api, name) in desired.iter().zip(&names) {
         let operation = match observed.iter().find(|object| meta_text(object, "name") == name) {
             None => Operation::Create(object(api)),
-            Some(stored) if managed(stored) != Managed::No && !has_spec_of(stored, api) => {
+            Some(stored) if management_of(stored) != Management::Manual && !has_spec_of(stored, api) => {
                 Operation::Restore { spec: spec(api) }
             }
             Some(_) => continue,
@@ -84,12 +84,12 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
 
     for stored in observed {
         let name = meta_text(stored, "name");
-        let is_ours = match managed(stored) {
-            Managed::Always => true,
-            Managed::OnStart => pass == Pass::First,
-            Managed::No | Managed::Unknown => false,
+        let is_managed = match management_of(stored) {
+            Management::Always => true,
+            Management::OnStart => pass == Pass::First,
+            Management::Manual | Management::Unknown => false,
         };
-        if is_ours && !names.iter().any(|desired| desired == name) {
+        if is_managed && !names.iter().any(|desired| desired == name) {
             let revision = meta_text(stored, "resourceVersion").to_string();
             plan.push((name.to_string(), Operation::Delete { revision }));
         } else if !stored["spec"].has("service")
@@ -104,19 +104,19 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
 
 /// The value of the label [`MANAGED`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Managed {
-    No,
+enum Management {
+    Manual,
     OnStart,
     Always,
     Unknown,
 }
 
-fn managed(object: &Value) -> Managed {
+fn management_of(object: &Value) -> Management {
     match object["metadata"]["labels"].text(MANAGED) {
-        "" => Managed::No,
-        "onstart" => Managed::OnStart,
-        "true" => Managed::Always,
-        _ => Managed::Unknown,
+        "" => Management::Manual,
+        "onstart" => Management::OnStart,
+        "true" => Management::Always,
+        _ => Management::Unknown,
     }
 }
 
@@ -172,7 +172,9 @@ async fn apply(
         }
         Operation::MarkAvailable => {
             request.subresource = "status".to_string();
-            registry.modify(request, |old| Ok(marked_available(old))).await
+            registry
+                .modify(request, |old| Ok(with_available_condition(old)))
+                .await
         }
         Operation::Delete { revision } => {
             let options = DeleteOptions {
@@ -185,7 +187,7 @@ async fn apply(
     written.map(drop)
 }
 
-fn marked_available(api: &Value) -> Value {
+fn with_available_condition(api: &Value) -> Value {
     if api["spec"].has("service") {
         return api.clone();
     }

@@ -126,7 +126,7 @@ impl Aggregator {
 
         *self.remotes.write() = after;
         for replaced in before.values() {
-            replaced.retired.cancel();
+            replaced.cancellation.cancel();
         }
     }
 
@@ -139,7 +139,7 @@ impl Aggregator {
             .filter(|remote| remote.claim_probing())
         {
             let probing = availability::run(registry.clone(), remote.clone());
-            let probing = remote.retired.clone().run_until_cancelled_owned(probing);
+            let probing = remote.cancellation.clone().run_until_cancelled_owned(probing);
             spawn(shutdown.clone().run_until_cancelled_owned(probing));
         }
     }
@@ -150,7 +150,7 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
     let definitions = by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
 
-    let following = async {
+    let sync_loop = async {
         loop {
             let changed = next_change(&registry, &[local::api_services(), definitions]);
             let revision = registry.catalog.revision();
@@ -172,5 +172,5 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
             }
         }
     };
-    shutdown.run_until_cancelled(following).await;
+    shutdown.run_until_cancelled(sync_loop).await;
 }

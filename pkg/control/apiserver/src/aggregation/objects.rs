@@ -57,7 +57,7 @@ const METADATA_LIST: &str =
 
 /// One watched resource.
 #[derive(Clone)]
-struct Watched {
+struct WatchedResource {
     remote: Arc<Remote>,
     kind: Arc<AggregatedKind>,
 }
@@ -65,9 +65,9 @@ struct Watched {
 /// Runs a watch for each aggregated resource until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, shutdown: CancellationToken) {
     let deadline = Instant::now() + LOADING_TIMEOUT;
-    let mut running: BTreeMap<String, (Watched, JoinHandle<Option<()>>)> = BTreeMap::new();
+    let mut running: BTreeMap<String, (WatchedResource, JoinHandle<Option<()>>)> = BTreeMap::new();
 
-    let supervising = async {
+    let supervisor = async {
         loop {
             let changed = next_change(&registry, &[local::api_services()]);
             let remotes = aggregator.remotes();
@@ -99,8 +99,8 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
             }
 
             for (resource, watched) in desired {
-                let following = watched.clone().follow(registry.clone());
-                let task = spawn(shutdown.clone().run_until_cancelled_owned(following));
+                let list_and_watch = watched.clone().follow(registry.clone());
+                let task = spawn(shutdown.clone().run_until_cancelled_owned(list_and_watch));
                 running.insert(resource, (watched, task));
             }
 
@@ -123,11 +123,11 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
             sleep(CHANGE_DELAY).await;
         }
     };
-    shutdown.run_until_cancelled(supervising).await;
+    shutdown.run_until_cancelled(supervisor).await;
 }
 
 /// The resources to watch by `PLURAL.GROUP`, each in the most preferred version that has it.
-fn desired(aggregator: &Aggregator) -> BTreeMap<String, Watched> {
+fn desired(aggregator: &Aggregator) -> BTreeMap<String, WatchedResource> {
     let mut desired = BTreeMap::new();
     for api in aggregator.apis(&[]) {
         let Some(remote) = aggregator.remote(&api.group, &api.version) else {
@@ -148,7 +148,9 @@ fn desired(aggregator: &Aggregator) -> BTreeMap<String, Watched> {
                 backend: remote.clone(),
             });
             let remote = remote.clone();
-            desired.entry(kind.resource()).or_insert(Watched { remote, kind });
+            desired
+                .entry(kind.resource())
+                .or_insert(WatchedResource { remote, kind });
         }
     }
     desired
@@ -168,7 +170,7 @@ fn is_collectable(resource: &Resource) -> bool {
             .all(|verb| resource.verbs.iter().any(|own| own == verb))
 }
 
-impl Watched {
+impl WatchedResource {
     fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.remote, &other.remote)
             && self.kind.kind == other.kind.kind
@@ -351,7 +353,7 @@ async fn exchange(remote: &Remote, registry: &Registry, request: Request<Body>) 
 
 /// Sends a request as this server, and returns the body of a successful response.
 async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) -> Result<Body, ApiError> {
-    if remote.retired.is_cancelled() || !remote.observed().is_available {
+    if remote.cancellation.is_cancelled() || !remote.observed().is_available {
         return Err(backend_error(format!(
             "the APIService {} is unavailable",
             remote.api.name()

@@ -114,7 +114,7 @@ impl Api {
 
     /// Sorts the preferred version of a group first.
     fn version_rank(&self) -> impl Ord {
-        Reverse((self.version_priority, maturity(&self.version)))
+        Reverse((self.version_priority, parse_version(&self.version)))
     }
 }
 
@@ -148,7 +148,7 @@ pub(super) fn sort(apis: &mut [Api]) {
 
 /// A parsed version like `v2beta1`. The order of the fields is their precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Maturity {
+struct KubeVersion {
     stability: Stability,
     major: u64,
     minor: u64,
@@ -162,11 +162,11 @@ enum Stability {
 }
 
 /// Returns `None` for a version that does not follow Kubernetes' naming convention.
-fn maturity(version: &str) -> Option<Maturity> {
+fn parse_version(version: &str) -> Option<KubeVersion> {
     let numbers = version.strip_prefix('v')?;
     for (stability, word) in [(Stability::Alpha, "alpha"), (Stability::Beta, "beta")] {
         if let Some((major, minor)) = numbers.split_once(word) {
-            return Some(Maturity {
+            return Some(KubeVersion {
                 stability,
                 major: major.parse().ok()?,
                 minor: minor.parse().ok()?,
@@ -174,7 +174,7 @@ fn maturity(version: &str) -> Option<Maturity> {
         }
     }
 
-    Some(Maturity {
+    Some(KubeVersion {
         stability: Stability::Stable,
         major: numbers.parse().ok()?,
         minor: 0,
@@ -191,6 +191,7 @@ mod tests {
         let versions = expected.split(' ').rev();
         let mut apis: Vec<Api> = versions.map(|version| Api::new("a", version, 1, 1)).collect();
         sort(&mut apis);
+
         let versions: Vec<&str> = apis.iter().map(|api| api.version.as_str()).collect();
         assert_eq!(versions.join(" "), expected);
     }
@@ -202,7 +203,9 @@ mod tests {
             Api::new("b", "v1", 9, 1),
             Api::new("b", "v1alpha1", 1, 2),
         ];
+
         sort(&mut apis);
+
         assert_eq!(apis.map(|api| api.name()), ["v1alpha1.b", "v1.b", "v1.a"]);
     }
 }

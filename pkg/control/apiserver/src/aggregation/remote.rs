@@ -38,7 +38,7 @@ pub(crate) struct Remote {
     pub(super) service: String,
     pub(super) port: u16,
     /// Cancelled when the APIService is deleted or its spec changes.
-    pub(super) retired: CancellationToken,
+    pub(super) cancellation: CancellationToken,
     /// Limits the pages of lists that are in memory at once.
     pub(super) page_permits: Semaphore,
     uid: String,
@@ -87,7 +87,7 @@ impl Remote {
             namespace: namespace.to_string(),
             service: name.to_string(),
             port,
-            retired: CancellationToken::new(),
+            cancellation: CancellationToken::new(),
             page_permits: Semaphore::new(PAGES_IN_FLIGHT_MAX),
             uid: meta_text(object, "uid").to_string(),
             spec: spec.clone(),

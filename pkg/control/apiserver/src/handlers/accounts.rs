@@ -37,19 +37,19 @@ const BOUND_OBJECT_INTERVAL: Duration = Duration::from_secs(5);
 const ISSUED_AFTER: &str = "svcnet.io/issued-after";
 /// Allowed clock skew between servers, in seconds.
 const LEEWAY: i64 = 60;
-const KEYS: &str = "/openid/v1/jwks";
+const JWKS_PATH: &str = "/openid/v1/jwks";
 /// The claim with the names of objects.
-const OBJECTS: &str = "kubernetes.io";
+const KUBERNETES_CLAIM: &str = "kubernetes.io";
 
 /// The kinds of objects that a token can be bound to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Bound {
+enum BoundKind {
     Pod,
     Secret,
     Node,
 }
 
-impl Bound {
+impl BoundKind {
     const ALL: [Self; 3] = [Self::Pod, Self::Secret, Self::Node];
 
     fn kind(self) -> &'static str {
@@ -60,7 +60,7 @@ impl Bound {
         }
     }
 
-    /// The key of this kind in the claim [`OBJECTS`].
+    /// The key of this kind in the claim [`KUBERNETES_CLAIM`].
     fn claim(self) -> &'static str {
         match self {
             Self::Pod => "pod",
@@ -73,7 +73,7 @@ impl Bound {
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route("/.well-known/openid-configuration", get(configuration))
-        .route(KEYS, get(keys))
+        .route(JWKS_PATH, get(keys))
 }
 
 /// The OpenID Connect Discovery 1.0 document, for services that verify tokens themselves.
@@ -82,7 +82,7 @@ async fn configuration(State(server): State<Arc<Server>>) -> Response {
     let port = server.config.listen.first().map_or(0, std::net::SocketAddr::port);
     let host = std::net::SocketAddr::new(address, port);
     let configuration = json!({
-        "issuer": issuer(&server), "jwks_uri": format!("https://{host}{KEYS}"), "response_types_supported": ["id_token"],
+        "issuer": issuer(&server), "jwks_uri": format!("https://{host}{JWKS_PATH}"), "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256"],
     });
     response::json(200, &configuration)
@@ -122,10 +122,14 @@ pub(super) fn authenticate_for_audiences(
         return (server.tokens.check(token), vec![own]);
     };
 
-    let given = claims.list("aud");
+    let token_audiences = claims.list("aud");
     let audiences: Vec<String> = accepted
         .iter()
-        .filter(|accepted| given.iter().any(|given| given == *accepted))
+        .filter(|accepted| {
+            token_audiences
+                .iter()
+                .any(|token_audiences| token_audiences == *accepted)
+        })
         .cloned()
         .collect();
     if audiences.is_empty() || claims.text("iss") != issuer(server) {
@@ -139,25 +143,25 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     let id = claims.text("jti").to_string();
 
     // A Secret's token is valid as long as the Secret exists.
-    let end = if claims.has("exp") {
-        let Ok(end) = Timestamp::from_second(claims.number("exp")) else {
+    let expires_at = if claims.has("exp") {
+        let Ok(expires_at) = Timestamp::from_second(claims.number("exp")) else {
             return TokenCheck::Unknown;
         };
-        if end <= now {
-            return TokenCheck::Expired(id, end);
+        if expires_at <= now {
+            return TokenCheck::Expired(id, expires_at);
         }
-        Some(end)
+        Some(expires_at)
     } else {
         None
     };
 
-    let objects = &claims[OBJECTS];
+    let objects = &claims[KUBERNETES_CLAIM];
     let namespace = objects.text("namespace");
     let account = &objects["serviceaccount"];
-    let is_early = claims.number("nbf") > now.as_second() + LEEWAY;
-    if is_early
+    let is_not_yet_valid = claims.number("nbf") > now.as_second() + LEEWAY;
+    if is_not_yet_valid
         || claimed_object(server, "ServiceAccount", namespace, account, now).is_none()
-        || Bound::ALL
+        || BoundKind::ALL
             .into_iter()
             .any(|bound| is_binding_broken(server, claims, bound, now))
     {
@@ -170,23 +174,23 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
         name_and_uid(&objects["node"]),
     );
     let mut user = User::account(namespace, account.text("name"), identity);
-    user.token = Some(HeldToken::of_account(id, end, claims.clone()));
+    user.token = Some(HeldToken::of_account(id, expires_at, claims.clone()));
     TokenCheck::Valid(Box::new(user))
 }
 
 /// Whether the token is bound to an object of this kind that no longer keeps it valid.
-fn is_binding_broken(server: &Server, claims: &Value, bound: Bound, now: Timestamp) -> bool {
-    let objects = &claims[OBJECTS];
+fn is_binding_broken(server: &Server, claims: &Value, bound: BoundKind, now: Timestamp) -> bool {
+    let objects = &claims[KUBERNETES_CLAIM];
     let claimed = &objects[bound.claim()];
     // The node claim in a pod's token is informational.
-    if !claimed.is_object() || bound == Bound::Node && !objects["pod"].is_null() {
+    if !claimed.is_object() || bound == BoundKind::Node && !objects["pod"].is_null() {
         return false;
     }
 
     let Some(object) = claimed_object(server, bound.kind(), objects.text("namespace"), claimed, now) else {
         return true;
     };
-    bound == Bound::Pod && (!has_identity(&object) || is_node_revoked(server, claims, &object))
+    bound == BoundKind::Pod && (!has_identity(&object) || is_node_revoked(server, claims, &object))
 }
 
 fn name_and_uid(claimed: &Value) -> Option<(String, String)> {
@@ -205,7 +209,7 @@ fn claimed_object(
     claimed: &Value,
     now: Timestamp,
 ) -> Option<Arc<Value>> {
-    let (_, object) = stored(server, kind, namespace, claimed.text("name"))?;
+    let (_, object) = token_subject(server, kind, namespace, claimed.text("name"))?;
     let deleted = meta_text(&object, "deletionTimestamp").parse::<Timestamp>().ok();
     let exists = meta_text(&object, "uid") == claimed.text("uid")
         && deleted.is_none_or(|at| at.as_second() + LEEWAY > now.as_second());
@@ -235,7 +239,9 @@ pub(super) async fn invalidated(server: &Server, token: &HeldToken) {
         .watch(server.registry.collection(accounts), store.revision())
         .ok();
     let mut revocations = server.tokens.changes();
-    let is_bound = Bound::ALL.iter().any(|bound| claims[OBJECTS].has(bound.claim()));
+    let is_bound = BoundKind::ALL
+        .iter()
+        .any(|bound| claims[KUBERNETES_CLAIM].has(bound.claim()));
 
     while matches!(check(server, claims, Timestamp::now()), TokenCheck::Valid(_)) {
         tokio::select! {
@@ -253,7 +259,12 @@ async fn changed(watcher: &mut Option<Watcher>) -> Option<()> {
 }
 
 /// The fields of a stored object that tokens depend on.
-fn stored(server: &Server, kind: &str, namespace: &str, name: &str) -> Option<(&'static Kind, Arc<Value>)> {
+fn token_subject(
+    server: &Server,
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> Option<(&'static Kind, Arc<Value>)> {
     let kind = by_kind("v1", kind)?;
     let namespace = if kind.namespaced { namespace } else { "" };
     let key = server.registry.key(kind, namespace, name);
@@ -261,7 +272,7 @@ fn stored(server: &Server, kind: &str, namespace: &str, name: &str) -> Option<(&
     Some((kind, server.token_subjects.read(key, &entry)?))
 }
 
-/// Answers a TokenRequest.
+/// Issues the token for a TokenRequest.
 pub(super) fn issue(
     server: &Server,
     user: &User,
@@ -275,7 +286,7 @@ pub(super) fn issue(
             "the object provided is unrecognized (must be of type TokenRequest)",
         ));
     }
-    let (_, account) = stored(server, "ServiceAccount", namespace, name)
+    let (_, account) = token_subject(server, "ServiceAccount", namespace, name)
         .ok_or_else(|| ApiError::not_found(info.kind, name))?;
 
     let spec = &request["spec"];
@@ -295,16 +306,16 @@ pub(super) fn issue(
 
     let audiences: Vec<String> = match spec.list("audiences") {
         [] => vec![issuer(server)],
-        given => given
+        requested => requested
             .iter()
-            .filter_map(|one| one.as_str().map(str::to_string))
+            .filter_map(|audience| audience.as_str().map(str::to_string))
             .collect(),
     };
 
     let now = Timestamp::now().as_second();
     let mut claims = json!({
         "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": audiences, "iat": now, "nbf": now, "exp": now + ttl_seconds,
-        "jti": uuid::Uuid::new_v4().to_string(), OBJECTS: {"namespace": namespace, "serviceaccount": reference(&account)},
+        "jti": uuid::Uuid::new_v4().to_string(), KUBERNETES_CLAIM: {"namespace": namespace, "serviceaccount": reference(&account)},
     });
     let bound = &spec["boundObjectRef"];
     if bound.is_object() {
@@ -319,8 +330,11 @@ pub(super) fn issue(
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }
 
-    if ttl_seconds == EXTENDABLE_TTL_SECONDS && claims[OBJECTS].has("pod") && audiences == [issuer(server)] {
-        claims[OBJECTS]["warnafter"] = (now + ttl_seconds).into();
+    if ttl_seconds == EXTENDABLE_TTL_SECONDS
+        && claims[KUBERNETES_CLAIM].has("pod")
+        && audiences == [issuer(server)]
+    {
+        claims[KUBERNETES_CLAIM]["warnafter"] = (now + ttl_seconds).into();
         claims["exp"] = (now + EXTENDED_TTL_SECONDS).into();
     }
 
@@ -328,7 +342,7 @@ pub(super) fn issue(
         .signing_key
         .sign(&claims)
         .ok_or_else(|| ApiError::internal("the random number generator failed"))?;
-    let end = Timestamp::from_second(now + ttl_seconds).unwrap_or(Timestamp::MAX);
+    let expires_at = Timestamp::from_second(now + ttl_seconds).unwrap_or(Timestamp::MAX);
 
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["kind"] = "TokenRequest".into();
@@ -336,7 +350,7 @@ pub(super) fn issue(
     request["spec"]["audiences"] = json!(audiences);
     request["spec"]["expirationSeconds"] = ttl_seconds.into();
     request["status"] =
-        json!({"token": token, "expirationTimestamp": end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});
+        json!({"token": token, "expirationTimestamp": expires_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});
     Ok(request)
 }
 
@@ -358,7 +372,7 @@ pub(crate) fn long_lived_token(server: &Server, account: &Value, secret: &Value)
     let now = Timestamp::now().as_second();
     server.signing_key.sign(&json!({
         "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": [issuer(server)], "iat": now, "nbf": now,
-        "jti": uuid::Uuid::new_v4().to_string(), OBJECTS: objects,
+        "jti": uuid::Uuid::new_v4().to_string(), KUBERNETES_CLAIM: objects,
     }))
 }
 
@@ -371,15 +385,15 @@ fn bind(
     server: &Server,
     namespace: &str,
     account: &str,
-    given: &Value,
+    bound_ref: &Value,
     claims: &mut Value,
 ) -> Result<(), ApiError> {
-    let name = given.text("name");
-    let uid = given.text("uid");
-    let bound = match (given.text("apiVersion"), given.text("kind")) {
-        ("v1", "Pod") => Bound::Pod,
-        ("v1", "Secret") => Bound::Secret,
-        ("v1", "Node") => Bound::Node,
+    let name = bound_ref.text("name");
+    let uid = bound_ref.text("uid");
+    let bound = match (bound_ref.text("apiVersion"), bound_ref.text("kind")) {
+        ("v1", "Pod") => BoundKind::Pod,
+        ("v1", "Secret") => BoundKind::Secret,
+        ("v1", "Node") => BoundKind::Node,
         (version, kind) => {
             let why = format!(
                 "cannot bind token to object of type {version}, Kind={kind}: it must be a Pod, Secret or Node of v1"
@@ -389,10 +403,10 @@ fn bind(
     };
 
     let claim = bound.claim();
-    let (kind, object) = stored(server, bound.kind(), namespace, name)
+    let (kind, object) = token_subject(server, bound.kind(), namespace, name)
         .ok_or_else(|| ApiError::new(Reason::NotFound, format!("{claim}s \"{name}\" not found")))?;
-    let known = meta_text(&object, "uid");
-    if !uid.is_empty() && uid != known {
+    let actual_uid = meta_text(&object, "uid");
+    if !uid.is_empty() && uid != actual_uid {
         let why = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then \
              recreated"
@@ -400,7 +414,8 @@ fn bind(
         return Err(ApiError::conflict(kind, name, &why));
     }
 
-    if bound == Bound::Pod && (object["spec"].text("serviceAccountName") != account || !has_identity(&object))
+    if bound == BoundKind::Pod
+        && (object["spec"].text("serviceAccountName") != account || !has_identity(&object))
     {
         let why = format!(
             "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
@@ -408,12 +423,12 @@ fn bind(
         return Err(ApiError::bad_request(why));
     }
 
-    claims[OBJECTS][claim] = reference(&object);
+    claims[KUBERNETES_CLAIM][claim] = reference(&object);
 
-    if bound == Bound::Pod {
+    if bound == BoundKind::Pod {
         let node = object["spec"].text("nodeName");
-        if let Some((_, node)) = stored(server, "Node", "", node) {
-            claims[OBJECTS]["node"] = reference(&node);
+        if let Some((_, node)) = token_subject(server, "Node", "", node) {
+            claims[KUBERNETES_CLAIM]["node"] = reference(&node);
         }
         if let Some(after) = server.tokens.revocation_number(CertificateSubject::Node(node)) {
             claims[ISSUED_AFTER] = after.into();

@@ -54,15 +54,15 @@ async fn components(registry: &Registry) -> Vec<Value> {
 
     let now = Timestamp::now();
     let leases = by_resource("coordination.k8s.io", "v1", "leases");
-    let held: Vec<Value> = registry
+    let active: Vec<Value> = registry
         .objects(leases, Some(NAMESPACE_SYSTEM))
-        .filter(|lease| is_held(lease, now))
+        .filter(|lease| is_active(lease, now))
         .collect();
 
     vec![
-        component("controller-manager", lease_failure(&held, None)),
+        component("controller-manager", lease_failure(&active, None)),
         component("etcd-0", datastore),
-        component("scheduler", lease_failure(&held, Some("scheduler"))),
+        component("scheduler", lease_failure(&active, Some("scheduler"))),
     ]
 }
 
@@ -76,7 +76,7 @@ fn component(name: &str, failure: Option<String>) -> Value {
     })
 }
 
-fn is_held(lease: &Value, now: Timestamp) -> bool {
+fn is_active(lease: &Value, now: Timestamp) -> bool {
     let spec = &lease["spec"];
     let Ok(renewed) = spec.text("renewTime").parse::<Timestamp>() else {
         return false;
@@ -87,8 +87,8 @@ fn is_held(lease: &Value, now: Timestamp) -> bool {
 
 /// A failure message unless one of the held Leases covers `controller`. With `None`, any controller's Lease
 /// will do.
-fn lease_failure(held: &[Value], controller: Option<&str>) -> Option<String> {
-    if held
+fn lease_failure(active: &[Value], controller: Option<&str>) -> Option<String> {
+    if active
         .iter()
         .any(|lease| covers(meta_text(lease, "name"), controller))
     {

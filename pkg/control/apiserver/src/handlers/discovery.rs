@@ -88,8 +88,9 @@ async fn core(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response
         .listen
         .first()
         .map_or(API_PORT, std::net::SocketAddr::port);
-    let here = json!({"clientCIDR": "0.0.0.0/0", "serverAddress": format!("{address}:{port}")});
-    let versions = json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [here]});
+    let server_address = json!({"clientCIDR": "0.0.0.0/0", "serverAddress": format!("{address}:{port}")});
+    let versions =
+        json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [server_address]});
     response::json(200, &versions)
 }
 
@@ -179,20 +180,20 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
             singular_name: kind.singular.to_string(),
             namespaced: kind.namespaced,
             kind: kind.kind.to_string(),
-            verbs: owned(verbs::discovered(kind)),
-            short_names: owned(kind.short_names),
-            categories: owned(kind.categories),
+            verbs: to_strings(verbs::for_discovery(kind)),
+            short_names: to_strings(kind.short_names),
+            categories: to_strings(kind.categories),
             ..Resource::default()
         });
         for (subresource, verbs) in verbs::subresources(kind) {
-            let foreign = verbs::foreign_kind(subresource);
+            let foreign = verbs::subresource_kind(subresource);
             resources.push(Resource {
                 name: format!("{}/{subresource}", kind.plural),
                 namespaced: kind.namespaced,
                 group: foreign.map_or("", |kind| kind.group).to_string(),
                 version: foreign.map_or("", |kind| kind.version).to_string(),
                 kind: verbs::kind_of(kind, subresource).to_string(),
-                verbs: owned(verbs),
+                verbs: to_strings(verbs),
                 ..Resource::default()
             });
         }
@@ -206,7 +207,7 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
                 singular_name: kind.singular.to_string(),
                 namespaced: kind.namespaced,
                 kind: kind.kind.to_string(),
-                verbs: owned(&["create"]),
+                verbs: to_strings(&["create"]),
                 ..Resource::default()
             });
         }
@@ -239,7 +240,7 @@ fn storage_version_hash(stored: &Kind) -> String {
     STANDARD.encode(&digest[..8])
 }
 
-fn owned(texts: &[&str]) -> Vec<String> {
+fn to_strings(texts: &[&str]) -> Vec<String> {
     texts.iter().map(ToString::to_string).collect()
 }
 
@@ -265,7 +266,7 @@ fn aggregated(server: &Server, headers: &HeaderMap, is_selected: fn(&str) -> boo
     );
 
     let hash = hex(&Sha256::digest(&list));
-    openapi::tagged(&hash, headers, || response::new(200, AGGREGATED, list))
+    openapi::with_etag(&hash, headers, || response::new(200, AGGREGATED, list))
 }
 
 fn aggregated_version(server: &Server, api: &Api, custom: &[&Kind]) -> Value {
@@ -278,12 +279,12 @@ fn aggregated_version(server: &Server, api: &Api, custom: &[&Kind]) -> Value {
     };
 
     let freshness = if is_current { "Current" } else { "Stale" };
-    json!({"version": api.version, "resources": nested(api, &resources), "freshness": freshness})
+    json!({"version": api.version, "resources": nest_subresources(api, &resources), "freshness": freshness})
 }
 
 /// Converts resources to the form of aggregated discovery, where each contains its subresources.
-fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
-    let mut nested: Vec<Value> = Vec::new();
+fn nest_subresources(api: &Api, resources: &[Resource]) -> Vec<Value> {
+    let mut entries: Vec<Value> = Vec::new();
     for resource in resources.iter().filter(|resource| !resource.name.contains('/')) {
         let mut entry = json!({
             "resource": resource.name, "responseKind": response_kind(api, resource), "scope": scope(resource),
@@ -297,7 +298,7 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
                 entry[name] = json!(list);
             }
         }
-        nested.push(entry);
+        entries.push(entry);
     }
 
     for resource in resources {
@@ -306,27 +307,27 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
         };
         // Adapters for custom metrics list only subresources, such as `pods/requests_per_second`. Clients do not
         // list a parent whose kind is empty.
-        let existing = nested.iter().position(|entry| entry["resource"] == parent);
+        let existing = entries.iter().position(|entry| entry["resource"] == parent);
         let index = match existing {
             Some(index) => index,
             None => {
-                nested.push(json!({
+                entries.push(json!({
                     "resource": parent, "responseKind": {"group": "", "version": "", "kind": ""},
                     "scope": scope(resource), "singularResource": "", "verbs": [],
                 }));
-                nested.len() - 1
+                entries.len() - 1
             }
         };
 
         let kind = response_kind(api, resource);
         let entry = json!({"subresource": name, "responseKind": kind, "verbs": resource.verbs});
-        match &mut nested[index]["subresources"] {
+        match &mut entries[index]["subresources"] {
             Value::Array(subresources) => subresources.push(entry),
             missing => *missing = json!([entry]),
         }
     }
 
-    nested
+    entries
 }
 
 fn response_kind(api: &Api, resource: &Resource) -> Value {

@@ -91,7 +91,7 @@ impl Continue {
 impl Window {
     pub(super) fn of(registry: &Registry, query: &Query) -> Result<Self, ApiError> {
         let limit = number(query, "limit")?.and_then(|limit| usize::try_from(limit).ok());
-        let (token, revision) = position(registry, query)?;
+        let (token, revision) = start_position(registry, query)?;
         Ok(Self {
             limit: limit.filter(|limit| *limit > 0),
             after: token.map(|token| token.after),
@@ -287,7 +287,7 @@ impl Lister<'_> {
 }
 
 /// Where a page begins, and at which revision.
-fn position(registry: &Registry, query: &Query) -> Result<(Option<Continue>, Option<u64>), ApiError> {
+fn start_position(registry: &Registry, query: &Query) -> Result<(Option<Continue>, Option<u64>), ApiError> {
     if query.get("continue").is_some() && query.get("resourceVersion").is_some_and(|r| r != "0") {
         let why = "specifying resource version is not allowed when using continue";
         return Err(ApiError::bad_request(why));
@@ -333,7 +333,13 @@ pub(super) fn reached_revision(registry: &Registry, query: &Query) -> Result<Opt
     let revision = number(query, "resourceVersion")?.filter(|r| *r > 0);
     let current = registry.store.revision();
     match revision {
-        Some(asked) if asked > current => Err(list_error(ListError::Future { asked, current }, None)),
+        Some(requested) if requested > current => Err(list_error(
+            ListError::Future {
+                asked: requested,
+                current,
+            },
+            None,
+        )),
         _ => Ok(revision),
     }
 }
@@ -343,11 +349,11 @@ fn list_error(error: ListError, after: Option<&str>) -> ApiError {
     match (error, after) {
         (ListError::Compacted(_), Some(after)) => {
             let mut expired = ApiError::new(Reason::Expired, CONTINUE_EXPIRED);
-            let here = Continue {
+            let token = Continue {
                 revision: 0,
                 after: after.to_string(),
             };
-            expired.continue_at = Some(here.encode());
+            expired.continue_at = Some(token.encode());
             expired
         }
         (ListError::Compacted(compacted), None) => ApiError::new(Reason::Expired, compacted.to_string()),
@@ -371,8 +377,9 @@ mod tests {
             after: "default/web".to_string(),
         };
         assert_eq!(Continue::decode(&token.encode()), Some(token));
-        for foreign in ["", "x", "eyJ2IjoibWV0YS5rOHMuaW8vdjEifQ", "////"] {
-            assert_eq!(Continue::decode(foreign), None, "{foreign}");
+
+        for invalid in ["", "x", "eyJ2IjoibWV0YS5rOHMuaW8vdjEifQ", "////"] {
+            assert_eq!(Continue::decode(invalid), None, "{invalid}");
         }
     }
 }

@@ -87,30 +87,30 @@ impl<'a> ListForm<'a> {
         let is_rendered = self.output() != Output::Stored;
         let now = Timestamp::now().as_second();
 
-        let mut pieces = VecDeque::with_capacity(3 * objects.len() + 2);
-        pieces.push_back(self.head(metadata, objects.is_empty()).into());
+        let mut chunks = VecDeque::with_capacity(3 * objects.len() + 2);
+        chunks.push_back(self.head(metadata, objects.is_empty()).into());
         for (index, stored) in objects.into_iter().enumerate() {
             if index > 0 && !self.is_yaml {
-                pieces.push_back(Bytes::from_static(b","));
+                chunks.push_back(Bytes::from_static(b","));
             }
 
             if !is_rendered && kind.is_custom() {
-                pieces.push_back(stored);
+                chunks.push_back(stored);
             } else if !is_rendered && stored.starts_with(stored_type.as_bytes()) {
-                pieces.push_back(Bytes::from_static(b"{"));
-                pieces.push_back(stored.slice(stored_type.len()..));
+                chunks.push_back(Bytes::from_static(b"{"));
+                chunks.push_back(stored.slice(stored_type.len()..));
             } else {
                 job.prepare_read(&stored).await?;
-                pieces.push_back(self.item(&stored, now)?.into_bytes().into_boxed_slice().into());
+                chunks.push_back(self.item(&stored, now)?.into_bytes().into_boxed_slice().into());
             }
         }
 
         if self.is_yaml {
-            return Ok(response::new(200, yaml::MEDIA_TYPE, ChunkedBody::body(pieces)));
+            return Ok(response::new(200, yaml::MEDIA_TYPE, ChunkedBody::body(chunks)));
         }
 
-        pieces.push_back(Bytes::from_static(b"]}"));
-        let mut response = response::new(200, response::JSON, ChunkedBody::body(pieces));
+        chunks.push_back(Bytes::from_static(b"]}"));
+        let mut response = response::new(200, response::JSON, ChunkedBody::body(chunks));
         response::response_info(&mut response).is_pretty = self.is_pretty;
         Ok(response)
     }
@@ -135,7 +135,7 @@ impl<'a> ListForm<'a> {
             rest["kind"] = kind.into();
             rest["apiVersion"] = api_version.into();
             let empty = if is_empty { " []" } else { "" };
-            return format!("{}{field}:{empty}\n", yaml::unlimited(&rest));
+            return format!("{}{field}:{empty}\n", yaml::to_block_style(&rest));
         }
 
         let rest = rest.to_string();

@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn conflicting_parameters_are_refused_in_kubernetes_words() {
-        let head = "ListOptions.meta.k8s.io \"\" is invalid: ";
-        for (watches, query, words) in [
+        let prefix = "ListOptions.meta.k8s.io \"\" is invalid: ";
+        for (is_watch, query, detail) in [
             (false, "resourceVersion=0", ""),
             (false, "resourceVersion=5&resourceVersionMatch=Exact", ""),
             (
@@ -144,10 +144,15 @@ mod tests {
                  sendInitialEvents is provided",
             ),
         ] {
-            let check = if watches { check_watch } else { check_list };
-            let said = check(&Query::parse(Some(query))).err().map(|e| e.message);
-            let expect = (!words.is_empty()).then(|| format!("{head}{words}"));
-            assert_eq!(said, expect, "{query}");
+            let check = if is_watch { check_watch } else { check_list };
+            let message = check(&Query::parse(Some(query))).err().map(|e| e.message);
+
+            let expected = if detail.is_empty() {
+                None
+            } else {
+                Some(format!("{prefix}{detail}"))
+            };
+            assert_eq!(message, expected, "{query}");
         }
     }
 }

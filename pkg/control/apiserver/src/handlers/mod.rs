@@ -37,7 +37,7 @@ use svcnet_api::unstored::COMPONENT_STATUS;
 use svcnet_api::{ApiError, Kind, Reason};
 
 pub use self::discovery::VERSION;
-use self::proxy::aggregated::Delegated;
+use self::proxy::aggregated::DelegatedRequest;
 use self::reviews::Review;
 use crate::auth::{self, Caller};
 use crate::budget::Allowance;
@@ -140,7 +140,7 @@ async fn authenticate(
     next: Next,
 ) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
-    if let Some(delegated) = Delegated::parse(&server, request.method(), request.uri())? {
+    if let Some(delegated) = DelegatedRequest::parse(&server, request.method(), request.uri())? {
         delegated.audit(&trail);
         let store = &server.registry.store;
         if store.is_shared() {
@@ -158,7 +158,7 @@ async fn authenticate(
         &mut query,
     )?;
     if let Some(info) = &mut info {
-        info.is_by_kubelet = kubelet::is_client(request.headers());
+        info.is_from_kubelet = kubelet::is_client(request.headers());
     }
 
     match &info {
@@ -273,7 +273,7 @@ fn caller(
         }
     };
     caller.map_err(|error| match error.reason {
-        Reason::Unauthorized if path == cluster_api::JOIN => cluster_api::wrong_token(),
+        Reason::Unauthorized if path == cluster_api::JOIN => cluster_api::invalid_token_error(),
         _ => error,
     })
 }
@@ -303,8 +303,8 @@ async fn limit(
         allowance = allowance.for_heartbeats();
     }
 
-    let permit = permit.charged(&allowance, &request)?;
-    let permit = Arc::new(permit.measured(server.measurements.begin(labels)));
+    let permit = permit.reserve_memory(&allowance, &request)?;
+    let permit = Arc::new(permit.with_metrics(server.measurements.begin(labels)));
     // A tunnel outlives its response, and keeps the permit.
     request.extensions_mut().insert(permit.clone());
     request.extensions_mut().insert(allowance.clone());

@@ -39,7 +39,7 @@ use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, projection, warnings};
 use crate::registry::catalog::CustomKind;
 use crate::registry::interception::Operation;
-use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision};
+use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, revision_required_error};
 use crate::server::Server;
 
 /// A request for objects, without its body.
@@ -194,7 +194,7 @@ impl Call {
         }
 
         self.authorize()?;
-        negotiate::acceptable(&self.headers)?;
+        negotiate::check_acceptable(&self.headers)?;
         let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(not_found)?;
         if !allowed.contains(&verb) {
             return Err(method_not_allowed());
@@ -230,7 +230,7 @@ impl Call {
                     allowance: self.allowance.clone(),
                     form: self.form,
                     abort: self.connection.abort.clone(),
-                    closing: self.connection.closing.begun.clone(),
+                    closing: self.connection.closing.started.clone(),
                 };
                 watch::watch(server, info, self.custom.clone(), query, client).await
             }
@@ -252,11 +252,11 @@ impl Call {
         self.server.registry.get(info.kind, &info.namespace, &info.name)
     }
 
-    /// Waits for the memory of a response with the stored object and `more` bytes.
-    async fn reserve_response(&self, more: usize) -> Result<Download, ApiError> {
+    /// Waits for the memory of a response with the stored object and `extra_bytes`.
+    async fn reserve_response(&self, extra_bytes: usize) -> Result<Download, ApiError> {
         let stored = self.stored().map_or(0, |entry| entry.value.len());
         let mut download = self.allowance.download();
-        download.reserve(stored + more).await?;
+        download.reserve(stored + extra_bytes).await?;
         Ok(download)
     }
 
@@ -300,7 +300,7 @@ impl Call {
         let is_from_agent =
             self.user.node().is_some() && info.kind.plural == "configmaps" && info.namespace.is_empty();
         let namespace = if is_collection && is_from_agent {
-            read::selected(info.kind, &self.query, "metadata.namespace")
+            read::selected_value(info.kind, &self.query, "metadata.namespace")
         } else {
             None
         };
@@ -385,11 +385,11 @@ impl Call {
     }
 
     /// The result of a write. A custom resource is in the requested version.
-    async fn served(&self, done: &WriteResult) -> Result<Bytes, ApiError> {
+    async fn served_object(&self, result: &WriteResult) -> Result<Bytes, ApiError> {
         self.server.registry.budget.job().record_commit();
         // An object that was just written has the current defaults, so it is passed with the highest
         // revision.
-        let revision = if done.outcome == Outcome::Deleted {
+        let revision = if result.outcome == Outcome::Deleted {
             0
         } else {
             u64::MAX
@@ -397,7 +397,7 @@ impl Call {
 
         let mut entry = Entry {
             revision,
-            value: done.object.clone(),
+            value: result.object.clone(),
         };
         self.server
             .registry
@@ -414,7 +414,7 @@ impl Call {
     }
 
     /// The object in the body, with warnings.
-    fn object(&self, body: &[u8], options: &Options) -> Result<(Value, Vec<String>), ApiError> {
+    fn decode_object(&self, body: &[u8], options: &Options) -> Result<(Value, Vec<String>), ApiError> {
         let media = request_body::media_type(&self.headers);
         let (mut object, mut warnings) =
             decode::object(self.info.kind, self.schema()?, media, body, options.validation)?;
@@ -422,24 +422,29 @@ impl Call {
         Ok((object, warnings))
     }
 
-    async fn written(&self, done: &WriteResult, mut warnings: Vec<String>) -> Result<Response, ApiError> {
+    async fn write_response(
+        &self,
+        result: &WriteResult,
+        mut warnings: Vec<String>,
+    ) -> Result<Response, ApiError> {
         let info = &self.info;
-        let creates = done.outcome == Outcome::Created;
-        if creates && let Some(warning) = kubelet::warning(&self.server.registry, info.kind, &done.object) {
+        let is_create = result.outcome == Outcome::Created;
+        if is_create && let Some(warning) = kubelet::warning(&self.server.registry, info.kind, &result.object)
+        {
             warnings.push(warning);
         }
 
         // Deletions get no warnings.
         if matches!(
-            done.outcome,
+            result.outcome,
             Outcome::Created | Outcome::Updated | Outcome::Unchanged
         ) {
             let kind = info.kind.stored();
             warnings.extend(warnings::of(
                 kind,
                 &info.subresource,
-                done.before.as_ref(),
-                &done.object,
+                result.before.as_ref(),
+                &result.object,
             ));
             if let Some(warning) = self.server.kind_warning.get()
                 && info.subresource != "status"
@@ -449,8 +454,8 @@ impl Call {
             }
         }
 
-        let code = if creates { 201 } else { 200 };
-        let object = self.served(done).await?;
+        let code = if is_create { 201 } else { 200 };
+        let object = self.served_object(result).await?;
         let response = read::render(
             info.kind,
             self.custom.as_ref(),
@@ -464,19 +469,19 @@ impl Call {
 
     async fn create(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options()?;
-        let (object, warnings) = self.object(body, &options)?;
+        let (object, warnings) = self.decode_object(body, &options)?;
         self.trail.set_name(object::meta_text(&object, "name"));
-        let generates = object::meta_text(&object, "name").is_empty();
+        let is_name_generated = object::meta_text(&object, "name").is_empty();
 
         let object = self.info.kind.to_stored(object);
         let request = self.request(&options);
-        let done = self.server.registry.create(request, object).await?;
-        if generates {
-            let created = projection::identity(&done.object).unwrap_or_default();
+        let result = self.server.registry.create(request, object).await?;
+        if is_name_generated {
+            let created = projection::identity(&result.object).unwrap_or_default();
             self.trail.set_name(object::meta_text(&created, "name"));
         }
 
-        self.written(&done, warnings).await
+        self.write_response(&result, warnings).await
     }
 
     async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -495,13 +500,13 @@ impl Call {
 
     async fn update(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options()?;
-        let (object, warnings) = self.object(body, &options)?;
+        let (object, warnings) = self.decode_object(body, &options)?;
         let registry = &self.server.registry;
         let kind = self.info.kind;
         let request = self.request(&options);
         let has_revision = !object::meta_text(&object, "resourceVersion").is_empty();
         // A client that specifies a resourceVersion expects an existing object.
-        let creates = kind.create_on_update && request.subresource.is_empty() && !has_revision;
+        let is_create = kind.create_on_update && request.subresource.is_empty() && !has_revision;
 
         let mut decoded = Some(object);
         let replaced = registry
@@ -514,21 +519,21 @@ impl Call {
                         Some(old),
                         Some(&object),
                     )?;
-                    return Err(no_revision(&request));
+                    return Err(revision_required_error(&request));
                 }
                 Ok(kind.to_stored(object))
             })
             .await;
 
-        let done = match replaced {
-            Err(error) if creates && is_missing(&request, &error) => {
+        let result = match replaced {
+            Err(error) if is_create && is_missing(&request, &error) => {
                 self.authorize_create()?;
                 let object = kind.to_stored(self.take_object(&mut decoded, body, &options)?);
                 registry.create(request.clone(), object).await?
             }
-            done => done?,
+            result => result?,
         };
-        self.written(&done, warnings).await
+        self.write_response(&result, warnings).await
     }
 
     /// Takes the decoded object. A retry decodes the body again, so that the first attempt needs no copy.
@@ -540,7 +545,7 @@ impl Call {
     ) -> Result<Value, ApiError> {
         match decoded.take() {
             Some(object) => Ok(object),
-            None => self.object(body, options).map(|(object, _)| object),
+            None => self.decode_object(body, options).map(|(object, _)| object),
         }
     }
 }

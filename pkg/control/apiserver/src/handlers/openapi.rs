@@ -180,7 +180,7 @@ impl Cache {
 }
 
 fn serve(document: &Document, media_type: &'static str, headers: &HeaderMap) -> Response {
-    tagged(document.hash(), headers, || {
+    with_etag(document.hash(), headers, || {
         if !negotiate::gzip(headers) {
             return response::new(200, media_type, document.json());
         }
@@ -192,11 +192,11 @@ fn serve(document: &Document, media_type: &'static str, headers: &HeaderMap) -> 
 }
 
 /// Adds an `ETag` to a response, or returns 304 if the client has the content with this hash.
-pub(super) fn tagged(hash: &str, headers: &HeaderMap, content: impl FnOnce() -> Response) -> Response {
+pub(super) fn with_etag(hash: &str, headers: &HeaderMap, content: impl FnOnce() -> Response) -> Response {
     let tag = format!("\"{hash}\"");
     let mut response = match headers.get(IF_NONE_MATCH) {
         // Without a content type: kubectl's cache would replace that of the cached document with it.
-        Some(known) if *known == tag => StatusCode::NOT_MODIFIED.into_response(),
+        Some(cached) if *cached == tag => StatusCode::NOT_MODIFIED.into_response(),
         _ => content(),
     };
 

@@ -40,7 +40,7 @@ async fn respond(
     request: Request,
 ) -> Result<Response, ErrorResponse> {
     let page = server.page.get().ok_or_else(errors::not_found)?;
-    let closing = connection.closing.begun.clone();
+    let closing = connection.closing.started.clone();
 
     let caller = Arc::new(CallerAccess {
         frontend: super::frontend(&server),

@@ -20,7 +20,7 @@ use crate::registry::Registry;
 use crate::registry::catalog::CustomKind;
 
 /// The value that the field selector of a list or watch requires of a field.
-pub(crate) fn selected(kind: &Kind, query: &Query, field: &str) -> Option<String> {
+pub(crate) fn selected_value(kind: &Kind, query: &Query, field: &str) -> Option<String> {
     let fields = FieldSelector::parse(query.get("fieldSelector")?, kind).ok()?;
     fields.required(field).map(str::to_string)
 }
@@ -54,7 +54,7 @@ pub(crate) async fn get(
     form: Form,
 ) -> Result<Response, ApiError> {
     reached_revision(registry, query)?;
-    let entry = one(registry, info, custom).await?;
+    let entry = get_entry(registry, info, custom).await?;
     if form != Form::Plain || info.kind.is_view() {
         registry.budget.job().prepare_read(&entry.value).await?;
     }
@@ -62,7 +62,7 @@ pub(crate) async fn get(
 }
 
 /// The object that a request names. A custom resource is in the requested version.
-pub(crate) async fn one(
+pub(crate) async fn get_entry(
     registry: &Registry,
     info: &RequestInfo,
     custom: Option<&CustomKind>,

@@ -38,7 +38,7 @@ const WINDOW: &str = "10s";
 const WARNINGS_MAX: usize = 5;
 
 /// The nodes or pods of a request.
-struct Subject {
+struct Target {
     kind: &'static Kind,
     namespace: String,
     /// Empty for a list.
@@ -46,7 +46,7 @@ struct Subject {
 }
 
 /// A selected node or running pod.
-struct Selected {
+struct SelectedObject {
     /// The node whose kubelet reports the usage.
     node: String,
     /// The `metadata` of the NodeMetrics or PodMetrics.
@@ -89,14 +89,14 @@ async fn handle(
     Extension(allowance): Extension<Allowance>,
     Parts { uri, headers, .. }: Parts,
 ) -> Result<Response, ErrorResponse> {
-    let subject = Subject::parse(uri.path()).ok_or_else(not_found)?;
-    subject.authorize(&server, &caller, &trail, &query)?;
-    negotiate::acceptable(&headers)?;
+    let target = Target::parse(uri.path()).ok_or_else(not_found)?;
+    target.authorize(&server, &caller, &trail, &query)?;
+    negotiate::check_acceptable(&headers)?;
 
     // Only the node and the metadata of each object stay in memory while the kubelets respond.
-    let selected = allowance.job().run(pin!(subject.select(&server, &query))).await?;
+    let selected = allowance.job().run(pin!(target.select(&server, &query))).await?;
     let mut pending = BTreeMap::new();
-    for Selected { node, .. } in &selected {
+    for SelectedObject { node, .. } in &selected {
         pending
             .entry(node.as_str())
             .or_insert_with(|| kubelets.summary(&server, node));
@@ -105,18 +105,18 @@ async fn handle(
     let outcomes: BTreeMap<&str, Outcome> = pending.into_keys().zip(outcomes).collect();
 
     let mut items = Vec::new();
-    for Selected { node, metadata } in &selected {
+    for SelectedObject { node, metadata } in &selected {
         if let Some(Ok(Some(summary))) = outcomes.get(node.as_str())
-            && let Some(item) = subject.metrics(summary, metadata)
+            && let Some(item) = target.metrics(summary, metadata)
         {
             items.push(item);
         }
     }
 
     let form = negotiate::form(&headers);
-    let mut response = match subject.encode(items, form, table::include(&query)?) {
+    let mut response = match target.encode(items, form, table::include(&query)?) {
         Some(body) => response::json(200, &body),
-        None => ErrorResponse(subject.missing()).into_response(),
+        None => ErrorResponse(target.not_found_error()).into_response(),
     };
 
     let failures = outcomes
@@ -124,7 +124,7 @@ async fn handle(
         .filter_map(|(node, outcome)| Some((node, outcome.as_ref().err()?)));
     for (node, why) in failures.take(WARNINGS_MAX) {
         // The reason contains the node's address, which a reader of one namespace need not know.
-        let warning = if subject.kind.namespaced {
+        let warning = if target.kind.namespaced {
             format!("cannot get the metrics of node {node}")
         } else {
             format!("cannot get the metrics of node {node}: {why}")
@@ -134,7 +134,7 @@ async fn handle(
     Ok(response)
 }
 
-impl Subject {
+impl Target {
     fn parse(path: &str) -> Option<Self> {
         let path = percent_decode_str(path.strip_prefix(ROOT)?).decode_utf8().ok()?;
         let parts: Vec<&str> = path.trim_end_matches('/').split('/').collect();
@@ -163,7 +163,7 @@ impl Subject {
         trail: &AuditTrail,
         query: &Query,
     ) -> Result<(), ApiError> {
-        let selected = read::selected(self.kind, query, "metadata.name").unwrap_or_default();
+        let selected = read::selected_value(self.kind, query, "metadata.name").unwrap_or_default();
         let (verb, name) = match self.name.as_str() {
             "" if query.flag("watch") => ("watch", selected.as_str()),
             "" => ("list", selected.as_str()),
@@ -185,7 +185,7 @@ impl Subject {
         Ok(())
     }
 
-    async fn select(&self, server: &Server, query: &Query) -> Result<Vec<Selected>, ApiError> {
+    async fn select(&self, server: &Server, query: &Query) -> Result<Vec<SelectedObject>, ApiError> {
         let kind = self.kind;
         let registry = &server.registry;
         let job = registry.budget.job();
@@ -221,7 +221,7 @@ impl Subject {
     }
 
     /// Returns `None` for a pod that is not running.
-    fn summarize(&self, object: &Value) -> Option<Selected> {
+    fn summarize(&self, object: &Value) -> Option<SelectedObject> {
         let name = meta_text(object, "name");
         let mut metadata = json!({"name": name, "creationTimestamp": object::now()});
         for field in ["namespace", "labels"] {
@@ -230,7 +230,7 @@ impl Subject {
             }
         }
         if !self.kind.namespaced {
-            return Some(Selected {
+            return Some(SelectedObject {
                 node: name.to_string(),
                 metadata,
             });
@@ -240,7 +240,7 @@ impl Subject {
         if node.is_empty() || object["status"]["phase"] != "Running" {
             return None;
         }
-        Some(Selected {
+        Some(SelectedObject {
             node: node.to_string(),
             metadata,
         })
@@ -326,7 +326,7 @@ impl Subject {
     }
 
     /// metrics-server's error for an object that exists but has no metrics.
-    fn missing(&self) -> ApiError {
+    fn not_found_error(&self) -> ApiError {
         let resource = format!("{}metrics", self.kind.singular);
         let name = match self.namespace.as_str() {
             "" => self.name.clone(),

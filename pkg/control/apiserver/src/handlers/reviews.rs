@@ -29,12 +29,12 @@ pub(super) struct Review {
     pub(super) kind: &'static Kind,
     /// The version in the URL. Webhooks see that of the kind, which has the same fields.
     pub(super) version: &'static str,
-    evaluate: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
+    evaluate: fn(&Server, &Caller, &Value) -> Result<Value, InvalidReview>,
 }
 
 /// Why a review is invalid.
 #[derive(Debug)]
-enum Problem {
+enum InvalidReview {
     /// 400.
     Request(String),
     /// 422: the field, and what is wrong.
@@ -63,7 +63,7 @@ static REVIEWS: [Review; 7] = [
 const fn review(
     kind: &'static Kind,
     version: &'static str,
-    evaluate: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
+    evaluate: fn(&Server, &Caller, &Value) -> Result<Value, InvalidReview>,
 ) -> Review {
     Review {
         kind,
@@ -98,7 +98,7 @@ async fn handle(
     let (review, namespace) = Review::at(uri.path()).ok_or_else(errors::not_found)?;
     let attributes = Attributes::of("create", review.kind, namespace, "");
     server.registry.authorizer.authorize(&caller.user, &attributes)?;
-    negotiate::acceptable_as_plain(&headers)?;
+    negotiate::check_acceptable_as_plain(&headers)?;
 
     let options = Options::of("create", WriteMode::Plain, &query, &headers)?;
     let request = WriteRequest {
@@ -135,8 +135,8 @@ impl Review {
 
     /// The review at a path, and its namespace.
     pub(super) fn at(path: &str) -> Option<(&'static Self, &str)> {
-        let words: Vec<&str> = path.trim_matches('/').split('/').collect();
-        let (group, version, namespace, plural) = match words[..] {
+        let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
+        let (group, version, namespace, plural) = match segments[..] {
             ["apis", group, version, plural] => (group, version, "", plural),
             ["apis", group, version, "namespaces", namespace, plural] => (group, version, namespace, plural),
             _ => return None,
@@ -190,7 +190,7 @@ impl Review {
         }
         // Evaluating the review also validates it, which must precede the validating webhooks. Webhooks do
         // not see the status.
-        let status = (self.evaluate)(server, caller, &object).map_err(|problem| self.invalid(problem))?;
+        let status = (self.evaluate)(server, caller, &object).map_err(|cause| self.invalid(cause))?;
         if let Some(chain) = &chain {
             chain.validate(registry, request, None, Some(&object)).await?;
         }
@@ -216,10 +216,10 @@ impl Review {
         Ok(())
     }
 
-    fn invalid(&self, problem: Problem) -> ApiError {
-        match problem {
-            Problem::Request(why) => ApiError::bad_request(why),
-            Problem::Field(field, why) => {
+    fn invalid(&self, cause: InvalidReview) -> ApiError {
+        match cause {
+            InvalidReview::Request(why) => ApiError::bad_request(why),
+            InvalidReview::Field(field, why) => {
                 let Kind { kind, group, .. } = self.kind;
                 let message = format!("{kind}.{group} \"\" is invalid: {field}: Invalid value: {why}");
                 let mut error = ApiError::new(Reason::Invalid, message);
@@ -241,16 +241,16 @@ fn spec_strings(object: &Value, field: &str) -> Vec<String> {
         .collect()
 }
 
-fn self_subject(_: &Server, caller: &Caller, _: &Value) -> Result<Value, Problem> {
+fn self_subject(_: &Server, caller: &Caller, _: &Value) -> Result<Value, InvalidReview> {
     Ok(json!({"userInfo": caller.user.info()}))
 }
 
 /// A service that specifies itself as the audience must only accept tokens that were issued for it
 /// (pkg/registry/authentication/tokenreview).
-fn token(server: &Server, _: &Caller, object: &Value) -> Result<Value, Problem> {
+fn token(server: &Server, _: &Caller, object: &Value) -> Result<Value, InvalidReview> {
     let token = text(object, "/spec/token");
     if token.is_empty() {
-        return Err(Problem::Request(
+        return Err(InvalidReview::Request(
             "token is required for TokenReview in authentication".to_string(),
         ));
     }
@@ -270,16 +270,16 @@ fn token(server: &Server, _: &Caller, object: &Value) -> Result<Value, Problem> 
     })
 }
 
-fn self_access(server: &Server, caller: &Caller, object: &Value) -> Result<Value, Problem> {
+fn self_access(server: &Server, caller: &Caller, object: &Value) -> Result<Value, InvalidReview> {
     access(server, &caller.user, object)
 }
 
-fn subject_access(server: &Server, caller: &Caller, object: &Value) -> Result<Value, Problem> {
+fn subject_access(server: &Server, caller: &Caller, object: &Value) -> Result<Value, InvalidReview> {
     let user = text(object, "/spec/user");
     let groups = spec_strings(object, "groups");
 
     if user.is_empty() && groups.is_empty() {
-        return Err(Problem::Field(
+        return Err(InvalidReview::Field(
             "spec.user",
             "\"\": at least one of user or group must be specified".to_string(),
         ));
@@ -287,7 +287,7 @@ fn subject_access(server: &Server, caller: &Caller, object: &Value) -> Result<Va
 
     let user = User::with_exact_groups(user, groups);
     let status = access(server, &user, object)?;
-    if is_about_certificate(&caller.user, object) && server.tokens.is_revoked_by_groups(&user) {
+    if is_certificate_review(&caller.user, object) && server.tokens.is_revoked_by_groups(&user) {
         let reason = format!("the certificate of {} is revoked", user.name);
         return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
     }
@@ -296,14 +296,14 @@ fn subject_access(server: &Server, caller: &Caller, object: &Value) -> Result<Va
 
 /// Whether the reviewer has authenticated its client by a certificate. Kubelets trust the cluster's CA and do
 /// not support revocation lists, and before 1.32 they identify the credential only if it is a token.
-fn is_about_certificate(reviewer: &User, object: &Value) -> bool {
+fn is_certificate_review(reviewer: &User, object: &Value) -> bool {
     match object["spec"]["extra"]["authentication.kubernetes.io/credential-id"][0].as_str() {
         Some(credential) => credential.starts_with("X509"),
         None => reviewer.node().is_some(),
     }
 }
 
-fn access(server: &Server, user: &User, object: &Value) -> Result<Value, Problem> {
+fn access(server: &Server, user: &User, object: &Value) -> Result<Value, InvalidReview> {
     let resource = object
         .pointer("/spec/resourceAttributes")
         .filter(|attributes| attributes.is_object());
@@ -313,13 +313,13 @@ fn access(server: &Server, user: &User, object: &Value) -> Result<Value, Problem
 
     let decision = match (resource, path) {
         (Some(_), Some(_)) => {
-            return Err(Problem::Field(
+            return Err(InvalidReview::Field(
                 "spec.nonResourceAttributes",
                 "cannot be specified in combination with resourceAttributes".to_string(),
             ));
         }
         (None, None) => {
-            return Err(Problem::Field(
+            return Err(InvalidReview::Field(
                 "spec.resourceAttributes",
                 "null: exactly one of nonResourceAttributes or resourceAttributes must be specified"
                     .to_string(),
@@ -397,10 +397,10 @@ fn decide_node_write(server: &Server, user: &User, node: &str, attributes: &Attr
     }
 }
 
-fn self_rules(server: &Server, caller: &Caller, object: &Value) -> Result<Value, Problem> {
+fn self_rules(server: &Server, caller: &Caller, object: &Value) -> Result<Value, InvalidReview> {
     let namespace = text(object, "/spec/namespace");
     if namespace.is_empty() {
-        return Err(Problem::Request("no namespace on request".to_string()));
+        return Err(InvalidReview::Request("no namespace on request".to_string()));
     }
 
     let rules = server.registry.authorizer.rules(&caller.user, namespace);

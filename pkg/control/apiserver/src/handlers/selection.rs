@@ -29,7 +29,7 @@ impl Selection {
         let kind = info.kind;
         let labels = label_selector(query)?;
         let fields = field_selector(query, kind)?;
-        let for_kubelet = info.is_by_kubelet && kind.graceful;
+        let for_kubelet = info.is_from_kubelet && kind.graceful;
 
         Ok(Self {
             projection: projection(kind, &labels, &fields, for_kubelet),

@@ -95,8 +95,8 @@ pub(crate) fn row(
     row
 }
 
-fn replicas_column(name: &str, which: &str) -> Value {
-    let description = format!("Number of {which} replicas");
+fn replicas_column(name: &str, adjective: &str) -> Value {
+    let description = format!("Number of {adjective} replicas");
     json!({"name": name, "type": "integer", "format": "", "description": description, "priority": 0})
 }
 

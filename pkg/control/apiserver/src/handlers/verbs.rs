@@ -46,7 +46,7 @@ fn of_objects(kind: &Kind) -> &'static [&'static str] {
 }
 
 /// The verbs in discovery.
-pub(super) fn discovered(kind: &Kind) -> &'static [&'static str] {
+pub(super) fn for_discovery(kind: &Kind) -> &'static [&'static str] {
     match kind.always_empty {
         Some(_) => &["get", "list", "watch"],
         None => of_objects(kind),
@@ -94,7 +94,7 @@ fn has_subresource(kind: &Kind, subresource: &str) -> bool {
 }
 
 /// The kind of a subresource's objects, if it has a group of its own.
-pub(super) fn foreign_kind(subresource: &str) -> Option<&'static Kind> {
+pub(super) fn subresource_kind(subresource: &str) -> Option<&'static Kind> {
     match subresource {
         EVICTION => Some(&registry::EVICTION),
         SCALE => Some(&registry::SCALE),

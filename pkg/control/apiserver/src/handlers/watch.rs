@@ -71,11 +71,11 @@ pub(crate) struct Client {
 }
 
 /// The objects that exist when a watch starts, and the memory for sending them.
-struct Initial {
+struct InitialEvents {
     entries: Vec<Entry>,
     download: Download,
     /// Whether a bookmark follows them.
-    marks_end: bool,
+    sends_end_bookmark: bool,
 }
 
 /// Some changes that may concern a watch, and the memory for sending them.
@@ -108,9 +108,9 @@ pub(crate) async fn watch(
     let encoder = Encoder::new(info.kind, custom.clone(), client.form, table::include(query)?);
 
     // A client without a revision needs the existing objects first.
-    let marks_end = query.flag("sendInitialEvents");
+    let sends_end_bookmark = query.flag("sendInitialEvents");
     let mut initial = None;
-    if marks_end || (from == 0 && !query.has("sendInitialEvents")) {
+    if sends_end_bookmark || (from == 0 && !query.has("sendInitialEvents")) {
         let lister = Lister {
             registry,
             info,
@@ -129,10 +129,10 @@ pub(crate) async fn watch(
             Err(error) => return Ok(response::events(Body::from(error_event(&error)))),
         };
         from = page.revision;
-        initial = Some(Box::new(Initial {
+        initial = Some(Box::new(InitialEvents {
             entries: page.entries,
             download,
-            marks_end,
+            sends_end_bookmark,
         }));
     } else if from == 0 {
         from = registry.store.revision();
@@ -199,26 +199,30 @@ fn duration(query: &Query) -> Result<Duration, ApiError> {
 fn expired_error(error: ListError) -> ApiError {
     let why = match error {
         ListError::Compacted(compacted) => compacted.to_string(),
-        ListError::Future { asked, current } => format!("too old resource version: {asked} ({current})"),
+        ListError::Future {
+            asked: requested,
+            current,
+        } => format!("too old resource version: {requested} ({current})"),
     };
     ApiError::new(Reason::Expired, why)
 }
 
 /// Returns once the definition of a custom kind is changed or deleted.
-async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
+async fn wait_for_redefinition(registry: &Registry, custom: Option<CustomKind>) {
     let Some(before) = custom.map(|custom| custom.installed) else {
         return std::future::pending().await;
     };
     while let Some(mut changes) = registry.catalog.changes() {
         let current = registry.catalog.installed(&before.definition.name);
-        if !current.is_some_and(|current| current.is_like(&before)) || changes.changed().await.is_err() {
+        if !current.is_some_and(|current| current.serves_same_as(&before)) || changes.changed().await.is_err()
+        {
             return;
         }
     }
 }
 
 impl Watch {
-    async fn run(&mut self, user: &User, initial: Option<Box<Initial>>) {
+    async fn run(&mut self, user: &User, initial: Option<Box<InitialEvents>>) {
         let gauge = self.server.measurements.watches(self.kind);
         gauge.add(1.0);
         if let Err(Termination::Failed(error)) = self.serve(user, initial).await {
@@ -228,7 +232,7 @@ impl Watch {
         gauge.add(-1.0);
     }
 
-    async fn serve(&mut self, user: &User, initial: Option<Box<Initial>>) -> Result<(), Termination> {
+    async fn serve(&mut self, user: &User, initial: Option<Box<InitialEvents>>) -> Result<(), Termination> {
         // Boxed, so that a watch does not keep the memory of this step.
         if let Some(initial) = initial {
             Box::pin(self.send_initial(*initial)).await?;
@@ -243,7 +247,7 @@ impl Watch {
         }
     }
 
-    async fn send_initial(&mut self, initial: Initial) -> Result<(), Termination> {
+    async fn send_initial(&mut self, initial: InitialEvents) -> Result<(), Termination> {
         let download = Arc::new(initial.download);
         let mut entries = initial.entries.into_iter().peekable();
         while entries.peek().is_some() {
@@ -261,7 +265,7 @@ impl Watch {
             self.sender.send(self.encoder.take(), &download).await?;
         }
 
-        if initial.marks_end {
+        if initial.sends_end_bookmark {
             self.encoder.initial_events_end(self.watcher.position());
         }
         self.sender.send(self.encoder.take(), &download).await
@@ -284,7 +288,7 @@ impl Watch {
         let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let server = self.server.clone();
-        let mut redefined = Box::pin(redefined(&server.registry, self.custom.clone()));
+        let mut redefined = Box::pin(wait_for_redefinition(&server.registry, self.custom.clone()));
         let mut is_bookmark_due = false;
         let mut is_last = false;
 
@@ -364,7 +368,7 @@ impl Watch {
     }
 
     fn may_match(&self, event: &Event) -> bool {
-        if !self.location.concerns(event, &self.namespace) {
+        if !self.location.matches_event(event, &self.namespace) {
             return false;
         }
         let previous = event.previous.as_ref();
@@ -393,8 +397,8 @@ impl Watch {
 
     /// Converts the changed custom resources to the requested version.
     async fn convert(&self, events: &mut [Arc<Event>]) -> Result<(), ApiError> {
-        // The previous states matter only to selectors. A deleted object may be older than its revision says.
-        let selects = !self.selection.is_everything();
+        // The previous states matter only to selectors. A deleted object may be older than its revision suggests.
+        let has_selectors = !self.selection.is_everything();
         let mut states = Vec::new();
         for event in events.iter() {
             let revision = if event.deleted { 0 } else { event.revision };
@@ -402,7 +406,7 @@ impl Watch {
                 revision,
                 value: event.value.clone(),
             });
-            if selects && let Some(previous) = &event.previous {
+            if has_selectors && let Some(previous) = &event.previous {
                 states.push(previous.clone());
             }
         }
@@ -415,7 +419,7 @@ impl Watch {
         let mut states = states.into_iter();
         for event in events.iter_mut().map(Arc::make_mut) {
             event.value = states.next().map(|state| state.value).unwrap_or_default();
-            if selects && event.previous.is_some() {
+            if has_selectors && event.previous.is_some() {
                 event.previous = states.next();
             }
         }

@@ -35,15 +35,15 @@ impl Options {
         query: &Query,
         headers: &HeaderMap,
     ) -> Result<Self, ApiError> {
-        let applies = mode == WriteMode::ServerSideApply;
+        let is_apply = mode == WriteMode::ServerSideApply;
         let mut errors = Vec::new();
         let manager = query.get("fieldManager").unwrap_or_default();
         let path = FieldPath::new("fieldManager");
 
-        if applies && manager.is_empty() {
+        if is_apply && manager.is_empty() {
             errors.push(FieldError::required(path.clone(), "is required for apply patch"));
         }
-        if verb == "patch" && !applies && query.has("force") {
+        if verb == "patch" && !is_apply && query.has("force") {
             let path = FieldPath::new("force");
             errors.push(FieldError::forbidden(
                 path,
@@ -155,10 +155,10 @@ fn code_point(character: char) -> String {
 mod tests {
     use super::*;
 
-    fn of(verb: &str, applies: bool, query: &str, agent: &str) -> Result<Options, String> {
+    fn parse(verb: &str, is_apply: bool, query: &str, agent: &str) -> Result<Options, String> {
         let mut headers = HeaderMap::new();
         headers.insert(USER_AGENT, agent.parse().unwrap());
-        let mode = if applies {
+        let mode = if is_apply {
             WriteMode::ServerSideApply
         } else {
             WriteMode::Plain
@@ -174,15 +174,19 @@ mod tests {
             ("fieldManager=", "Go-http-client/1.1", "Go-http-client"),
             ("", "", ""),
         ] {
-            assert_eq!(of("update", false, query, agent).unwrap().manager, manager);
+            assert_eq!(parse("update", false, query, agent).unwrap().manager, manager);
         }
+
         let long = "x".repeat(200);
-        assert_eq!(of("update", false, "", &long).unwrap().manager.len(), MANAGER_MAX);
+        assert_eq!(
+            parse("update", false, "", &long).unwrap().manager.len(),
+            MANAGER_MAX
+        );
     }
 
     #[test]
     fn invalid_options_are_refused_in_kubernetes_words() {
-        for (verb, applies, query, words) in [
+        for (verb, is_apply, query, message) in [
             (
                 "patch",
                 true,
@@ -214,11 +218,12 @@ mod tests {
                 "CreateOptions.meta.k8s.io \"\" is invalid: fieldManager: Invalid value: \"a\\nb\": invalid character U+000A (at position 1)",
             ),
         ] {
-            assert_eq!(of(verb, applies, query, "x").unwrap_err(), words);
+            assert_eq!(parse(verb, is_apply, query, "x").unwrap_err(), message);
         }
+
         let long = format!("fieldManager={}", "x".repeat(129));
         assert!(
-            of("create", false, &long, "x")
+            parse("create", false, &long, "x")
                 .unwrap_err()
                 .contains("fieldManager: Too long")
         );

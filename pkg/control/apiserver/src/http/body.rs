@@ -21,21 +21,21 @@ pub(super) const CHUNK: usize = 64 << 10;
 /// A body in many pieces, such as the stored objects of a list.
 #[derive(Debug)]
 pub(crate) struct ChunkedBody {
-    pieces: VecDeque<Bytes>,
+    parts: VecDeque<Bytes>,
     /// Bytes that are not sent yet.
     remaining: u64,
 }
 
 impl ChunkedBody {
-    pub(crate) fn body(pieces: impl Into<VecDeque<Bytes>>) -> Body {
-        let pieces = pieces.into();
-        let remaining = pieces.iter().map(|p| p.len() as u64).sum();
-        Body::new(Self { pieces, remaining })
+    pub(crate) fn body(parts: impl Into<VecDeque<Bytes>>) -> Body {
+        let parts = parts.into();
+        let remaining = parts.iter().map(|p| p.len() as u64).sum();
+        Body::new(Self { parts, remaining })
     }
 
     fn chunk(&mut self) -> Option<Bytes> {
-        let first = self.pieces.pop_front()?;
-        if first.len() >= CHUNK || self.pieces.is_empty() {
+        let first = self.parts.pop_front()?;
+        if first.len() >= CHUNK || self.parts.is_empty() {
             return Some(first);
         }
 
@@ -43,9 +43,9 @@ impl ChunkedBody {
         chunk.extend_from_slice(&first);
         // A long piece is not copied.
         while chunk.len() < CHUNK
-            && let Some(piece) = self.pieces.pop_front_if(|piece| piece.len() < CHUNK)
+            && let Some(part) = self.parts.pop_front_if(|part| part.len() < CHUNK)
         {
-            chunk.extend_from_slice(&piece);
+            chunk.extend_from_slice(&part);
         }
 
         Some(chunk.into())
@@ -139,12 +139,12 @@ impl HttpBody for Gzip {
 
 /// Wraps a body, and keeps its memory reserved until the connection has written all of it.
 #[derive(Debug)]
-pub(super) struct Charged {
+pub(super) struct ChargedBody {
     pub(super) body: Body,
     pub(super) download: Arc<Download>,
 }
 
-impl HttpBody for Charged {
+impl HttpBody for ChargedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -292,7 +292,7 @@ where
     let responding = connection.clone();
     let service = router
         .map_request(move |request: Request<Incoming>| prepare(request.map(RequestBody::new), shared.clone()))
-        .map_response(move |response| responding.closing.mark_last(response));
+        .map_response(move |response| responding.closing.add_connection_close(response));
 
     let http =
         builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
@@ -303,7 +303,7 @@ where
     let should_drain = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = connection.closing.due() => {}
+            () = connection.closing.wait_for_shutdown() => {}
             () = expired(connection.expires_at) => {}
             () = tokens.certificate_revoked(&connection.user), if was_valid => {}
         }
@@ -336,7 +336,7 @@ pub(super) fn prepare<B>(mut request: Request<B>, connection: Arc<Connection>) -
     request.extensions_mut().insert(connection);
 
     // The path after `proxy` belongs to the pod.
-    if request_info::proxied(request.uri().path()).is_some() {
+    if request_info::split_proxy_path(request.uri().path()).is_some() {
         return request;
     }
 

@@ -15,7 +15,7 @@ use super::{Query, RequestInfo};
 use crate::auth::is_long_running;
 
 /// Maximum timeout for writes of one object (`requestTimeoutUpperBound`).
-const WRITE_MAX: Duration = Duration::from_secs(34);
+const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(34);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deadline {
@@ -23,7 +23,7 @@ pub(crate) enum Deadline {
     After {
         time: Duration,
         /// Selects the error message, which in kube-apiserver differs between reads and writes.
-        writes: bool,
+        is_write: bool,
     },
 }
 
@@ -36,7 +36,7 @@ impl Deadline {
         limit: Duration,
     ) -> Result<Self, ApiError> {
         let verb = info.map_or("", |info| info.verb);
-        let writes = !matches!(*method, Method::GET | Method::HEAD);
+        let is_write = !matches!(*method, Method::GET | Method::HEAD);
         // Requests to pods have no deadline, and the parameters of `proxy` belong to the pod.
         if info.is_some_and(|info| is_long_running(&info.subresource)) {
             return Ok(Self::Never);
@@ -45,7 +45,7 @@ impl Deadline {
         let limit = match verb {
             "watch" => return Ok(Self::Never),
             "deletecollection" => limit,
-            _ if writes => limit.min(WRITE_MAX),
+            _ if is_write => limit.min(WRITE_TIMEOUT_MAX),
             _ => limit,
         };
 
@@ -58,17 +58,17 @@ impl Deadline {
             // Zero selects the server's timeout.
             _ => limit,
         };
-        Ok(Self::After { time, writes })
+        Ok(Self::After { time, is_write })
     }
 
     /// Awaits the response, or fails with 504 at the deadline.
     pub(crate) async fn within<T>(self, response: impl Future<Output = T>) -> Result<T, ApiError> {
-        let Self::After { time, writes } = self else {
+        let Self::After { time, is_write } = self else {
             return Ok(response.await);
         };
 
         tokio::time::timeout(time, response).await.map_err(|_| {
-            let why = if writes {
+            let why = if is_write {
                 "Timeout: request did not complete within requested timeout - context deadline exceeded"
             } else {
                 "Timeout: request did not complete within the allotted timeout"
@@ -91,65 +91,77 @@ mod tests {
     use super::*;
     use crate::http::request_info::parse;
 
-    const MOST: Duration = Duration::from_secs(60);
+    const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-    fn of(method: Method, path: &str, query: &str) -> Result<Deadline, String> {
+    fn deadline(method: Method, path: &str, query: &str) -> Result<Deadline, String> {
         let mut query = Query::parse(Some(query));
         let info = parse(&method, path, &mut query).unwrap();
-        Deadline::of(&method, info.as_ref(), &query, MOST).map_err(|e| e.message)
+        Deadline::of(&method, info.as_ref(), &query, SERVER_TIMEOUT).map_err(|e| e.message)
+    }
+
+    fn after(seconds: f64, is_write: bool) -> Result<Deadline, String> {
+        let time = Duration::from_secs_f64(seconds);
+        Ok(Deadline::After { time, is_write })
     }
 
     #[test]
     fn the_shorter_deadline_of_client_and_server_applies() {
         let services = "/api/v1/namespaces/default/services";
-        let after = |seconds, writes| {
-            let time = Duration::from_secs_f64(seconds);
-            Ok(Deadline::After { time, writes })
-        };
-        assert_eq!(of(Method::GET, services, ""), after(60.0, false));
-        assert_eq!(of(Method::GET, services, "timeout=34s"), after(34.0, false));
-        assert_eq!(of(Method::GET, services, "timeout=1h"), after(60.0, false));
-        assert_eq!(of(Method::GET, services, "timeout=0s"), after(60.0, false));
-        assert_eq!(of(Method::GET, services, "timeout=-5s"), after(60.0, false));
-        assert_eq!(of(Method::POST, services, ""), after(34.0, true));
-        assert_eq!(of(Method::POST, services, "timeout=1.5s"), after(1.5, true));
-        assert_eq!(of(Method::DELETE, services, ""), after(60.0, true));
+        assert_eq!(deadline(Method::GET, services, ""), after(60.0, false));
+        assert_eq!(deadline(Method::GET, services, "timeout=34s"), after(34.0, false));
+        assert_eq!(deadline(Method::GET, services, "timeout=1h"), after(60.0, false));
+        assert_eq!(deadline(Method::GET, services, "timeout=0s"), after(60.0, false));
+        assert_eq!(deadline(Method::GET, services, "timeout=-5s"), after(60.0, false));
+
+        assert_eq!(deadline(Method::POST, services, ""), after(34.0, true));
+        assert_eq!(deadline(Method::POST, services, "timeout=1.5s"), after(1.5, true));
+        assert_eq!(deadline(Method::DELETE, services, ""), after(60.0, true));
         assert_eq!(
-            of(Method::DELETE, &format!("{services}/a"), ""),
+            deadline(Method::DELETE, &format!("{services}/a"), ""),
             after(34.0, true)
         );
         assert_eq!(
-            of(Method::GET, services, "watch=1&timeout=1s"),
+            deadline(Method::GET, services, "watch=1&timeout=1s"),
             Ok(Deadline::Never)
         );
-        assert_eq!(of(Method::GET, "/version", "timeout=32s"), after(32.0, false));
+        assert_eq!(
+            deadline(Method::GET, "/version", "timeout=32s"),
+            after(32.0, false)
+        );
+
         let pod = "/api/v1/namespaces/default/pods/web/proxy/x";
-        assert_eq!(of(Method::POST, pod, "timeout=x"), Ok(Deadline::Never));
+        assert_eq!(deadline(Method::POST, pod, "timeout=x"), Ok(Deadline::Never));
     }
 
     #[test]
     fn invalid_timeouts_are_refused_in_kubernetes_words() {
         assert_eq!(
-            of(Method::GET, "/api/v1/nodes", "timeout=x").unwrap_err(),
+            deadline(Method::GET, "/api/v1/nodes", "timeout=x").unwrap_err(),
             "invalid timeout specified in the request URL - time: invalid duration \"x\""
         );
     }
 
+    async fn timeout_error(is_write: bool) -> ApiError {
+        let time = Duration::from_secs(1);
+        let never = std::future::pending::<()>();
+        Deadline::After { time, is_write }
+            .within(never)
+            .await
+            .unwrap_err()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn late_responses_are_refused_in_kubernetes_words() {
-        let error = |writes| {
-            let time = Duration::from_secs(1);
-            let never = std::future::pending::<()>();
-            Deadline::After { time, writes }.within(never)
-        };
-        let (read, written) = (error(false).await.unwrap_err(), error(true).await.unwrap_err());
+        let read = timeout_error(false).await;
+        let write = timeout_error(true).await;
+
         assert_eq!(read.reason.code(), 504);
         assert_eq!(
             read.message,
             "Timeout: request did not complete within the allotted timeout"
         );
         assert_eq!(
-            written.message,
+            write.message,
             "Timeout: request did not complete within requested timeout - context deadline exceeded"
         );
     }

@@ -25,7 +25,7 @@ use super::syn_filter::syn_filter;
 /// Timeout for draining in-flight requests at shutdown.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long new connections are delayed at a time while others drain. A SYN is retransmitted after a second.
-const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
+const SYN_DROP_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long an idle HTTP/1 connection stays open. Its client may be sending a request, and HTTP/1 can
 /// announce a close only in a response.
 const IDLE_GRACE: Duration = Duration::from_millis(250);
@@ -50,7 +50,7 @@ pub(crate) struct VirtualConnections {
 #[derive(Debug, Default)]
 pub(crate) struct Closing {
     /// Cancelled when unbounded responses, such as watches, must be closed.
-    pub(crate) begun: CancellationToken,
+    pub(crate) started: CancellationToken,
     /// The HTTP version, which is known after the first request.
     version: watch::Sender<Option<Version>>,
 }
@@ -72,9 +72,9 @@ impl Closing {
     }
 
     /// Adds `Connection: close` for an HTTP/1 client while the connection drains. HTTP/2 uses GOAWAY instead.
-    pub(super) fn mark_last<B>(&self, mut response: Response<B>) -> Response<B> {
+    pub(super) fn add_connection_close<B>(&self, mut response: Response<B>) -> Response<B> {
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if self.begun.is_cancelled() && !self.is_http2() && !is_upgrade {
+        if self.started.is_cancelled() && !self.is_http2() && !is_upgrade {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
@@ -82,8 +82,8 @@ impl Closing {
     }
 
     /// Returns when the connection should stop accepting requests.
-    pub(super) async fn due(&self) {
-        self.begun.cancelled().await;
+    pub(super) async fn wait_for_shutdown(&self) {
+        self.started.cancelled().await;
 
         // Clients do not retry the first request of a connection.
         _ = self.version.subscribe().wait_for(Option::is_some).await;
@@ -118,7 +118,7 @@ impl VirtualConnections {
     pub(super) fn register(&self, local: IpAddr, closing: &mut Closing, abort: &mut CancellationToken) {
         if local.to_canonical() == self.address {
             let generation = self.current.lock();
-            closing.begun = generation.closing.child_token();
+            closing.started = generation.closing.child_token();
             *abort = generation.abort.child_token();
         }
     }
@@ -130,7 +130,7 @@ impl VirtualConnections {
 
     /// Closes the connections gracefully. Afterwards, the listeners drop the SYNs of new ones permanently.
     pub(crate) async fn drain(&self, handles: &[ListenerHandle]) {
-        let begun = Instant::now();
+        let started = Instant::now();
         self.drop_syns(handles);
         if !is_local(self.address) {
             // Connections from when this server held the address cannot finish.
@@ -140,7 +140,7 @@ impl VirtualConnections {
 
         self.current.lock().closing.cancel();
         let is_drained = self
-            .wait_until(handles, begun + HOLD_TIMEOUT, BTreeSet::is_empty)
+            .wait_until(handles, started + SYN_DROP_TIMEOUT, BTreeSet::is_empty)
             .await;
         if is_drained {
             return;
@@ -153,14 +153,14 @@ impl VirtualConnections {
             _ = handle.socket.detach_filter();
         }
         let has_first_ended = self
-            .wait_until(handles, begun + DRAIN_TIMEOUT, |open| open.is_disjoint(&slow))
+            .wait_until(handles, started + DRAIN_TIMEOUT, |open| open.is_disjoint(&slow))
             .await;
 
         // The kernel keeps the sockets of dead clients after they are closed.
         self.drop_syns(handles);
         first.abort.cancel();
         self.current.lock().closing.cancel();
-        let deadline = Instant::now() + HOLD_TIMEOUT;
+        let deadline = Instant::now() + SYN_DROP_TIMEOUT;
         let has_second_ended = self
             .wait_until(handles, deadline, |open| open.is_subset(&slow))
             .await;

@@ -36,12 +36,12 @@ async fn send(router: Router, user: User, mut request: Request<Body>) -> Result<
 
     // A handler may block its task, and the caller's task has other work, such as renewing a Lease.
     let handler = AbortOnDropHandle::new(svcnet_runtime::task::spawn(router.oneshot(request)));
-    Ok(handler.await??.map(copied))
+    Ok(handler.await??.map(copy_chunks))
 }
 
 /// Copies each chunk of a body. The original holds a share of the memory budget, and a client keeps the last
 /// chunk of a watch until the next one arrives.
-fn copied(body: axum::body::Body) -> axum::body::Body {
+fn copy_chunks(body: axum::body::Body) -> axum::body::Body {
     let copies = body.map_frame(|frame| frame.map_data(|chunk| Bytes::copy_from_slice(&chunk)));
     axum::body::Body::new(copies)
 }

@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use svcnet_api::ApiError;
 use svcnet_sync::Mutex;
 
-use super::measurements::Running;
+use super::measurements::InFlightGuard;
 use crate::auth::User;
 use crate::budget::Limits;
 use crate::budget::{Allowance, Share, too_many_requests};
@@ -49,7 +49,7 @@ pub(crate) struct InFlight {
 pub(crate) struct Permit {
     counts: Counts,
     key: CountKey,
-    running: Option<Running>,
+    metrics_guard: Option<InFlightGuard>,
     memory: Option<Share>,
 }
 
@@ -88,7 +88,7 @@ impl InFlight {
         Ok(Permit {
             counts: self.counts.clone(),
             key,
-            running: None,
+            metrics_guard: None,
             memory: None,
         })
     }
@@ -96,13 +96,17 @@ impl InFlight {
 
 impl Permit {
     /// Keeps the request in the metrics for as long as it counts against the limit.
-    pub(crate) fn measured(mut self, running: Running) -> Self {
-        self.running = Some(running);
+    pub(crate) fn with_metrics(mut self, metrics_guard: InFlightGuard) -> Self {
+        self.metrics_guard = Some(metrics_guard);
         self
     }
 
     /// Also counts the memory of the request without its body, or refuses it with 429.
-    pub(crate) fn charged(mut self, allowance: &Allowance, request: &Request) -> Result<Self, ApiError> {
+    pub(crate) fn reserve_memory(
+        mut self,
+        allowance: &Allowance,
+        request: &Request,
+    ) -> Result<Self, ApiError> {
         let header_bytes: usize = request
             .headers()
             .iter()
@@ -155,17 +159,22 @@ mod tests {
             watches_max: 1,
             ..Limits::default()
         };
-        let all = InFlight::new(limits);
-        let (alice, bob) = (User::new("alice", []), User::new("bob", []));
-        let first = all.enter(&alice, None, RequestKind::Request).unwrap();
-        let _second = all.enter(&alice, None, RequestKind::Request).unwrap();
-        let refused = all.enter(&alice, None, RequestKind::Request).unwrap_err();
-        assert_eq!(refused.reason, Reason::TooManyRequests);
-        let _watch = all.enter(&alice, None, RequestKind::Watch).unwrap();
-        assert!(all.enter(&alice, None, RequestKind::Watch).is_err());
-        drop(all.enter(&bob, None, RequestKind::Request).unwrap());
+        let in_flight = InFlight::new(limits);
+        let alice = User::new("alice", []);
+        let bob = User::new("bob", []);
+
+        let first = in_flight.enter(&alice, None, RequestKind::Request).unwrap();
+        let _second = in_flight.enter(&alice, None, RequestKind::Request).unwrap();
+        let error = in_flight.enter(&alice, None, RequestKind::Request).unwrap_err();
+        assert_eq!(error.reason, Reason::TooManyRequests);
+
+        let _watch = in_flight.enter(&alice, None, RequestKind::Watch).unwrap();
+        assert!(in_flight.enter(&alice, None, RequestKind::Watch).is_err());
+
+        drop(in_flight.enter(&bob, None, RequestKind::Request).unwrap());
+
         drop(first);
-        drop(all.enter(&alice, None, RequestKind::Request).unwrap());
+        drop(in_flight.enter(&alice, None, RequestKind::Request).unwrap());
     }
 
     #[test]
@@ -174,15 +183,25 @@ mod tests {
             requests_max: 1,
             ..Limits::default()
         };
-        let all = InFlight::new(limits);
-        let (here, there) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
-        let held = all.enter(&User::anonymous(), here, RequestKind::Request).unwrap();
-        assert!(all.enter(&User::anonymous(), here, RequestKind::Request).is_err());
+        let in_flight = InFlight::new(limits);
+        let address = "10.0.0.1".parse().ok();
+        let other_address = "10.0.0.2".parse().ok();
+
+        let permit = in_flight
+            .enter(&User::anonymous(), address, RequestKind::Request)
+            .unwrap();
+        assert!(
+            in_flight
+                .enter(&User::anonymous(), address, RequestKind::Request)
+                .is_err()
+        );
         drop(
-            all.enter(&User::anonymous(), there, RequestKind::Request)
+            in_flight
+                .enter(&User::anonymous(), other_address, RequestKind::Request)
                 .unwrap(),
         );
-        drop(held);
-        assert!(all.counts.lock().is_empty());
+
+        drop(permit);
+        assert!(in_flight.counts.lock().is_empty());
     }
 }

@@ -201,7 +201,7 @@ pub(crate) struct Measurements(Arc<Mutex<Totals>>);
 
 /// Counts a request as in flight, until dropped.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct InFlightGuard {
     measurements: Measurements,
     labels: Labels,
 }
@@ -228,9 +228,9 @@ impl Measurements {
         gauge
     }
 
-    pub(crate) fn begin(&self, labels: Labels) -> Running {
+    pub(crate) fn begin(&self, labels: Labels) -> InFlightGuard {
         *self.0.lock().in_flight(labels) += 1;
-        Running {
+        InFlightGuard {
             measurements: self.clone(),
             labels,
         }
@@ -266,7 +266,7 @@ impl Measurements {
     }
 }
 
-impl Drop for Running {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let mut totals = self.measurements.0.lock();
         let count = totals.in_flight(self.labels);

@@ -34,12 +34,12 @@ fn media_type(range: &str) -> &str {
 /// The first representation in the `Accept` header that is served. Clients that prefer protobuf get plain
 /// JSON.
 pub(crate) fn form(headers: &HeaderMap) -> Form {
-    ranges(headers).find_map(range).unwrap_or(Form::Plain)
+    ranges(headers).find_map(form_of_range).unwrap_or(Form::Plain)
 }
 
 /// Refuses a request whose client accepts nothing that is served. Clients that prefer protobuf accept JSON
 /// too.
-pub(crate) fn acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
+pub(crate) fn check_acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
     if ranges(headers)
         .map(media_type)
         .any(|media| matches!(media, "" | "application/*" | "*/*") || SERVED.contains(&media))
@@ -49,10 +49,10 @@ pub(crate) fn acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
     Err(not_acceptable())
 }
 
-/// Like [`acceptable`], for a response that exists neither as a Table nor as metadata alone.
-pub(crate) fn acceptable_as_plain(headers: &HeaderMap) -> Result<(), ApiError> {
-    acceptable(headers)?;
-    if ranges(headers).all(|one| matches!(range(one), Some(Form::Table | Form::Metadata))) {
+/// Like [`check_acceptable`], for a response that exists neither as a Table nor as metadata alone.
+pub(crate) fn check_acceptable_as_plain(headers: &HeaderMap) -> Result<(), ApiError> {
+    check_acceptable(headers)?;
+    if ranges(headers).all(|range| matches!(form_of_range(range), Some(Form::Table | Form::Metadata))) {
         return Err(not_acceptable());
     }
     Ok(())
@@ -66,7 +66,7 @@ fn not_acceptable() -> ApiError {
     ApiError::new(Reason::NotAcceptable, why)
 }
 
-fn range(range: &str) -> Option<Form> {
+fn form_of_range(range: &str) -> Option<Form> {
     let mut parts = range.split(';').map(str::trim);
     if !matches!(parts.next()?, "application/json" | "application/*" | "*/*") {
         return None;
@@ -135,7 +135,7 @@ pub(crate) fn aggregated_discovery(headers: &HeaderMap) -> bool {
         media_type(range) == "application/json"
             && ["g=apidiscovery.k8s.io", "v=v2", "as=APIGroupDiscoveryList"]
                 .iter()
-                .all(|want| range.split(';').any(|p| p.trim() == *want))
+                .all(|required| range.split(';').any(|p| p.trim() == *required))
     })
 }
 
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn the_first_known_representation_is_chosen() {
-        for (accept, expect) in [
+        for (accept, expected) in [
             ("", Form::Plain),
             ("application/json, */*", Form::Plain),
             ("application/vnd.kubernetes.protobuf", Form::Plain),
@@ -178,13 +178,13 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT, accept.parse().unwrap());
-            assert_eq!(form(&headers), expect, "{accept}");
+            assert_eq!(form(&headers), expected, "{accept}");
         }
     }
 
     #[test]
     fn clients_that_accept_nothing_served_are_refused() {
-        for (accept, good) in [
+        for (accept, is_acceptable) in [
             ("", true),
             ("text/html, */*;q=0.8", true),
             ("application/vnd.kubernetes.protobuf;stream=watch", true),
@@ -193,14 +193,15 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT, accept.parse().unwrap());
-            assert_eq!(acceptable(&headers).is_ok(), good, "{accept}");
+            assert_eq!(check_acceptable(&headers).is_ok(), is_acceptable, "{accept}");
         }
-        assert!(acceptable(&HeaderMap::new()).is_ok());
+
+        assert!(check_acceptable(&HeaderMap::new()).is_ok());
     }
 
     #[test]
     fn yaml_must_be_preferred_to_json() {
-        for (accept, expect) in [
+        for (accept, expected) in [
             ("", false),
             ("application/yaml", true),
             (
@@ -212,13 +213,13 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT, accept.parse().unwrap());
-            assert_eq!(yaml(&headers), expect, "{accept}");
+            assert_eq!(yaml(&headers), expected, "{accept}");
         }
     }
 
     #[test]
     fn aggregated_discovery_must_match_exactly() {
-        for (accept, expect) in [
+        for (accept, expected) in [
             (
                 "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json",
                 true,
@@ -231,7 +232,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT, accept.parse().unwrap());
-            assert_eq!(aggregated_discovery(&headers), expect, "{accept}");
+            assert_eq!(aggregated_discovery(&headers), expected, "{accept}");
         }
     }
 }

@@ -127,9 +127,10 @@ mod tests {
             json!({"a": [], "b": {}, "c": [[1, null], {"d": "{[\",:\\", "é": [{}]}], "e": vec![0; 20_000]});
         let compact = Bytes::from(value.to_string());
         for size in [1, 7, compact.len()] {
-            let pieces: Vec<Result<Bytes, Infallible>> =
+            let chunks: Vec<Result<Bytes, Infallible>> =
                 compact.chunks(size).map(|c| Ok(compact.slice_ref(c))).collect();
-            let body = Body::new(Pretty::new(Body::from_stream(futures::stream::iter(pieces))));
+
+            let body = Body::new(Pretty::new(Body::from_stream(futures::stream::iter(chunks))));
             let text = axum::body::to_bytes(body, usize::MAX).await.unwrap();
             assert_eq!(text, serde_json::to_string_pretty(&value).unwrap() + "\n");
         }

@@ -53,7 +53,7 @@ impl Query {
 
 /// The parameters of a query that a Go server sees. It drops those with a semicolon or an invalid escape
 /// (`url.ParseQuery`).
-pub(crate) fn well_formed(query: &str) -> Vec<&str> {
+pub(crate) fn well_formed_pairs(query: &str) -> Vec<&str> {
     query
         .split('&')
         .filter(|pair| !pair.is_empty() && !pair.contains(';') && has_valid_escapes(pair))
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn flags_are_read_as_go_reads_them() {
-        for (query, expect) in [
+        for (query, expected) in [
             ("", false),
             ("watch", true),
             ("watch=", true),
@@ -82,8 +82,9 @@ mod tests {
             ("watch=0", false),
             ("watch=False", false),
         ] {
-            assert_eq!(Query::parse(Some(query)).flag("watch"), expect, "{query}");
+            assert_eq!(Query::parse(Some(query)).flag("watch"), expected, "{query}");
         }
+
         assert!(!Query::parse(Some("pretty=yes")).pretty());
     }
 

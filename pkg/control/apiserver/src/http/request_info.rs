@@ -27,7 +27,7 @@ pub(crate) struct RequestInfo {
     pub(crate) name: String,
     pub(crate) subresource: String,
     /// Whether a kubelet sent the request. Kubelets start every Pod of their node that they see.
-    pub(crate) is_by_kubelet: bool,
+    pub(crate) is_from_kubelet: bool,
 }
 
 /// Set by the authentication layer, which parses the path.
@@ -52,15 +52,15 @@ impl RequestInfo {
     }
 
     fn set_verb(&mut self, method: &Method, query: &Query) {
-        let one = !self.name.is_empty();
+        let has_name = !self.name.is_empty();
         self.verb = match *method {
-            Method::GET | Method::HEAD if one => "get",
+            Method::GET | Method::HEAD if has_name => "get",
             Method::GET | Method::HEAD if query.flag("watch") => "watch",
             Method::GET | Method::HEAD => "list",
-            Method::POST if !one || !self.subresource.is_empty() => "create",
-            Method::PUT if one => "update",
-            Method::PATCH if one => "patch",
-            Method::DELETE if one => "delete",
+            Method::POST if !has_name || !self.subresource.is_empty() => "create",
+            Method::PUT if has_name => "update",
+            Method::PATCH if has_name => "patch",
+            Method::DELETE if has_name => "delete",
             Method::DELETE => "deletecollection",
             Method::OPTIONS if self.subresource == PROXY => VERB_OPTIONS,
             _ => "",
@@ -70,7 +70,7 @@ impl RequestInfo {
 
 /// Splits a proxy path into the path of the subresource `proxy` and the remainder, which belongs to the pod
 /// or node and may have any form.
-pub(crate) fn proxied(path: &str) -> Option<(&str, Option<&str>)> {
+pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, Option<&str>)> {
     let head: Vec<&str> = path.splitn(9, '/').take(8).collect();
     let parts = match head[..] {
         ["", "api", _, "namespaces", _, _, _, PROXY] => 8,
@@ -100,11 +100,11 @@ pub(crate) fn parse_with(
     path: &str,
     query: &mut Query,
 ) -> Result<Option<RequestInfo>, ApiError> {
-    let path = proxied(path).map_or(path, |(path, _)| path);
+    let path = split_proxy_path(path).map_or(path, |(path, _)| path);
     let segments = segments(path).unwrap_or_default();
-    let words: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
 
-    let (group, version, rest) = match words[..] {
+    let (group, version, rest) = match parts[..] {
         ["api", version, ref rest @ ..] => ("", version, rest),
         ["apis", group, version, ref rest @ ..] => (group, version, rest),
         _ => return Ok(None),
@@ -128,12 +128,15 @@ pub(crate) fn parse_with(
 
     query.set("watch", "1");
     if !info.name.is_empty() {
-        let one = format!("metadata.name={}", info.name);
-        if query.get("fieldSelector").is_some_and(|given| given != one) {
+        let name_selector = format!("metadata.name={}", info.name);
+        if query
+            .get("fieldSelector")
+            .is_some_and(|given| given != name_selector)
+        {
             let why = "fieldSelector metadata.name doesn't match requested name";
             return Err(ApiError::bad_request(why));
         }
-        query.set("fieldSelector", &one);
+        query.set("fieldSelector", &name_selector);
         info.name.clear();
     }
 
@@ -190,7 +193,7 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
         namespace: namespace.to_string(),
         name: name.to_string(),
         subresource: subresource.to_string(),
-        is_by_kubelet: false,
+        is_from_kubelet: false,
     })
 }
 
@@ -198,7 +201,7 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
 mod tests {
     use super::*;
 
-    fn found(path: &str) -> String {
+    fn describe(path: &str) -> String {
         let mut query = Query::default();
         let Some(info) = parse(&Method::GET, path, &mut query).unwrap() else {
             return "none".to_string();
@@ -212,13 +215,13 @@ mod tests {
             ..
         } = info;
         let selected = query.get("fieldSelector").unwrap_or_default();
-        let words = [verb, kind.plural, &namespace, &name, &subresource, selected];
-        words.join(" ").trim_end().to_string()
+        let parts = [verb, kind.plural, &namespace, &name, &subresource, selected];
+        parts.join(" ").trim_end().to_string()
     }
 
     #[test]
     fn paths_lead_to_objects() {
-        for (path, expect) in [
+        for (path, expected) in [
             ("/", "none"),
             ("/version", "none"),
             ("/api", "none"),
@@ -273,38 +276,46 @@ mod tests {
             ("/api/v1/namespaces/default/services//status", "none"),
             ("/api/v1/namespaces/a/services/%ff", "none"),
         ] {
-            assert_eq!(found(path), expect, "{path}");
+            assert_eq!(describe(path), expected, "{path}");
         }
     }
 
     #[test]
     fn the_path_of_a_pod_stays_as_it_is() {
-        let own = "/api/v1/namespaces/a/services/web:80/proxy";
-        assert_eq!(proxied(own), Some((own, None)));
-        assert_eq!(proxied(&format!("{own}/")), Some((own, Some(""))));
-        assert_eq!(proxied(&format!("{own}/a//b/")), Some((own, Some("a//b/"))));
-        assert_eq!(proxied("/api/v1/namespaces/a/services/proxy"), None);
-        let kubelet = "/api/v1/nodes/n1:10250/proxy";
-        assert_eq!(proxied(kubelet), Some((kubelet, None)));
+        let service = "/api/v1/namespaces/a/services/web:80/proxy";
+        assert_eq!(split_proxy_path(service), Some((service, None)));
         assert_eq!(
-            proxied(&format!("{kubelet}/logs/a//")),
+            split_proxy_path(&format!("{service}/")),
+            Some((service, Some("")))
+        );
+        assert_eq!(
+            split_proxy_path(&format!("{service}/a//b/")),
+            Some((service, Some("a//b/")))
+        );
+        assert_eq!(split_proxy_path("/api/v1/namespaces/a/services/proxy"), None);
+
+        let kubelet = "/api/v1/nodes/n1:10250/proxy";
+        assert_eq!(split_proxy_path(kubelet), Some((kubelet, None)));
+        assert_eq!(
+            split_proxy_path(&format!("{kubelet}/logs/a//")),
             Some((kubelet, Some("logs/a//")))
         );
-        assert_eq!(proxied("/api/v1/namespaces/a/proxy/x"), None);
+        assert_eq!(split_proxy_path("/api/v1/namespaces/a/proxy/x"), None);
+    }
+
+    fn parse_watch(query: &str) -> Result<Option<RequestInfo>, ApiError> {
+        let path = "/api/v1/watch/namespaces/a/services/web";
+        parse(&Method::GET, path, &mut Query::parse(Some(query)))
     }
 
     #[test]
     fn deprecated_watches_cannot_select_another_name() {
-        let watch = |query: &str| {
-            let path = "/api/v1/watch/namespaces/a/services/web";
-            parse(&Method::GET, path, &mut Query::parse(Some(query)))
-        };
-        assert!(watch("watch=false&fieldSelector=metadata.name%3Dweb").is_ok());
-        assert!(watch("fieldSelector=metadata.name%3Dother").is_err());
+        assert!(parse_watch("watch=false&fieldSelector=metadata.name%3Dweb").is_ok());
+        assert!(parse_watch("fieldSelector=metadata.name%3Dother").is_err());
     }
 
     proptest::proptest! {
-        /// No path yields names that could lead a key elsewhere.
+        /// No path yields names that allow path traversal in a store key.
         #[test]
         fn hostile_paths_do_no_harm(rest in "[a-z/%.0-9]{0,40}", any in ".{0,40}") {
             for path in [format!("/api/v1/namespaces/{rest}"), format!("/apis/{any}"), any] {

@@ -13,7 +13,7 @@ use serde_json::Value;
 use svcnet_api::{ApiError, Reason};
 use tokio::sync::mpsc;
 
-use super::body::Charged;
+use super::body::ChargedBody;
 pub(crate) use super::body::ChunkedBody;
 use crate::budget::{Allowance, Download};
 use crate::object::warnings;
@@ -62,7 +62,7 @@ pub(crate) fn length(response: &Response) -> usize {
 
 /// Ties a reservation to a body that is already encoded. Other bodies use [`hold`].
 pub(crate) fn charged(response: Response, download: Arc<Download>) -> Response {
-    response.map(|body| Body::new(Charged { body, download }))
+    response.map(|body| Body::new(ChargedBody { body, download }))
 }
 
 /// Keeps memory reserved until the response is encoded and sent.

@@ -90,32 +90,37 @@ mod tests {
         connected.map_err(|error| error.kind())
     }
 
-    fn check(held: IpAddr, other: IpAddr) {
+    fn check(filtered: IpAddr, other: IpAddr) {
         let mut rtnl = Rtnl::open().unwrap();
         rtnl.set_loopback_up().unwrap();
-        for address in [held, other] {
+        for address in [filtered, other] {
             let link = LOOPBACK_INDEX;
             let net = address.into();
             rtnl.replace_address(Address { link, net }).unwrap();
         }
-        let listener = TcpListener::bind("[::]:6443").unwrap();
-        SockRef::from(&listener).attach_filter(&syn_filter(held)).unwrap();
 
-        let patient = Duration::from_secs(30);
-        assert_eq!(connect(held, other, patient), Ok(()));
-        assert_eq!(connect(held, held, patient), Ok(()));
-        let brief = Duration::from_millis(100);
-        assert_eq!(connect(other, held, brief), Err(ErrorKind::TimedOut));
+        let listener = TcpListener::bind("[::]:6443").unwrap();
+        SockRef::from(&listener)
+            .attach_filter(&syn_filter(filtered))
+            .unwrap();
+
+        let long_timeout = Duration::from_secs(30);
+        assert_eq!(connect(filtered, other, long_timeout), Ok(()));
+        assert_eq!(connect(filtered, filtered, long_timeout), Ok(()));
+        let short_timeout = Duration::from_millis(100);
+        assert_eq!(connect(other, filtered, short_timeout), Err(ErrorKind::TimedOut));
 
         SockRef::from(&listener).detach_filter().unwrap();
-        assert_eq!(connect(other, held, patient), Ok(()));
+        assert_eq!(connect(other, filtered, long_timeout), Ok(()));
     }
 
     #[test]
     fn only_connections_from_elsewhere_to_the_address_are_held_back() {
-        for (held, other) in [("192.0.2.10", "192.0.2.1"), ("fd00::10", "fd00::1")] {
-            let inside = || check(held.parse().unwrap(), other.parse().unwrap());
-            NetNs::unnamed().unwrap().run(inside).unwrap();
+        for (filtered, other) in [("192.0.2.10", "192.0.2.1"), ("fd00::10", "fd00::1")] {
+            NetNs::unnamed()
+                .unwrap()
+                .run(|| check(filtered.parse().unwrap(), other.parse().unwrap()))
+                .unwrap();
         }
     }
 }

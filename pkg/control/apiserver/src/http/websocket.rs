@@ -256,7 +256,7 @@ mod tests {
     use super::*;
     use crate::http::response::stream;
 
-    fn asking(headers: &[(&'static str, &str)]) -> Request<()> {
+    fn upgrade_request(headers: &[(&'static str, &str)]) -> Request<()> {
         let mut request = Request::get("/api/v1/pods?watch=1")
             .header("connection", "keep-alive, Upgrade")
             .header("upgrade", "WebSocket")
@@ -269,7 +269,7 @@ mod tests {
     }
 
     fn error(headers: &[(&'static str, &str)]) -> (u16, String) {
-        let error = handshake(&mut asking(headers)).err().unwrap();
+        let error = handshake(&mut upgrade_request(headers)).err().unwrap();
         (error.reason.code(), error.message)
     }
 
@@ -277,21 +277,23 @@ mod tests {
     fn a_subprotocol_may_be_the_token() {
         // base64url of "a.b"
         let token = format!("{BEARER}YS5i");
-        let mut request = asking(&[(
+        let mut request = upgrade_request(&[(
             "sec-websocket-protocol",
             &format!("{token}, base64.binary.k8s.io, x"),
         )]);
+
         let received = handshake(&mut request).unwrap().unwrap();
         assert_eq!(received.protocol.as_deref(), Some("base64.binary.k8s.io"));
         assert_eq!(request.headers()[AUTHORIZATION], "Bearer a.b");
         assert_eq!(request.headers()[PROTOCOL], "base64.binary.k8s.io, x");
-        for (offered, words) in [
+
+        for (offered, expected) in [
             (token.clone(), "offer another subprotocol"),
             (format!("{token}, {token}, x"), "several subprotocols"),
             (format!("{BEARER}YS5i==, x"), "not base64url"),
         ] {
             let (code, why) = error(&[("sec-websocket-protocol", &offered)]);
-            assert!(code == 401 && why.contains(words), "{code} {why}");
+            assert!(code == 401 && why.contains(expected), "{code} {why}");
         }
     }
 
@@ -312,54 +314,61 @@ mod tests {
 
     #[tokio::test]
     async fn events_are_text_frames_and_controls_are_answered() {
-        let (ours, mut theirs) = io::duplex(1 << 20);
+        let (server, mut client) = io::duplex(1 << 20);
         let (events, receiver) = mpsc::channel(4);
-        let served = tokio::spawn(serve(ours, Framing::Events, stream(receiver)));
+        let task = tokio::spawn(serve(server, Framing::Events, stream(receiver)));
+
         let long = "x".repeat(70_000);
         for chunk in ["{\"a\":1}\n{\"b\":2}\n".to_string(), format!("{long}\n")] {
             events.send(Bytes::from(chunk)).await.unwrap();
         }
-        let mut got = vec![0; 2 * 9 + 10 + long.len()];
-        theirs.read_exact(&mut got).await.unwrap();
-        assert!(got.starts_with(b"\x81\x07{\"a\":1}\x81\x07{\"b\":2}\x81\x7f\0\0\0\0\0\x01\x11\x70xx"));
-        theirs.write_all(&masked(Frame::Text, b"ignored")).await.unwrap();
-        theirs.write_all(&masked(Frame::Ping, b"there?")).await.unwrap();
+        let mut received = vec![0; 2 * 9 + 10 + long.len()];
+        client.read_exact(&mut received).await.unwrap();
+        assert!(received.starts_with(b"\x81\x07{\"a\":1}\x81\x07{\"b\":2}\x81\x7f\0\0\0\0\0\x01\x11\x70xx"));
+
+        client.write_all(&masked(Frame::Text, b"ignored")).await.unwrap();
+        client.write_all(&masked(Frame::Ping, b"there?")).await.unwrap();
         let mut pong = [0; 8];
-        theirs.read_exact(&mut pong).await.unwrap();
+        client.read_exact(&mut pong).await.unwrap();
         assert_eq!(&pong, b"\x8a\x06there?");
-        theirs.write_all(&masked(Frame::Close, &NORMAL)).await.unwrap();
+
+        client.write_all(&masked(Frame::Close, &NORMAL)).await.unwrap();
         let mut rest = Vec::new();
-        theirs.read_to_end(&mut rest).await.unwrap();
+        client.read_to_end(&mut rest).await.unwrap();
         assert_eq!(rest, [0x88, 2, 3, 0xe8]);
-        served.await.unwrap();
+        task.await.unwrap();
         assert!(events.is_closed(), "the watch ends with its client");
     }
 
     #[tokio::test]
     async fn output_is_sent_as_it_comes() {
         for (is_base64, frame) in [(false, &b"\x82\x04a\n\nb"[..]), (true, b"\x81\x08YQoKYg==")] {
-            let (ours, mut theirs) = io::duplex(1 << 10);
+            let (server, mut client) = io::duplex(1 << 10);
             let (output, receiver) = mpsc::channel(1);
-            let served = tokio::spawn(serve(ours, Framing::Output { is_base64 }, stream(receiver)));
+            let task = tokio::spawn(serve(server, Framing::Output { is_base64 }, stream(receiver)));
+
             output.send(Bytes::from_static(b"a\n\nb")).await.unwrap();
-            let mut got = vec![0; frame.len()];
-            theirs.read_exact(&mut got).await.unwrap();
-            assert_eq!(got, frame);
-            drop(theirs);
-            served.await.unwrap();
+            let mut received = vec![0; frame.len()];
+            client.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, frame);
+
+            drop(client);
+            task.await.unwrap();
         }
     }
 
     #[tokio::test]
     async fn the_end_of_the_watch_closes_the_socket() {
-        let (ours, mut theirs) = io::duplex(1 << 10);
+        let (server, mut client) = io::duplex(1 << 10);
         let (events, receiver) = mpsc::channel(1);
         drop(events);
-        let served = tokio::spawn(serve(ours, Framing::Events, stream(receiver)));
+        let task = tokio::spawn(serve(server, Framing::Events, stream(receiver)));
+
         let mut close = [0; 4];
-        theirs.read_exact(&mut close).await.unwrap();
+        client.read_exact(&mut close).await.unwrap();
         assert_eq!(close, [0x88, 2, 3, 0xe8]);
-        theirs.write_all(&masked(Frame::Close, &NORMAL)).await.unwrap();
-        served.await.unwrap();
+
+        client.write_all(&masked(Frame::Close, &NORMAL)).await.unwrap();
+        task.await.unwrap();
     }
 }

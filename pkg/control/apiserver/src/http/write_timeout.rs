@@ -19,7 +19,7 @@ pub(crate) struct WriteTimeout<S> {
     /// Set once the connection is an interactive session, whose user may leave output unread.
     is_tunnel: Arc<AtomicBool>,
     /// Runs while a write is pending.
-    waiting: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> WriteTimeout<S> {
@@ -28,19 +28,19 @@ impl<S> WriteTimeout<S> {
             stream,
             unread_max,
             is_tunnel,
-            waiting: None,
+            timer: None,
         }
     }
 
-    fn check<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if done.is_ready() || self.is_tunnel.load(Ordering::Relaxed) {
-            self.waiting = None;
-            return done;
+    fn check<T>(&mut self, context: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if result.is_ready() || self.is_tunnel.load(Ordering::Relaxed) {
+            self.timer = None;
+            return result;
         }
 
         let unread_max = self.unread_max;
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(unread_max)));
-        waiting.as_mut().poll(context).map(|()| {
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(unread_max)));
+        timer.as_mut().poll(context).map(|()| {
             metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);
             Err(io::Error::new(
                 io::ErrorKind::TimedOut,
@@ -66,8 +66,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let done = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.check(context, done)
+        let result = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.check(context, result)
     }
 
     fn poll_write_vectored(
@@ -75,8 +75,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let done = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.check(context, done)
+        let result = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.check(context, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -84,13 +84,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let done = Pin::new(&mut self.stream).poll_flush(context);
-        self.check(context, done)
+        let result = Pin::new(&mut self.stream).poll_flush(context);
+        self.check(context, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let done = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.check(context, done)
+        let result = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.check(context, result)
     }
 }
 
@@ -102,19 +102,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_stops_reading_is_disconnected_and_a_slow_one_is_not() {
-        let (ours, theirs) = tokio::io::duplex(16);
-        let mut stream = WriteTimeout::new(ours, Duration::from_millis(100), Arc::default());
+        let (server, client) = tokio::io::duplex(16);
+        let mut stream = WriteTimeout::new(server, Duration::from_millis(100), Arc::default());
         let error = stream.write_all(&[0; 64]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        drop(theirs);
+        drop(client);
 
-        let (ours, mut theirs) = tokio::io::duplex(16);
-        let mut stream = WriteTimeout::new(ours, Duration::from_secs(60), Arc::default());
+        let (server, mut client) = tokio::io::duplex(16);
+        let mut stream = WriteTimeout::new(server, Duration::from_secs(60), Arc::default());
         let reader = tokio::spawn(async move {
             let mut all = Vec::new();
-            theirs.read_to_end(&mut all).await.unwrap();
+            client.read_to_end(&mut all).await.unwrap();
             all.len()
         });
+
         stream.write_all(&[0; 64]).await.unwrap();
         drop(stream);
         assert_eq!(reader.await.unwrap(), 64);

@@ -33,7 +33,7 @@ pub(super) async fn convert(response: Response, allowance: Option<&Allowance>) -
     let json = to_bytes(body, usize::MAX).await.unwrap_or_default();
 
     let converted = match allowance {
-        Some(allowance) => within_budget(allowance, &json).await,
+        Some(allowance) => convert_within_budget(allowance, &json).await,
         None => Ok(from_json(&json)),
     };
     let body = match converted {
@@ -48,7 +48,7 @@ pub(super) async fn convert(response: Response, allowance: Option<&Allowance>) -
     Response::from_parts(head, body)
 }
 
-async fn within_budget(allowance: &Allowance, json: &[u8]) -> Result<Option<String>, ApiError> {
+async fn convert_within_budget(allowance: &Allowance, json: &[u8]) -> Result<Option<String>, ApiError> {
     let job = allowance.job();
     job.run(pin!(async {
         job.prepare_read(json).await?;
@@ -59,7 +59,7 @@ async fn within_budget(allowance: &Allowance, json: &[u8]) -> Result<Option<Stri
 
 fn from_json(json: &[u8]) -> Option<String> {
     let value: Value = serde_json::from_slice(json).ok()?;
-    let yaml = unlimited(&value);
+    let yaml = to_block_style(&value);
     if yaml.len() > SHORT_BYTES.max(json.len() * GROWTH_MAX) {
         return Some(format!("{value}\n"));
     }
@@ -69,7 +69,7 @@ fn from_json(json: &[u8]) -> Option<String> {
 /// One item of a sequence at the top level.
 pub(crate) fn list_item(item: Value) -> String {
     let list = Value::Array(vec![item]);
-    let yaml = unlimited(&list);
+    let yaml = to_block_style(&list);
     let json = list[0].to_string();
     if yaml.len() > json.len() * GROWTH_MAX {
         return format!("- {json}\n");
@@ -78,7 +78,7 @@ pub(crate) fn list_item(item: Value) -> String {
 }
 
 /// A document in block style, which ends with a line break.
-pub(crate) fn unlimited(value: &Value) -> String {
+pub(crate) fn to_block_style(value: &Value) -> String {
     let mut options = SerializerOptions::default();
     // Go's decoder refuses block scalars that begin with a tab.
     options.prefer_block_scalars = false;

@@ -102,7 +102,7 @@ fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {
 
     // With an invalid entry, the allocator assigns no address from any pool.
     let of_all_servers = reserved_by_servers(registry).unwrap_or_default();
-    for reserved in [reserved_here(registry), of_all_servers] {
+    for reserved in [reserved_locally(registry), of_all_servers] {
         neighbours.servers.extend(reserved.api);
         neighbours.servers.extend(reserved.servers);
         neighbours.services.extend(reserved.services);
@@ -154,12 +154,12 @@ fn node_addresses(registry: &Registry) -> Vec<(String, IpAddr)> {
 /// This server's part of the ConfigMap from which the allocator learns the reserved addresses.
 pub(crate) fn reservation(registry: &Registry) -> Value {
     let shared_by = registry.store.is_shared().then_some(registry.servers.address());
-    json!({"data": {reserved_addresses::key(shared_by): reserved_here(registry).to_string()}})
+    json!({"data": {reserved_addresses::key(shared_by): reserved_locally(registry).to_string()}})
 }
 
 /// The addresses and networks that any server reserves, even one that is stopped.
 pub(crate) fn reserved_in_cluster(registry: &Registry) -> Result<Reserved, ApiError> {
-    let mut all = reserved_here(registry);
+    let mut all = reserved_locally(registry);
     if let Some(map) = reservations(registry) {
         let others = Reserved::read(map.entries("data")).map_err(ApiError::internal)?;
         all.api.extend(others.api);
@@ -170,7 +170,7 @@ pub(crate) fn reserved_in_cluster(registry: &Registry) -> Result<Reserved, ApiEr
     Ok(all)
 }
 
-fn reserved_here(registry: &Registry) -> Reserved {
+fn reserved_locally(registry: &Registry) -> Reserved {
     let mut reserved = Reserved::default();
     if let Some(Some(address)) = registry.servers.virtual_address.get() {
         reserved.api.insert(*address);

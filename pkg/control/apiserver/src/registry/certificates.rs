@@ -37,8 +37,8 @@ pub(super) fn set(
 
     let before = &old["status"];
     let status = &mut new["status"];
-    let approves = request.subresource == "approval";
-    if approves {
+    let is_approval = request.subresource == "approval";
+    if is_approval {
         copy(status, before, &["certificate"]);
     }
 
@@ -51,7 +51,7 @@ pub(super) fn set(
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     for current in conditions.into_iter().flatten() {
         let stored = by_type.get(current.text("type")).copied();
-        if !approves
+        if !is_approval
             && let Some(stored) = stored
             && DECISIONS.contains(&stored.text("type"))
         {
@@ -177,7 +177,7 @@ fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<Fie
     for type_ in DECISIONS {
         let change = match (condition(before, type_), condition(status, type_)) {
             (None, Some(_)) => "add",
-            (Some(before), Some(now)) if before != now => "modify",
+            (Some(before), Some(current)) if before != current => "modify",
             _ => continue,
         };
         let detail = format!("updates may not {change} a condition of type {type_:?}");

@@ -31,7 +31,7 @@ impl Registry {
         charges: &[Write],
     ) -> Result<Bytes, WriteError> {
         let allocations = self.allocations.writes(request, &reservations);
-        let mut writes = vec![durable(request, write)];
+        let mut writes = vec![with_durability(request, write)];
         writes.extend(allocations.iter().chain(charges).cloned());
 
         match self.store.commit_all(writes).await {
@@ -49,7 +49,7 @@ impl Registry {
     }
 
     /// Waits until this server has observed the conflicting write, before the next attempt.
-    pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
+    pub(super) async fn sync_after_conflict(&self) -> Result<(), ApiError> {
         if self.store.is_shared() {
             tokio::time::sleep(CONFLICT_DELAY_MAX.mul_f64(rand::random())).await;
         }
@@ -108,7 +108,7 @@ pub(crate) fn unavailable(error: SyncError) -> ApiError {
 }
 
 /// Marks a write that must survive a restart although its kind is kept in memory.
-fn durable(request: &WriteRequest, mut write: Write) -> Write {
+fn with_durability(request: &WriteRequest, mut write: Write) -> Write {
     if !(request.kind.lost_on_restart)(&request.namespace, &request.name) {
         write.change = match write.change {
             Change::Put(template) => Change::Put(template.durable()),

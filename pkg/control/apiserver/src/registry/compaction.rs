@@ -111,7 +111,10 @@ impl Registry {
             .min(self.store.revision());
 
         match at {
-            Some(asked) if asked < oldest => Err(ListError::Compacted(Compacted { asked, oldest })),
+            Some(requested) if requested < oldest => Err(ListError::Compacted(Compacted {
+                asked: requested,
+                oldest,
+            })),
             _ => location.list(&self.store, range, at),
         }
     }

@@ -42,11 +42,11 @@ impl Registry {
     }
 
     /// Converts a custom resource to the form in which it is stored.
-    pub(super) async fn encode(&self, object: Value, of: &CustomKind) -> Result<Value, ApiError> {
-        if of.version().storage {
+    pub(super) async fn encode(&self, object: Value, from: &CustomKind) -> Result<Value, ApiError> {
+        if from.version().storage {
             return Ok(object);
         }
-        let Some(storage) = of.installed.storage() else {
+        let Some(storage) = from.installed.storage() else {
             return Ok(object);
         };
 

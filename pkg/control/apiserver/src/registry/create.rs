@@ -7,7 +7,7 @@ use super::attempt::{Attempt, WriteError};
 use super::commit::ATTEMPTS_MAX;
 use super::mutation::{NameSource, clear_server_fields};
 use super::update::{name_mismatch, set_namespace};
-use super::write::{has_revision, revision_on_create};
+use super::write::{has_revision, revision_on_create_error};
 use super::{Registry, WriteRequest, WriteResult, interception, namespace};
 use crate::object;
 
@@ -56,15 +56,15 @@ impl Registry {
 
         set_namespace(&request, &mut new)?;
         let prefix = object::meta_text(&new, "generateName").to_string();
-        let mut given = object::meta_text(&new, "name").to_string();
-        if !request.name.is_empty() && !given.is_empty() && given != request.name {
-            return Err(name_mismatch(&given, &request.name));
+        let mut requested_name = object::meta_text(&new, "name").to_string();
+        if !request.name.is_empty() && !requested_name.is_empty() && requested_name != request.name {
+            return Err(name_mismatch(&requested_name, &request.name));
         }
-        if given.is_empty() {
-            given.clone_from(&request.name);
+        if requested_name.is_empty() {
+            requested_name.clone_from(&request.name);
         }
 
-        let name_source = if given.is_empty() && !prefix.is_empty() {
+        let name_source = if requested_name.is_empty() && !prefix.is_empty() {
             NameSource::Generated
         } else {
             NameSource::Client
@@ -73,12 +73,12 @@ impl Registry {
         for _ in 0..GENERATE_ATTEMPTS_MAX {
             request.name = match name_source {
                 NameSource::Generated => object::generated_name(&prefix),
-                NameSource::Client => given.clone(),
+                NameSource::Client => requested_name.clone(),
             };
             match self.create_named(&request, name_source, &mut new).await {
                 Err(error)
                     if error.reason == Reason::AlreadyExists && name_source == NameSource::Generated => {}
-                done => return done,
+                result => return result,
             }
         }
 
@@ -105,8 +105,8 @@ impl Registry {
             }
 
             match self.create_once(request, name_source, new).await {
-                Err(WriteError::Conflict) => self.catch_up().await?,
-                done => return done.map_err(WriteError::into_error),
+                Err(WriteError::Conflict) => self.sync_after_conflict().await?,
+                result => return result.map_err(WriteError::into_error),
             }
         }
 
@@ -135,7 +135,7 @@ impl Registry {
             return Err(ApiError::forbidden(request.kind, &request.name, why).into());
         }
 
-        if let Err(duplicate) = self.check_vacant(request, &attempt, &request.name) {
+        if let Err(duplicate) = self.check_name_unused(request, &attempt, &request.name) {
             if attempt.custom.is_none() && !has_revision(request, &new) {
                 return Err(duplicate.into());
             }
@@ -145,8 +145,8 @@ impl Registry {
             self.check(request, &attempt, None, &new).await?;
             if has_revision(request, &new) {
                 self.review(request, &attempt, None, &new).await?;
-                self.within_quota(request, None, &new).await?;
-                return Err(revision_on_create().into());
+                self.charge_quotas(request, None, &new).await?;
+                return Err(revision_on_create_error().into());
             }
 
             return Err(duplicate.into());
@@ -164,12 +164,12 @@ impl Registry {
             ..request.clone()
         };
         attempt.key = self.key(request.kind, &request.namespace, &renamed.name);
-        self.check_vacant(request, &attempt, &renamed.name)?;
+        self.check_name_unused(request, &attempt, &renamed.name)?;
         self.finish(&renamed, attempt, None, new).await
     }
 
     /// Fails if an object is stored under the key of the attempt.
-    fn check_vacant(
+    fn check_name_unused(
         &self,
         request: &WriteRequest,
         attempt: &Attempt<'_>,

@@ -17,8 +17,8 @@ pub(super) fn set(registry: &Registry, kind: &Kind, new: &mut Value) {
     let Some(rule) = kind.class else {
         return;
     };
-    let named = !new["spec"][rule.field].is_null();
-    if named || annotation(new, rule.annotation).is_some() {
+    let has_class = !new["spec"][rule.field].is_null();
+    if has_class || annotation(new, rule.annotation).is_some() {
         return;
     }
 
@@ -54,11 +54,16 @@ mod tests {
 
     use super::*;
 
+    fn class(name: &str, created: &str) -> Value {
+        json!({"metadata": {"name": name, "creationTimestamp": created}})
+    }
+
     #[test]
     fn the_newest_default_wins_then_the_first_by_name() {
-        let class = |name: &str, at: &str| json!({"metadata": {"name": name, "creationTimestamp": at}});
-        let (old, new) = ("2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z");
+        let old = "2026-01-01T00:00:00Z";
+        let new = "2026-01-02T00:00:00Z";
         let all = [class("a", old), class("c", new), class("b", new)];
+
         assert_eq!(newest(all.into_iter()).as_deref(), Some("b"));
         assert_eq!(newest(std::iter::empty()), None);
     }

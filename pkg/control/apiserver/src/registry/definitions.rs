@@ -69,12 +69,12 @@ async fn status_loop(registry: &Registry, kind: &'static Kind) {
         drop(all);
         drop(before);
 
-        is_failing = report(
+        is_failing = log_first_failure(
             failure,
             is_failing,
             "cannot write the status of a CustomResourceDefinition",
         );
-        wait(changes, is_failing.then_some(RETRY_INTERVAL)).await;
+        wait_for_change(changes, is_failing.then_some(RETRY_INTERVAL)).await;
     }
 }
 
@@ -137,7 +137,7 @@ async fn deletion_loop(registry: &Registry, kind: &'static Kind) {
             }
         }
 
-        is_failing = report(
+        is_failing = log_first_failure(
             failure,
             is_failing,
             "cannot delete the objects of a CustomResourceDefinition",
@@ -147,7 +147,7 @@ async fn deletion_loop(registry: &Registry, kind: &'static Kind) {
         } else {
             Some(RETRY_INTERVAL)
         };
-        wait(changes, timeout).await;
+        wait_for_change(changes, timeout).await;
     }
 }
 
@@ -227,7 +227,7 @@ pub(super) fn ignore_missing(result: Result<(), ApiError>) -> Result<(), ApiErro
 }
 
 /// Logs the first of a series of failures. Returns whether there was one.
-fn report(failure: Option<(String, ApiError)>, was_failing: bool, message: &str) -> bool {
+fn log_first_failure(failure: Option<(String, ApiError)>, was_failing: bool, message: &str) -> bool {
     if !was_failing && let Some((name, error)) = &failure {
         tracing::warn!(object.name = name, reason = %error, "{message}; retrying");
     }
@@ -235,7 +235,7 @@ fn report(failure: Option<(String, ApiError)>, was_failing: bool, message: &str)
 }
 
 /// Waits for a change of any definition, or for the timeout.
-async fn wait(changes: Option<Watcher>, timeout: Option<Duration>) {
+async fn wait_for_change(changes: Option<Watcher>, timeout: Option<Duration>) {
     let Some(mut changes) = changes else {
         return sleep(RETRY_INTERVAL).await;
     };

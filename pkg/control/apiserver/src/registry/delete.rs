@@ -7,7 +7,7 @@
 //!
 //! Unlike in Kubernetes, pods may have no kubelet: they represent processes or containers of other programs,
 //! or were written by hand. Their deletion might never be confirmed. They are deleted immediately if they
-//! never started (`status.startTime`), and otherwise [`OVERDUE`] after the grace period.
+//! never started (`status.startTime`), and otherwise [`CONFIRMATION_TIMEOUT`] after the grace period.
 
 use std::pin::pin;
 use std::sync::LazyLock;
@@ -23,14 +23,14 @@ use svcnet_store::{Change, Write};
 use super::attempt::{Attempt, WriteError};
 use super::commit::ATTEMPTS_MAX;
 use super::garbage_collector::Propagation;
-use super::update::{bump_generation, metadata_generation, preconditions};
+use super::update::{bump_generation, check_preconditions, metadata_generation};
 use super::{Outcome, Registry, WriteRequest, WriteResult, interception, rules};
 use crate::object::projection::Projection;
 use crate::object::{self, text};
 
 /// How long after the grace period the server waits for confirmation of the deletion of a pod without a
 /// kubelet.
-const OVERDUE: SignedDuration = SignedDuration::from_secs(15);
+const CONFIRMATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 
 /// The fields of a Node that the deletion of its pods depends on.
 static NODE_FIELDS: LazyLock<Projection> =
@@ -48,19 +48,19 @@ pub(crate) struct DeleteOptions {
 }
 
 impl DeleteOptions {
-    pub(crate) fn of(given: &Value) -> Result<Self, ApiError> {
-        let dry_runs: Vec<&str> = given.list("dryRun").iter().filter_map(Value::as_str).collect();
+    pub(crate) fn of(options: &Value) -> Result<Self, ApiError> {
+        let dry_runs: Vec<&str> = options.list("dryRun").iter().filter_map(Value::as_str).collect();
         if let Some(error) = object::dry_run_error(&dry_runs) {
             return Err(object::invalid_options("DeleteOptions", &[error]));
         }
 
         // As in kube-apiserver, a negative period counts as one second.
-        let seconds = given["gracePeriodSeconds"].as_i64();
+        let seconds = options["gracePeriodSeconds"].as_i64();
         Ok(Self {
             grace_period_seconds: seconds.map(|s| if s < 0 { 1 } else { s }),
-            propagation: Propagation::of(given)?,
-            uid: text(given, "/preconditions/uid").to_string(),
-            revision: text(given, "/preconditions/resourceVersion").to_string(),
+            propagation: Propagation::of(options)?,
+            uid: text(options, "/preconditions/uid").to_string(),
+            revision: text(options, "/preconditions/resourceVersion").to_string(),
             dry_run: !dry_runs.is_empty(),
         })
     }
@@ -70,7 +70,7 @@ impl DeleteOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum GracePeriod {
     /// The object may be deleted now.
-    Over,
+    Elapsed,
     /// The deadline that an earlier deletion has set still applies.
     Pending,
     /// The object gets this deadline, and a grace period of this many seconds.
@@ -83,7 +83,7 @@ pub(super) fn grace_period(object: &Value) -> i64 {
 }
 
 /// Whether a terminating object can be removed: it has no finalizers and no pending grace period.
-pub(super) fn is_done(object: &Value, kind: &Kind) -> bool {
+pub(super) fn is_removable(object: &Value, kind: &Kind) -> bool {
     object::is_terminating(object) && grace_period(object) == 0 && !object::is_held(object, kind.finalize)
 }
 
@@ -128,10 +128,10 @@ fn is_overdue(pod: &Value, node: Option<&Value>, now: Timestamp) -> bool {
             .iter()
             .any(|c| c["type"] == "Ready" && c["status"] == "Unknown");
 
-    !has_kubelet(pod, node) && !may_run_twice && now > saturating_add(deadline, OVERDUE)
+    !has_kubelet(pod, node) && !may_run_twice && now > saturating_add(deadline, CONFIRMATION_TIMEOUT)
 }
 
-fn grace(
+fn grace_for_deletion(
     kind: &Kind,
     object: &Value,
     node: Option<&Value>,
@@ -139,16 +139,16 @@ fn grace(
     now: Timestamp,
 ) -> GracePeriod {
     if !kind.graceful {
-        return GracePeriod::Over;
+        return GracePeriod::Elapsed;
     }
 
     if object::is_terminating(object) {
         let current = grace_period(object);
         let deadline = deletion_time(object).unwrap_or(now);
         return match requested {
-            _ if current == 0 => GracePeriod::Over,
+            _ if current == 0 => GracePeriod::Elapsed,
             // A later deletion can only shorten the period.
-            Some(0) => GracePeriod::Over,
+            Some(0) => GracePeriod::Elapsed,
             Some(requested) if requested < current => {
                 match saturating_add(deadline, SignedDuration::from_secs(requested - current)) {
                     // The shorter period has passed already, but only zero would skip the node's confirmation.
@@ -163,17 +163,17 @@ fn grace(
     // A kubelet may have started a pod without having reported it.
     let may_run =
         !text(object, "/status/startTime").is_empty() || node.is_some_and(|node| has_kubelet(object, node));
-    let over = text(object, "/spec/nodeName").is_empty()
+    let is_not_running = text(object, "/spec/nodeName").is_empty()
         || !may_run
         || matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
 
-    if over {
-        return GracePeriod::Over;
+    if is_not_running {
+        return GracePeriod::Elapsed;
     }
 
     let own = object["spec"]["terminationGracePeriodSeconds"].as_i64();
     match requested.or(own).unwrap_or_default() {
-        0 => GracePeriod::Over,
+        0 => GracePeriod::Elapsed,
         seconds => {
             let seconds = if seconds < 0 { 1 } else { seconds };
             GracePeriod::Until(saturating_add(now, SignedDuration::from_secs(seconds)), seconds)
@@ -182,11 +182,11 @@ fn grace(
 }
 
 /// The object, marked for deletion.
-fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -> Value {
-    let first = !object::is_terminating(&object);
+fn mark_for_deletion(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -> Value {
+    let is_first = !object::is_terminating(&object);
     let (at, seconds) = match grace {
         GracePeriod::Until(at, seconds) => (*at, *seconds),
-        GracePeriod::Over if first || kind.graceful => (now, 0),
+        GracePeriod::Elapsed if is_first || kind.graceful => (now, 0),
         _ => return object,
     };
 
@@ -198,7 +198,7 @@ fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -
         metadata.insert("deletionGracePeriodSeconds".to_string(), seconds.into());
     }
 
-    if first && metadata_generation(&object).is_some() {
+    if is_first && metadata_generation(&object).is_some() {
         bump_generation(&mut object);
     }
     object
@@ -215,8 +215,8 @@ impl Registry {
         job.run(pin!(async {
             for _ in 0..ATTEMPTS_MAX {
                 match self.delete_once(&request, options).await {
-                    Err(WriteError::Conflict) => self.catch_up().await?,
-                    done => return done.map_err(WriteError::into_error),
+                    Err(WriteError::Conflict) => self.sync_after_conflict().await?,
+                    result => return result.map_err(WriteError::into_error),
                 }
             }
             Err(WriteError::Conflict.into_error())
@@ -239,7 +239,7 @@ impl Registry {
             let why = format!("this {} may not be deleted", request.kind.singular);
             return Err(ApiError::forbidden(request.kind, &request.name, &why).into());
         }
-        preconditions(request, &stored, options)?;
+        check_preconditions(request, &stored, options)?;
 
         if let Some(chain) = &attempt.chain {
             let old = attempt.in_requested_version(stored.object.clone()).await?;
@@ -254,7 +254,7 @@ impl Registry {
         } else {
             None
         };
-        let grace = grace(
+        let grace = grace_for_deletion(
             kind,
             &stored.object,
             node.as_ref(),
@@ -266,9 +266,9 @@ impl Registry {
         let is_first = !object::is_terminating(&stored.object);
         if is_first {
             options.propagation.mark(&mut stored.object);
-            rules::hold_definition(kind, &mut stored.object);
+            rules::add_cleanup_finalizer(kind, &mut stored.object);
         }
-        if grace == GracePeriod::Over && !object::is_held(&stored.object, kind.finalize) {
+        if grace == GracePeriod::Elapsed && !object::is_held(&stored.object, kind.finalize) {
             return self.remove(request, attempt, stored).await;
         }
 
@@ -278,7 +278,7 @@ impl Registry {
         } else {
             Some(stored.object.clone())
         };
-        let new = marked(stored.object, kind, &grace, now);
+        let new = mark_for_deletion(stored.object, kind, &grace, now);
         let object = if request.dry_run || old.is_some_and(|old| old == new) {
             new.to_string().into()
         } else {
@@ -380,72 +380,100 @@ mod tests {
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
         let until = |seconds: i64| GracePeriod::Until(now + SignedDuration::from_secs(seconds), seconds);
         let bound = pod(json!({"nodeName": "n1", "terminationGracePeriodSeconds": 30}));
-        for (object, requested, expect) in [
+
+        for (object, requested, expected) in [
             (&bound, None, until(30)),
             (&bound, Some(5), until(5)),
-            (&bound, Some(0), GracePeriod::Over),
+            (&bound, Some(0), GracePeriod::Elapsed),
             (
                 &pod(json!({"terminationGracePeriodSeconds": 30})),
                 None,
-                GracePeriod::Over,
+                GracePeriod::Elapsed,
             ),
-            (&pod(json!({"nodeName": "n1"})), None, GracePeriod::Over),
+            (&pod(json!({"nodeName": "n1"})), None, GracePeriod::Elapsed),
         ] {
             assert_eq!(
-                grace(pods, object, None, requested, now),
-                expect,
+                grace_for_deletion(pods, object, None, requested, now),
+                expected,
                 "{object} {requested:?}"
             );
         }
-        let mut by_hand = bound.clone();
-        by_hand["status"] = json!({"phase": "Running"});
-        assert_eq!(grace(pods, &by_hand, None, None, now), GracePeriod::Over);
-        let mut done = bound.clone();
-        done["status"]["phase"] = "Succeeded".into();
-        assert_eq!(grace(pods, &done, None, None, now), GracePeriod::Over);
-        let dying = marked(bound.clone(), pods, &until(30), now);
+
+        let mut never_started = bound.clone();
+        never_started["status"] = json!({"phase": "Running"});
         assert_eq!(
-            dying["metadata"],
+            grace_for_deletion(pods, &never_started, None, None, now),
+            GracePeriod::Elapsed
+        );
+
+        let mut succeeded = bound.clone();
+        succeeded["status"]["phase"] = "Succeeded".into();
+        assert_eq!(
+            grace_for_deletion(pods, &succeeded, None, None, now),
+            GracePeriod::Elapsed
+        );
+
+        let terminating = mark_for_deletion(bound.clone(), pods, &until(30), now);
+        assert_eq!(
+            terminating["metadata"],
             json!({"name": "p", "deletionTimestamp": "2026-11-27T00:00:30Z", "deletionGracePeriodSeconds": 30})
         );
+
         let later = now + SignedDuration::from_secs(10);
-        assert_eq!(grace(pods, &dying, None, None, later), GracePeriod::Pending);
-        assert_eq!(grace(pods, &dying, None, Some(60), later), GracePeriod::Pending);
-        assert_eq!(grace(pods, &dying, None, Some(0), later), GracePeriod::Over);
         assert_eq!(
-            grace(pods, &dying, None, Some(20), later),
+            grace_for_deletion(pods, &terminating, None, None, later),
+            GracePeriod::Pending
+        );
+        assert_eq!(
+            grace_for_deletion(pods, &terminating, None, Some(60), later),
+            GracePeriod::Pending
+        );
+        assert_eq!(
+            grace_for_deletion(pods, &terminating, None, Some(0), later),
+            GracePeriod::Elapsed
+        );
+        assert_eq!(
+            grace_for_deletion(pods, &terminating, None, Some(20), later),
             until(20),
             "counted from the first deletion"
         );
         assert_eq!(
-            grace(pods, &dying, None, Some(5), later),
+            grace_for_deletion(pods, &terminating, None, Some(5), later),
             GracePeriod::Until(later, 1)
         );
+
         assert_eq!(
-            grace(pods, &bound, None, Some(i64::MAX), now),
+            grace_for_deletion(pods, &bound, None, Some(i64::MAX), now),
             GracePeriod::Until(Timestamp::MAX, i64::MAX)
         );
+
         let services = by_kind("v1", "Service").unwrap();
-        assert_eq!(grace(services, &bound, None, Some(30), now), GracePeriod::Over);
+        assert_eq!(
+            grace_for_deletion(services, &bound, None, Some(30), now),
+            GracePeriod::Elapsed
+        );
+    }
+
+    fn node(version: &str, ready: &str) -> Option<Value> {
+        let conditions = json!([{"type": "Ready", "status": ready}]);
+        Some(json!({"status": {"nodeInfo": {"kubeletVersion": version}, "conditions": conditions}}))
+    }
+
+    fn terminating_pod(mut metadata: Value) -> Value {
+        metadata["deletionTimestamp"] = "2026-11-27T00:00:30Z".into();
+        metadata["deletionGracePeriodSeconds"] = 30.into();
+        json!({"metadata": metadata})
     }
 
     #[test]
     fn only_pods_without_a_kubelet_become_overdue() {
-        let node = |version: &str, ready: &str| {
-            let conditions = json!([{"type": "Ready", "status": ready}]);
-            Some(json!({"status": {"nodeInfo": {"kubeletVersion": version}, "conditions": conditions}}))
-        };
-        let dying = |mut metadata: Value| {
-            metadata["deletionTimestamp"] = "2026-11-27T00:00:30Z".into();
-            metadata["deletionGracePeriodSeconds"] = 30.into();
-            json!({"metadata": metadata})
-        };
-        let plain = dying(json!({}));
-        let owned = dying(json!({"ownerReferences": [{"kind": "StatefulSet", "controller": true}]}));
-        let process = dying(json!({"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}}));
+        let plain = terminating_pod(json!({}));
+        let owned =
+            terminating_pod(json!({"ownerReferences": [{"kind": "StatefulSet", "controller": true}]}));
+        let process = terminating_pod(json!({"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}}));
         let [soon, late] = ["2026-11-27T00:00:40Z", "2027-01-01T00:00:00Z"].map(|time| time.parse().unwrap());
 
-        for (pod, node, expect) in [
+        for (pod, node, expected) in [
             (&owned, node("v1.34.3", "Unknown"), [false, false]),
             (&plain, node("v1.34.3", "True"), [false, false]),
             (&plain, node("v1.33.0+svcnet.lab", "Unknown"), [false, false]),
@@ -456,7 +484,7 @@ mod tests {
             (&owned, node("v1.33.0+svcnet", "Unknown"), [false, false]),
         ] {
             let overdue = [soon, late].map(|now| is_overdue(pod, node.as_ref(), now));
-            assert_eq!(overdue, expect, "{pod} on {node:?}");
+            assert_eq!(overdue, expected, "{pod} on {node:?}");
         }
     }
 
@@ -464,28 +492,32 @@ mod tests {
     fn an_object_is_held_until_its_last_finalizer_is_removed() {
         let kind = by_kind("v1", "ConfigMap").unwrap();
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
-        let held = json!({"metadata": {"name": "a", "finalizers": ["example.com/a", "example.com/b"]}});
-        assert!(object::is_held(&held, false));
-        assert!(!is_done(&held, kind), "nobody has deleted it");
-        let mut dying = marked(held, kind, &GracePeriod::Over, now);
+        let with_finalizers =
+            json!({"metadata": {"name": "a", "finalizers": ["example.com/a", "example.com/b"]}});
+        assert!(object::is_held(&with_finalizers, false));
+        assert!(!is_removable(&with_finalizers, kind), "nobody has deleted it");
+
+        let mut terminating = mark_for_deletion(with_finalizers, kind, &GracePeriod::Elapsed, now);
         assert_eq!(
-            dying["metadata"],
+            terminating["metadata"],
             json!({
                 "name": "a", "finalizers": ["example.com/a", "example.com/b"],
                 "deletionTimestamp": "2026-11-27T00:00:00Z", "deletionGracePeriodSeconds": 0,
             })
         );
+
         let later = now + SignedDuration::from_secs(10);
         assert_eq!(
-            marked(dying.clone(), kind, &GracePeriod::Over, later),
-            dying,
+            mark_for_deletion(terminating.clone(), kind, &GracePeriod::Elapsed, later),
+            terminating,
             "marked once"
         );
-        assert!(!is_done(&dying, kind));
-        dying["metadata"]["finalizers"] = json!(["example.com/b"]);
-        assert!(!is_done(&dying, kind));
-        dying["metadata"]["finalizers"] = json!([]);
-        assert!(is_done(&dying, kind));
+        assert!(!is_removable(&terminating, kind));
+
+        terminating["metadata"]["finalizers"] = json!(["example.com/b"]);
+        assert!(!is_removable(&terminating, kind));
+        terminating["metadata"]["finalizers"] = json!([]);
+        assert!(is_removable(&terminating, kind));
     }
 
     #[test]
@@ -493,10 +525,11 @@ mod tests {
         let kind = by_kind("v1", "Namespace").unwrap();
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
         let namespace = json!({"metadata": {"name": "a"}, "spec": {"finalizers": ["kubernetes"]}});
-        let mut dying = marked(namespace, kind, &GracePeriod::Over, now);
-        assert_eq!(dying["status"]["phase"], "Terminating");
-        assert!(!is_done(&dying, kind));
-        dying["spec"]["finalizers"] = json!([]);
-        assert!(is_done(&dying, kind));
+        let mut terminating = mark_for_deletion(namespace, kind, &GracePeriod::Elapsed, now);
+        assert_eq!(terminating["status"]["phase"], "Terminating");
+        assert!(!is_removable(&terminating, kind));
+
+        terminating["spec"]["finalizers"] = json!([]);
+        assert!(is_removable(&terminating, kind));
     }
 }

@@ -122,10 +122,10 @@ fn set_defaults(spec: &mut Value, limit: &Value) -> Vec<String> {
         for container in containers.into_iter().flatten() {
             let requests = fill_missing(container, "requests", limit, "defaultRequest");
             let limits = fill_missing(container, "limits", limit, "default");
-            for (what, names) in [("request", requests), ("limit", limits)] {
+            for (label, names) in [("request", requests), ("limit", limits)] {
                 if !names.is_empty() {
                     notes.push(format!(
-                        "{} {what} for {noun} {}",
+                        "{} {label} for {noun} {}",
                         names.join(", "),
                         container.text("name")
                     ));
@@ -233,24 +233,24 @@ fn bound_violation(
     optional: (&str, Option<Total>),
     violates: &dyn Fn(u128) -> bool,
 ) -> Option<String> {
-    if let (what, None) = required {
-        return Some(format!(".  No {what} is specified"));
+    if let (label, None) = required {
+        return Some(format!(".  No {label} is specified"));
     }
 
-    for (what, amount) in [required, optional] {
+    for (label, amount) in [required, optional] {
         if let Some(amount) = amount
             && violates(amount.millis())
         {
-            return Some(format!(", but {what} is {amount}"));
+            return Some(format!(", but {label} is {amount}"));
         }
     }
     None
 }
 
 fn ratio_violation(request: Total, limit: Total, max: Total) -> Option<String> {
-    for (what, amount) in [("request", request), ("limit", limit)] {
+    for (label, amount) in [("request", request), ("limit", limit)] {
         if amount.millis() == 0 {
-            return Some(format!("no {what} is specified or {what} is 0"));
+            return Some(format!("no {label} is specified or {label} is 0"));
         }
     }
 

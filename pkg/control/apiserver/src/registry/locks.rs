@@ -25,7 +25,7 @@ pub(super) struct Guard<'a, K: Eq + Hash> {
     locks: &'a Locks<K>,
     key: K,
     /// `None` while waiting.
-    held: Option<OwnedMutexGuard<()>>,
+    mutex_guard: Option<OwnedMutexGuard<()>>,
 }
 
 impl<K> Default for Locks<K> {
@@ -49,16 +49,16 @@ impl<K: Eq + Hash + Clone> Locks<K> {
         let mut guard = Guard {
             locks: self,
             key,
-            held: None,
+            mutex_guard: None,
         };
-        guard.held = Some(mutex.lock_owned().await);
+        guard.mutex_guard = Some(mutex.lock_owned().await);
         guard
     }
 }
 
 impl<K: Eq + Hash> Drop for Guard<'_, K> {
     fn drop(&mut self) {
-        self.held = None;
+        self.mutex_guard = None;
 
         let mut in_use = self.locks.in_use.lock();
         if let Some(lock) = in_use.get_mut(&self.key) {
@@ -79,14 +79,14 @@ mod tests {
     #[test]
     fn only_equal_keys_exclude_each_other_and_nothing_remains() {
         let locks = Locks::default();
-        let held: Vec<_> = (0..1000)
+        let guards: Vec<_> = (0..1000)
             .map(|key| locks.lock(key).now_or_never().unwrap())
             .collect();
         assert!(locks.lock(7).now_or_never().is_none());
 
         let mut waiting = Box::pin(locks.lock(7));
         assert!(waiting.as_mut().now_or_never().is_none());
-        drop(held);
+        drop(guards);
         assert!(locks.lock(7).now_or_never().is_none(), "the waiter is next");
         assert!(waiting.now_or_never().is_some());
         assert!(locks.in_use.lock().is_empty());

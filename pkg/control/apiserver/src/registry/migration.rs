@@ -19,7 +19,7 @@ const IN_FLIGHT_MAX: usize = 64;
 impl Registry {
     /// Migrates all stored objects. A failure is only logged: the remaining objects are completed by their
     /// next write, or at the next start.
-    pub(crate) async fn complete_stored(&self) {
+    pub(crate) async fn migrate_stored(&self) {
         if let Err(error) = self.rewrite_incomplete().await {
             tracing::warn!(%error, "cannot migrate the objects of an earlier release");
         }
@@ -54,15 +54,15 @@ impl Registry {
                 });
 
                 if in_flight.len() >= IN_FLIGHT_MAX
-                    && let Some(done) = in_flight.join_next().await
+                    && let Some(result) = in_flight.join_next().await
                 {
-                    done??;
+                    result??;
                 }
             }
         }
 
-        while let Some(done) = in_flight.join_next().await {
-            done??;
+        while let Some(result) = in_flight.join_next().await {
+            result??;
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ pub(crate) use self::place::Location;
 pub use self::servers::Advertiser;
 use self::servers::Servers;
 use self::shared_allocations::SharedAllocations;
-pub(crate) use self::update::{no_revision, no_uid, set_namespace};
+pub(crate) use self::update::{reject_uid, revision_required_error, set_namespace};
 pub(crate) use self::write_request::{Outcome, WriteRequest, WriteResult};
 use crate::auth::{Authorizer, TOKEN_COLLECTION};
 use crate::budget::Budget;
@@ -152,9 +152,11 @@ impl Registry {
             let snapshot = self.store.list(self.collection(kind), &Range::default(), None);
             for (path, entry) in snapshot.map(|s| s.entries).unwrap_or_default() {
                 let object = object::parse(&entry).map_err(|_| {
-let resource = kind.resource();
-anyhow!("the stored object {resource} {path} is damaged; restore the data directory from a backup")
-})?;
+                    let resource = kind.resource();
+                    anyhow!(
+                        "the stored object {resource} {path} is damaged; restore the data directory from a backup"
+                    )
+                })?;
                 for admission in &self.config.admissions {
                     admission.restore(kind, &object);
                 }

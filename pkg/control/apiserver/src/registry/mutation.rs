@@ -30,7 +30,7 @@ pub(super) enum NameSource {
 }
 
 /// The state that the managed fields of a write are derived from.
-enum Before<'a> {
+enum Baseline<'a> {
     Stored(&'a Value),
     Given(managed::Given),
 }
@@ -67,9 +67,9 @@ impl Registry {
         self.authorizer
             .admit(&request.user, &request.attributes(), old, Some(&new))?;
 
-        let before = match old {
-            Some(old) => Before::Stored(old),
-            None => Before::Given(managed::Given::of(request.kind, &new)),
+        let baseline = match old {
+            Some(old) => Baseline::Stored(old),
+            None => Baseline::Given(managed::Given::of(request.kind, &new)),
         };
 
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
@@ -78,7 +78,7 @@ impl Registry {
             || old.is_some_and(|old| changes_generation(request, old, &new));
         rules::default(request, custom, &mut new, old)?;
         self.check_growth(request.kind, old, &new)?;
-        track_fields(request, custom, before, &mut new)?;
+        track_fields(request, custom, baseline, &mut new)?;
         object::check_depth(&new)?;
         self.set_built_in(request, old, &mut new)?;
 
@@ -164,10 +164,10 @@ impl Registry {
             .filter_map(|field| metadata.remove_entry(*field))
             .collect();
 
-        let mut shown = request.clone();
+        let mut webhook_request = request.clone();
         if name_source == NameSource::Generated {
             metadata.remove("name");
-            shown.name.clear();
+            webhook_request.name.clear();
         }
 
         let status = if request.kind.status && !request.kind.status_on_create {
@@ -176,7 +176,7 @@ impl Registry {
             None
         };
 
-        chain.mutate(self, &shown, None, Some(&mut new)).await?;
+        chain.mutate(self, &webhook_request, None, Some(&mut new)).await?;
 
         set_namespace(request, &mut new)?;
         clear_server_fields(request, &mut new);
@@ -225,7 +225,7 @@ impl Registry {
 fn track_fields(
     request: &WriteRequest,
     custom: Option<&CustomKind>,
-    before: Before<'_>,
+    baseline: Baseline<'_>,
     new: &mut Value,
 ) -> Result<(), ApiError> {
     let now = object::now();
@@ -233,14 +233,14 @@ fn track_fields(
         .with_schema(custom.map(CustomKind::schema).transpose()?)
         .with_versions(custom.map(|custom| custom as &dyn managed::Versions));
 
-    match before {
+    match baseline {
         _ if request.applies => {}
-        Before::Stored(old) if request.subresource == "scale" => {
+        Baseline::Stored(old) if request.subresource == "scale" => {
             let paths = custom.and_then(|custom| custom.version().scale.as_ref());
             managed::rescale(writer, scale::replicas_path(paths), old, new);
         }
-        Before::Stored(old) => managed::update(writer, old, new),
-        Before::Given(given) => managed::create(writer, given, new),
+        Baseline::Stored(old) => managed::update(writer, old, new),
+        Baseline::Given(given) => managed::create(writer, given, new),
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ impl AdmissionNotes {
     }
 
     /// Adds warnings and audit annotations.
-    pub(super) fn set(&self, warnings: Vec<String>, annotations: Vec<(String, String)>) {
+    pub(super) fn extend(&self, warnings: Vec<String>, annotations: Vec<(String, String)>) {
         for warning in warnings {
             self.warn(warning);
         }
@@ -52,7 +52,7 @@ impl AdmissionNotes {
     }
 
     /// Records a wait for webhooks, which the server's latency objective excludes.
-    pub(super) fn waited_for_webhooks(&self, since: Instant) {
+    pub(super) fn record_webhook_wait(&self, since: Instant) {
         self.0.lock().webhook_duration += since.elapsed();
     }
 

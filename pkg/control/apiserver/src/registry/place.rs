@@ -48,7 +48,7 @@ impl Location {
     }
 
     /// Whether a change of the collection concerns this kind and namespace. An empty namespace matches all.
-    pub(crate) fn concerns(&self, event: &Event, namespace: &str) -> bool {
+    pub(crate) fn matches_event(&self, event: &Event, namespace: &str) -> bool {
         event
             .namespace()
             .strip_prefix(&self.prefix)
@@ -76,11 +76,13 @@ fn shard(resource: &str) -> usize {
 mod tests {
     use super::*;
 
+    fn collection(resource: &str) -> String {
+        shared_names().nth(shard(resource)).unwrap()
+    }
+
     /// Stored objects would be lost if these changed.
     #[test]
     fn the_collection_of_a_resource_is_fixed() {
-        let names: Vec<String> = shared_names().collect();
-        let collection = |resource: &str| names[shard(resource)].as_str();
         assert_eq!(collection("certificates.cert-manager.io"), "customresources-2");
         assert_eq!(collection("widgets.example.com"), "customresources-1");
     }

@@ -11,8 +11,8 @@ use crate::object;
 use crate::object::pod_security::{self, PREFIX, Policy, Standard, Survey};
 
 /// Limits of the check of existing pods, as in kube-apiserver.
-const SURVEY_PODS_MAX: usize = 3000;
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+const EXISTING_PODS_MAX: usize = 3000;
+const EXISTING_PODS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Admits a valid object. Warnings and audit annotations go to the request's notes, also when the object is
 /// denied.
@@ -77,22 +77,22 @@ async fn admit_namespace(
     }
 
     if old.is_some_and(|old| new.enforce.may_be_stricter_than(old.enforce)) {
-        let warnings = survey(registry, &request.name, new.enforce).await;
-        request.notes.set(warnings, Vec::new());
+        let warnings = check_existing_pods(registry, &request.name, new.enforce).await;
+        request.notes.extend(warnings, Vec::new());
     }
     Ok(())
 }
 
 /// Warnings about the existing pods that violate a standard. They keep running.
-async fn survey(registry: &Registry, namespace: &str, standard: Standard) -> Vec<String> {
+async fn check_existing_pods(registry: &Registry, namespace: &str, standard: Standard) -> Vec<String> {
     let pods: Vec<_> = match by_resource("", "v1", "pods") {
         Some(kind) => registry.entries(kind, Some(namespace)).collect(),
         None => Vec::new(),
     };
 
-    let deadline = Instant::now() + SURVEY_TIMEOUT;
+    let deadline = Instant::now() + EXISTING_PODS_TIMEOUT;
     let mut survey = Survey::new(standard);
-    for entry in pods.iter().take(SURVEY_PODS_MAX) {
+    for entry in pods.iter().take(EXISTING_PODS_MAX) {
         if let Ok(pod) = object::parse(entry) {
             survey.add(&pod);
         }

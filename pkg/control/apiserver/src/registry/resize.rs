@@ -13,7 +13,7 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 
 /// The stored Pod with the resources and resize policies of `desired`. A list whose containers differ from
 /// the stored ones is taken as it is, for validation to reject.
-pub(super) fn merged(old: &Value, desired: &Value) -> Value {
+pub(super) fn merge(old: &Value, desired: &Value) -> Value {
     let mut new = old.clone();
     if let Some(owners) = desired["metadata"].get("managedFields") {
         new["metadata"]["managedFields"] = owners.clone();
@@ -75,10 +75,10 @@ pub(super) fn check(
     let node = object::parse(&entry)?;
 
     let declared = node["status"].list("declaredFeatures");
-    let mut lacking = node_features::needed_to_resize(&old["spec"], &new["spec"]);
-    lacking.retain(|feature| !declared.iter().any(|each| each == feature));
-    if !lacking.is_empty() {
-        let features = lacking.join(", ");
+    let mut missing = node_features::needed_to_resize(&old["spec"], &new["spec"]);
+    missing.retain(|feature| !declared.iter().any(|supported| supported == feature));
+    if !missing.is_empty() {
+        let features = missing.join(", ");
         let why = format!("pod update requires features {features} which are not available on node {name:?}");
         return Err(forbidden_with_cause(request, &why, None));
     }

@@ -61,7 +61,7 @@ fn default_custom(custom: &CustomKind, subresource: &str, new: &mut Value) -> Re
 }
 
 /// Adds the finalizer that keeps a definition until its objects are deleted.
-pub(super) fn hold_definition(kind: &Kind, object: &mut Value) {
+pub(super) fn add_cleanup_finalizer(kind: &Kind, object: &mut Value) {
     if !is_definition(kind) || catalog::is_built_in(meta_text(object, "name")) {
         return;
     }
@@ -88,7 +88,7 @@ fn validate_custom(
         Part::Object
     };
     let (mut errors, warnings) = custom.schema()?.validate_with_warnings(new, old, part);
-    request.notes.set(warnings, Vec::new());
+    request.notes.extend(warnings, Vec::new());
     if let Some(paths) = &custom.version().scale {
         errors.extend(scale::validate(new, paths, part));
     }
@@ -145,7 +145,7 @@ impl Registry {
 
         let errors = definition::validate(new, old);
         if errors.is_empty() && request.subresource.is_empty() {
-            request.notes.set(definition::warnings(new, old), Vec::new());
+            request.notes.extend(definition::warnings(new, old), Vec::new());
         }
         Ok(errors)
     }

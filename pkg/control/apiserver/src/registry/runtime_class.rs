@@ -117,7 +117,7 @@ fn merged_tolerations(own: &[Value], of_class: &[Value]) -> Vec<Value> {
     let all: Vec<&Value> = own
         .iter()
         .chain(of_class)
-        .filter(|one| seen.insert(*one))
+        .filter(|toleration| seen.insert(*toleration))
         .collect();
     if all.len() > PAIRWISE_MAX {
         return all.into_iter().cloned().collect();
@@ -147,10 +147,10 @@ fn covers(wide: &Value, narrow: &Value) -> bool {
     let has_effect = effect == narrow.text("effect") || effect.is_empty();
     let has_value =
         exists || (narrow.text("operator") == "Equal" && wide.text("value") == narrow.text("value"));
-    let lasts = wide["tolerationSeconds"].as_i64().is_none_or(|limit| {
+    let has_duration = wide["tolerationSeconds"].as_i64().is_none_or(|limit| {
         let seconds = narrow["tolerationSeconds"].as_i64();
         seconds.is_some_and(|seconds| seconds <= limit)
     });
 
-    has_key && has_effect && has_value && lasts
+    has_key && has_effect && has_value && has_duration
 }

@@ -68,13 +68,13 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
 
 /// Mounts the token into all containers that mount nothing else there.
 fn mount(spec: &mut Value) {
-    let known = spec
+    let existing = spec
         .list("volumes")
         .iter()
         .map(|volume| volume.text("name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_string);
-    let volume = known.clone().unwrap_or_else(|| generated_name(VOLUME_PREFIX));
+    let volume = existing.clone().unwrap_or_else(|| generated_name(VOLUME_PREFIX));
 
     let mut is_used = false;
     for list in ["containers", "initContainers"] {
@@ -96,7 +96,7 @@ fn mount(spec: &mut Value) {
         }
     }
 
-    if !is_used || known.is_some() {
+    if !is_used || existing.is_some() {
         return;
     }
 
@@ -130,17 +130,20 @@ mod tests {
         let own = json!([{"name": "own", "mountPath": PATH}]);
         let mut spec = json!({"containers": [{"name": "a"}, {"name": "b", "volumeMounts": own}], "initContainers": [{"name": "i"}]});
         mount(&mut spec);
+
         let volume = spec["volumes"][0]["name"].clone();
         assert!(volume.as_str().unwrap().starts_with(VOLUME_PREFIX));
         assert_eq!(spec["containers"][0]["volumeMounts"][0]["name"], volume);
         assert_eq!(spec["initContainers"][0]["volumeMounts"][0]["name"], volume);
         assert_eq!(spec["containers"][1]["volumeMounts"], own);
+
         // The spec of another pod, as `kubectl get -o yaml` shows it.
         let before = spec.clone();
         mount(&mut spec);
         assert_eq!(spec, before);
-        let mut none = json!({"containers": [{"name": "b", "volumeMounts": own}]});
-        mount(&mut none);
-        assert_eq!(none["volumes"], Value::Null);
+
+        let mut without_token = json!({"containers": [{"name": "b", "volumeMounts": own}]});
+        mount(&mut without_token);
+        assert_eq!(without_token["volumes"], Value::Null);
     }
 }

@@ -84,7 +84,7 @@ impl KnownRecords {
 
         self.watcher = records.watch(Some(snapshot.revision));
         let paths: BTreeSet<Arc<str>> = snapshot.entries.into_iter().map(|(path, _)| path).collect();
-        let gone = self.paths.difference(&paths).map(|path| RecordChange {
+        let deleted = self.paths.difference(&paths).map(|path| RecordChange {
             path: path.clone(),
             exists: false,
         });
@@ -92,7 +92,7 @@ impl KnownRecords {
             path: path.clone(),
             exists: true,
         });
-        let changes = gone.chain(new).collect();
+        let changes = deleted.chain(new).collect();
         self.paths = paths;
         changes
     }

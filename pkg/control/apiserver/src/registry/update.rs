@@ -76,11 +76,11 @@ pub(super) fn prepare(
     }
 
     if request.subresource.is_empty() && request.kind.is_pod() {
-        same_ephemeral_containers(old, &desired)
+        check_ephemeral_containers(old, &desired)
             .map_err(|error| ApiError::invalid(request.kind, &request.name, &[error]))?;
     }
 
-    let mut new = merged(request, old, desired);
+    let mut new = merge(request, old, desired);
     for field in ["apiVersion", "kind"] {
         new[field] = old[field].clone();
     }
@@ -88,7 +88,7 @@ pub(super) fn prepare(
 }
 
 /// The stored object with those parts of `desired` that the subresource writes.
-fn merged(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
+fn merge(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
     match request.subresource.as_str() {
         "status" | "approval" => {
             let mut new = unwritten_fields(old, &mut desired);
@@ -117,7 +117,7 @@ fn merged(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
             take(&mut new["spec"], &mut desired["spec"], "ephemeralContainers");
             new
         }
-        "resize" => super::resize::merged(old, &desired),
+        "resize" => super::resize::merge(old, &desired),
         // The server itself has changed the object.
         "binding" => desired,
         _ => {
@@ -152,7 +152,7 @@ fn unwritten_fields(old: &Value, desired: &mut Value) -> Value {
     Value::Object(fields)
 }
 
-fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError> {
+fn check_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError> {
     if old["spec"]["ephemeralContainers"] == new["spec"]["ephemeralContainers"] {
         return Ok(());
     }
@@ -165,7 +165,7 @@ fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError>
 
 /// Whether a change increments `metadata.generation`.
 pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Value) -> bool {
-    let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
+    let is_relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
     let is_reannotated = request.kind.annotations_count()
         && request.subresource.is_empty()
         && annotations_of(old) != annotations_of(new);
@@ -175,7 +175,7 @@ pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Valu
     let is_status_changed =
         request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
 
-    let is_changed = relabelled
+    let is_changed = is_relabelled
         || is_reannotated
         || is_status_changed
         || request.subresource != "binding" && object::spec_differs(old, new);
@@ -229,20 +229,20 @@ pub(super) fn bump_generation(object: &mut Value) {
 
 /// Rejects an update without a resourceVersion, for a kind that requires one. kube-apiserver reports the
 /// resource here, and prints the missing value as Go prints a `uint64`.
-pub(crate) fn no_revision(request: &WriteRequest) -> ApiError {
+pub(crate) fn revision_required_error(request: &WriteRequest) -> ApiError {
     let path = FieldPath::new("metadata").child("resourceVersion");
     let error = FieldError::invalid_struct(path, "0x0", "must be specified for an update");
-    let mut refused = ApiError::invalid(request.kind, &request.name, std::slice::from_ref(&error));
-    refused.message = format!(
+    let mut invalid = ApiError::invalid(request.kind, &request.name, std::slice::from_ref(&error));
+    invalid.message = format!(
         "{} \"{}\" is invalid: {error}",
         request.kind.resource(),
         request.name
     );
-    refused
+    invalid
 }
 
 /// Rejects an apply that specifies the uid of an object that does not exist.
-pub(crate) fn no_uid(request: &WriteRequest, new: &Value) -> Result<(), ApiError> {
+pub(crate) fn reject_uid(request: &WriteRequest, new: &Value) -> Result<(), ApiError> {
     let uid = object::meta_text(new, "uid");
     if uid.is_empty() {
         return Ok(());
@@ -258,7 +258,7 @@ fn uid_conflict(request: &WriteRequest, desired: &str, actual: &str) -> ApiError
     ApiError::conflict(request.kind, &request.name, &why)
 }
 
-pub(super) fn preconditions(
+pub(super) fn check_preconditions(
     request: &WriteRequest,
     stored: &Stored,
     options: &DeleteOptions,

@@ -27,8 +27,8 @@ impl Registry {
         job.run(pin!(async {
             for _ in 0..ATTEMPTS_MAX {
                 match self.modify_once(&request, &mut change).await {
-                    Err(WriteError::Conflict) => self.catch_up().await?,
-                    done => return done.map_err(WriteError::into_error),
+                    Err(WriteError::Conflict) => self.sync_after_conflict().await?,
+                    result => return result.map_err(WriteError::into_error),
                 }
             }
             Err(WriteError::Conflict.into_error())
@@ -47,34 +47,36 @@ impl Registry {
         let desired = change(&stored.object)?;
         let new = prepare(request, &stored, desired)?;
 
-        let is_last = delete::is_done(&new, request.kind) && !request.dry_run;
-        let only_releases = is_last && changes_only_finalizers(request.kind, &stored.object, &new);
+        let removes_object = delete::is_removable(&new, request.kind) && !request.dry_run;
+        let only_removes_finalizers =
+            removes_object && changes_only_finalizers(request.kind, &stored.object, &new);
         let mut new = self
             .mutate(request, &attempt, Some(&stored), NameSource::Client, new)
             .await?;
-        if !is_last || !delete::is_done(&new, request.kind) {
+        if !removes_object || !delete::is_removable(&new, request.kind) {
             return self.finish(request, attempt, Some(stored), new).await;
         }
 
         // The update removes the last finalizer. An earlier release may have stored an object that is invalid
         // now, and the controllers that release it cannot correct it.
-        if only_releases && attempt.custom.is_none() {
+        if only_removes_finalizers && attempt.custom.is_none() {
             self.review(request, &attempt, Some(&stored.object), &new).await?;
         } else {
-            self.check_final(request, &mut attempt, &stored, &mut new).await?;
+            self.check_final_update(request, &mut attempt, &stored, &mut new)
+                .await?;
         }
-        let mut done = self.remove(request, attempt, stored).await?;
+        let mut result = self.remove(request, attempt, stored).await?;
 
         // As in Kubernetes, the client gets the updated object, and watchers get the stored one.
-        let mut removed: Value = serde_json::from_slice(&done.object).map_err(ApiError::internal)?;
+        let mut removed: Value = serde_json::from_slice(&result.object).map_err(ApiError::internal)?;
         new["metadata"]["resourceVersion"] = removed["metadata"]["resourceVersion"].take();
-        done.object = new.to_string().into();
-        Ok(done)
+        result.object = new.to_string().into();
+        Ok(result)
     }
 
     /// Validates and admits an update that results in a deletion. Validation needs the object's allocations,
     /// which are released again, because the object is not stored.
-    async fn check_final(
+    async fn check_final_update(
         &self,
         request: &WriteRequest,
         attempt: &mut Attempt<'_>,
@@ -138,9 +140,9 @@ impl Registry {
                 .map_err(|_| WriteError::Conflict)?;
         }
 
-        let charge = self.within_quota(request, old, &new).await?;
+        let charge = self.charge_quotas(request, old, &new).await?;
         if old.is_none() && has_revision(request, &new) {
-            return Err(revision_on_create().into());
+            return Err(revision_on_create_error().into());
         }
 
         let before = stored.as_ref().map(|stored| stored.entry.value.clone());
@@ -301,7 +303,7 @@ pub(super) fn has_revision(request: &WriteRequest, new: &Value) -> bool {
     !request.dry_run && revision.is_ok_and(|revision| revision != 0)
 }
 
-pub(super) fn revision_on_create() -> ApiError {
+pub(super) fn revision_on_create_error() -> ApiError {
     ApiError::new(
         Reason::Unknown,
         "resourceVersion should not be set on objects to be created",

@@ -41,7 +41,7 @@ impl Renewal {
 }
 
 /// Fails if a host other than the joining one is running as this node.
-pub(super) async fn refuse(
+pub(super) async fn check_name_unused(
     registry: &Registry,
     node: &str,
     joining: Option<&HostId>,
@@ -56,15 +56,15 @@ pub(super) async fn refuse(
         return Ok(());
     }
 
-    let until = Instant::now() + OBSERVATION_PERIOD;
-    while Instant::now() < until {
+    let deadline = Instant::now() + OBSERVATION_PERIOD;
+    while Instant::now() < deadline {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let Some(now) = Renewal::latest(registry, node) else {
+        let Some(latest) = Renewal::latest(registry, node) else {
             return Ok(());
         };
-        if now.time != first.time {
+        if latest.time != first.time {
             tracing::warn!(node, "refused a second host with the name of a running node");
-            let taken = NameTaken::new(node, now.host.as_ref());
+            let taken = NameTaken::new(node, latest.host.as_ref());
             return Err(ApiError::new(Reason::Conflict, taken.to_string()));
         }
     }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use svcnet_api::{ApiError, Reason, names};
 
-use super::{audit, duplicate_node, forbidden, read_json, wrong_token};
+use super::{audit, duplicate_node, forbidden, invalid_token_error, read_json};
 use crate::auth::{Caller, CertificateSubject, Role};
 use crate::http::{AuditTrail, ErrorResponse, response};
 use crate::pki::ClientName;
@@ -39,8 +39,8 @@ pub(super) async fn join(
     request: Request,
 ) -> Result<Response, ErrorResponse> {
     audit(&trail, "create", "nodes", "");
-    let Role::Bootstrapper(only) = &caller.user.role else {
-        return Err(wrong_token().into());
+    let Role::Bootstrapper(token_node) = &caller.user.role else {
+        return Err(invalid_token_error().into());
     };
     let JoinRequest { node, csr, host } = read_json(request, "request to join").await?;
     trail.set_name(&node);
@@ -49,15 +49,15 @@ pub(super) async fn join(
         let why = format!("node name {node:?}: {problem} (--node-name)");
         return Err(ApiError::bad_request(why).into());
     }
-    if let Some(only) = only
-        && *only != node
+    if let Some(token_node) = token_node
+        && *token_node != node
     {
-        let why = format!("this token is valid for node {only:?}, not {node:?} (--node-name)");
+        let why = format!("this token is valid for node {token_node:?}, not {node:?} (--node-name)");
         return Err(ApiError::new(Reason::Forbidden, why).into());
     }
 
-    server.tokens.check_admitted(&node, only.as_deref())?;
-    duplicate_node::refuse(&server.registry, &node, host.parse().ok().as_ref()).await?;
+    server.tokens.check_admitted(&node, token_node.as_deref())?;
+    duplicate_node::check_name_unused(&server.registry, &node, host.parse().ok().as_ref()).await?;
     let certificate = sign(&server, &caller, &node, &csr)?;
 
     let config = &server.config;
@@ -72,7 +72,7 @@ pub(super) async fn join(
         "clusterDomain": config.cluster_domain,
         // The token's scope, for an agent that retains it.
         "token": {
-            "node": only, "expires": caller.user.token.as_ref().and_then(|held| held.expires),
+            "node": token_node, "expires": caller.user.token.as_ref().and_then(|token| token.expires),
         },
     });
 
@@ -119,12 +119,12 @@ fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<Strin
 
     // Read the revocation number first, so that a revocation between these two steps covers the new
     // certificate.
-    let after = server.tokens.revocation_number(CertificateSubject::Node(node));
+    let revocation_number = server.tokens.revocation_number(CertificateSubject::Node(node));
     if !server.tokens.is_current(&caller.user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }
     server
         .authority
-        .sign_node(&request, name, after)
+        .sign_node(&request, name, revocation_number)
         .map_err(ApiError::internal)
 }

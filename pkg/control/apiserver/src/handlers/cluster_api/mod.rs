@@ -68,12 +68,12 @@ async fn authorize(
     }
 
     if path == JOIN {
-        return Err(wrong_token().into());
+        return Err(invalid_token_error().into());
     }
     Err(forbidden(&caller, request.method().as_str(), path).into())
 }
 
-pub(super) fn wrong_token() -> ApiError {
+pub(super) fn invalid_token_error() -> ApiError {
     ApiError::new(
         Reason::Unauthorized,
         "Unauthorized: the token is wrong or has expired; on the server, `svcnet token create --role join \
@@ -97,15 +97,15 @@ fn audit(trail: &AuditTrail, verb: &str, resource: &str, name: &str) {
     );
 }
 
-/// Reads a JSON body. `what` describes the expected body in the error message.
-async fn read_json<T: DeserializeOwned>(request: Request, what: &str) -> Result<T, ApiError> {
+/// Reads a JSON body. `description` describes the expected body in the error message.
+async fn read_json<T: DeserializeOwned>(request: Request, description: &str) -> Result<T, ApiError> {
     let (head, body) = request.into_parts();
     let allowance = head
         .extensions
         .get()
         .ok_or_else(|| ApiError::internal("the request has no allowance"))?;
     let body = request_body::read(body, allowance).await?;
-    serde_json::from_slice(&body).map_err(|e| ApiError::bad_request(format!("invalid {what}: {e}")))
+    serde_json::from_slice(&body).map_err(|e| ApiError::bad_request(format!("invalid {description}: {e}")))
 }
 
 /// The keys that announcers sign and check heartbeats with.
@@ -140,7 +140,7 @@ async fn revoke_token(
     audit(&trail, "delete", "tokens", &id);
     server.tokens.revoke(&id, &server.authority).await?;
     tracing::info!(token = id, by = caller.user.name, "revoked a token");
-    Ok(revoked("tokens", &id))
+    Ok(revocation_response("tokens", &id))
 }
 
 async fn revoke_node(
@@ -155,7 +155,7 @@ async fn revoke_node(
         .revoke_all(CertificateSubject::Node(&name), &server.authority)
         .await?;
     tracing::info!(node = name, by = caller.user.name, "revoked a node");
-    Ok(revoked("nodes", &name))
+    Ok(revocation_response("nodes", &name))
 }
 
 async fn revoke_user(
@@ -170,10 +170,10 @@ async fn revoke_user(
         .revoke_all(CertificateSubject::User(&name), &server.authority)
         .await?;
     tracing::info!(user = name, by = caller.user.name, "revoked a user");
-    Ok(revoked("users", &name))
+    Ok(revocation_response("users", &name))
 }
 
-fn revoked(kind: &str, name: &str) -> Response {
+fn revocation_response(kind: &str, name: &str) -> Response {
     let details = json!({"name": name, "kind": kind});
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
     response::json(200, &status)
@@ -204,9 +204,9 @@ async fn store_snapshot(
     Extension(trail): Extension<AuditTrail>,
 ) -> Result<Response, ErrorResponse> {
     audit(&trail, "get", "store", "snapshot");
-    let pieces = server.registry.store.snapshot().map_err(ApiError::internal)?;
-    let body = ChunkedBody::body(VecDeque::from(pieces));
-    // The pieces are shared with the store, and only administrators get them.
+    let chunks = server.registry.store.snapshot().map_err(ApiError::internal)?;
+    let body = ChunkedBody::body(VecDeque::from(chunks));
+    // The chunks are shared with the store, and only administrators get them.
     let response = response::new(200, "application/octet-stream", body);
     Ok(response::hold(response, allowance.download()))
 }

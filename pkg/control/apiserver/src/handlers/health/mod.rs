@@ -43,7 +43,7 @@ struct Report<'a> {
 pub(super) async fn health(
     State(server): State<Arc<Server>>,
     Extension(query): Extension<Query>,
-    only: Option<Path<String>>,
+    selected: Option<Path<String>>,
     uri: Uri,
 ) -> Result<Response, ErrorResponse> {
     let path = uri.path().split('/').nth(1).unwrap_or_default();
@@ -59,11 +59,11 @@ pub(super) async fn health(
         lines: String::new(),
         has_failed: false,
     };
-    match only {
-        Some(Path(only)) => {
+    match selected {
+        Some(Path(selected)) => {
             let (name, probe) = endpoint
                 .checks()
-                .find(|(name, _)| *name == only)
+                .find(|(name, _)| *name == selected)
                 .ok_or_else(|| ApiError::new(Reason::NotFound, "no such check"))?;
             report.check(name, probe, Severity::Required).await;
         }

@@ -90,11 +90,14 @@ fn write_objects(text: &mut String, registry: &Registry, custom: &[&'static Kind
 }
 
 fn count(registry: &Registry, kind: &Kind) -> Option<usize> {
-    let none = Range {
+    let empty_range = Range {
         limit: Some(0),
         ..Range::default()
     };
-    let listed = registry.location(kind).list(&registry.store, &none, None).ok()?;
+    let listed = registry
+        .location(kind)
+        .list(&registry.store, &empty_range, None)
+        .ok()?;
     Some(listed.remaining)
 }
 

@@ -39,7 +39,7 @@ static FAMILIES: [Family; 4] = [
         name: "apiserver_request_sli_duration_seconds",
         type_: "histogram",
         write: |text, name, labels, series| {
-            write_histogram(text, name, &common(labels), &series.sli_duration)
+            write_histogram(text, name, &common_labels(labels), &series.sli_duration)
         },
     },
 ];
@@ -62,7 +62,7 @@ pub(super) fn write_gauges(text: &mut String, totals: &Totals) {
     let name = "apiserver_longrunning_requests";
     _ = writeln!(text, "# TYPE {name} gauge");
     for (labels, count) in &totals.long_running {
-        _ = writeln!(text, "{name}{{{}}} {count}", common(labels));
+        _ = writeln!(text, "{name}{{{}}} {count}", common_labels(labels));
     }
 
     let name = "apiserver_client_certificate_expiration_seconds";
@@ -75,7 +75,7 @@ pub(super) fn chunks(totals: Totals) -> impl Iterator<Item = String> {
     let all: Arc<[(Labels, Series)]> = totals.requests.into_iter().collect();
     FAMILIES.iter().flat_map(move |family| {
         let all = all.clone();
-        let pieces = (0..all.len()).step_by(CHUNK_LABEL_SETS).map(move |start| {
+        let bodies = (0..all.len()).step_by(CHUNK_LABEL_SETS).map(move |start| {
             let mut text = String::new();
             for (labels, series) in all[start..].iter().take(CHUNK_LABEL_SETS) {
                 (family.write)(&mut text, family.name, labels, series);
@@ -84,7 +84,7 @@ pub(super) fn chunks(totals: Totals) -> impl Iterator<Item = String> {
         });
 
         let head = format!("# TYPE {} {}\n", family.name, family.type_);
-        std::iter::once(head).chain(pieces.filter(|text| !text.is_empty()))
+        std::iter::once(head).chain(bodies.filter(|text| !text.is_empty()))
     })
 }
 
@@ -104,7 +104,11 @@ fn write_terminations(text: &mut String, name: &str, labels: &Labels, series: &S
     }
     for (code, count) in &series.codes {
         if matches!(code, 429 | 504) {
-            _ = writeln!(text, "{name}{{code=\"{code}\",{}}} {count}", common(labels));
+            _ = writeln!(
+                text,
+                "{name}{{code=\"{code}\",{}}} {count}",
+                common_labels(labels)
+            );
         }
     }
 }
@@ -129,7 +133,7 @@ fn write_histogram(text: &mut String, name: &str, labels: &str, histogram: &Hist
     _ = writeln!(text, "{name}_count{{{labels}}} {total}");
 }
 
-fn common(labels: &Labels) -> String {
+fn common_labels(labels: &Labels) -> String {
     let Labels {
         resource,
         group,
@@ -148,5 +152,5 @@ fn common(labels: &Labels) -> String {
 
 fn with_dry_run(labels: &Labels) -> String {
     let dry_run = if labels.is_dry_run { "All" } else { "" };
-    format!("dry_run=\"{dry_run}\",{}", common(labels))
+    format!("dry_run=\"{dry_run}\",{}", common_labels(labels))
 }

@@ -16,9 +16,9 @@ use crate::registry::{WriteRequest, set_namespace};
 impl Call {
     pub(super) async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
         let request = self.request(&self.options()?);
-        let (mut given, _) = decode::value(request_body::media_type(&self.headers), body)?;
-        self.intercept(&request, Operation::Create, &mut given).await?;
-        self.assign(request, &given, Vec::new()).await
+        let (mut object, _) = decode::value(request_body::media_type(&self.headers), body)?;
+        self.intercept(&request, Operation::Create, &mut object).await?;
+        self.assign(request, &object, Vec::new()).await
     }
 
     /// Creates a Binding that has the name of its Pod. Authorization and admission see the resource
@@ -26,12 +26,12 @@ impl Call {
     pub(super) async fn create_binding(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options()?;
         let request = self.request(&options);
-        let (mut given, warnings) = self.object(body, &options)?;
-        set_namespace(&request, &mut given)?;
-        self.trail.set_name(meta_text(&given, "name"));
-        self.intercept(&request, Operation::Create, &mut given).await?;
+        let (mut object, warnings) = self.decode_object(body, &options)?;
+        set_namespace(&request, &mut object)?;
+        self.trail.set_name(meta_text(&object, "name"));
+        self.intercept(&request, Operation::Create, &mut object).await?;
 
-        let name = meta_text(&given, "name");
+        let name = meta_text(&object, "name");
         if name.is_empty() {
             return Err(ApiError::bad_request("Name parameter required."));
         }
@@ -44,17 +44,17 @@ impl Call {
             subresource: verbs::BINDING.to_string(),
             ..request
         };
-        self.assign(request, &given, warnings).await
+        self.assign(request, &object, warnings).await
     }
 
     /// Writes the Pod of a Binding that has been admitted.
     async fn assign(
         &self,
         request: WriteRequest,
-        given: &Value,
+        object: &Value,
         warnings: Vec<String>,
     ) -> Result<Response, ApiError> {
-        let binding = Binding::parse(given, &request.name)?;
+        let binding = Binding::parse(object, &request.name)?;
         let kind = request.kind;
         let request = WriteRequest {
             is_admitted: true,
@@ -65,8 +65,8 @@ impl Call {
             .modify(request, |pod| binding.apply(kind, pod))
             .await?;
 
-        let done =
+        let status =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-        Ok(self.with_warnings(response::json(201, &done), warnings))
+        Ok(self.with_warnings(response::json(201, &status), warnings))
     }
 }

@@ -14,22 +14,22 @@ use crate::registry::{DeleteOptions, Outcome, WriteRequest};
 
 impl Call {
     pub(super) async fn delete(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let (request, options) = self.deletion(body)?;
-        let done = self.server.registry.delete(request, &options).await?;
+        let (request, options) = self.parse_deletion(body)?;
+        let result = self.server.registry.delete(request, &options).await?;
         let kind = self.info.kind;
-        if done.outcome == Outcome::Terminating || kind.returns_deleted {
-            return self.written(&done, Vec::new()).await;
+        if result.outcome == Outcome::Terminating || kind.returns_deleted {
+            return self.write_response(&result, Vec::new()).await;
         }
 
-        let status = deletion_status(kind, &self.info.name, &done.object);
+        let status = deletion_status(kind, &self.info.name, &result.object);
         Ok(self.with_warnings(response::json(200, &status), Vec::new()))
     }
 
     /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body
     /// they are in the query.
-    fn deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
+    fn parse_deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
         let mut request = self.request(&self.options()?);
-        let given = match body {
+        let raw_options = match body {
             [] => delete_parameters(&self.query)?,
             body => {
                 let (value, _) = decode::value(request_body::media_type(&self.headers), body)?;
@@ -37,14 +37,14 @@ impl Call {
             }
         };
 
-        let options = DeleteOptions::of(&given)?;
+        let options = DeleteOptions::of(&raw_options)?;
         request.dry_run |= options.dry_run;
-        request.options = given;
+        request.options = raw_options;
         Ok((request, options))
     }
 
     pub(super) async fn delete_collection(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let (request, options) = self.deletion(body)?;
+        let (request, options) = self.parse_deletion(body)?;
         let registry = &self.server.registry;
         let selection = Selection::of(&self.info, &self.query)?;
         let form = ListForm::plain(self.info.kind, &self.headers);

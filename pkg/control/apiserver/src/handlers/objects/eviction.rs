@@ -23,9 +23,9 @@ impl Call {
 
         let info = &self.info;
         let registry = &self.server.registry;
-        let given = meta_text(&eviction, "name");
-        if !given.is_empty() && given != info.name {
-            let why = format!("name in URL does not match name in Eviction object: {given}");
+        let eviction_name = meta_text(&eviction, "name");
+        if !eviction_name.is_empty() && eviction_name != info.name {
+            let why = format!("name in URL does not match name in Eviction object: {eviction_name}");
             return Err(ApiError::bad_request(why));
         }
 
@@ -50,8 +50,8 @@ impl Call {
                 registry.budget.job().prepare_read(&entry.value).await?;
             }
         }
-        let all = registry.objects(budgets, Some(&info.namespace));
-        if let Decision::Consumes(name) = decide(&pod, all)?
+        let candidates = registry.objects(budgets, Some(&info.namespace));
+        if let Decision::Consumes(name) = decide(&pod, candidates)?
             && let Some(kind) = budgets
         {
             self.record_disruption(kind, &name, &pod, is_dry_run).await?;
@@ -67,9 +67,9 @@ impl Call {
         };
         registry.delete(request, &deletion).await?;
 
-        let done =
+        let status =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-        Ok(response::json(201, &done))
+        Ok(response::json(201, &status))
     }
 
     /// Records the disruption in the pod's status, so that a Job can ignore the failure.

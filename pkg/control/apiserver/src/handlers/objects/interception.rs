@@ -28,7 +28,7 @@ impl Call {
             return Ok(());
         }
 
-        let version = verbs::foreign_kind(&request.subresource)
+        let version = verbs::subresource_kind(&request.subresource)
             .map_or_else(|| "v1".to_string(), |kind| kind.api_version());
         object["apiVersion"] = version.into();
         object["kind"] = verbs::kind_of(request.kind, &request.subresource).into();
@@ -72,7 +72,7 @@ impl Call {
         let query = &self.query;
         let mut options = json!({});
         if self.info.subresource == PROXY {
-            if let Some((_, Some(rest))) = request_info::proxied(path) {
+            if let Some((_, Some(rest))) = request_info::split_proxy_path(path) {
                 options["path"] = format!("/{rest}").into();
             }
             return options;

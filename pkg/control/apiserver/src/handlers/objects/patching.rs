@@ -13,10 +13,10 @@ use crate::http::request_body;
 use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, managed, patch};
-use crate::registry::{WriteRequest, WriteResult, no_uid};
+use crate::registry::{WriteRequest, WriteResult, reject_uid};
 
 /// Maximum attempts of an apply whose object is concurrently created or deleted.
-const APPLY_TRIES: usize = 4;
+const APPLY_ATTEMPTS_MAX: usize = 4;
 
 impl Call {
     pub(super) async fn patch(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -35,7 +35,7 @@ impl Call {
 
         let schema = self.schema()?;
         let mut warnings = Vec::new();
-        let done = self
+        let result = self
             .server
             .registry
             .modify(self.request(&options), |current| {
@@ -49,7 +49,7 @@ impl Call {
             .await?;
         drop(patch);
 
-        self.written(&done, warnings).await
+        self.write_response(&result, warnings).await
     }
 
     /// Each `copy` operation of a JSON patch may double the object.
@@ -77,9 +77,9 @@ impl Call {
         }
 
         let patch = served.to_stored(patch);
-        let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
+        let (result, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
         drop(patch);
-        self.written(&done, warnings).await
+        self.write_response(&result, warnings).await
     }
 
     /// Merges an applied configuration of the stored kind into its object.
@@ -97,30 +97,30 @@ impl Call {
         let schema = self.schema()?;
         let registry = &self.server.registry;
 
-        for _ in 0..APPLY_TRIES {
+        for _ in 0..APPLY_ATTEMPTS_MAX {
             let modified = registry
                 .modify(request.clone(), |current| {
-                    self.merged(current, patch, schema, strict_errors, options)
+                    self.merge_into(current, patch, schema, strict_errors, options)
                 })
                 .await;
-            let done = match modified {
+            let result = match modified {
                 Err(error) if request.subresource.is_empty() && is_missing(&request, &error) => {
                     self.authorize_create()?;
                     let mut new =
-                        self.merged(&managed::empty(kind), patch, schema, strict_errors, options)?;
-                    no_uid(&request, &new)?;
+                        self.merge_into(&managed::empty(kind), patch, schema, strict_errors, options)?;
+                    reject_uid(&request, &new)?;
                     // Kubernetes treats this as an update, whose resourceVersion is ignored if the object is
                     // missing.
                     object::metadata(&mut new).remove("resourceVersion");
                     registry.create(request.clone(), new).await
                 }
-                done => done,
+                result => result,
             };
 
-            match done {
+            match result {
                 // Another client created it concurrently.
                 Err(error) if error.reason == Reason::AlreadyExists => {}
-                done => return Ok((done?, strict_warnings(strict_errors, options.validation))),
+                result => return Ok((result?, strict_warnings(strict_errors, options.validation))),
             }
         }
 
@@ -128,7 +128,7 @@ impl Call {
     }
 
     /// The object that results from applying a configuration to `current`.
-    fn merged(
+    fn merge_into(
         &self,
         current: &Value,
         patch: &Value,

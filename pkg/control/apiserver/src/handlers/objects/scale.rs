@@ -19,12 +19,12 @@ type Change = Box<dyn Fn(&Value) -> Result<Value, ApiError> + Send + Sync>;
 impl Call {
     pub(super) async fn scale(&self) -> Result<Response, ApiError> {
         let registry = &self.server.registry;
-        let entry = read::one(registry, &self.info, self.custom.as_ref()).await?;
+        let entry = read::get_entry(registry, &self.info, self.custom.as_ref()).await?;
         registry.budget.job().prepare_read(&entry.value).await?;
         let workload = object::parse(&entry)?;
         scale::check_types(&workload, self.scale_paths())?;
         scale::check_present(&workload, self.scale_paths())?;
-        self.scale_of(&workload)
+        self.scale_response(&workload)
     }
 
     pub(super) fn scale_paths(&self) -> Option<&Scale> {
@@ -53,7 +53,7 @@ impl Call {
         };
 
         let paths = self.scale_paths();
-        let done = self
+        let result = self
             .server
             .registry
             .modify(self.request(&options), |workload| {
@@ -61,7 +61,7 @@ impl Call {
                 scale::apply(workload, &change(&scale::of(workload, paths))?, paths)
             })
             .await?;
-        self.rescaled(&done).await
+        self.rescale_response(&result).await
     }
 
     /// Applies a Scale. Its field belongs to the same managers as `spec.replicas` of the workload.
@@ -72,16 +72,17 @@ impl Call {
         managed::check(&SCALE, None, &patch)?;
 
         let workload = scale::applied(self.info.kind, &patch, self.scale_paths())?;
-        let (done, _) = self.merge_applied(&workload, &strict_errors, &options).await?;
-        self.rescaled(&done).await
+        let (result, _) = self.merge_applied(&workload, &strict_errors, &options).await?;
+        self.rescale_response(&result).await
     }
 
-    async fn rescaled(&self, done: &WriteResult) -> Result<Response, ApiError> {
-        let workload = serde_json::from_slice(&self.served(done).await?).map_err(ApiError::internal)?;
-        Ok(self.with_warnings(self.scale_of(&workload)?, Vec::new()))
+    async fn rescale_response(&self, result: &WriteResult) -> Result<Response, ApiError> {
+        let workload =
+            serde_json::from_slice(&self.served_object(result).await?).map_err(ApiError::internal)?;
+        Ok(self.with_warnings(self.scale_response(&workload)?, Vec::new()))
     }
 
-    fn scale_of(&self, workload: &Value) -> Result<Response, ApiError> {
+    fn scale_response(&self, workload: &Value) -> Result<Response, ApiError> {
         let scale = Bytes::from(scale::of(workload, self.scale_paths()).to_string());
         read::render(&SCALE, self.custom.as_ref(), 200, &scale, &self.query, self.form)
     }

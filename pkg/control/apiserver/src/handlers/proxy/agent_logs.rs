@@ -59,7 +59,7 @@ impl Runner {
     }
 
     /// The error for a request that needs a kubelet.
-    pub(super) fn unsupported(self, pod: &str, instead: &str) -> ApiError {
+    pub(super) fn unsupported(self, pod: &str, alternative: &str) -> ApiError {
         let why = match self {
             Self::Ingress => {
                 format!(
@@ -68,7 +68,7 @@ impl Runner {
                 )
             }
             Self::Process | Self::Runtime => {
-                format!("pod {pod} was not started by a kubelet, which this request requires: {instead}")
+                format!("pod {pod} was not started by a kubelet, which this request requires: {alternative}")
             }
         };
         ApiError::new(Reason::MethodNotAllowed, why)

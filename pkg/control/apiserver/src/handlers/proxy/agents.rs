@@ -46,17 +46,17 @@ pub(in crate::handlers) async fn open_standby(
     };
     let client = standby_client(caller, connection, request)?;
 
-    let taken = server.standbys.put(&node);
+    let claimed = server.standbys.put(&node);
     tunnel::serve(&server, client, async move |mut agent| {
         tokio::select! {
-            stream = taken => if let Ok(stream) = stream {
-                tunnel::exchange(agent, stream).await;
+            stream = claimed => if let Ok(stream) = stream {
+                tunnel::relay(agent, stream).await;
             },
             // An agent sends nothing before the greeting, so it has disconnected.
             _ = agent.read_u8() => {}
         }
     })?;
-    Ok(switching(standby_headers()))
+    Ok(switching_protocols(standby_headers()))
 }
 
 /// `GET /svcnet/v1/standby/NODE`: another server takes the connection of an agent.
@@ -80,8 +80,8 @@ pub(in crate::handlers) async fn transfer_standby(
         .connect(&node, access)
         .await
         .ok_or_else(|| not_connected(&node))?;
-    tunnel::serve(&server, client, |other| tunnel::exchange(other, agent))?;
-    Ok(switching(standby_headers()))
+    tunnel::serve(&server, client, |other| tunnel::relay(other, agent))?;
+    Ok(switching_protocols(standby_headers()))
 }
 
 /// Serves an authorized `portforward` request for a node's agent.
@@ -112,7 +112,9 @@ pub(super) async fn forward(
     tunnel::serve(server, client, async move |socket| {
         _ = port_forward::relay(socket, agent, Side::Server { port }).await;
     })?;
-    Ok(switching(handshake.accept(Some(port_forward::PROTOCOL))))
+    Ok(switching_protocols(
+        handshake.accept(Some(port_forward::PROTOCOL)),
+    ))
 }
 
 fn unsupported_forwarding() -> ApiError {
@@ -199,7 +201,7 @@ fn standby_headers() -> HeaderMap {
     HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))))
 }
 
-pub(super) fn switching(headers: HeaderMap) -> Response {
+pub(super) fn switching_protocols(headers: HeaderMap) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;

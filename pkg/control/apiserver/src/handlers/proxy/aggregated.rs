@@ -24,7 +24,7 @@ use crate::auth::{self, Attributes, Caller, User};
 use crate::budget::Allowance;
 use crate::handlers::{read, watch};
 use crate::http::errors::not_found;
-use crate::http::query::well_formed;
+use crate::http::query::well_formed_pairs;
 use crate::http::response::{self, response_info};
 use crate::http::{
     AuditLevel, AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind,
@@ -39,7 +39,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const PARAMETERS_MAX: usize = 10_000;
 
 /// A request for a group version that a remote APIService provides.
-pub(in crate::handlers) struct Delegated {
+pub(in crate::handlers) struct DelegatedRequest {
     remote: Arc<Remote>,
     /// `None` for the discovery and OpenAPI documents.
     resource: Option<(&'static str, ObjectRef)>,
@@ -51,7 +51,7 @@ pub(in crate::handlers) struct Delegated {
     is_openapi: bool,
 }
 
-impl Delegated {
+impl DelegatedRequest {
     /// Returns `None` for a request that this server answers itself.
     pub(in crate::handlers) fn parse(
         server: &Server,
@@ -60,11 +60,11 @@ impl Delegated {
     ) -> Result<Option<Self>, ApiError> {
         let path = uri.path();
         let openapi = path.strip_prefix("/openapi/v3");
-        let Some(below) = openapi.unwrap_or(path).strip_prefix("/apis/") else {
+        let Some(group_path) = openapi.unwrap_or(path).strip_prefix("/apis/") else {
             return Ok(None);
         };
 
-        let mut parts = below.splitn(3, '/');
+        let mut parts = group_path.splitn(3, '/');
         let group = parts.next().unwrap_or_default();
         let version = parts.next().unwrap_or_default();
         let rest = parts.next().unwrap_or_default();
@@ -75,7 +75,7 @@ impl Delegated {
             return Ok(None);
         }
 
-        let parameters = well_formed(uri.query().unwrap_or_default());
+        let parameters = well_formed_pairs(uri.query().unwrap_or_default());
         if parameters.len() > PARAMETERS_MAX {
             let why = format!("the request has more than {PARAMETERS_MAX} parameters");
             return Err(ApiError::bad_request(why));
@@ -99,8 +99,12 @@ impl Delegated {
 
         // A watch has no deadline once it has begun, and the parameters of `proxy` belong to the backend.
         let limit = server.config.limits.request_max;
-        let none = Query::default();
-        let query = if delegated.is_unbounded() { &none } else { query };
+        let no_parameters = Query::default();
+        let query = if delegated.is_long_running() {
+            &no_parameters
+        } else {
+            query
+        };
         delegated.deadline = Deadline::of(&Method::GET, None, query, limit)?;
         Ok(Some(delegated))
     }
@@ -114,7 +118,7 @@ impl Delegated {
         }
     }
 
-    fn is_unbounded(&self) -> bool {
+    fn is_long_running(&self) -> bool {
         self.resource
             .as_ref()
             .is_some_and(|(verb, object)| *verb == "watch" || auth::is_long_running(&object.subresource))
@@ -147,19 +151,19 @@ impl Delegated {
         caller: Caller,
         mut request: Request,
     ) -> Result<Response, ApiError> {
-        let kind = if self.is_unbounded() {
+        let kind = if self.is_long_running() {
             RequestKind::Watch
         } else {
             RequestKind::Request
         };
-        let counted = caller.impersonator.as_ref().unwrap_or(&caller.user);
+        let client_user = caller.impersonator.as_ref().unwrap_or(&caller.user);
         let from = connection.from.map(|from| from.ip());
         let allowance = server
             .registry
             .budget
-            .allowance(counted, from, connection.abort.clone());
-        let permit = server.in_flight.enter(counted, from, kind)?;
-        let permit = Arc::new(permit.charged(&allowance, &request)?);
+            .allowance(client_user, from, connection.abort.clone());
+        let permit = server.in_flight.enter(client_user, from, kind)?;
+        let permit = Arc::new(permit.reserve_memory(&allowance, &request)?);
 
         let is_read = request.method() == Method::GET;
         self.authorize(server, &caller.user, &request)?;
@@ -201,10 +205,12 @@ impl Delegated {
             let mut response = backend_response.map(Body::new);
             let mut timeout = None;
             if kind == RequestKind::Request {
-                response = within_allowance(response, &allowance, is_read).await?;
+                response = reserve_stream_buffers(response, &allowance, is_read).await?;
                 timeout = Some(server.config.limits.request_max);
             }
-            permit.hold(response.map(|body| bounded(body, server.clone(), connection, caller.user, timeout)))
+            permit.hold(
+                response.map(|body| with_cutoff(body, server.clone(), connection, caller.user, timeout)),
+            )
         };
 
         response_info(&mut response).is_forwarded = true;
@@ -234,8 +240,8 @@ impl Delegated {
             format!("{}?{}", uri.path(), self.query)
         };
         // `Remote::send` sets the host.
-        let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let mut request = outgoing(request, unknown, &target, &uri)?;
+        let placeholder = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut request = outgoing(request, placeholder, &target, &uri)?;
 
         let headers = request.headers_mut();
         set_identity(headers, &user.info())?;
@@ -270,7 +276,7 @@ fn resource(
         return Err(not_found());
     }
 
-    let (in_path, parts) = match parts[..] {
+    let (path_verb, parts) = match parts[..] {
         ["watch", _, ..] => (Some("watch"), &parts[1..]),
         ["proxy", _, ..] => (Some("proxy"), &parts[1..]),
         _ => (None, &parts[..]),
@@ -292,7 +298,7 @@ fn resource(
     };
 
     let is_named = !object.name.is_empty();
-    let verb = in_path.unwrap_or(match *method {
+    let verb = path_verb.unwrap_or(match *method {
         Method::GET | Method::HEAD if is_named => "get",
         Method::GET | Method::HEAD if query.flag("watch") => "watch",
         Method::GET | Method::HEAD => "list",
@@ -303,7 +309,7 @@ fn resource(
         Method::DELETE => "deletecollection",
         _ => "",
     });
-    if in_path.is_none() && matches!(verb, "list" | "watch") {
+    if path_verb.is_none() && matches!(verb, "list" | "watch") {
         object.name = read::selected_name(query).unwrap_or_default();
     }
 
@@ -312,7 +318,7 @@ fn resource(
 
 /// Reserves memory for the buffers through which a backend's response is streamed. Only a read waits for it
 /// and may get 429, because a write has already happened.
-async fn within_allowance(
+async fn reserve_stream_buffers(
     response: Response,
     allowance: &Allowance,
     is_read: bool,
@@ -332,29 +338,29 @@ async fn within_allowance(
 
 /// Ends a body when the user's credential becomes invalid or the server shuts down. With a timeout, the body
 /// is a single document, so its truncation is an error.
-fn bounded(
+fn with_cutoff(
     body: Body,
     server: Arc<Server>,
     connection: Arc<Connection>,
     user: User,
     timeout: Option<Duration>,
 ) -> Body {
-    let ended = Box::pin(async move {
+    let cutoff = Box::pin(async move {
         tokio::select! {
             () = watch::invalidated(&server, &user) => {}
             () = server.shutdown.cancelled(), if timeout.is_none() => {}
-            () = connection.closing.begun.cancelled(), if timeout.is_none() => {}
+            () = connection.closing.started.cancelled(), if timeout.is_none() => {}
             () = svcnet_runtime::if_any(timeout.map(tokio::time::sleep)) => {}
         }
     });
 
-    let state = Some((body.into_data_stream(), ended));
+    let state = Some((body.into_data_stream(), cutoff));
     Body::from_stream(futures::stream::unfold(state, move |state| async move {
-        let (mut chunks, mut ended) = state?;
+        let (mut chunks, mut cutoff) = state?;
         tokio::select! {
             biased;
-            () = &mut ended => timeout.map(|_| (Err(io::ErrorKind::TimedOut.into()), None)),
-            chunk = chunks.next() => Some((chunk?.map_err(io::Error::other), Some((chunks, ended)))),
+            () = &mut cutoff => timeout.map(|_| (Err(io::ErrorKind::TimedOut.into()), None)),
+            chunk = chunks.next() => Some((chunk?.map_err(io::Error::other), Some((chunks, cutoff)))),
         }
     }))
 }
@@ -395,10 +401,10 @@ mod tests {
             let (method, target) = request.split_once(' ').unwrap();
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
             let found = match resource(&method.parse().unwrap(), path, &Query::parse(Some(query))) {
-                Ok(Some((verb, it))) => {
+                Ok(Some((verb, object))) => {
                     format!(
                         "{verb} {}/{}/{}/{}",
-                        it.resource, it.namespace, it.name, it.subresource
+                        object.resource, object.namespace, object.name, object.subresource
                     )
                 }
                 _ => "refused".to_string(),

@@ -147,15 +147,15 @@ mod tests {
 
     /// Returns the body of a chunked response that begins with `chunks`, and the upstream's side.
     async fn response(chunks: String) -> (Body, DuplexStream) {
-        let (near, mut far) = tokio::io::duplex(1 << 20);
+        let (client, mut server) = tokio::io::duplex(1 << 20);
         let upstream = tokio::spawn(async move {
-            assert!(far.read(&mut [0; 1024]).await.unwrap() > 0);
+            assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);
             let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
-            far.write_all(text.as_bytes()).await.unwrap();
-            far
+            server.write_all(text.as_bytes()).await.unwrap();
+            server
         });
 
-        let (response, connection) = send(Box::new(near), Request::new(Body::empty())).await.unwrap();
+        let (response, connection) = send(Box::new(client), Request::new(Body::empty())).await.unwrap();
         (connection.forward(response.into_body()), upstream.await.unwrap())
     }
 

@@ -57,7 +57,7 @@ pub(in crate::handlers) async fn serve(
         return Err(ApiError::bad_request(why));
     }
 
-    let closing = client.connection.closing.begun.clone();
+    let closing = client.connection.closing.started.clone();
     let runner = Runner::of(&pod);
     if is_log && let Some(route) = runner.and_then(Runner::log_route) {
         let options = path.split_once('?').map_or("", |(_, options)| options);
@@ -74,18 +74,18 @@ pub(in crate::handlers) async fn serve(
         return Err(runner.unsupported(&info.name, alternative(&info.subresource)));
     }
 
-    let trust = if is_log && query.flag("insecureSkipTLSVerifyBackend") {
-        TlsVerification::Any
+    let verification = if is_log && query.flag("insecureSkipTLSVerifyBackend") {
+        TlsVerification::Skipped
     } else {
         TlsVerification::Verified
     };
-    let upstream = kubelet::of_name(server, node, trust, alternative(&info.subresource))?;
+    let upstream = kubelet::of_name(server, node, verification, alternative(&info.subresource))?;
     if let Some(translation) = Translation::of(&info.subresource, query, &request) {
         return translation.serve(server, client, upstream, path).await;
     }
 
     let uri = request.uri().clone();
-    let request = if is_log { plain(request) } else { request };
+    let request = if is_log { without_headers(request) } else { request };
     let (_, mut response) = upstream
         .send(server, client, |address| outgoing(request, address, &path, &uri))
         .await?;
@@ -101,7 +101,7 @@ pub(in crate::handlers) async fn serve(
 
 /// Strips the client's headers: this server terminates a WebSocket for logs, and the kubelet sends plain
 /// text.
-fn plain(request: Request<Body>) -> Request<Body> {
+fn without_headers(request: Request<Body>) -> Request<Body> {
     let mut plain = Request::new(Body::empty());
     *plain.method_mut() = Method::GET;
     *plain.uri_mut() = request.uri().clone();
@@ -166,7 +166,7 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
                 ("stderr", "error"),
                 ("tty", "tty"),
             ];
-            for (_, name) in streams.into_iter().filter(|(given, _)| query.flag(given)) {
+            for (_, name) in streams.into_iter().filter(|(requested, _)| query.flag(requested)) {
                 parameters.append_pair(name, "1");
             }
             if action == "exec" {
@@ -177,10 +177,12 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
     };
 
     let parameters = parameters.finish();
-    let slash = container.map_or(String::new(), |name| format!("/{name}"));
-    let mark = if parameters.is_empty() { "" } else { "?" };
+    let container_segment = container.map_or(String::new(), |name| format!("/{name}"));
+    let separator = if parameters.is_empty() { "" } else { "?" };
     let RequestInfo { namespace, name, .. } = info;
-    Ok(format!("/{action}/{namespace}/{name}{slash}{mark}{parameters}"))
+    Ok(format!(
+        "/{action}/{namespace}/{name}{container_segment}{separator}{parameters}"
+    ))
 }
 
 /// Validates the log parameters, because the kubelet rejects invalid numbers without identifying them.
@@ -227,26 +229,28 @@ fn container<'a>(pod: &'a Value, query: &Query) -> Result<&'a str, ApiError> {
     let ephemeral = container_names(pod, "ephemeralContainers");
     let pod = object::meta_text(pod, "name");
 
-    if let Some(given) = query.get("container") {
+    if let Some(requested) = query.get("container") {
         return regular
             .into_iter()
             .chain(init)
             .chain(ephemeral)
-            .find(|name| *name == given)
-            .ok_or_else(|| ApiError::bad_request(format!("container {given} is not valid for pod {pod}")));
+            .find(|name| *name == requested)
+            .ok_or_else(|| {
+                ApiError::bad_request(format!("container {requested} is not valid for pod {pod}"))
+            });
     }
     if let [only] = regular[..] {
         return Ok(only);
     }
 
     let mut why = format!("a container name must be specified for pod {pod}, choose one of: ");
-    for (words, names) in [
+    for (label, names) in [
         ("", regular),
         (" or one of the init containers: ", init),
         (" or one of the ephemeral containers: ", ephemeral),
     ] {
         if !names.is_empty() {
-            why += &format!("{words}[{}]", names.join(" "));
+            why += &format!("{label}[{}]", names.join(" "));
         }
     }
     Err(ApiError::bad_request(why))
@@ -267,14 +271,14 @@ mod tests {
 
     use super::*;
 
-    fn asked(subresource: &str, query: &str, pod: &Value) -> Result<String, String> {
+    fn kubelet_path(subresource: &str, query: &str, pod: &Value) -> Result<String, String> {
         let info = RequestInfo {
             verb: "get",
             kind: by_resource("", "v1", "pods").unwrap(),
             namespace: "d".to_string(),
             name: "web".to_string(),
             subresource: subresource.to_string(),
-            is_by_kubelet: false,
+            is_from_kubelet: false,
         };
         path(&info, pod, &Query::parse(Some(query))).map_err(|error| error.message)
     }
@@ -306,11 +310,12 @@ mod tests {
                 "/containerLogs/d/web/c?follow=true&tailLines=0&sinceTime=2026-01-01T00%3A00%3A00Z",
             ),
         ] {
-            assert_eq!(asked(subresource, query, &pod).as_deref(), Ok(path));
+            assert_eq!(kubelet_path(subresource, query, &pod).as_deref(), Ok(path));
         }
-        let refused = asked("log", "tailLines=-1", &pod).unwrap_err();
-        assert!(refused.contains("tailLines: Invalid value: -1"), "{refused}");
-        assert!(asked("log", "sinceSeconds=5&sinceTime=2026-01-01T00%3A00%3A00Z", &pod).is_err());
+
+        let error = kubelet_path("log", "tailLines=-1", &pod).unwrap_err();
+        assert!(error.contains("tailLines: Invalid value: -1"), "{error}");
+        assert!(kubelet_path("log", "sinceSeconds=5&sinceTime=2026-01-01T00%3A00%3A00Z", &pod).is_err());
     }
 
     #[tokio::test]
@@ -335,16 +340,16 @@ mod tests {
             "ephemeralContainers": [{"name": "debugger-x"}],
         }});
         assert_eq!(
-            asked("log", "", &pod).unwrap_err(),
+            kubelet_path("log", "", &pod).unwrap_err(),
             "a container name must be specified for pod web, choose one of: [a b] or one of the init containers: [i] or one of the \
              ephemeral containers: [debugger-x]"
         );
         assert_eq!(
-            asked("attach", "container=debugger-x", &pod).as_deref(),
+            kubelet_path("attach", "container=debugger-x", &pod).as_deref(),
             Ok("/attach/d/web/debugger-x")
         );
         assert_eq!(
-            asked("exec", "container=..", &pod).unwrap_err(),
+            kubelet_path("exec", "container=..", &pod).unwrap_err(),
             "container .. is not valid for pod web"
         );
     }

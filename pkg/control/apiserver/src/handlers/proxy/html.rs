@@ -205,8 +205,9 @@ mod tests {
         })
     }
 
-    fn rewritten(page: &[u8], chunk_size: usize) -> Vec<u8> {
-        let (mut rewriter, mut output) = (rewriter(), Vec::new());
+    fn rewrite(page: &[u8], chunk_size: usize) -> Vec<u8> {
+        let mut rewriter = rewriter();
+        let mut output = Vec::new();
         for chunk in page.chunks(chunk_size) {
             rewriter.write(chunk, &mut output);
         }
@@ -216,7 +217,7 @@ mod tests {
 
     #[test]
     fn links_get_the_prefix_and_nothing_else_changes() {
-        for expect in [
+        for expected in [
             r#"<a href="/PROXY/rewriteme">test</a>"#,
             "<!DOCTYPE html><A title='>' download HREF = '/PROXY/é' id=/b><img\nsrc=/PROXY/a usemap=/PROXY/b>",
             r#"<a data-href="/a" src="/a" href=""><div href="/a"> href="/a" 1 < 2 <a href="b/c">"#,
@@ -225,11 +226,12 @@ mod tests {
             r#"<textarea><a href="/a"></textarea><form action="/PROXY/unfinished"#,
         ] {
             for chunk_size in [1, 1000] {
-                let page = rewritten(expect.replace("/PROXY", "").as_bytes(), chunk_size);
-                assert_eq!(String::from_utf8(page).unwrap(), expect);
+                let page = rewrite(expected.replace("/PROXY", "").as_bytes(), chunk_size);
+                assert_eq!(String::from_utf8(page).unwrap(), expected);
             }
         }
-        assert_eq!(rewritten(b"<a href='&#x2F;\xe9'>", 1), b"<a href='/PROXY/\xe9'>");
+
+        assert_eq!(rewrite(b"<a href='&#x2F;\xe9'>", 1), b"<a href='/PROXY/\xe9'>");
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub(super) fn forward(
     tunnel::serve(server, client, async move |socket| {
         port_forward::serve(socket, is_websocket, &name, |port| connect(&ports, port)).await;
     })?;
-    Ok(agents::switching(negotiated.headers))
+    Ok(agents::switching_protocols(negotiated.headers))
 }
 
 fn allowed_ports(pod: &Value, node: &Value) -> Vec<u16> {
@@ -90,11 +90,15 @@ mod tests {
 
     use super::*;
 
+    fn node(roles: &str) -> Value {
+        json!({"metadata": {"annotations": {ANNOTATION_ROLES: roles}}})
+    }
+
     #[test]
     fn only_the_ports_of_a_running_ingress_are_forwarded() {
         let pod =
             json!({"spec": {"containers": [{"ports": [{"containerPort": 22}, {"containerPort": 10080}]}]}});
-        let node = |roles: &str| json!({"metadata": {"annotations": {ANNOTATION_ROLES: roles}}});
+
         assert_eq!(allowed_ports(&pod, &node("proxy,ingress")), [10080]);
         assert_eq!(allowed_ports(&pod, &node("proxy")), [0_u16; 0]);
     }

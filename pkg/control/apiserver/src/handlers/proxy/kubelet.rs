@@ -40,7 +40,7 @@ const REASON_MAX: usize = 64 << 10;
 pub(super) enum TlsVerification {
     Verified,
     /// `kubectl logs --insecure-skip-tls-verify-backend`
-    Any,
+    Skipped,
 }
 
 /// The kubelet of a node, or another port of it (`n1:9100`).
@@ -76,14 +76,14 @@ pub(super) fn of_reference(
     }
 }
 
-/// The kubelet of the named node. `instead` is the suggested alternative if the node has none.
+/// The kubelet of the named node. `alternative` is suggested if the node has none.
 pub(super) fn of_name(
     server: &Server,
     name: &str,
-    trust: TlsVerification,
-    instead: &str,
+    verification: TlsVerification,
+    alternative: &str,
 ) -> Result<Upstream, ApiError> {
-    of_node(server, &node(server, name)?, trust, instead)
+    of_node(server, &node(server, name)?, verification, alternative)
 }
 
 pub(super) fn node(server: &Server, name: &str) -> Result<Value, ApiError> {
@@ -96,19 +96,19 @@ pub(super) fn node(server: &Server, name: &str) -> Result<Value, ApiError> {
 fn of_node(
     server: &Server,
     node: &Value,
-    trust: TlsVerification,
-    instead: &str,
+    verification: TlsVerification,
+    alternative: &str,
 ) -> Result<Upstream, ApiError> {
     let name = object::meta_text(node, "name");
     let Some(port) = kubelet_port(node) else {
-        let why = format!("node {name} has no kubelet, which this request requires: {instead}");
+        let why = format!("node {name} has no kubelet, which this request requires: {alternative}");
         return Err(ApiError::new(Reason::MethodNotAllowed, why));
     };
 
     Ok(Upstream {
         description: format!("the kubelet of node {name}"),
         addresses: addresses(node, port)?,
-        tls: Some(tls(server, node, trust)?),
+        tls: Some(tls(server, node, verification)?),
     })
 }
 
@@ -189,10 +189,10 @@ pub(super) fn tls_for_servers(server: &Server) -> Result<Arc<ClientConfig>, ApiE
     tls(server, &Value::Null, TlsVerification::Verified)
 }
 
-fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<ClientConfig>, ApiError> {
+fn tls(server: &Server, node: &Value, verification: TlsVerification) -> Result<Arc<ClientConfig>, ApiError> {
     let identity = Some(client_identity(server)?);
-    let config = match trust {
-        TlsVerification::Any => client_config(Unverified::default(), identity),
+    let config = match verification {
+        TlsVerification::Skipped => client_config(Unverified::default(), identity),
         TlsVerification::Verified => client_config(KubeletVerifier::new(server, node)?, identity),
     };
     Ok(Arc::new(config))
@@ -308,22 +308,25 @@ mod tests {
 
     use super::*;
 
+    fn node(version: &str, port: i64) -> Value {
+        json!({"status": {
+            "nodeInfo": {"kubeletVersion": version}, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
+            "addresses": [
+                {"type": "ExternalIP", "address": "192.0.2.1"}, {"type": "Hostname", "address": "n1"},
+                {"type": "InternalIP", "address": "172.30.0.11"}, {"type": "InternalIP", "address": "fd00::11"},
+            ],
+        }})
+    }
+
     #[test]
     fn a_node_says_where_its_kubelet_listens() {
-        let node = |version: &str, port: i64| {
-            json!({"status": {
-                "nodeInfo": {"kubeletVersion": version}, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
-                "addresses": [
-                    {"type": "ExternalIP", "address": "192.0.2.1"}, {"type": "Hostname", "address": "n1"},
-                    {"type": "InternalIP", "address": "172.30.0.11"}, {"type": "InternalIP", "address": "fd00::11"},
-                ],
-            }})
-        };
         assert_eq!(kubelet_port(&node("v1.34.3", 10251)), Some(10251));
         assert_eq!(kubelet_port(&node("v1.34.3", 0)), Some(10250));
+
         // The lab's runtime speaks the kubelet's protocol.
         assert_eq!(kubelet_port(&node("v1.33.0+svcnet", 10250)), Some(10250));
         assert_eq!(kubelet_port(&node("v1.33.0+svcnet", 0)), None);
+
         let found = addresses(&node("", 0), 10250).unwrap();
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(

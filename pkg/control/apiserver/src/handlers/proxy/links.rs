@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn only_absolute_urls_of_the_backend_are_rewritten() {
-        for (url, expect) in [
+        for (url, expected) in [
             ("/", Some("/p/proxy/")),
             ("/a/?b=http://c#d", Some("/p/proxy/a/?b=http://c#d")),
             ("/p/proxy/a", Some("/p/proxy/a")),
@@ -256,7 +256,7 @@ mod tests {
             ("mailto:a@example.com", None),
             ("", None),
         ] {
-            assert_eq!(links().rewrite(url).as_deref(), expect, "{url}");
+            assert_eq!(links().rewrite(url).as_deref(), expected, "{url}");
         }
     }
 

@@ -38,7 +38,7 @@ use self::target::Reference;
 pub(super) use self::tunnel::Client;
 use self::upstream::Upstream;
 use crate::http::RequestInfo;
-use crate::http::request_info::proxied;
+use crate::http::request_info::split_proxy_path;
 use crate::http::response::response_info;
 use crate::object;
 use crate::outbound::endpoints;
@@ -74,7 +74,7 @@ pub(super) async fn forward(
     request: Request<Body>,
 ) -> Result<Response, ApiError> {
     let uri = request.uri().clone();
-    let Some((prefix, rest)) = proxied(uri.path()) else {
+    let Some((prefix, rest)) = split_proxy_path(uri.path()) else {
         return Err(ApiError::bad_request(
             "the path does not specify a pod or Service to proxy to",
         ));

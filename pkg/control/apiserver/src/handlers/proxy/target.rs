@@ -150,25 +150,34 @@ mod tests {
             }
         );
         assert_eq!(reference("http:web:").port, "");
-        for wrong in ["", ":80", "ftp:web:21", "a:b:c:d", "https::443"] {
-            assert_eq!(Reference::parse(wrong), None, "{wrong}");
+
+        for invalid in ["", ":80", "ftp:web:21", "a:b:c:d", "https::443"] {
+            assert_eq!(Reference::parse(invalid), None, "{invalid}");
         }
+    }
+
+    fn pod_target(name: &str, ip: &str) -> Result<String, String> {
+        let found = of_pod(&reference(name), &pod(ip)).map_err(|error| error.message)?;
+        Ok(found[0].to_string())
     }
 
     #[test]
     fn pods_are_reached_at_their_own_address() {
-        let at = |name: &str, ip: &str| {
-            let found = of_pod(&reference(name), &pod(ip)).map_err(|error| error.message)?;
-            Ok::<String, String>(found[0].to_string())
-        };
-        assert_eq!(at("a", "10.244.1.2"), Ok("10.244.1.2:8080".to_string()));
-        assert_eq!(at("a:http", "10.244.1.2"), Ok("10.244.1.2:8080".to_string()));
-        assert_eq!(at("a:81", "fd00::2"), Ok("[fd00::2]:81".to_string()));
+        assert_eq!(pod_target("a", "10.244.1.2"), Ok("10.244.1.2:8080".to_string()));
         assert_eq!(
-            at("a:x", "10.244.1.2"),
+            pod_target("a:http", "10.244.1.2"),
+            Ok("10.244.1.2:8080".to_string())
+        );
+        assert_eq!(pod_target("a:81", "fd00::2"), Ok("[fd00::2]:81".to_string()));
+        assert_eq!(
+            pod_target("a:x", "10.244.1.2"),
             Err("pod \"a\" has no port \"x\"".to_string())
         );
-        assert_eq!(at("a", ""), Err("pod \"a\" has no address yet".to_string()));
+        assert_eq!(
+            pod_target("a", ""),
+            Err("pod \"a\" has no address yet".to_string())
+        );
+
         for ip in [
             "127.0.0.1",
             "169.254.169.254",
@@ -178,14 +187,29 @@ mod tests {
             "0.0.0.0",
             "224.0.0.1",
         ] {
-            assert_eq!(at("a", ip), Err("address not allowed".to_string()), "{ip}");
+            assert_eq!(
+                pod_target("a", ip),
+                Err("address not allowed".to_string()),
+                "{ip}"
+            );
+        }
+    }
+
+    fn endpoint(ip: &str, pod: &str, ready: bool) -> Value {
+        json!({"addresses": [ip], "conditions": {"ready": ready}, "targetRef": {"kind": "Pod", "name": pod}})
+    }
+
+    fn find_pod(name: &str) -> Option<Value> {
+        match name {
+            "a" => Some(pod("10.244.1.2")),
+            "b" => Some(pod("10.244.1.3")),
+            _ => None,
         }
     }
 
     #[test]
     fn services_are_reached_at_addresses_of_their_pods() {
         let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]}});
-        let endpoint = |ip: &str, pod: &str, ready: bool| json!({"addresses": [ip], "conditions": {"ready": ready}, "targetRef": {"kind": "Pod", "name": pod}});
         let slice = json!({
             "ports": [{"name": "http", "port": 8080}, {"name": "admin", "port": 8081}],
             "endpoints": [
@@ -197,25 +221,21 @@ mod tests {
                 {"addresses": ["192.0.2.2"]},
             ],
         });
-        let pods = |name: &str| match name {
-            "a" => Some(pod("10.244.1.2")),
-            "b" => Some(pod("10.244.1.3")),
-            _ => None,
-        };
-        let at = |name: &str| {
+        let targets = |name: &str| {
             let slices = std::iter::once(slice.clone());
             let found =
-                of_service(&reference(name), &service, slices, pods).map_err(|error| error.message)?;
+                of_service(&reference(name), &service, slices, find_pod).map_err(|error| error.message)?;
             Ok::<Vec<String>, String>(found.iter().map(ToString::to_string).collect())
         };
-        assert_eq!(at("web:80"), Ok(vec!["10.244.1.2:8080".to_string()]));
-        assert_eq!(at("web:admin"), Ok(vec!["10.244.1.2:8081".to_string()]));
+
+        assert_eq!(targets("web:80"), Ok(vec!["10.244.1.2:8080".to_string()]));
+        assert_eq!(targets("web:admin"), Ok(vec!["10.244.1.2:8081".to_string()]));
         assert_eq!(
-            at("web"),
+            targets("web"),
             Err("no endpoints available for service \"web\"".to_string())
         );
         assert_eq!(
-            at("web:82"),
+            targets("web:82"),
             Err("no service port 82 found for service \"web\"".to_string())
         );
     }

@@ -74,19 +74,19 @@ impl Translation {
                     .await
                     .map_err(|error| error.to_status().to_string());
                 tunnel::serve(server, client, async move |socket| {
-                    let _counted = TunnelGauge::new();
+                    let _gauge = TunnelGauge::new();
                     translate::command(socket, kubelet, channels).await;
                 })?;
             }
             Session::PortForward => {
                 let kubelet = connect(&upstream, &path, PORT_FORWARD_SPDY).await?;
                 tunnel::serve(server, client, async move |socket| {
-                    let _counted = TunnelGauge::new();
+                    let _gauge = TunnelGauge::new();
                     translate::port_forward(socket, kubelet).await;
                 })?;
             }
         }
-        Ok(agents::switching(self.headers))
+        Ok(agents::switching_protocols(self.headers))
     }
 }
 

@@ -46,8 +46,8 @@ impl Drop for TunnelGauge {
 pub(super) fn open(server: &Arc<Server>, client: Client, upstream: OnUpgrade) -> Result<(), ApiError> {
     serve(server, client, async move |downstream| {
         if let Ok(upstream) = upstream.await {
-            let _counted = TunnelGauge::new();
-            exchange(downstream, TokioIo::new(upstream)).await;
+            let _gauge = TunnelGauge::new();
+            relay(downstream, TokioIo::new(upstream)).await;
         }
     })
 }
@@ -85,7 +85,7 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
 }
 
 /// Copies in both directions until either is closed. Data received by then is delivered.
-pub(super) async fn exchange(downstream: impl AsyncRead + AsyncWrite, upstream: impl AsyncRead + AsyncWrite) {
+pub(super) async fn relay(downstream: impl AsyncRead + AsyncWrite, upstream: impl AsyncRead + AsyncWrite) {
     let (downstream_reader, mut downstream_writer) = tokio::io::split(downstream);
     let (upstream_reader, mut upstream_writer) = tokio::io::split(upstream);
     tokio::select! {
@@ -111,20 +111,23 @@ mod tests {
     #[tokio::test]
     async fn the_last_bytes_of_either_side_arrive() {
         for client_closes in [false, true] {
-            let ((client, downstream), (upstream, kubelet)) = (duplex(16), duplex(16));
-            let tunnel = tokio::spawn(exchange(downstream, upstream));
-            let (mut from, mut to) = if client_closes {
+            let (client, downstream) = duplex(16);
+            let (upstream, kubelet) = duplex(16);
+            let tunnel = tokio::spawn(relay(downstream, upstream));
+            let (mut sender, mut receiver) = if client_closes {
                 (client, kubelet)
             } else {
                 (kubelet, client)
             };
-            let sent = async {
-                from.write_all(&[7; 1000]).await.unwrap();
-                from.shutdown().await.unwrap();
+
+            let send = async {
+                sender.write_all(&[7; 1000]).await.unwrap();
+                sender.shutdown().await.unwrap();
             };
-            let mut got = Vec::new();
-            let (_, read) = tokio::join!(sent, to.read_to_end(&mut got));
-            assert_eq!((read.unwrap(), got), (1000, vec![7; 1000]));
+            let mut received = Vec::new();
+            let (_, read) = tokio::join!(send, receiver.read_to_end(&mut received));
+
+            assert_eq!((read.unwrap(), received), (1000, vec![7; 1000]));
             tunnel.await.unwrap();
         }
     }

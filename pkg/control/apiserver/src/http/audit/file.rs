@@ -93,12 +93,12 @@ impl LogFile {
             }
         }
 
-        let gone = if self.config.backups_max == 0 {
+        let result = if self.config.backups_max == 0 {
             fs::remove_file(path)
         } else {
             fs::rename(path, backup(path, 1))
         };
-        match gone {
+        match result {
             // An external tool may have rotated it already.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -147,6 +147,7 @@ mod tests {
         for number in 0..10 {
             log.append(&format!("line {number} of ten\n"));
         }
+
         assert_eq!(
             read(dir.path(), "audit.log").unwrap(),
             "line 8 of ten\nline 9 of ten\n"
@@ -166,10 +167,12 @@ mod tests {
     fn a_restart_appends_to_the_same_file() {
         let dir = tempfile::tempdir().unwrap();
         log(dir.path(), 0).append("one\n");
-        let mut again = log(dir.path(), 0);
-        again.append("two\n");
+
+        let mut reopened = log(dir.path(), 0);
+        reopened.append("two\n");
         assert_eq!(read(dir.path(), "audit.log").unwrap(), "one\ntwo\n");
-        again.append(&"x".repeat(40));
+
+        reopened.append(&"x".repeat(40));
         assert_eq!(read(dir.path(), "audit.log").unwrap().len(), 40);
         assert_eq!(read(dir.path(), "audit.log.1"), None);
     }
@@ -179,10 +182,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log(dir.path(), 1);
         fs::remove_dir_all(dir.path().join("deep")).unwrap();
+
         log.append(&"x\n".repeat(20));
         assert_eq!(log.lost, 0, "the open file still accepts writes");
+
         log.append("two\nlines\n");
         assert_eq!(log.lost, 2);
+
         fs::create_dir(dir.path().join("deep")).unwrap();
         log.append("there\n");
         assert_eq!(log.lost, 0);

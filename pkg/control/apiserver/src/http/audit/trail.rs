@@ -61,7 +61,7 @@ struct Record {
     from: Option<SocketAddr>,
     agent: Option<String>,
     started: Timestamp,
-    writes: bool,
+    is_write: bool,
     details: Mutex<AuditDetails>,
     recorded: AtomicBool,
 }
@@ -97,7 +97,7 @@ impl AuditTrail {
                 from,
                 agent: agent.map(str::to_string),
                 started: Timestamp::now(),
-                writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
+                is_write: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
                 details: Mutex::new(AuditDetails {
                     verb: request.method().as_str().to_lowercase(),
                     ..AuditDetails::default()
@@ -173,7 +173,7 @@ impl Record {
         }
 
         let details = self.details.lock();
-        let is_mutating = self.writes || details.has_side_effects;
+        let is_mutating = self.is_write || details.has_side_effects;
         is_mutating && (code >= 400 || details.level == AuditLevel::Default)
     }
 

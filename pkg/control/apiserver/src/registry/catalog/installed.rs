@@ -44,7 +44,7 @@ impl Installed {
         interner: &mut Interner,
     ) -> Self {
         let serving = match before {
-            Some(before) if serves_alike(&before.definition, &definition) => before.serving.clone(),
+            Some(before) if has_same_serving_state(&before.definition, &definition) => before.serving.clone(),
             _ => {
                 let kinds = if definition.is_established {
                     definition
@@ -115,7 +115,7 @@ impl Installed {
     }
 
     /// Whether both revisions serve objects in the same way.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn serves_same_as(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.serving, &other.serving)
     }
 
@@ -129,7 +129,7 @@ impl Installed {
     }
 }
 
-fn serves_alike(before: &Definition, after: &Definition) -> bool {
+fn has_same_serving_state(before: &Definition, after: &Definition) -> bool {
     // A deletion increments the generation without changing the spec.
     let was_just_deleted = after.is_terminating && !before.is_terminating;
     let expected_generation = if was_just_deleted {

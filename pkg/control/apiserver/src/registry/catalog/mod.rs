@@ -272,7 +272,7 @@ impl State {
             before.as_deref(),
             &mut self.interner,
         ));
-        if before.is_none_or(|before| !before.is_like(&installed)) {
+        if before.is_none_or(|before| !before.serves_same_as(&installed)) {
             self.revision += 1;
         }
 

@@ -71,7 +71,7 @@ async fn apply_stored(
     else {
         let request = WriteRequest::internal("patch", kind, &key.namespace, &key.name);
         return registry
-            .modify(request, |old| Ok(changed(old.clone(), operation)))
+            .modify(request, |old| Ok(apply_to_metadata(old.clone(), operation)))
             .await
             .map(drop);
     };
@@ -122,7 +122,7 @@ async fn apply_aggregated(
 
     // A merge patch replaces whole lists, so it must apply to the revision that they were read from.
     let current = kind.backend.request(registry, Method::GET, &path, None).await?;
-    let new = changed(json!({"metadata": current["metadata"]}), operation);
+    let new = apply_to_metadata(json!({"metadata": current["metadata"]}), operation);
     let mut patch = json!({});
     for field in ["resourceVersion", "ownerReferences", "finalizers"] {
         patch["metadata"][field] = new["metadata"][field].clone();
@@ -135,7 +135,7 @@ async fn apply_aggregated(
 }
 
 /// The object without the references or the finalizer that an operation removes.
-fn changed(mut object: Value, operation: &Operation) -> Value {
+fn apply_to_metadata(mut object: Value, operation: &Operation) -> Value {
     let metadata = object::metadata(&mut object);
     match operation {
         Operation::RemoveOwners(uids) => {

@@ -52,7 +52,7 @@ struct SortKey<'a> {
 }
 
 impl Id {
-    fn order(&self) -> SortKey<'_> {
+    fn sort_key(&self) -> SortKey<'_> {
         let (group, plural) = match &self.resource {
             Resource::Stored(kind) => (kind.group, kind.plural),
             Resource::Aggregated(kind) => (kind.group.as_str(), kind.plural.as_str()),
@@ -68,7 +68,7 @@ impl Id {
 
 impl PartialEq for Id {
     fn eq(&self, other: &Self) -> bool {
-        self.order() == other.order()
+        self.sort_key() == other.sort_key()
     }
 }
 
@@ -82,7 +82,7 @@ impl PartialOrd for Id {
 
 impl Ord for Id {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.order().cmp(&other.order())
+        self.sort_key().cmp(&other.sort_key())
     }
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Index {
     dependents: BTreeMap<Arc<str>, Dependents>,
     owners_by_dependent: BTreeMap<Id, Owners>,
     /// Owners held by a finalizer of the garbage collector, by uid.
-    held: BTreeMap<String, Held>,
+    finalizing: BTreeMap<String, FinalizingOwner>,
 }
 
 /// The dependents of one owner. Many owners have only one, for which a `BTreeSet` would allocate a node of
@@ -139,7 +139,7 @@ impl Owners {
 }
 
 #[derive(Debug)]
-struct Held {
+struct FinalizingOwner {
     id: Id,
     is_orphaning: bool,
     /// For an object in foreground deletion: the uids of the owners that it blocks in turn.
@@ -160,9 +160,10 @@ impl Index {
             .cloned()
             .collect();
         for id in before {
-            self.forget(&id);
+            self.remove_dependent(&id);
         }
-        self.held.retain(|_, held| !is_replaced(&held.id.resource));
+        self.finalizing
+            .retain(|_, owner| !is_replaced(&owner.id.resource));
 
         for (resource, meta) in all.filter(|(_, meta)| meta.is_relevant()) {
             let key = SharedKey::of(&meta.key);
@@ -174,38 +175,42 @@ impl Index {
     pub(super) fn change(&mut self, resource: Resource, meta: &Meta, is_deleted: bool) -> Vec<Id> {
         let key = SharedKey::of(&meta.key);
         let dependent = Id { resource, key };
-        let mut touched: Vec<Id> = Vec::new();
+        let mut affected: Vec<Id> = Vec::new();
 
         // Owners may have waited for this object.
         if let Some(owners) = self.owners_by_dependent.get(&dependent) {
             for uid in owners.uids() {
-                if let Some(held) = self.held.get(&**uid) {
-                    touched.push(held.id.clone());
+                if let Some(owner) = self.finalizing.get(&**uid) {
+                    affected.push(owner.id.clone());
                 }
             }
         }
-        self.forget(&dependent);
+        self.remove_dependent(&dependent);
 
-        let has_same_finalizers = self.held.remove(&meta.uid).is_some_and(|held| {
-            held.is_orphaning == meta.is_held_by(ORPHAN)
-                && held.blocks.is_some() == meta.is_held_by(FOREGROUND)
+        let has_same_finalizers = self.finalizing.remove(&meta.uid).is_some_and(|owner| {
+            owner.is_orphaning == meta.is_finalizing(ORPHAN)
+                && owner.blocks.is_some() == meta.is_finalizing(FOREGROUND)
         });
-        if is_deleted || (meta.is_held() && !has_same_finalizers) {
-            touched.extend(self.dependents(&meta.uid).cloned());
+        if is_deleted || (meta.has_gc_finalizer() && !has_same_finalizers) {
+            affected.extend(self.dependents(&meta.uid).cloned());
         }
 
         if !is_deleted && meta.is_relevant() {
             self.put(dependent.clone(), meta);
-            touched.push(dependent);
+            affected.push(dependent);
         }
 
-        touched
+        affected
     }
 
     /// All objects that may need an action.
     pub(super) fn ids(&self) -> Vec<Id> {
-        let held = self.held.values().map(|held| &held.id);
-        self.owners_by_dependent.keys().chain(held).cloned().collect()
+        let finalizing = self.finalizing.values().map(|owner| &owner.id);
+        self.owners_by_dependent
+            .keys()
+            .chain(finalizing)
+            .cloned()
+            .collect()
     }
 
     pub(super) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Id> {
@@ -214,7 +219,7 @@ impl Index {
 
     /// Whether an object is being deleted with the policy `Orphan`.
     pub(super) fn is_orphaning(&self, uid: &str) -> bool {
-        self.held.get(uid).is_some_and(|held| held.is_orphaning)
+        self.finalizing.get(uid).is_some_and(|owner| owner.is_orphaning)
     }
 
     /// The uids of the objects whose foreground deletion waits for this one, directly or through others.
@@ -236,21 +241,21 @@ impl Index {
 
     /// The owners that an object blocks, if it is in foreground deletion.
     fn blocked_by(&self, uid: &str) -> Option<&[String]> {
-        self.held.get(uid)?.blocks.as_deref()
+        self.finalizing.get(uid)?.blocks.as_deref()
     }
 
     fn put(&mut self, dependent: Id, meta: &Meta) {
-        if meta.is_held() {
-            let blocks = if meta.is_held_by(FOREGROUND) {
+        if meta.has_gc_finalizer() {
+            let blocks = if meta.is_finalizing(FOREGROUND) {
                 Some(meta.blocked_owners().map(str::to_string).collect())
             } else {
                 None
             };
-            self.held.insert(
+            self.finalizing.insert(
                 meta.uid.clone(),
-                Held {
+                FinalizingOwner {
                     id: dependent.clone(),
-                    is_orphaning: meta.is_held_by(ORPHAN),
+                    is_orphaning: meta.is_finalizing(ORPHAN),
                     blocks,
                 },
             );
@@ -283,7 +288,7 @@ impl Index {
         shared
     }
 
-    fn forget(&mut self, dependent: &Id) {
+    fn remove_dependent(&mut self, dependent: &Id) {
         let Some(owners) = self.owners_by_dependent.remove(dependent) else {
             return;
         };
@@ -314,9 +319,12 @@ mod tests {
         Resource::Stored(svcnet_api::registry::by_resource("", "v1", "configmaps").unwrap())
     }
 
+    fn owner_reference(uid: &str) -> Value {
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": uid, "uid": uid})
+    }
+
     fn map(name: &str, owners: &[&str]) -> Value {
-        let owner = |uid: &&str| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": uid, "uid": uid});
-        let owners: Vec<Value> = owners.iter().map(owner).collect();
+        let owners: Vec<Value> = owners.iter().map(|uid| owner_reference(uid)).collect();
         json!({"metadata": {"name": name, "namespace": "default", "uid": name, "ownerReferences": owners}})
     }
 
@@ -338,9 +346,11 @@ mod tests {
             names(&index.change(maps(), &meta(&map("a", &[])), true)),
             ["b", "c"]
         );
-        // It no longer names this owner.
+
+        // It no longer refers to this owner.
         index.change(maps(), &meta(&map("c", &["b"])), false);
         assert_eq!(names(&index.change(maps(), &meta(&map("a", &[])), true)), ["b"]);
+
         index.change(maps(), &meta(&map("b", &["a"])), true);
         index.change(maps(), &meta(&map("c", &[])), false);
         assert!(
@@ -356,6 +366,7 @@ mod tests {
         owner["metadata"]["finalizers"] = json!([FOREGROUND]);
         owner["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         index.change(maps(), &meta(&map("b", &["a"])), false);
+
         assert_eq!(names(&index.change(maps(), &meta(&owner), false)), ["b", "a"]);
         assert_eq!(
             names(&index.change(maps(), &meta(&map("b", &["a"])), true)),
@@ -367,6 +378,7 @@ mod tests {
     fn a_new_list_replaces_the_old_one() {
         let mut index = Index::default();
         index.change(maps(), &meta(&map("b", &["a"])), false);
+
         let meta = Meta::parse(map("c", &["a"]).to_string().as_bytes()).unwrap();
         index.replace(|_| true, [(maps(), meta)].into_iter());
         assert_eq!(names(&index.dependents("a").cloned().collect::<Vec<_>>()), ["c"]);

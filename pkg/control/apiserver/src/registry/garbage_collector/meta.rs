@@ -73,13 +73,13 @@ impl Meta {
     }
 
     /// Whether the object is being deleted and has this finalizer.
-    pub(super) fn is_held_by(&self, finalizer: &str) -> bool {
+    pub(super) fn is_finalizing(&self, finalizer: &str) -> bool {
         self.terminating && self.finalizers.iter().any(|f| f == finalizer)
     }
 
-    /// Whether a finalizer of the garbage collector holds the object.
-    pub(super) fn is_held(&self) -> bool {
-        self.is_held_by(FOREGROUND) || self.is_held_by(ORPHAN)
+    /// Whether the object is being deleted and has a finalizer of the garbage collector.
+    pub(super) fn has_gc_finalizer(&self) -> bool {
+        self.is_finalizing(FOREGROUND) || self.is_finalizing(ORPHAN)
     }
 
     /// The uids of the owners whose foreground deletion waits for this object.
@@ -92,6 +92,6 @@ impl Meta {
 
     /// Whether the object is relevant to garbage collection.
     pub(super) fn is_relevant(&self) -> bool {
-        !self.owners.is_empty() || self.is_held()
+        !self.owners.is_empty() || self.has_gc_finalizer()
     }
 }

@@ -78,10 +78,10 @@ impl Source {
 /// Runs the garbage collector until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let (sender, mut updates) = mpsc::channel(QUEUE_MAX);
-    let mut followers = tokio::task::JoinSet::new();
+    let mut watchers = tokio::task::JoinSet::new();
     let shared = registry.shared_collections.iter().copied().map(Source::Shared);
     for source in stored_kinds().map(Source::BuiltIn).chain(shared) {
-        followers.spawn(follow(registry.clone(), source, sender.clone()));
+        watchers.spawn(follow(registry.clone(), source, sender.clone()));
     }
     drop(sender);
 
@@ -92,7 +92,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         registry,
         index: Index::default(),
         queue: Queue::default(),
-        unlisted: followers.len(),
+        unlisted: watchers.len(),
         active: FuturesUnordered::new(),
         waiting: HashMap::new(),
     };
@@ -119,7 +119,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         tokio::select! {
             biased;
             // An operation may hold the lock of its object, so all of them are polled between checks.
-            Some(done) = collector.active.next() => collector.complete(done),
+            Some(completion) = collector.active.next() => collector.complete(completion),
             () = tokio::task::consume_budget(), if has_work => {}
             update = updates.recv() => match update {
                 Some(update) => collector.update(update),
@@ -166,13 +166,13 @@ struct Collector {
     /// Number of collections that are not listed yet. Nothing is checked before, because the index would lack
     /// dependents.
     unlisted: usize,
-    active: FuturesUnordered<BoxFuture<'static, Done>>,
+    active: FuturesUnordered<BoxFuture<'static, Completion>>,
     /// For each resource with an operation in flight, the objects that wait for it.
     waiting: HashMap<String, Queue>,
 }
 
 /// The result of an operation.
-struct Done {
+struct Completion {
     /// The key in [`Collector::waiting`].
     resource: String,
     id: Id,
@@ -182,7 +182,7 @@ struct Done {
 impl Collector {
     fn update(&mut self, update: Update) {
         let registry = &self.registry;
-        let touched = match update {
+        let affected = match update {
             Update::All(source, entries) => {
                 let collection = source.collection(registry);
                 let objects = entries.iter().filter_map(|(path, entry)| {
@@ -211,11 +211,11 @@ impl Collector {
             }
         };
 
-        self.enqueue(touched);
+        self.enqueue(affected);
     }
 
     fn update_aggregated(&mut self, change: Change) {
-        let touched = match change {
+        let affected = match change {
             Change::Listed(kind) => {
                 let name = kind.resource();
                 let objects = self.registry.aggregated.all(&kind).into_iter();
@@ -233,7 +233,7 @@ impl Collector {
             Change::Loaded => self.index.ids(),
         };
 
-        self.enqueue(touched);
+        self.enqueue(affected);
     }
 
     fn enqueue(&mut self, ids: Vec<Id>) {
@@ -249,7 +249,7 @@ impl Collector {
     /// Starts the operation that an object needs, or queues the object behind the operation in flight.
     fn check(&mut self, id: Id) {
         let Some(plan) = plan::plan(&self.registry, &self.index, &id) else {
-            return self.report(&id, Ok(()));
+            return self.record_result(&id, Ok(()));
         };
 
         // The backend of an owner must not delay the resource of its dependents.
@@ -266,18 +266,18 @@ impl Collector {
         let registry = self.registry.clone();
         self.active.push(Box::pin(async move {
             let result = apply::apply(&registry, &id, &plan).await;
-            Done { resource, id, result }
+            Completion { resource, id, result }
         }));
     }
 
     /// Records the result of an operation, and starts the next one of its resource.
-    fn complete(&mut self, done: Done) {
-        self.report(&done.id, done.result);
+    fn complete(&mut self, completion: Completion) {
+        self.record_result(&completion.id, completion.result);
 
-        let mut waiting = self.waiting.remove(&done.resource).unwrap_or_default();
+        let mut waiting = self.waiting.remove(&completion.resource).unwrap_or_default();
         while let Some(id) = waiting.pop(Instant::now()) {
             self.check(id);
-            if let Some(empty) = self.waiting.get_mut(&done.resource) {
+            if let Some(empty) = self.waiting.get_mut(&completion.resource) {
                 *empty = waiting;
                 return;
             }
@@ -285,7 +285,7 @@ impl Collector {
     }
 
     /// Schedules a retry after a failure.
-    fn report(&mut self, id: &Id, result: Result<(), ApiError>) {
+    fn record_result(&mut self, id: &Id, result: Result<(), ApiError>) {
         let kind = id.resource.kind();
         let ObjectKey { namespace, name } = &*id.key;
         match result {

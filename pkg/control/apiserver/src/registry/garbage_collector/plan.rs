@@ -61,13 +61,13 @@ pub(super) fn plan(registry: &Registry, index: &Index, id: &Id) -> Option<Plan> 
 
     let operation = if !orphaning.is_empty() {
         Operation::RemoveOwners(orphaning)
-    } else if meta.is_held_by(ORPHAN) {
+    } else if meta.is_finalizing(ORPHAN) {
         // A dependent that is found only after the owner's removal would be deleted.
         if registry.aggregated.is_loading() || has_dependents(registry, index, &meta.uid) {
             return None;
         }
         Operation::RemoveFinalizer(ORPHAN)
-    } else if meta.is_held_by(FOREGROUND) {
+    } else if meta.is_finalizing(FOREGROUND) {
         if is_blocked(registry, index, &meta.uid) {
             return None;
         }
@@ -174,7 +174,7 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
         if let Some(found) = read(registry, &id)
             && found.uid == reference.uid
         {
-            return if found.is_held_by(FOREGROUND) {
+            return if found.is_finalizing(FOREGROUND) {
                 Owner::Terminating
             } else {
                 Owner::Present

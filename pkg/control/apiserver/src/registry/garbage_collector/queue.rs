@@ -83,7 +83,9 @@ mod tests {
             resource: Resource::Stored(by_kind("v1", "ConfigMap").unwrap()),
             key: svcnet_runtime::SharedKey::of(&ObjectKey::new("default", "a")),
         };
-        let (mut queue, now) = (Queue::default(), Instant::now());
+        let mut queue = Queue::default();
+        let now = Instant::now();
+
         queue.push(id.clone());
         queue.push(id.clone());
         assert_eq!([queue.pop(now), queue.pop(now)], [Some(id.clone()), None]);

@@ -59,12 +59,12 @@ pub(super) struct Configuration {
     /// The writes that these policies have denied. A change clears them, so that a corrected policy is not
     /// reported.
     pub(super) denials: Denials,
-    unreadable: Vec<Unreadable>,
+    unreadable: Vec<LoadFailure>,
 }
 
 /// An object that cannot be decoded, or a resource that cannot be listed.
 #[derive(Debug, PartialEq, Eq)]
-struct Unreadable {
+struct LoadFailure {
     resource: &'static str,
     message: String,
 }
@@ -84,7 +84,7 @@ pub(super) struct Hook {
 struct State {
     /// `None` before the first lookup.
     watchers: Option<Vec<Watcher>>,
-    parsed: HashMap<CacheKey, Parsed>,
+    parsed: HashMap<CacheKey, ParsedObject>,
     current: Arc<Configuration>,
 }
 
@@ -97,7 +97,7 @@ struct CacheKey {
 }
 
 #[derive(Debug)]
-enum Parsed {
+enum ParsedObject {
     Hooks(Vec<Arc<Hook>>),
     Policy(Arc<Policy>),
     Binding(Arc<Binding>),
@@ -105,7 +105,7 @@ enum Parsed {
 
 /// The policies of one kind, and their bindings by the name of the policy.
 #[derive(Default)]
-struct Unbound {
+struct PoliciesAndBindings {
     policies: Vec<Arc<Policy>>,
     bindings: HashMap<String, Vec<Arc<Binding>>>,
 }
@@ -163,20 +163,20 @@ impl Interceptors {
         // A change between this and the lists causes another reload.
         state.watchers = self.watch();
 
-        let mut known = std::mem::take(&mut state.parsed);
+        let mut cache = std::mem::take(&mut state.parsed);
         let mut configuration = Configuration::default();
-        let mut validating = Unbound::default();
-        let mut mutating = Unbound::default();
+        let mut validating = PoliciesAndBindings::default();
+        let mut mutating = PoliciesAndBindings::default();
         for resource in RESOURCES {
             let entries = self.list(resource).unwrap_or_else(|why| {
                 let message = format!("cannot list {resource}: {why}");
-                configuration.unreadable.push(Unreadable { resource, message });
+                configuration.unreadable.push(LoadFailure { resource, message });
                 // No change may follow, so the next lookup tries again.
                 state.watchers = None;
                 Vec::new()
             });
 
-            let unbound = match resource {
+            let collected = match resource {
                 MUTATING_POLICIES | MUTATING_BINDINGS => &mut mutating,
                 _ => &mut validating,
             };
@@ -187,7 +187,7 @@ impl Interceptors {
                     path,
                     revision: entry.revision,
                 };
-                let parsed = match known.remove(&key) {
+                let parsed = match cache.remove(&key) {
                     Some(cached) => Ok(cached),
                     None => parse(resource, &entry.value),
                 };
@@ -198,18 +198,18 @@ impl Interceptors {
                         let message = format!(
                             "cannot decode {resource} {name:?}: {why}; delete it, or restore a snapshot"
                         );
-                        configuration.unreadable.push(Unreadable { resource, message });
+                        configuration.unreadable.push(LoadFailure { resource, message });
                         continue;
                     }
                 };
 
                 match &parsed {
-                    Parsed::Hooks(hooks) if resource == MUTATING => {
+                    ParsedObject::Hooks(hooks) if resource == MUTATING => {
                         configuration.mutating.extend_from_slice(hooks)
                     }
-                    Parsed::Hooks(hooks) => configuration.validating.extend_from_slice(hooks),
-                    Parsed::Policy(policy) => unbound.policies.push(policy.clone()),
-                    Parsed::Binding(binding) => unbound
+                    ParsedObject::Hooks(hooks) => configuration.validating.extend_from_slice(hooks),
+                    ParsedObject::Policy(policy) => collected.policies.push(policy.clone()),
+                    ParsedObject::Binding(binding) => collected
                         .bindings
                         .entry(binding.policy.clone())
                         .or_default()
@@ -236,7 +236,7 @@ impl Interceptors {
     }
 }
 
-impl Unbound {
+impl PoliciesAndBindings {
     fn bind(mut self) -> Vec<BoundPolicy> {
         self.policies
             .into_iter()
@@ -288,7 +288,7 @@ fn is_unchanged(watcher: &mut Watcher) -> bool {
     watcher.pending().is_ok_and(|pending| pending.events.is_empty())
 }
 
-fn log_changes(before: &[Unreadable], after: &[Unreadable]) {
+fn log_changes(before: &[LoadFailure], after: &[LoadFailure]) {
     for new in after.iter().filter(|unreadable| !before.contains(unreadable)) {
         tracing::error!(
             reason = new.message,
@@ -301,7 +301,7 @@ fn log_changes(before: &[Unreadable], after: &[Unreadable]) {
     }
 }
 
-fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<Parsed> {
+fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<ParsedObject> {
     let kind = by_resource(GROUP, "v1", resource).context("unknown resource")?;
     let object: Value = serde_json::from_slice(stored)?;
     if object["kind"] != kind.kind {
@@ -314,9 +314,9 @@ fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<Parsed> {
     }
 
     Ok(match resource {
-        POLICIES | MUTATING_POLICIES => Parsed::Policy(Arc::new(Policy::parse(&object))),
-        BINDINGS | MUTATING_BINDINGS => Parsed::Binding(Arc::new(Binding::parse(&object))),
-        _ => Parsed::Hooks(parse_hooks(resource, &object)),
+        POLICIES | MUTATING_POLICIES => ParsedObject::Policy(Arc::new(Policy::parse(&object))),
+        BINDINGS | MUTATING_BINDINGS => ParsedObject::Binding(Arc::new(Binding::parse(&object))),
+        _ => ParsedObject::Hooks(parse_hooks(resource, &object)),
     })
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Context<'a> {
 
 /// The objects of a request in the version that a rule has matched.
 #[derive(Clone)]
-pub(super) struct Versioned<'a> {
+pub(super) struct VersionedObjects<'a> {
     pub(super) version: &'static Kind,
     old: Option<Cow<'a, Value>>,
     new: Option<Cow<'a, Value>>,
@@ -115,7 +115,7 @@ impl<'a> Context<'a> {
         version: &'static Kind,
         old: Option<&'b Value>,
         new: Option<&'b Value>,
-    ) -> Result<Versioned<'b>, ApiError> {
+    ) -> Result<VersionedObjects<'b>, ApiError> {
         let mut objects = [old, new].map(|object| object.map(Cow::Borrowed));
         for object in objects.iter_mut().flatten() {
             if self.needs_conversion(object, version) {
@@ -124,7 +124,7 @@ impl<'a> Context<'a> {
         }
 
         let [old, new] = objects;
-        Ok(Versioned { version, old, new })
+        Ok(VersionedObjects { version, old, new })
     }
 
     /// Whether an object must be converted to `version`. Objects of subresources, such as a Scale, are the
@@ -135,7 +135,7 @@ impl<'a> Context<'a> {
         is_own && object["apiVersion"] != version.api_version()
     }
 
-    pub(super) fn inputs<'b>(&'b self, versioned: &'b Versioned<'_>) -> Inputs<'b> {
+    pub(super) fn inputs<'b>(&'b self, versioned: &'b VersionedObjects<'_>) -> Inputs<'b> {
         Inputs {
             request: &self.request,
             objects: versioned.objects(),
@@ -177,7 +177,7 @@ impl<'a> Context<'a> {
     }
 }
 
-impl Versioned<'_> {
+impl VersionedObjects<'_> {
     pub(super) fn objects(&self) -> Objects<'_> {
         Objects {
             version: self.version,
@@ -200,15 +200,15 @@ impl Authorizer for Context<'_> {
             .with_subresource(&request.subresource)
             .with_namespace(&request.namespace)
             .with_name(&request.name);
-        let decided = match &request.path {
+        let decision = match &request.path {
             Some(path) if authorizer.allows_path(user, path, &request.verb) => Ok(()),
             Some(_) => Err(String::new()),
             None => authorizer.decide(user, &access),
         };
 
         Decision {
-            allowed: decided.is_ok(),
-            reason: decided.err().unwrap_or_default(),
+            allowed: decision.is_ok(),
+            reason: decision.err().unwrap_or_default(),
             error: None,
         }
     }

@@ -50,21 +50,25 @@ impl Exemption {
         }
 
         let is_node = user.node().is_some();
-        let is_own = is_node || user.role == Role::Controller;
+        let is_system_component = is_node || user.role == Role::Controller;
         if unstored::reviews()
             .iter()
             .any(|review| std::ptr::eq(*review, kind))
         {
             // Kubelets authenticate and authorize their clients with reviews.
-            return if is_own { Self::Full } else { Self::Review };
+            return if is_system_component {
+                Self::Full
+            } else {
+                Self::Review
+            };
         }
 
         // Without their Leases, all nodes count as down and no controller runs.
-        if is_own && resource == LEASES {
+        if is_system_component && resource == LEASES {
             return Self::Full;
         }
 
-        if operation == Operation::Connect || !is_own {
+        if operation == Operation::Connect || !is_system_component {
             return Self::None;
         }
 
@@ -103,15 +107,19 @@ mod tests {
 
     use super::*;
 
+    fn user(name: &str, group: &str) -> User {
+        User::new(name, [group.to_string()])
+    }
+
     #[test]
     fn only_the_infrastructure_writes_of_svcnet_are_exempt() {
         use Exemption::{Full, Infrastructure, None};
         use Operation::{Create, Delete, Update};
 
-        let user = |name: &str, group: &str| User::new(name, [group.to_string()]);
         let node = user("system:node:n1", "system:nodes");
         let controller = user("controller", "system:controller");
-        let (server, admin) = (User::apiserver(), user("admin", "system:masters"));
+        let server = User::apiserver();
+        let admin = user("admin", "system:masters");
         let impostor = user("system:apiserver", "developers");
 
         for (user, operation, resource, expected) in [
@@ -140,6 +148,7 @@ mod tests {
                 subresource: subresource.to_string(),
                 ..WriteRequest::internal("update", kind, "", "a")
             };
+
             assert_eq!(
                 Exemption::of(&request, operation),
                 expected,

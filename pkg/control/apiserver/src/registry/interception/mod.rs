@@ -62,19 +62,19 @@ impl Chain {
         }
 
         let attributes = context::attributes(registry, request, operation);
-        let calls = exemption.calls_webhooks()
+        let has_webhooks = exemption.calls_webhooks()
             && configuration
                 .hooks()
                 .any(|hook| hook.webhook.criteria.version(&attributes).is_some());
-        let evaluates = configuration
+        let has_policies = configuration
             .policies
             .iter()
             .chain(configuration.mutating_policies_for(operation))
             .any(|(policy, _)| {
                 !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
             });
-        let is_unknown = configuration.unreadable_for(exemption).is_some();
-        if !calls && !evaluates && !is_unknown {
+        let has_unreadable = configuration.unreadable_for(exemption).is_some();
+        if !has_webhooks && !has_policies && !has_unreadable {
             return None;
         }
 

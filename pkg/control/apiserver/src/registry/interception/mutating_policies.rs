@@ -28,7 +28,7 @@ pub(super) struct Mutator<'a> {
     reinvocable: HashSet<InvocationKey<'a>>,
     /// Whether reinvocation is needed. As in Kubernetes, any successful mutation causes it, even a policy's
     /// own.
-    is_due: bool,
+    should_reinvoke: bool,
     /// The policy and message of each failure that denies the request.
     failures: Vec<(&'a Policy, String)>,
 }
@@ -55,7 +55,7 @@ impl<'a> Mutator<'a> {
             configuration,
             exemption,
             reinvocable: HashSet::new(),
-            is_due: false,
+            should_reinvoke: false,
             failures: Vec::new(),
         }
     }
@@ -68,7 +68,7 @@ impl<'a> Mutator<'a> {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<bool, ApiError> {
-        if round > 0 && (!self.is_due || self.reinvocable.is_empty()) {
+        if round > 0 && (!self.should_reinvoke || self.reinvocable.is_empty()) {
             return Ok(false);
         }
 
@@ -88,7 +88,7 @@ impl<'a> Mutator<'a> {
             let mutated = self
                 .invoke(invocation, old, new)
                 .await
-                .map_err(|error| self.recorded(invocation.policy, error))?;
+                .map_err(|error| self.record_denial(invocation.policy, error))?;
             if let Some(mutated) = mutated {
                 has_changed |= *new != mutated;
                 *new = mutated;
@@ -103,7 +103,7 @@ impl<'a> Mutator<'a> {
 
     /// Records that a webhook has changed the object.
     pub(super) fn record_change(&mut self) {
-        self.is_due = true;
+        self.should_reinvoke = true;
     }
 
     /// The invocations of a round. As in Kubernetes, all selectors see the object as it is before the round.
@@ -165,12 +165,12 @@ impl<'a> Mutator<'a> {
             context.prepare_compilation().await;
         }
 
-        let seen = versioned.objects();
-        let holds = policy.conditions_hold(context.policy_inputs(seen, &invocation.params));
+        let original = versioned.objects();
+        let conditions_met = policy.conditions_hold(context.policy_inputs(original, &invocation.params));
         // The cost limit applies to each evaluation separately. Yielding lets other requests run, and this
         // one time out.
         tokio::task::yield_now().await;
-        match holds {
+        match conditions_met {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(why) => {
@@ -183,10 +183,10 @@ impl<'a> Mutator<'a> {
             self.reinvocable.insert(invocation.key());
         }
 
-        let Some(mut mutated) = self.mutate(invocation, seen).await? else {
+        let Some(mut mutated) = self.mutate(invocation, original).await? else {
             return Ok(None);
         };
-        if seen.new == Some(&mutated) {
+        if original.new == Some(&mutated) {
             return Ok(None);
         }
 
@@ -201,15 +201,15 @@ impl<'a> Mutator<'a> {
     async fn mutate(
         &mut self,
         invocation: &Invocation<'a>,
-        seen: Objects<'_>,
+        original: Objects<'_>,
     ) -> Result<Option<Value>, ApiError> {
         let context = self.context;
         let policy = invocation.policy;
         let mut mutated = None;
         for index in 0..policy.mutation_count() {
             let objects = Objects {
-                new: mutated.as_ref().or(seen.new),
-                ..seen
+                new: mutated.as_ref().or(original.new),
+                ..original
             };
             let result = policy
                 .patch(index, context.policy_inputs(objects, &invocation.params))
@@ -218,7 +218,7 @@ impl<'a> Mutator<'a> {
             match result {
                 Ok(patched) => {
                     mutated = Some(patched);
-                    self.is_due = true;
+                    self.should_reinvoke = true;
                 }
                 Err(Failure::Policy(why)) => self.fail(policy, Some(invocation.binding), &why),
                 Err(Failure::Request(error)) => return Err(error),
@@ -259,11 +259,11 @@ impl<'a> Mutator<'a> {
                 .collect();
         }
 
-        Some(self.recorded(policy, error))
+        Some(self.record_denial(policy, error))
     }
 
     /// Keeps the error for `svcnet status` if no user sees it.
-    fn recorded(&self, policy: &Policy, error: ApiError) -> ApiError {
+    fn record_denial(&self, policy: &Policy, error: ApiError) -> ApiError {
         let write = self.context.write;
         if self.exemption == Exemption::Infrastructure && !write.dry_run {
             let denial = Denial::new(PolicyKind::Mutating, &policy.name, write, &error.message);

@@ -52,8 +52,8 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
     };
 
     let mut patched = match patch {
-        Patch::ApplyConfiguration(applied) => target.merged(applied)?,
-        Patch::Json(all) => target.patched(&all)?,
+        Patch::ApplyConfiguration(applied) => target.merge(applied)?,
+        Patch::Json(json_patch) => target.patch(&json_patch)?,
         other => return Err(ApiError::internal(format!("unknown patch {other:?}")).into()),
     };
 
@@ -85,7 +85,7 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
 }
 
 impl Target<'_> {
-    fn merged(&self, applied: Value) -> Result<Value, Failure> {
+    fn merge(&self, applied: Value) -> Result<Value, Failure> {
         object::check_depth(&applied).map_err(|error| Failure::Policy(error.message))?;
 
         let mut merged = managed::mutate(self.kind, self.schema, self.object, applied)
@@ -98,12 +98,12 @@ impl Target<'_> {
         Ok(merged)
     }
 
-    fn patched(&self, all: &[Value]) -> Result<Value, Failure> {
+    fn patch(&self, json_patch: &[Value]) -> Result<Value, Failure> {
         // In Kubernetes, a test for CEL's null always fails, even for a missing member.
-        let null_test = all
+        let null_test = json_patch
             .iter()
             .position(|operation| operation["op"] == "test" && operation.get("value") == Some(&Value::Null));
-        let reached = null_test.map_or(all, |index| &all[..=index]);
+        let reached = null_test.map_or(json_patch, |index| &json_patch[..=index]);
 
         let mut patched = self.object.clone();
         match operations::apply(reached, &mut patched) {

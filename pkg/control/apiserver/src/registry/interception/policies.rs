@@ -9,20 +9,20 @@ use svcnet_admission::{Binding, Policy, Verdict};
 use svcnet_api::ApiError;
 
 use super::configuration::Configuration;
-use super::context::{Context, Versioned};
+use super::context::{Context, VersionedObjects};
 use super::denials::{Denial, PolicyKind};
 use super::exemptions::Exemption;
 use super::selection::Selection;
 
 /// One matching policy.
-struct Run<'a> {
+struct PolicyEvaluator<'a> {
     context: &'a Context<'a>,
     policy: &'a Policy,
     selection: Selection<'a>,
     old: Option<&'a Value>,
     new: Option<&'a Value>,
     /// Converted for the first binding that needs them.
-    versioned: Option<Versioned<'a>>,
+    versioned: Option<VersionedObjects<'a>>,
 }
 
 pub(super) async fn validate(
@@ -50,7 +50,7 @@ pub(super) async fn validate(
     let write = context.write;
     write
         .notes
-        .set(verdict.warnings().to_vec(), verdict.annotations());
+        .extend(verdict.warnings().to_vec(), verdict.annotations());
     let Some((policy, error)) = first_denial else {
         return Ok(());
     };
@@ -77,7 +77,7 @@ async fn evaluate(
         Err(why) => return verdict.misconfigured(policy, None, &why.to_string()),
     };
 
-    let mut run = Run {
+    let mut evaluator = PolicyEvaluator {
         context,
         policy,
         selection,
@@ -87,13 +87,13 @@ async fn evaluate(
     };
 
     for binding in bindings {
-        if let Err(why) = run.evaluate(binding, verdict).await {
+        if let Err(why) = evaluator.evaluate(binding, verdict).await {
             verdict.misconfigured(policy, Some(binding), &why.to_string());
         }
     }
 }
 
-impl Run<'_> {
+impl PolicyEvaluator<'_> {
     /// Fails if the binding is misconfigured.
     async fn evaluate(&mut self, binding: &Binding, verdict: &mut Verdict) -> anyhow::Result<()> {
         let context = self.context;

@@ -28,7 +28,7 @@ pub(super) fn check(
 
     // A policy's messages can disclose its parameters, so its author must be able to read them.
     let spec = &new["spec"];
-    let refusal = if spec.has("paramKind") && is_changed(old, new, "paramKind") {
+    let denial = if spec.has("paramKind") && is_changed(old, new, "paramKind") {
         authorize_kind(registry, request, &spec["paramKind"]).map(|why| ("spec.paramKind", why))
     } else if spec.has("paramRef") && (is_changed(old, new, "paramRef") || is_changed(old, new, "policyName"))
     {
@@ -37,7 +37,7 @@ pub(super) fn check(
         None
     };
 
-    let Some((path, why)) = refusal else {
+    let Some((path, why)) = denial else {
         return Ok(());
     };
 
@@ -114,15 +114,15 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
         return None;
     }
 
-    let lacks = format!("user {} does not have \"{verb}\" permission", request.user.name);
-    let unknown = match attributes.resource {
+    let denied = format!("user {} does not have \"{verb}\" permission", request.user.name);
+    let failed_step = match attributes.resource {
         "*" if policy.is_null() => format!("get policy {name}"),
         "*" => "resolve paramKind".to_string(),
-        _ => return Some(format!("{lacks} on the object referenced by paramRef")),
+        _ => return Some(format!("{denied} on the object referenced by paramRef")),
     };
 
     Some(format!(
-        "unable to {unknown} to determine minimum required permissions and {lacks} for all groups, versions and resources"
+        "unable to {failed_step} to determine minimum required permissions and {denied} for all groups, versions and resources"
     ))
 }
 

@@ -12,7 +12,7 @@ use svcnet_admission::Response;
 use svcnet_api::{ApiError, Kind};
 
 use super::configuration::Hook;
-use super::context::{Context, Versioned};
+use super::context::{Context, VersionedObjects};
 use crate::budget::too_many_requests;
 use crate::object::patch::{self, PatchKind};
 use crate::outbound::{CallError, reserve_for_response};
@@ -29,12 +29,12 @@ enum Reinvocation {
 
 /// The part of an AdmissionReview that contains further JSON.
 #[derive(Deserialize)]
-struct Reviewed {
-    response: Patched,
+struct ReviewWithPatch {
+    response: ResponsePatch,
 }
 
 #[derive(Deserialize)]
-struct Patched {
+struct ResponsePatch {
     patch: String,
 }
 
@@ -75,7 +75,7 @@ impl<'a> Mutator<'a> {
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{index}");
             let started = Instant::now();
             let called = call(context, hook, &versioned, &key).await;
-            context.write.notes.waited_for_webhooks(started);
+            context.write.notes.record_webhook_wait(started);
 
             let patched = match called {
                 Ok(operations) if operations.is_empty() => Ok(None),
@@ -138,7 +138,7 @@ pub(super) async fn validate(
 
     let started = Instant::now();
     let results = join_all(calls).await;
-    context.write.notes.waited_for_webhooks(started);
+    context.write.notes.record_webhook_wait(started);
     results.into_iter().try_for_each(|result| result.map(drop))
 }
 
@@ -148,8 +148,8 @@ async fn select<'a>(
     hook: &Hook,
     old: Option<&'a Value>,
     new: Option<&'a Value>,
-    earlier: &[(&Hook, Versioned<'a>)],
-) -> Result<Option<Versioned<'a>>, ApiError> {
+    earlier: &[(&Hook, VersionedObjects<'a>)],
+) -> Result<Option<VersionedObjects<'a>>, ApiError> {
     let Some(version) = context.matches(&hook.webhook.criteria, old, new)? else {
         return Ok(None);
     };
@@ -170,11 +170,11 @@ async fn select<'a>(
     }
 
     let attributes = &context.request.attributes;
-    let holds = hook
+    let conditions_met = hook
         .webhook
         .conditions_hold(context.inputs(&versioned))
         .map_err(|why| ApiError::forbidden(attributes.resource, attributes.name.unwrap_or_default(), &why))?;
-    if !holds {
+    if !conditions_met {
         return Ok(None);
     }
 
@@ -185,7 +185,7 @@ async fn select<'a>(
 async fn call(
     context: &Context<'_>,
     hook: &Hook,
-    versioned: &Versioned<'_>,
+    versioned: &VersionedObjects<'_>,
     key: &str,
 ) -> Result<Vec<Value>, ApiError> {
     let registry = context.registry;
@@ -205,7 +205,7 @@ async fn call(
 
     match response {
         Ok(response) => {
-            notes.set(response.warnings, response.annotations);
+            notes.extend(response.warnings, response.annotations);
             match response.denial {
                 Some(error) => Err(error),
                 None => Ok(response.patch),
@@ -226,7 +226,7 @@ async fn call(
 async fn exchange(
     context: &Context<'_>,
     hook: &Hook,
-    versioned: &Versioned<'_>,
+    versioned: &VersionedObjects<'_>,
 ) -> Result<Response, CallError> {
     let target = hook
         .target
@@ -242,7 +242,7 @@ async fn exchange(
         .map_err(|error| error.with_prefix("failed to call webhook: "))?;
 
     // The response's weight does not cover its patch, which is in Base64. A malformed patch fails below.
-    if let Ok(reviewed) = serde_json::from_slice::<Reviewed>(&body) {
+    if let Ok(reviewed) = serde_json::from_slice::<ReviewWithPatch>(&body) {
         let patch = STANDARD.decode(reviewed.response.patch).unwrap_or_default();
         reserve_for_response(budget, &patch).await?;
     }
@@ -254,21 +254,21 @@ async fn exchange(
 async fn apply(
     context: &Context<'_>,
     hook: &Hook,
-    versioned: &Versioned<'_>,
+    versioned: &VersionedObjects<'_>,
     operations: Vec<Value>,
 ) -> Result<Value, ApiError> {
-    let Some(seen) = versioned.objects().new else {
+    let Some(original) = versioned.objects().new else {
         let why = "attempted to modify the object, which is not supported for this operation";
         return Err(patch_error(hook, why));
     };
 
-    let mut patched = patch::apply(versioned.version, PatchKind::Json, &operations.into(), seen)
+    let mut patched = patch::apply(versioned.version, PatchKind::Json, &operations.into(), original)
         .map_err(|_| patch_error(hook, "returned a patch that does not apply to the object"))?;
 
     for field in ["apiVersion", "kind"] {
         match &patched[field] {
-            Value::Null => patched[field] = seen[field].clone(),
-            other if *other != seen[field] => {
+            Value::Null => patched[field] = original[field].clone(),
+            other if *other != original[field] => {
                 return Err(patch_error(
                     hook,
                     &format!("attempted to change the object's {field}"),
@@ -278,9 +278,9 @@ async fn apply(
         }
     }
 
-    let own: &'static Kind = context.write.kind;
-    if context.needs_conversion(&patched, own) {
-        patched = context.registry.convert(patched, own).await?;
+    let requested_kind: &'static Kind = context.write.kind;
+    if context.needs_conversion(&patched, requested_kind) {
+        patched = context.registry.convert(patched, requested_kind).await?;
     }
 
     context

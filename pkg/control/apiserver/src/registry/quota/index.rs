@@ -93,7 +93,7 @@ impl Counter {
 
         let mut sum = Sum::default();
         for (_, entry) in &snapshot.entries {
-            if let Some(object) = counted(quota, kind, &entry.value) {
+            if let Some(object) = parse_in_scope(quota, kind, &entry.value) {
                 sum.add(kind, &object);
             }
         }
@@ -110,14 +110,14 @@ impl Counter {
             for event in pending
                 .events
                 .iter()
-                .filter(|event| location.concerns(event, namespace))
+                .filter(|event| location.matches_event(event, namespace))
             {
                 let previous = event.previous.as_ref();
-                if let Some(old) = previous.and_then(|entry| counted(quota, kind, &entry.value)) {
+                if let Some(old) = previous.and_then(|entry| parse_in_scope(quota, kind, &entry.value)) {
                     self.sum.remove(kind, &old);
                 }
                 if !event.deleted
-                    && let Some(new) = counted(quota, kind, &event.value)
+                    && let Some(new) = parse_in_scope(quota, kind, &event.value)
                 {
                     self.sum.add(kind, &new);
                 }
@@ -168,7 +168,7 @@ impl Sum {
 }
 
 /// Parses a stored object, if it is in the quota's scope.
-fn counted(quota: &Value, kind: &Kind, stored: &[u8]) -> Option<Value> {
+fn parse_in_scope(quota: &Value, kind: &Kind, stored: &[u8]) -> Option<Value> {
     let object = serde_json::from_slice(stored).ok()?;
     if counts(quota, kind, &object) {
         Some(object)
@@ -209,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    fn shown(sum: &Sum) -> String {
+    fn format_totals(sum: &Sum) -> String {
         let amounts =
             ["count/pods", "pods", "cpu"].map(|name| sum.total.get(name).copied().unwrap_or_default());
         amounts.map(|amount| amount.to_string()).join(" ")
@@ -228,15 +228,15 @@ mod tests {
         sum.add(pods, &stuck);
 
         sum.expire("2026-01-01T00:01:00Z".parse().unwrap());
-        assert_eq!(shown(&sum), "2 2 600m");
+        assert_eq!(format_totals(&sum), "2 2 600m");
         sum.remove(pods, &stuck);
-        assert_eq!(shown(&sum), "1 1 300m");
+        assert_eq!(format_totals(&sum), "1 1 300m");
 
         sum.add(pods, &stuck);
         sum.expire("2026-01-01T00:01:01Z".parse().unwrap());
-        assert_eq!(shown(&sum), "2 1 300m");
+        assert_eq!(format_totals(&sum), "2 1 300m");
         sum.remove(pods, &stuck);
-        assert_eq!(shown(&sum), "1 1 300m");
+        assert_eq!(format_totals(&sum), "1 1 300m");
 
         sum.remove(pods, &running);
         assert!(sum.total.is_empty() && sum.expiring.is_empty(), "{sum:?}");

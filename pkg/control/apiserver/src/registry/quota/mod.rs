@@ -50,7 +50,7 @@ struct Increase {
 
 impl Registry {
     /// Refuses an object that exceeds a quota.
-    pub(super) async fn within_quota(
+    pub(super) async fn charge_quotas(
         &self,
         request: &WriteRequest,
         old: Option<&Value>,
@@ -84,7 +84,7 @@ impl Registry {
                 let why = format!("failed quota: {}: {why}", meta_text(quota, "name"));
                 return Err(ApiError::forbidden(kind, &request.name, &why));
             }
-            if let Some(why) = exceeded(quota, &increase.requested, &used) {
+            if let Some(why) = describe_excess(quota, &increase.requested, &used) {
                 return Err(ApiError::forbidden(kind, &request.name, &why));
             }
 
@@ -92,7 +92,7 @@ impl Registry {
                 writes.push(Write {
                     key: self.key(quotas, &request.namespace, meta_text(quota, "name")),
                     expect: Some(increase.revision),
-                    change: Change::Put(object::template(&increase.charged(&used))),
+                    change: Change::Put(object::template(&increase.apply_to_status(&used))),
                     guards: Vec::new(),
                 });
             }
@@ -139,15 +139,15 @@ impl Registry {
 
 impl Increase {
     /// The quota with this increase in its status.
-    fn charged(&self, used: &Usage) -> Value {
+    fn apply_to_status(&self, used: &Usage) -> Value {
         let mut quota = self.quota.clone();
-        let mut shown = quota["status"]["used"].as_object().cloned().unwrap_or_default();
+        let mut status_used = quota["status"]["used"].as_object().cloned().unwrap_or_default();
         for (name, amount) in &self.requested {
             let total = used.get(name).copied().unwrap_or_default().plus(*amount);
-            shown.insert(name.clone(), total.to_string().into());
+            status_used.insert(name.clone(), total.to_string().into());
         }
 
-        quota["status"] = json!({"hard": quota["spec"]["hard"], "used": shown});
+        quota["status"] = json!({"hard": quota["spec"]["hard"], "used": status_used});
         quota
     }
 }
@@ -174,12 +174,12 @@ fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Us
 }
 
 /// Describes how a quota would be exceeded, with Kubernetes' message.
-fn exceeded(quota: &Value, wanted: &Usage, used: &Usage) -> Option<String> {
+fn describe_excess(quota: &Value, increase: &Usage, used: &Usage) -> Option<String> {
     let mut requests = Vec::new();
     let mut usages = Vec::new();
     let mut limits = Vec::new();
     for (name, limit) in quota["spec"].entries("hard") {
-        let Some(&requested) = wanted.get(name) else {
+        let Some(&requested) = increase.get(name) else {
             continue;
         };
 

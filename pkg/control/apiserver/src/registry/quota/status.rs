@@ -116,7 +116,7 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
         && status.entries("hard").count() == spec.entries("hard").count();
 
     let mut hard = Map::new();
-    let mut shown = Map::new();
+    let mut status_used = Map::new();
     for (name, limit) in spec.entries("hard") {
         let amount = used.get(name).copied().unwrap_or_default();
         // The notation of a sum depends on the order of its terms, so servers that share a store compare
@@ -125,11 +125,11 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
         is_correct &= status["hard"][name] == limit
             && stored.is_some_and(|stored| !stored.exceeds(amount) && !amount.exceeds(stored));
         hard.insert(name.clone(), limit.into());
-        shown.insert(name.clone(), amount.to_string().into());
+        status_used.insert(name.clone(), amount.to_string().into());
     }
 
     if is_correct {
         return None;
     }
-    Some(json!({"hard": hard, "used": shown}))
+    Some(json!({"hard": hard, "used": status_used}))
 }

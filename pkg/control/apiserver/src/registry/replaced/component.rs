@@ -202,7 +202,9 @@ mod tests {
     #[test]
     fn workloads_are_recognized_by_image_and_class() {
         let nginx = "registry.k8s.io/ingress-nginx/controller:v1.15.1@sha256:59";
-        let (ingress, balancer) = (Some(Component::Ingress), Some(Component::LoadBalancer));
+        let ingress = Some(Component::Ingress);
+        let balancer = Some(Component::LoadBalancer);
+
         for (image, args, expected) in [
             (nginx, json!([]), ingress),
             (nginx, json!(["--controller-class=k8s.io/ingress-nginx"]), ingress),

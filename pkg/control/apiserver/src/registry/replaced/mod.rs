@@ -111,8 +111,8 @@ pub(crate) async fn resume(registry: &Registry) -> Result<(), ApiError> {
             continue;
         };
         for stored in registry.objects(Some(kind), None) {
-            if marked(&stored)
-                .is_some_and(|component| !component.is_built_in(registry) || is_released(kind, &stored))
+            if replaced_by(&stored)
+                .is_some_and(|component| !component.is_built_in(registry) || may_resume(kind, &stored))
             {
                 result = result.and(ignore_race(workloads::resume(registry, kind, &stored).await));
             }
@@ -123,7 +123,7 @@ pub(crate) async fn resume(registry: &Registry) -> Result<(), ApiError> {
 }
 
 /// Whether a workload that an earlier release suspended may run, such as a second ingress controller.
-fn is_released(kind: &Kind, stored: &Value) -> bool {
+fn may_resume(kind: &Kind, stored: &Value) -> bool {
     kind.group == "apps" && Component::of_workload(stored).is_none()
 }
 
@@ -282,7 +282,7 @@ fn mark(object: &mut Value, component: Component) {
     annotate(object, ANNOTATION_REPLACED, component.name());
 }
 
-fn marked(object: &Value) -> Option<Component> {
+fn replaced_by(object: &Value) -> Option<Component> {
     let name = annotation(object, ANNOTATION_REPLACED);
     Component::ALL
         .into_iter()
@@ -311,7 +311,7 @@ mod tests {
             let container =
                 json!({"image": "ingress-nginx/controller", "args": ["--controller-class", class]});
             let workload = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
-            assert_eq!(is_released(deployments, &workload), expected, "{class}");
+            assert_eq!(may_resume(deployments, &workload), expected, "{class}");
         }
     }
 }

@@ -8,8 +8,8 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::component::Component;
 use super::{
-    ANNOTATION_ORIGINAL, add_helm_ownership, add_last_applied, annotate, annotation, mark, marked,
-    release_field, reset_managed_fields, unmark, workloads,
+    ANNOTATION_ORIGINAL, add_helm_ownership, add_last_applied, annotate, annotation, mark, release_field,
+    replaced_by, reset_managed_fields, unmark, workloads,
 };
 use crate::object::{self, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
@@ -71,7 +71,7 @@ pub(super) fn admit(
     )))
 }
 
-/// Gives the classes back to local-path-provisioner if the built-in one is disabled. Existing volumes do not
+/// Restores the classes of local-path-provisioner if the built-in one is disabled. Existing volumes do not
 /// depend on their class.
 pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
     if COMPONENT.is_built_in(registry) {
@@ -83,7 +83,7 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
 
     for mut class in registry.objects(Some(kind), None) {
         let original = annotation(&class, ANNOTATION_ORIGINAL).to_string();
-        let was_replaced = marked(&class).is_some() && is_upstream(&original);
+        let was_replaced = replaced_by(&class).is_some() && is_upstream(&original);
         if !was_replaced && !is_built_in_class(&class) {
             continue;
         }
@@ -111,7 +111,7 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
 /// Whether upstream's manifest has been applied to the built-in class. `None` if the class does not exist.
 pub(crate) fn is_adopted(registry: &Registry) -> Option<bool> {
     let entry = registry.get(kind()?, "", BUILT_IN_CLASS)?;
-    Some(object::parse(&entry).is_ok_and(|class| marked(&class).is_some()))
+    Some(object::parse(&entry).is_ok_and(|class| replaced_by(&class).is_some()))
 }
 
 /// Creates the built-in class after it was deleted with upstream's manifest.

@@ -7,8 +7,8 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::component::{Component, is_default_ingress};
 use super::{
-    ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, marked, release_field, set_entry,
-    unmark,
+    ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, release_field, replaced_by,
+    set_entry, unmark,
 };
 use crate::object::meta_text;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
@@ -25,10 +25,10 @@ pub(super) fn admit(
     new: &mut Value,
 ) -> Option<String> {
     let active = Component::of_workload(new).filter(|component| component.is_built_in(registry));
-    let was_suspended = old.is_some_and(|old| marked(old).is_some());
+    let was_suspended = old.is_some_and(|old| replaced_by(old).is_some());
     let Some(component) = active else {
         // The completions of a Job are immutable. A new object may be a copy of a suspended one.
-        if marked(new).is_some() && kind.plural != "jobs" {
+        if replaced_by(new).is_some() && kind.plural != "jobs" {
             restore(kind, new);
         }
         return None;
@@ -52,14 +52,14 @@ pub(super) fn admit(
     mark(new, component);
 
     // The Service of any other installation has no endpoints.
-    let entry = if component == Component::Ingress && !is_default_ingress(new) {
+    let hint = if component == Component::Ingress && !is_default_ingress(new) {
         " Ingresses of the class nginx are served by the Service ingress-nginx/ingress-nginx-controller. \
          A second installation runs if it has a --controller-class of its own."
     } else {
         ""
     };
     Some(format!(
-        "{built_in} is active, so {upstream} runs no pods.{entry} {alternative}"
+        "{built_in} is active, so {upstream} runs no pods.{hint} {alternative}"
     ))
 }
 
@@ -68,7 +68,7 @@ pub(super) fn is_running(registry: &Registry, component: Component, namespace: O
     ["deployments", "daemonsets"]
         .into_iter()
         .flat_map(|plural| registry.objects(by_resource("apps", "v1", plural), namespace))
-        .any(|workload| marked(&workload).is_none() && component.is_run_by(&workload))
+        .any(|workload| replaced_by(&workload).is_none() && component.is_run_by(&workload))
 }
 
 /// Restores a marked object. A Job is deleted instead, so that applying its manifest runs it.
@@ -121,6 +121,7 @@ fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
         _ => {
             new["spec"]["completions"] = 0.into();
             release_field(new, &["spec", "completions"]);
+
             if new["spec"][JOB_TTL]
                 .as_i64()
                 .is_some_and(|seconds| seconds < JOB_TTL_SECONDS_MIN)

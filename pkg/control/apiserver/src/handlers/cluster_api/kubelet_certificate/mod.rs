@@ -41,7 +41,7 @@ struct CertificateRequest {
 
 /// The subject alternative names of a certificate.
 #[derive(Debug, Default)]
-struct Names {
+struct SubjectAltNames {
     granted: Vec<SanType>,
     /// A message for each requested name that is omitted.
     omitted: Vec<String>,
@@ -69,7 +69,7 @@ pub(super) async fn issue(
         .certificate
         .is_some_and(|presented| server.authority.fingerprint(LOCAL_AGENT) == Some(presented));
     let reserved = Reserved::read(&server, Requester { node, is_this_host }).await?;
-    let Names { granted, omitted } = names(node, &addresses, &reserved, &server.granted_addresses);
+    let SubjectAltNames { granted, omitted } = names(node, &addresses, &reserved, &server.granted_addresses);
     if granted.is_empty() {
         let why = format!(
             "node {node} cannot have a serving certificate: {}",
@@ -80,7 +80,7 @@ pub(super) async fn issue(
 
     // Read the revocation number first, so that a revocation between these two steps covers the new
     // certificate.
-    let after = server.tokens.revocation_number(CertificateSubject::Node(node));
+    let revocation_number = server.tokens.revocation_number(CertificateSubject::Node(node));
     if !server.tokens.is_current(&caller.user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized").into());
     }
@@ -89,7 +89,7 @@ pub(super) async fn issue(
     let subject = ClientName::new(&user, "system:nodes");
     let certificate = server
         .authority
-        .sign_kubelet(&request.public_key, subject, granted, after)
+        .sign_kubelet(&request.public_key, subject, granted, revocation_number)
         .map_err(ApiError::internal)?;
     Ok(response::json(
         200,
@@ -97,8 +97,13 @@ pub(super) async fn issue(
     ))
 }
 
-fn names(name: &str, addresses: &[IpAddr], reserved: &Reserved, earlier: &GrantedAddresses) -> Names {
-    let mut names = Names::default();
+fn names(
+    name: &str,
+    addresses: &[IpAddr],
+    reserved: &Reserved,
+    granted: &GrantedAddresses,
+) -> SubjectAltNames {
+    let mut names = SubjectAltNames::default();
     match (reserved.name_conflict(name), name.try_into()) {
         (None, Ok(name)) => names.granted.push(SanType::DnsName(name)),
         (None, Err(_)) => names.omitted.push(format!("{name} is not a DNS name")),
@@ -113,7 +118,7 @@ fn names(name: &str, addresses: &[IpAddr], reserved: &Reserved, earlier: &Grante
     }
     for address in addresses.into_iter().take(ADDRESSES_MAX) {
         match reserved.address_conflict(address) {
-            None if earlier.try_grant(name, address) => names.granted.push(SanType::IpAddress(address)),
+            None if granted.try_grant(name, address) => names.granted.push(SanType::IpAddress(address)),
             None => names.omitted.push(format!(
                 "{address} exceeds the limit of addresses for one node; a restart of the server resets it"
             )),
