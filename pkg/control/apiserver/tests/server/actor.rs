@@ -3,19 +3,19 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 pub const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 pub const DEFAULT: &str = "/api/v1/namespaces/default";
 
 pub struct Actor<'a> {
-    server: &'a Running,
+    server: &'a TestServer,
     user: String,
     group: Option<&'a str>,
 }
 
 impl<'a> Actor<'a> {
-    pub fn user(server: &'a Running, name: &str) -> Self {
+    pub fn user(server: &'a TestServer, name: &str) -> Self {
         Self {
             server,
             user: name.to_string(),
@@ -23,7 +23,7 @@ impl<'a> Actor<'a> {
         }
     }
 
-    pub fn node(server: &'a Running, name: &str) -> Self {
+    pub fn node(server: &'a TestServer, name: &str) -> Self {
         Self::user(server, &format!("system:node:{name}")).in_group("system:nodes")
     }
 
@@ -39,7 +39,7 @@ impl<'a> Actor<'a> {
         headers.extend(self.group.map(|group| ("impersonate-group", group)));
         let (code, _, body) = self
             .server
-            .http_full(method, path, &headers, body.to_string())
+            .http_raw(method, path, &headers, body.to_string())
             .await;
         (code, serde_json::from_slice(&body).unwrap_or_default())
     }
@@ -67,8 +67,8 @@ impl<'a> Actor<'a> {
 
     pub async fn can(&self, verb: &str, group: &str, resource: &str) -> bool {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        let wanted = json!({"verb": verb, "group": group, "resource": resource, "subresource": subresource, "namespace": "default"});
-        let review = json!({"spec": {"resourceAttributes": wanted}});
+        let attributes = json!({"verb": verb, "group": group, "resource": resource, "subresource": subresource, "namespace": "default"});
+        let review = json!({"spec": {"resourceAttributes": attributes}});
         let (code, review) = self
             .post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review)
             .await;
@@ -78,7 +78,7 @@ impl<'a> Actor<'a> {
 }
 
 /// Creates an object as the administrator.
-pub async fn create(server: &Running, path: &str, object: Value) -> Value {
+pub async fn create(server: &TestServer, path: &str, object: Value) -> Value {
     let (code, created) = server.post(path, &object).await;
     assert_eq!(code, 201, "{path}: {created}");
     created
@@ -96,7 +96,7 @@ pub fn binding(name: &str, user: &str, kind: &str, role: &str) -> Value {
 }
 
 /// Grants rules to a user in the whole cluster.
-pub async fn grant(server: &Running, name: &str, user: &str, rules: Value) {
+pub async fn grant(server: &TestServer, name: &str, user: &str, rules: Value) {
     create(
         server,
         &format!("{RBAC}/clusterroles"),

@@ -5,31 +5,31 @@ use std::sync::Arc;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Running, auditing};
+use crate::harness::{TestServer, enable_audit_log};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 const TEAM: &str = "/api/v1/namespaces/team";
 const PODS: &str = "/api/v1/namespaces/team/pods";
 
-struct Answer {
+struct Response {
     code: u16,
     body: Value,
     warnings: Vec<String>,
 }
 
-async fn send(server: &Running, method: Method, path: &str, body: Value) -> Answer {
+async fn send(server: &TestServer, method: Method, path: &str, body: Value) -> Response {
     let media = match method {
         Method::PATCH => "application/strategic-merge-patch+json",
         _ => "application/json",
     };
     let (code, headers, body) = server
-        .http_full(method, path, &[("content-type", media)], body.to_string())
+        .http_raw(method, path, &[("content-type", media)], body.to_string())
         .await;
 
     let warnings = headers.get_all("warning").iter();
     let warnings = warnings
         .map(|header| serde_json::from_slice::<String>(&header.as_bytes()["299 - ".len()..]).unwrap());
-    Answer {
+    Response {
         code,
         body: serde_json::from_slice(&body).unwrap(),
         // Without those about the missing kubelet.
@@ -37,7 +37,7 @@ async fn send(server: &Running, method: Method, path: &str, body: Value) -> Answ
     }
 }
 
-fn team(labels: &[(&str, &str)]) -> Value {
+fn team_namespace(labels: &[(&str, &str)]) -> Value {
     let labels = labels
         .iter()
         .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), *value));
@@ -51,15 +51,19 @@ fn pod(name: &str, mut spec: Value) -> Value {
 
 #[tokio::test]
 async fn pod_security_enforces_warns_and_audits() {
-    let server = Running::start_as(Arc::new(tempfile::tempdir().unwrap()), auditing).await;
-    let (code, refused) = server.post(NAMESPACES, &team(&[("enforce", "restrictd")])).await;
+    let server =
+        TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), enable_audit_log).await;
+    let (code, refused) = server
+        .post(NAMESPACES, &team_namespace(&[("enforce", "restrictd")]))
+        .await;
     assert_eq!(code, 422, "{refused}");
+
     let labels = [
         ("enforce", "baseline"),
         ("audit", "restricted"),
         ("audit-version", "v1.0"),
     ];
-    assert_eq!(server.post(NAMESPACES, &team(&labels)).await.0, 201);
+    assert_eq!(server.post(NAMESPACES, &team_namespace(&labels)).await.0, 201);
 
     let violation = "PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
     let root = pod("root", json!({"hostPID": true}));
@@ -70,7 +74,7 @@ async fn pod_security_enforces_warns_and_audits() {
 
     for name in ["root", "plain"] {
         let event = server
-            .audited_soon(name, |event| event["objectRef"]["name"] == name)
+            .wait_for_audit_event(name, |event| event["objectRef"]["name"] == name)
             .await;
         let annotation = |key: &str| event["annotations"][key].as_str().unwrap();
         assert_eq!(annotation("authorization.k8s.io/decision"), "allow");
@@ -78,6 +82,7 @@ async fn pod_security_enforces_warns_and_audits() {
             annotation("pod-security.kubernetes.io/enforce-policy"),
             "baseline:latest"
         );
+
         let violations = annotation("pod-security.kubernetes.io/audit-violations");
         assert!(
             violations.starts_with("would violate PodSecurity \"restricted:v1.0\""),
@@ -106,19 +111,26 @@ async fn pod_security_enforces_warns_and_audits() {
         let patch = json!({"spec": {"ephemeralContainers": [debugger]}});
         assert_eq!(send(&server, Method::PATCH, &path, patch).await.code, code);
     }
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
-    let server = Running::start().await;
-    assert_eq!(server.post(NAMESPACES, &team(&[])).await.0, 201);
+    let server = TestServer::start().await;
+    assert_eq!(server.post(NAMESPACES, &team_namespace(&[])).await.0, 201);
     assert_eq!(
         server.post(PODS, &pod("root", json!({"hostPID": true}))).await.0,
         201
     );
 
-    let tightened = send(&server, Method::PATCH, TEAM, team(&[("enforce", "baseline")])).await;
+    let tightened = send(
+        &server,
+        Method::PATCH,
+        TEAM,
+        team_namespace(&[("enforce", "baseline")]),
+    )
+    .await;
     assert_eq!(
         tightened.warnings,
         [
@@ -126,7 +138,14 @@ async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
             "root: host namespaces",
         ]
     );
-    let misspelt = send(&server, Method::PATCH, TEAM, team(&[("warn-version", "1.30")])).await;
+
+    let misspelt = send(
+        &server,
+        Method::PATCH,
+        TEAM,
+        team_namespace(&[("warn-version", "1.30")]),
+    )
+    .await;
     assert_eq!(misspelt.code, 422, "{}", misspelt.body);
 
     for (subresource, patch, code) in [
@@ -138,27 +157,26 @@ async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
             403,
         ),
     ] {
-        let answer = send(
+        let response = send(
             &server,
             Method::PATCH,
             &format!("{PODS}/root{subresource}"),
             patch,
         )
         .await;
-        assert_eq!(answer.code, code, "{}", answer.body);
+        assert_eq!(response.code, code, "{}", response.body);
     }
     assert_eq!(server.delete(&format!("{PODS}/root")).await.0, 200);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_runtime_class_completes_or_rejects_its_pods() {
-    let server = Running::start().await;
-    assert_eq!(server.post(NAMESPACES, &team(&[])).await.0, 201);
-    let (wide, other) = (
-        json!({"key": "box", "operator": "Exists"}),
-        json!({"key": "other", "operator": "Exists"}),
-    );
+    let server = TestServer::start().await;
+    assert_eq!(server.post(NAMESPACES, &team_namespace(&[])).await.0, 201);
+    let wide = json!({"key": "box", "operator": "Exists"});
+    let other = json!({"key": "other", "operator": "Exists"});
     let class = json!({
         "metadata": {"name": "boxed"}, "handler": "runc", "overhead": {"podFixed": {"cpu": "50m"}},
         "scheduling": {"nodeSelector": {"box": "yes"}, "tolerations": [wide]},
@@ -176,7 +194,7 @@ async fn a_runtime_class_completes_or_rejects_its_pods() {
     assert_eq!(created["spec"]["nodeSelector"], json!({"a": "b", "box": "yes"}));
     assert_eq!(created["spec"]["tolerations"], json!([other, wide]));
 
-    for (spec, why) in [
+    for (spec, reason) in [
         (
             json!({"runtimeClassName": "absent"}),
             "RuntimeClass \"absent\" not found",
@@ -196,16 +214,17 @@ async fn a_runtime_class_completes_or_rejects_its_pods() {
     ] {
         let (code, denied) = server.post(PODS, &pod("q", spec)).await;
         assert!(
-            code == 403 && denied["message"].as_str().unwrap().contains(why),
+            code == 403 && denied["message"].as_str().unwrap().contains(reason),
             "{denied}"
         );
     }
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_claim_without_a_class_gets_the_default_class() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let class_of = async |class: Value| {
         let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
         let path = "/api/v1/namespaces/default/persistentvolumeclaims?dryRun=All";
@@ -215,6 +234,7 @@ async fn a_claim_without_a_class_gets_the_default_class() {
         assert_eq!(code, 201, "{claim}");
         claim["spec"]["storageClassName"].clone()
     };
+
     assert_eq!(class_of(Value::Null).await, Value::Null);
 
     let classes = "/apis/storage.k8s.io/v1/storageclasses";
@@ -230,5 +250,6 @@ async fn a_claim_without_a_class_gets_the_default_class() {
         assert_eq!(class_of(json!("")).await, "");
         server.delete(&format!("{classes}/{name}")).await;
     }
+
     server.stop().await;
 }

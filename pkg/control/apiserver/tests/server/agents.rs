@@ -7,9 +7,9 @@ use svcnet_agent_api::{Agents, AskError, NoParameters, Routes, stand_by};
 use svcnet_runtime::{Context, Health, Informers};
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Running, SOON};
+use crate::harness::{TIMEOUT, TestServer};
 
-async fn client(server: &Running, kubeconfig: &str) -> kube::Client {
+async fn client(server: &TestServer, kubeconfig: &str) -> kube::Client {
     _ = rustls::crypto::ring::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(server.path(kubeconfig)).unwrap();
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
@@ -20,14 +20,13 @@ async fn client(server: &Running, kubeconfig: &str) -> kube::Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_query_agents_but_only_administrators_make_them_act() {
-    let server = Running::start().await;
-    let (node, admin) = (
-        client(&server, "data/agent/kubeconfig.yaml").await,
-        client(&server, "etc/kubeconfig.yaml").await,
-    );
+    let server = TestServer::start().await;
+    let node = client(&server, "data/agent/kubeconfig.yaml").await;
+    let admin = client(&server, "etc/kubeconfig.yaml").await;
     let routes = Routes::default();
     routes.add("/inspect/read", |NoParameters {}| Ok(1));
     routes.add_for_administrators("/inspect/act", |NoParameters {}| Ok(2));
+
     let shutdown = CancellationToken::new();
     let context = Context {
         node_name: "n1".to_string(),
@@ -40,18 +39,22 @@ async fn nodes_query_agents_but_only_administrators_make_them_act() {
     };
     tokio::spawn(stand_by(context, routes));
 
-    let (node, admin) = (Agents::new(node), Agents::new(admin));
+    let node = Agents::new(node);
+    let admin = Agents::new(admin);
     let start = Instant::now();
     while node.get::<u8>("n1", "/inspect/read").await != Ok(1) {
-        assert!(start.elapsed() < SOON, "the agent does not connect");
+        assert!(start.elapsed() < TIMEOUT, "the agent does not connect");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     let refused = node.get::<u8>("n1", "/inspect/act").await;
     assert!(
         matches!(&refused, Err(AskError::Failed { why, .. }) if why.contains("only administrators")),
         "{refused:?}"
     );
     assert_eq!(admin.get::<u8>("n1", "/inspect/act").await, Ok(2));
+
     shutdown.cancel();
+
     server.stop().await;
 }

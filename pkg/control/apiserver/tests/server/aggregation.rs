@@ -21,8 +21,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use crate::actor::{Actor, create, grant, rule};
-use crate::collect::until;
-use crate::harness::{Running, read_until};
+use crate::collect::wait_until;
+use crate::harness::{TestServer, read_until};
 
 pub const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AUTHENTICATION: &str = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
@@ -43,7 +43,7 @@ pub struct Backend {
 }
 
 impl Backend {
-    pub async fn start(server: &Running) -> Self {
+    pub async fn start(server: &TestServer) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let published = server.get(AUTHENTICATION).await.1;
         let ca = published["data"]["requestheader-client-ca-file"]
@@ -53,22 +53,25 @@ impl Backend {
         roots
             .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
             .unwrap();
+
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-        let own = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
-        let key = PrivateKeyDer::from_pem_slice(own.signing_key.serialize_pem().as_bytes()).unwrap();
+
+        let certified = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(certified.signing_key.serialize_pem().as_bytes()).unwrap();
         let tls = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_client_cert_verifier(clients.unwrap())
-            .with_single_cert(vec![own.cert.der().clone()], key);
+            .with_single_cert(vec![certified.cert.der().clone()], key);
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let backend = Self {
             port: listener.local_addr().unwrap().port(),
-            certificate: own.cert.pem(),
+            certificate: certified.cert.pem(),
             hangs: Arc::default(),
         };
-        let (acceptor, hangs) = (TlsAcceptor::from(Arc::new(tls.unwrap())), backend.hangs.clone());
+        let acceptor = TlsAcceptor::from(Arc::new(tls.unwrap()));
+        let hangs = backend.hangs.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(serve(acceptor.clone(), stream, hangs.clone()));
@@ -94,9 +97,9 @@ impl Backend {
         }})
     }
 
-    pub async fn register(&self, server: &Running, group: &str) {
+    pub async fn register(&self, server: &TestServer, group: &str) {
         create(server, API_SERVICES, self.api_service(group)).await;
-        until_reason(server, &format!("v1beta1.{group}"), "Passed").await;
+        wait_for_reason(server, &format!("v1beta1.{group}"), "Passed").await;
     }
 }
 
@@ -116,7 +119,7 @@ async fn serve(acceptor: TlsAcceptor, stream: TcpStream, hangs: Arc<AtomicBool>)
             if earlier > 0 && request.uri().path().ends_with("/closing") {
                 return Err(io::Error::other("closing"));
             }
-            let mut response = answer(request);
+            let mut response = respond(request);
             response.headers_mut().insert(EARLIER_REQUESTS, earlier.into());
             Ok(response)
         }
@@ -128,7 +131,7 @@ async fn serve(acceptor: TlsAcceptor, stream: TcpStream, hangs: Arc<AtomicBool>)
         .await;
 }
 
-fn answer(mut request: Request<Incoming>) -> Response<Body> {
+fn respond(request: Request<Incoming>) -> Response<Body> {
     let uri = request.uri().to_string();
     let document = match uri.rsplit('/').next().unwrap() {
         "v3" => json!({"paths": {"apis/fish.example.com/v1beta1": {"serverRelativeURL": "/x?hash=AB12"}}}),
@@ -145,36 +148,42 @@ fn answer(mut request: Request<Incoming>) -> Response<Body> {
             let event = format!("{}\n", json!({"type": "DELETED", "object": net("watched")}));
             return Response::new(event.into());
         }
-        "fish?watch=1" => {
-            let event = format!(
-                "{}\n",
-                json!({"type": "ADDED", "object": {"metadata": {"name": "cod"}}})
-            );
-            let events = futures::stream::iter([Ok::<_, Infallible>(event)]);
-            return Response::new(Body::from_stream(events.chain(futures::stream::pending())));
-        }
+        "fish?watch=1" => return open_watch(),
         "moved" => {
             let response = Response::builder().status(302).header("location", "/api");
             return response.body(Body::empty()).unwrap();
         }
-        "exec" => {
-            let upgrade = hyper::upgrade::on(&mut request);
-            tokio::spawn(async move {
-                let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
-                _ = tokio::io::copy(&mut reader, &mut writer).await;
-            });
-            let response = Response::builder().status(101).header("connection", "Upgrade");
-            return response.header("upgrade", "echo").body(Body::empty()).unwrap();
-        }
+        "exec" => return upgrade_to_echo(request),
         _ => {
             let headers = request.headers().iter();
             let headers: Vec<String> = headers
-                .map(|(name, it)| format!("{name}: {}", it.to_str().unwrap()))
+                .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
                 .collect();
             json!({"method": request.method().as_str(), "uri": uri, "headers": headers})
         }
     };
     Response::new(document.to_string().into())
+}
+
+/// A watch that sends one event and stays open.
+fn open_watch() -> Response<Body> {
+    let event = format!(
+        "{}\n",
+        json!({"type": "ADDED", "object": {"metadata": {"name": "cod"}}})
+    );
+    let events = futures::stream::iter([Ok::<_, Infallible>(event)]);
+    Response::new(Body::from_stream(events.chain(futures::stream::pending())))
+}
+
+fn upgrade_to_echo(mut request: Request<Incoming>) -> Response<Body> {
+    let upgrade = hyper::upgrade::on(&mut request);
+    tokio::spawn(async move {
+        let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
+        _ = tokio::io::copy(&mut reader, &mut writer).await;
+    });
+
+    let response = Response::builder().status(101).header("connection", "Upgrade");
+    response.header("upgrade", "echo").body(Body::empty()).unwrap()
 }
 
 /// An object that is larger than the limit on its metadata.
@@ -184,26 +193,26 @@ fn net(name: &str) -> Value {
 }
 
 /// Sends requests until one of them reuses a connection.
-async fn until_reused(server: &Running) {
-    until("a connection is reused", async || {
-        let (_, headers, _) = server.http_full(Method::GET, FISH, &[], "").await;
+async fn wait_for_connection_reuse(server: &TestServer) {
+    wait_until("a connection is reused", async || {
+        let (_, headers, _) = server.http_raw(Method::GET, FISH, &[], "").await;
         headers[EARLIER_REQUESTS] != "0"
     })
     .await;
 }
 
-async fn until_reason(server: &Running, name: &str, reason: &str) {
+async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) {
     let path = format!("{API_SERVICES}/{name}");
-    until(reason, async || {
+    wait_until(reason, async || {
         server.get(&path).await.1["status"]["conditions"][0]["reason"] == reason
     })
     .await;
 }
 
 /// A group's versions in aggregated discovery.
-async fn discovered(server: &Running, group: &str) -> Value {
+async fn discovered_versions(server: &TestServer, group: &str) -> Value {
     let (_, _, body) = server
-        .http_full(Method::GET, "/apis", &[("accept", AGGREGATED)], "")
+        .http_raw(Method::GET, "/apis", &[("accept", AGGREGATED)], "")
         .await;
     let list: Value = serde_json::from_slice(&body).unwrap();
     let mut groups = list["items"].as_array().unwrap().iter();
@@ -211,7 +220,7 @@ async fn discovered(server: &Running, group: &str) -> Value {
     found.map_or(Value::Null, |item| item["versions"].clone())
 }
 
-async fn patch(server: &Running, path: &str, patch: Value) {
+async fn patch(server: &TestServer, path: &str, patch: Value) {
     let (code, patched) = server
         .http(
             Method::PATCH,
@@ -225,9 +234,10 @@ async fn patch(server: &Running, path: &str, patch: Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authorized_requests_are_forwarded_with_the_identity_of_the_caller() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
     assert_eq!(Actor::user(&server, "alice").get(FISH).await, 403);
+
     grant(
         &server,
         "angler",
@@ -245,16 +255,17 @@ async fn authorized_requests_are_forwarded_with_the_identity_of_the_caller() {
         ("connection", "x-remote-user"),
     ];
     let path = format!("{FISH}?limit=5");
-    let (code, _, body) = server.http_full(Method::GET, &path, &headers, "").await;
-    let seen: Value = serde_json::from_slice(&body).unwrap();
-    assert_eq!((code, &seen["uri"]), (200, &json!(path)));
-    let seen = seen["headers"]
+    let (code, _, body) = server.http_raw(Method::GET, &path, &headers, "").await;
+    let echoed: Value = serde_json::from_slice(&body).unwrap();
+    assert_eq!((code, &echoed["uri"]), (200, &json!(path)));
+
+    let echoed = echoed["headers"]
         .as_array()
         .unwrap()
         .iter()
         .filter_map(Value::as_str);
-    let identity: Vec<&str> = seen
-        .filter(|it| it.starts_with("x-remote") || it.starts_with("impersonate"))
+    let identity: Vec<&str> = echoed
+        .filter(|value| value.starts_with("x-remote") || value.starts_with("impersonate"))
         .collect();
     assert_eq!(
         identity,
@@ -268,40 +279,41 @@ async fn authorized_requests_are_forwarded_with_the_identity_of_the_caller() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_are_reused_while_they_are_open_and_match_the_api_service() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
-    until_reused(&server).await;
+    wait_for_connection_reuse(&server).await;
 
     let upgrade = [("connection", "Upgrade"), ("upgrade", "refused")];
-    let (_, headers, _) = server.http_full(Method::GET, FISH, &upgrade, "").await;
+    let (_, headers, _) = server.http_raw(Method::GET, FISH, &upgrade, "").await;
     assert_eq!(headers[EARLIER_REQUESTS], "0");
 
     let closing = format!("{FISH}/closing");
     assert_eq!(server.get(&closing).await.0, 200, "a read is repeated");
-    until("a write is not repeated", async || {
+    wait_until("a write is not repeated", async || {
         server.post(&closing, &json!({})).await.0 == 503
     })
     .await;
 
-    until_reused(&server).await;
+    wait_for_connection_reuse(&server).await;
     let service = format!("{SERVICES}/backend");
     let without_endpoints = json!({"type": "ClusterIP", "externalName": null, "ports": [{"port": 1}]});
     patch(&server, &service, json!({"spec": without_endpoints})).await;
     assert_eq!(server.get(FISH).await.0, 503);
+
     let as_before = json!({"type": "ExternalName", "externalName": "localhost"});
     patch(&server, &service, json!({"spec": as_before})).await;
-    until("it is available", async || server.get(FISH).await.0 == 200).await;
+    wait_until("it is available", async || server.get(FISH).await.0 == 200).await;
 
-    until_reused(&server).await;
+    wait_for_connection_reuse(&server).await;
     let unrelated = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
     let spec = json!({"caBundle": STANDARD.encode(unrelated.cert.pem())});
     patch(&server, &format!("{API_SERVICES}/{NAME}"), json!({"spec": spec})).await;
-    until_reason(&server, NAME, "FailedDiscoveryCheck").await;
+    wait_for_reason(&server, NAME, "FailedDiscoveryCheck").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_objects_of_a_backend_are_owners() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let backend = Backend::start(&server).await;
     let maps = "/api/v1/namespaces/default/configmaps";
     for (name, uid) in [("kept", "listed"), ("orphan", "replaced")] {
@@ -312,7 +324,7 @@ async fn large_objects_of_a_backend_are_owners() {
     }
 
     backend.register(&server, "nets.example.com").await;
-    until("the orphan is deleted", async || {
+    wait_until("the orphan is deleted", async || {
         server.get(&format!("{maps}/orphan")).await.0 == 404
     })
     .await;
@@ -321,7 +333,7 @@ async fn large_objects_of_a_backend_are_owners() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_sees_the_selector_that_was_authorized() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
     let mut only_cod = rule(&["list"], GROUP, &["fish"]);
     only_cod["resourceNames"] = json!(["cod"]);
@@ -329,6 +341,7 @@ async fn a_backend_sees_the_selector_that_was_authorized() {
 
     let alice = Actor::user(&server, "alice");
     let cod = format!("{FISH}?fieldSelector=metadata.name%3Dcod");
+
     // A Go backend would drop the last two selectors, and list all objects.
     for (rest, code) in [
         ("", 200),
@@ -340,18 +353,18 @@ async fn a_backend_sees_the_selector_that_was_authorized() {
         assert_eq!(alice.get(&format!("{cod}{rest}")).await, code, "{rest}");
     }
 
-    let (_, seen) = server.get(&format!("{cod};&limit=1")).await;
-    assert_eq!(seen["uri"], format!("{FISH}?limit=1"));
+    let (_, echoed) = server.get(&format!("{cod};&limit=1")).await;
+    assert_eq!(echoed["uri"], format!("{FISH}?limit=1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_and_upgraded_connections_last_until_shutdown() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
     let mut watch = server.watch(&format!("{FISH}?watch=1")).await;
     assert_eq!(watch.next_named().await, ("ADDED".to_string(), "cod".to_string()));
 
-    let mut stream = TcpStream::connect(server.plain.trim_start_matches("http://"))
+    let mut stream = TcpStream::connect(server.plain_url.trim_start_matches("http://"))
         .await
         .unwrap();
     let head =
@@ -362,6 +375,7 @@ async fn watches_and_upgraded_connections_last_until_shutdown() {
             .await
             .starts_with("HTTP/1.1 101")
     );
+
     stream.write_all(b"hello").await.unwrap();
     read_until(&mut stream, "hello").await;
 
@@ -372,10 +386,10 @@ async fn watches_and_upgraded_connections_last_until_shutdown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn discovery_includes_a_backend_and_does_not_wait_for_it() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let backend = Backend::start(&server).await;
     backend.register(&server, GROUP).await;
-    let version = &discovered(&server, GROUP).await[0];
+    let version = &discovered_versions(&server, GROUP).await[0];
     assert_eq!(version["freshness"], "Current");
     assert_eq!(
         version["resources"][0]["subresources"][0]["subresource"],
@@ -402,18 +416,19 @@ async fn discovery_includes_a_backend_and_does_not_wait_for_it() {
 
     backend.hangs.store(true, Ordering::Relaxed);
     assert_eq!(server.get(&format!("{FISH}?timeout=100ms")).await.0, 504);
+
     // Removing the condition causes a probe.
     let status = format!("{API_SERVICES}/{NAME}/status");
     patch(&server, &status, json!({"status": {"conditions": null}})).await;
-    until_reason(&server, NAME, "FailedDiscoveryCheck").await;
-    assert_eq!(discovered(&server, GROUP).await[0]["freshness"], "Stale");
+    wait_for_reason(&server, NAME, "FailedDiscoveryCheck").await;
+    assert_eq!(discovered_versions(&server, GROUP).await[0]["freshness"], "Stale");
     assert_eq!(server.get(FISH).await.0, 503);
 
     backend.hangs.store(false, Ordering::Relaxed);
-    until_reason(&server, NAME, "Passed").await;
+    wait_for_reason(&server, NAME, "Passed").await;
     assert_eq!(server.delete(&format!("{API_SERVICES}/{NAME}")).await.0, 200);
-    until("the group is gone", async || {
-        discovered(&server, GROUP).await.is_null()
+    wait_until("the group is gone", async || {
+        discovered_versions(&server, GROUP).await.is_null()
     })
     .await;
     assert_eq!(server.get(FISH).await.0, 404);
@@ -421,7 +436,7 @@ async fn discovery_includes_a_backend_and_does_not_wait_for_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_condition_reports_what_is_missing() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let backend = Backend::start(&server).await;
     let mut api = backend.api_service(GROUP);
     api["spec"]["service"] = json!({"namespace": "default", "name": "other"});
@@ -429,7 +444,8 @@ async fn the_condition_reports_what_is_missing() {
         create(&server, API_SERVICES, api).await["spec"]["service"]["port"],
         443
     );
-    until_reason(&server, NAME, "ServiceNotFound").await;
+    wait_for_reason(&server, NAME, "ServiceNotFound").await;
+
     let table = server.kubectl(&["get", "apiservice", NAME]).await;
     assert!(
         table.contains("default/other") && table.contains("False (ServiceNotFound)"),
@@ -442,14 +458,16 @@ async fn the_condition_reports_what_is_missing() {
         json!({"metadata": {"name": "other"}, "spec": {"ports": [{"port": 80}]}}),
     )
     .await;
-    until_reason(&server, NAME, "ServicePortError").await;
+    wait_for_reason(&server, NAME, "ServicePortError").await;
+
     patch(
         &server,
         &format!("{SERVICES}/other"),
         json!({"spec": {"ports": [{"port": 443}]}}),
     )
     .await;
-    until_reason(&server, NAME, "EndpointsNotFound").await;
+    wait_for_reason(&server, NAME, "EndpointsNotFound").await;
+
     let metadata = json!({"name": "other", "labels": {"kubernetes.io/service-name": "other"}});
     let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []});
     create(
@@ -458,26 +476,27 @@ async fn the_condition_reports_what_is_missing() {
         slice,
     )
     .await;
-    until_reason(&server, NAME, "MissingEndpoints").await;
+    wait_for_reason(&server, NAME, "MissingEndpoints").await;
 
     let unrelated = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
     let mut spec = backend.api_service(GROUP)["spec"].take();
     spec["caBundle"] = STANDARD.encode(unrelated.cert.pem()).into();
     let path = format!("{API_SERVICES}/{NAME}");
     patch(&server, &path, json!({"spec": spec})).await;
-    until_reason(&server, NAME, "FailedDiscoveryCheck").await;
+    wait_for_reason(&server, NAME, "FailedDiscoveryCheck").await;
+
     patch(
         &server,
         &path,
         json!({"spec": {"caBundle": null, "insecureSkipTLSVerify": true}}),
     )
     .await;
-    until_reason(&server, NAME, "Passed").await;
+    wait_for_reason(&server, NAME, "Passed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn built_in_groups_are_listed_and_cannot_be_delegated() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for group in server.get("/apis").await.1["groups"].as_array().unwrap() {
         for version in group["versions"].as_array().unwrap() {
             let name = format!(
@@ -493,29 +512,27 @@ async fn built_in_groups_are_listed_and_cannot_be_delegated() {
 
     let backend = Backend::start(&server).await;
     create(&server, API_SERVICES, backend.api_service("apps")).await;
-    until_reason(&server, "v1beta1.apps", "BuiltInGroup").await;
+    wait_for_reason(&server, "v1beta1.apps", "BuiltInGroup").await;
     assert_eq!(server.get("/apis/apps/v1beta1").await.0, 404);
 
-    let (apps, service) = (
-        format!("{API_SERVICES}/v1.apps"),
-        json!({"namespace": "default", "name": "backend"}),
-    );
+    let apps = format!("{API_SERVICES}/v1.apps");
+    let service = json!({"namespace": "default", "name": "backend"});
     patch(&server, &apps, json!({"spec": {"service": service}})).await;
     assert_eq!(
         server.get("/apis/apps/v1/deployments").await.1["kind"],
         "DeploymentList"
     );
-    until("it is restored", async || {
+    wait_until("it is restored", async || {
         server.get(&apps).await.1["spec"]["service"].is_null()
     })
     .await;
     assert_eq!(server.delete(&apps).await.0, 200);
-    until_reason(&server, "v1.apps", "Local").await;
+    wait_for_reason(&server, "v1.apps", "Local").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_api_services_are_refused() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let spec = json!({"group": "a.b", "version": "v1", "versionPriority": 1001, "groupPriorityMinimum": 0, "caBundle": "YWJjZA=="});
     let (code, status) = server
         .post(API_SERVICES, &json!({"metadata": {"name": "x"}, "spec": spec}))
@@ -532,7 +549,7 @@ async fn invalid_api_services_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_trusts_the_server_after_a_restart() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
     let before = server.get(AUTHENTICATION).await.1;
     assert_ne!(
@@ -540,38 +557,42 @@ async fn a_backend_trusts_the_server_after_a_restart() {
         before["data"]["requestheader-client-ca-file"]
     );
 
-    let server = Running::start_as(server.stop().await, |_| {}).await;
+    let server = TestServer::start_with_config(server.stop().await, |_| {}).await;
     assert_eq!(server.get(FISH).await.0, 200);
     assert_eq!(server.get(AUTHENTICATION).await.1, before);
 }
 
+fn crd_version(name: &str) -> Value {
+    let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "description": "Scales and fins."}}});
+    json!({
+        "name": name, "served": true, "storage": name == "v1", "subresources": {"status": {}},
+        "schema": {"openAPIV3Schema": schema},
+    })
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn custom_kinds_are_discovered_and_published() {
-    let server = Running::start().await;
-    let version = |name: &str| {
-        let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "description": "Scales and fins."}}});
-        json!({
-            "name": name, "served": true, "storage": name == "v1", "subresources": {"status": {}},
-            "schema": {"openAPIV3Schema": schema},
-        })
-    };
+    let server = TestServer::start().await;
     let definition = json!({"metadata": {"name": "eels.fish.example.com"}, "spec": {
-        "group": GROUP, "scope": "Namespaced", "versions": [version("v2beta1"), version("v1")],
+        "group": GROUP, "scope": "Namespaced", "versions": [crd_version("v2beta1"), crd_version("v1")],
         "names": {"plural": "eels", "kind": "Eel", "shortNames": ["ee"], "categories": ["sea"]},
     }});
-    create(&server, DEFINITIONS, definition).await;
-    until_reason(&server, "v1.fish.example.com", "Local").await;
 
-    let versions = discovered(&server, GROUP).await;
+    create(&server, DEFINITIONS, definition).await;
+    wait_for_reason(&server, "v1.fish.example.com", "Local").await;
+
+    let versions = discovered_versions(&server, GROUP).await;
     assert_eq!(
         [&versions[0]["version"], &versions[1]["version"]],
         ["v1", "v2beta1"]
     );
+
     let resources = &server.get(&format!("/apis/{GROUP}/v1")).await.1["resources"];
     assert_eq!(
         [&resources[0]["shortNames"][0], &resources[1]["name"]],
         ["ee", "eels/status"]
     );
+
     for output in ["plaintext", "plaintext-openapiv2"] {
         let text = server
             .kubectl(&["explain", "eels.spec", "--output", output])
@@ -579,20 +600,27 @@ async fn custom_kinds_are_discovered_and_published() {
         assert!(text.contains("Scales and fins."), "{text}");
     }
 
-    let (_, headers, _) = server.http_full(Method::GET, "/openapi/v2", &[], "").await;
-    let known = [("if-none-match", headers["etag"].to_str().unwrap())];
+    let (_, headers, _) = server.http_raw(Method::GET, "/openapi/v2", &[], "").await;
+    let if_none_match = [("if-none-match", headers["etag"].to_str().unwrap())];
     assert_eq!(
-        server.http_full(Method::GET, "/openapi/v2", &known, "").await.0,
+        server
+            .http_raw(Method::GET, "/openapi/v2", &if_none_match, "")
+            .await
+            .0,
         304
     );
     assert_eq!(server.delete(&format!("{DEFINITIONS}/eels.{GROUP}")).await.0, 200);
+
     let local = format!("{API_SERVICES}/v1.{GROUP}");
-    until("its APIService is gone", async || {
+    wait_until("its APIService is gone", async || {
         server.get(&local).await.0 == 404
     })
     .await;
     assert_eq!(
-        server.http_full(Method::GET, "/openapi/v2", &known, "").await.0,
+        server
+            .http_raw(Method::GET, "/openapi/v2", &if_none_match, "")
+            .await
+            .0,
         200
     );
     assert_eq!(server.get(&format!("/openapi/v3/apis/{GROUP}/v1")).await.0, 404);
@@ -600,7 +628,7 @@ async fn custom_kinds_are_discovered_and_published() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_webhooks_are_reported_to_those_who_may_list_webhooks() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let path = "/svcnet/v1/extensions";
     assert_eq!(
         server.get(path).await,
@@ -618,7 +646,7 @@ async fn failed_webhooks_are_reported_to_those_who_may_list_webhooks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn viewers_and_controllers_reach_aggregated_objects_but_open_no_sessions() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let backend = Backend::start(&server).await;
     backend.register(&server, GROUP).await;
     create(&server, API_SERVICES, backend.api_service("apps")).await;
@@ -634,6 +662,7 @@ async fn viewers_and_controllers_reach_aggregated_objects_but_open_no_sessions()
         assert!(!actor.can("get", "apps", "fish").await, "a built-in group");
         assert!(!actor.can("get", "", "nodes/proxy").await);
     }
+
     assert!(!viewer.can("get", "", "secrets").await);
     assert_eq!(viewer.delete(&format!("{FISH}/cod")).await, 403);
     assert_eq!(controller.delete(&format!("{FISH}/cod")).await, 200);

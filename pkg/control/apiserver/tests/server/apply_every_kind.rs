@@ -1,6 +1,6 @@
 //! `kubectl apply` of an object of every kind that the server stores, and of its next version.
 
-use crate::harness::{Running, kubectls};
+use crate::harness::{TestServer, kubectls};
 
 const OBJECTS: &str = r#"
 {apiVersion: v1, kind: Namespace, metadata: {name: one}}
@@ -75,12 +75,13 @@ const OBJECTS: &str = r#"
 fn manifest(label: &str) -> String {
     let kinds = svcnet_api::registry::kinds().iter();
     let documents = kinds.map(|kind| {
-        let (version, name) = (kind.api_version(), format!("kind: {},", kind.kind));
+        let version = kind.api_version();
+        let name = format!("kind: {},", kind.kind);
         let mut objects = OBJECTS.lines().filter(|line| line.contains(&name));
-        let own = objects
+        let exact_match = objects
             .clone()
             .find(|line| line.contains(&format!("apiVersion: {version},")));
-        let object = match own {
+        let object = match exact_match {
             Some(object) => object.to_string(),
             // An older version with the same fields.
             None => {
@@ -97,7 +98,8 @@ fn manifest(label: &str) -> String {
         };
         object.replacen("metadata: {", &format!("metadata: {{labels: {{v: {label}}}, "), 1)
     });
-    // kubectl takes a text for JSON if it begins with a brace.
+
+    // kubectl parses its input as JSON if it begins with a brace.
     let documents: Vec<String> = documents.collect();
     format!("---\n{}", documents.join("\n---\n"))
 }
@@ -105,14 +107,17 @@ fn manifest(label: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_is_applied_and_changed() {
     for program in kubectls() {
-        let mut server = Running::start().await;
+        let mut server = TestServer::start().await;
         server.program = program;
+
         // The server may have it already.
         _ = server
-            .kubectl_full(&["create", "namespace", "metallb-system"], "")
+            .kubectl_output(&["create", "namespace", "metallb-system"], "")
             .await;
         for (label, change) in [("first", "created"), ("second", "configured")] {
-            let applied = server.kubectl_in(&["apply", "-f", "-"], &manifest(label)).await;
+            let applied = server
+                .kubectl_with_stdin(&["apply", "-f", "-"], &manifest(label))
+                .await;
             assert!(applied.lines().all(|line| line.ends_with(change)), "{applied}");
         }
         server.stop().await;

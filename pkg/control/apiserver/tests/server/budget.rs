@@ -9,7 +9,7 @@ use svcnet_apiserver::ApiServer;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::client::Client;
-use crate::harness::{Running, SOON, config};
+use crate::harness::{TIMEOUT, TestServer, config};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -34,14 +34,15 @@ fn append(value: &str) -> String {
 }
 
 #[track_caller]
-fn assert_too_large((code, status): (u16, Value), remedy: &str) {
+fn assert_too_large(response: (u16, Value), remedy: &str) {
+    let (code, status) = response;
     let message = status["message"].as_str().unwrap_or_default();
     assert!(code == 413 && message.contains(remedy), "{code} {message:.300}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn patches_cannot_grow_an_object_beyond_the_limit() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.0, 201);
     let big = format!("{DEPLOYMENTS}/big");
     let patch = append(&"x".repeat(MIB));
@@ -57,6 +58,7 @@ async fn patches_cannot_grow_an_object_beyond_the_limit() {
         server.http(Method::PATCH, &big, JSON_PATCH, patch).await,
         "the limit is 1572864",
     );
+
     let (_, stored) = server.get(&big).await;
     assert!(stored.to_string().len() < 2 * MIB);
     assert!(stored["metadata"]["managedFields"].is_array());
@@ -64,7 +66,7 @@ async fn patches_cannot_grow_an_object_beyond_the_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn managed_fields_give_way_to_the_content_except_in_an_apply() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let data: serde_json::Map<_, _> = (0..4000)
         .map(|index| (format!("{index:0>200}"), json!("")))
         .collect();
@@ -75,6 +77,7 @@ async fn managed_fields_give_way_to_the_content_except_in_an_apply() {
         server.http(Method::PATCH, &path, APPLY, object.to_string()).await,
         "split it",
     );
+
     let (code, created) = server.post(CONFIG_MAPS, &object).await;
     assert_eq!(code, 201);
     assert_eq!(created["data"], object["data"]);
@@ -83,11 +86,12 @@ async fn managed_fields_give_way_to_the_content_except_in_an_apply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.0, 201);
     let big = format!("{DEPLOYMENTS}/big?fieldManager=a");
     let maps = json!({"x": vec![json!({"a": 0}); 50_000]}).to_string();
     let aliases = format!("a: &a [{}]\nb: [{}]\n", "{a: 0},".repeat(1000), "*a,".repeat(50));
+
     // A Pod whose spec has 50,000 empty containers.
     let mut protobuf = b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\xa4\x8d\x06\x12\xa0\x8d\x06".to_vec();
     protobuf.extend(b"\x12\x00".repeat(50_000));
@@ -112,10 +116,12 @@ async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
         );
     }
 
-    let few = json!({"x": vec![json!({"a": 0}); 5000]}).to_string();
+    let smaller_body = json!({"x": vec![json!({"a": 0}); 5000]}).to_string();
     let review = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     for (method, path) in [(Method::POST, review), (Method::DELETE, &big)] {
-        let refused = server.http(method, path, "application/json", few.clone()).await;
+        let refused = server
+            .http(method, path, "application/json", smaller_body.clone())
+            .await;
         assert_too_large(refused, "remove the unknown fields");
     }
 
@@ -129,22 +135,20 @@ async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut object = deployment(json!(vec!["x"; 10_000]));
     object["metadata"]["finalizers"] = json!(["example.com/held"]);
     assert_eq!(server.post(DEPLOYMENTS, &object).await.0, 201);
+
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
-    let server = Running::run(dir, restarted.with_object_memory_max(4 * MIB));
+    let server = TestServer::run(dir, restarted.with_object_memory_max(4 * MIB));
     let big = format!("{DEPLOYMENTS}/big");
 
     assert_eq!(server.get(&big).await.0, 200);
     let grown = deployment(json!(vec!["x"; 11_000]));
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
-    assert_eq!(
-        server.http_full(Method::GET, DEPLOYMENTS, &table, "").await.0,
-        200
-    );
+    assert_eq!(server.http_raw(Method::GET, DEPLOYMENTS, &table, "").await.0, 200);
     assert_too_large(
         server
             .http(Method::PUT, &big, "application/json", grown.to_string())
@@ -163,6 +167,7 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
     stored["spec"]["template"]["spec"]["containers"][0]["command"] = json!(vec!["x"; 9000]);
     assert_eq!(server.put(&big, &stored).await.0, 200);
     assert_eq!(server.delete(&big).await.0, 200);
+
     let (_, mut stored) = server.get(&big).await;
     stored["metadata"]["finalizers"] = json!([]);
     assert_eq!(server.put(&big, &stored).await.0, 200);
@@ -171,7 +176,7 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_at_the_limit_can_be_bound() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let pods = "/api/v1/namespaces/default/pods";
     let container = json!({"name": "a", "image": "a", "command": vec!["x"; 10_000]});
     let pod = json!({"metadata": {"name": "big"}, "spec": {"containers": [container]}});
@@ -179,7 +184,7 @@ async fn a_pod_at_the_limit_can_be_bound() {
 
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
-    let server = Running::run(dir, restarted.with_object_memory_max(2 * MIB));
+    let server = TestServer::run(dir, restarted.with_object_memory_max(2 * MIB));
     let big = format!("{pods}/big");
 
     // The number of fields determines this pod's weight, and dropping the managed fields makes room for a few.
@@ -199,16 +204,21 @@ async fn a_pod_at_the_limit_can_be_bound() {
     assert!(bound["metadata"]["managedFields"].is_array());
 }
 
+fn config_map_of_size(length: usize) -> Value {
+    json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(length)}})
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
-    let server = Running::start().await;
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let server = TestServer::start().await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, alice) = admin.token(json!({"role": "admin", "user": "alice"})).await;
-    let (_, bob) = admin.token(json!({"role": "admin", "user": "bob"})).await;
+    let (_, alice) = admin
+        .create_token(json!({"role": "admin", "user": "alice"}))
+        .await;
+    let (_, bob) = admin.create_token(json!({"role": "admin", "user": "bob"})).await;
     let path = format!("{CONFIG_MAPS}?dryRun=All");
-    let object = |length: usize| json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(length)}});
-    let large = object(700_000);
+    let large = config_map_of_size(700_000);
     let head = format!(
         "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\ncontent-length: 700000\r\n\r\n"
     );
@@ -221,12 +231,20 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
         stream.write_all(head.as_bytes()).await.unwrap();
         stalled.push(stream);
     }
-    assert_eq!(client.send(Method::POST, &path, &alice, &object(10)).await.0, 201);
+
+    assert_eq!(
+        client
+            .send(Method::POST, &path, &alice, &config_map_of_size(10))
+            .await
+            .0,
+        201
+    );
     assert_eq!(client.send(Method::POST, &path, &bob, &large).await.0, 201);
+
     drop(stalled);
     let start = Instant::now();
     while client.send(Method::POST, &path, &alice, &large).await.0 != 201 {
-        assert!(start.elapsed() < SOON, "the uploads that ended still count");
+        assert!(start.elapsed() < TIMEOUT, "the uploads that ended still count");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -234,7 +252,7 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
 /// The watches hold more than the client's allowance, so they have to wait for each other.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_that_wait_for_memory_miss_no_change() {
-    let server = Arc::new(Running::start().await);
+    let server = Arc::new(TestServer::start().await);
     let mut readers = Vec::new();
     for _ in 0..16 {
         let mut watch = server
@@ -255,6 +273,7 @@ async fn watches_that_wait_for_memory_miss_no_change() {
         let object = json!({"metadata": metadata, "data": {"a": "x".repeat(900_000)}});
         assert_eq!(server.post(CONFIG_MAPS, &object).await.0, 201);
     }
+
     for reader in readers {
         reader.await.unwrap();
     }

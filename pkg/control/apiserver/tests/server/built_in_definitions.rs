@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use svcnet_crd::schema::Schema;
 
 use crate::actor::create;
-use crate::collect::until;
-use crate::harness::Running;
+use crate::collect::wait_until;
+use crate::harness::TestServer;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const POOLS: &str = "/apis/metallb.io/v1beta1/namespaces/metallb-system/ipaddresspools";
@@ -26,13 +26,13 @@ spec:
     schema: {openAPIV3Schema: {type: object, required: [absent], properties: {absent: {type: string}}}}
 ";
 
-async fn definition(server: &Running, name: &str) -> Value {
+async fn definition(server: &TestServer, name: &str) -> Value {
     server.get(&format!("{DEFINITIONS}/{name}")).await.1
 }
 
 #[tokio::test]
 async fn built_in_kinds_are_listed_as_established() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     server
         .kubectl(&["wait", "--for=condition=established", "crd", "--all"])
         .await;
@@ -47,10 +47,11 @@ async fn built_in_kinds_are_listed_as_established() {
 
     let (_, all) = server.get(DEFINITIONS).await;
     assert_eq!(all["items"].as_array().unwrap().len(), 16);
+
     // The definitions stay in memory. Upstream's have megabytes.
     assert!(all.to_string().len() < 100_000);
 
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
     assert_eq!(
         definition(&server, "httproutes.gateway.networking.k8s.io").await,
         routes
@@ -59,7 +60,7 @@ async fn built_in_kinds_are_listed_as_established() {
 
 #[tokio::test]
 async fn definitions_declare_the_fields_that_are_stored_and_defaulted() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let routes = "/apis/gateway.networking.k8s.io/v1beta1/namespaces/default/httproutes";
     let route =
         json!({"parentRefs": [{"name": "a"}], "rules": [{"backendRefs": [{"name": "a", "port": 80}]}]});
@@ -85,7 +86,7 @@ async fn definitions_declare_the_fields_that_are_stored_and_defaulted() {
 
 #[tokio::test]
 async fn an_upstream_definition_changes_nothing_and_deletes_no_objects() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let name = "ipaddresspools.metallb.io";
     let before = definition(&server, name).await;
 
@@ -94,7 +95,7 @@ async fn an_upstream_definition_changes_nothing_and_deletes_no_objects() {
         &["apply", "--server-side", "-f-"],
         &["replace", "-f-"],
     ] {
-        let output = server.kubectl_full(command, UPSTREAM).await;
+        let output = server.kubectl_output(command, UPSTREAM).await;
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?}: {errors}");
         assert!(
@@ -110,8 +111,8 @@ async fn an_upstream_definition_changes_nothing_and_deletes_no_objects() {
     });
     assert_eq!(server.post(POOLS, &pool).await.0, 201);
 
-    server.kubectl_in(&["delete", "-f-"], UPSTREAM).await;
-    until("the definition is listed again", async || {
+    server.kubectl_with_stdin(&["delete", "-f-"], UPSTREAM).await;
+    wait_until("the definition is listed again", async || {
         let now = definition(&server, name).await;
         now["spec"] == before["spec"] && now["metadata"]["uid"] != before["metadata"]["uid"]
     })

@@ -12,26 +12,28 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::harness::{Running, Watch};
+use crate::harness::{TestServer, Watch};
 
-/// The credentials of a TLS client, from a kubeconfig or none.
+/// An HTTPS client, anonymous or with a client certificate.
 pub struct Client {
     address: String,
     tls: tokio_rustls::TlsConnector,
 }
 
-pub fn field(kubeconfig: &str, name: &str) -> Vec<u8> {
+pub fn kubeconfig_field(kubeconfig: &str, name: &str) -> Vec<u8> {
     let line = kubeconfig.lines().find(|l| l.trim().starts_with(name)).unwrap();
     let data = line.split(": ").nth(1).unwrap();
     base64::engine::general_purpose::STANDARD.decode(data).unwrap()
 }
 
 impl Client {
-    pub fn new(server: &Running, identity: Option<(Vec<u8>, Vec<u8>)>, alpn: &[u8]) -> Self {
+    pub fn new(server: &TestServer, identity: Option<(Vec<u8>, Vec<u8>)>, alpn: &[u8]) -> Self {
         let admin = std::fs::read_to_string(&server.kubeconfig).unwrap();
-        let ca = CertificateDer::from_pem_slice(&field(&admin, "certificate-authority-data")).unwrap();
+        let ca =
+            CertificateDer::from_pem_slice(&kubeconfig_field(&admin, "certificate-authority-data")).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca).unwrap();
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -53,15 +55,15 @@ impl Client {
         }
     }
 
-    pub fn anonymous(server: &Running) -> Self {
+    pub fn anonymous(server: &TestServer) -> Self {
         Self::new(server, None, b"http/1.1")
     }
 
-    pub fn of(server: &Running, kubeconfig: &str) -> Self {
+    pub fn from_kubeconfig(server: &TestServer, kubeconfig: &str) -> Self {
         let text = std::fs::read_to_string(server.path(kubeconfig)).unwrap();
         let identity = (
-            field(&text, "client-certificate-data"),
-            field(&text, "client-key-data"),
+            kubeconfig_field(&text, "client-certificate-data"),
+            kubeconfig_field(&text, "client-key-data"),
         );
         Self::new(server, Some(identity), b"http/1.1")
     }
@@ -79,6 +81,7 @@ impl Client {
             .await
             .unwrap();
         tokio::spawn(connection);
+
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -86,6 +89,7 @@ impl Client {
         if !token.is_empty() {
             request = request.header("authorization", format!("Bearer {token}"));
         }
+
         let request = request.body(Full::new(Bytes::from(body.to_string()))).unwrap();
         let response = sender.send_request(request).await.unwrap();
         let code = response.status().as_u16();
@@ -98,21 +102,21 @@ impl Client {
     }
 
     /// Creates a token as the administrator. Returns its id and the token.
-    pub async fn token(&self, wanted: Value) -> (String, String) {
-        let (code, made) = self.send(Method::POST, "/svcnet/v1/tokens", "", &wanted).await;
-        assert_eq!(code, 201, "{made}");
-        let text = |field: &str| made[field].as_str().unwrap().to_string();
+    pub async fn create_token(&self, spec: Value) -> (String, String) {
+        let (code, created) = self.send(Method::POST, "/svcnet/v1/tokens", "", &spec).await;
+        assert_eq!(code, 201, "{created}");
+        let text = |field: &str| created[field].as_str().unwrap().to_string();
         (text("id"), text("token"))
     }
 
     pub async fn revoke(&self, id: &str) {
         let path = format!("/svcnet/v1/tokens/{id}");
-        let (code, answer) = self.send(Method::DELETE, &path, "", &json!({})).await;
-        assert_eq!(code, 200, "{answer}");
+        let (code, response) = self.send(Method::DELETE, &path, "", &json!({})).await;
+        assert_eq!(code, 200, "{response}");
     }
 
     /// Sends a request with headers. The body of the response is not read.
-    pub async fn ask(
+    pub async fn request(
         &self,
         method: Method,
         path: &str,
@@ -124,6 +128,7 @@ impl Client {
             .await
             .unwrap();
         tokio::spawn(connection);
+
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -131,6 +136,7 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let response = sender
             .send_request(request.body(Full::new(body.into())).unwrap())
             .await
@@ -143,7 +149,7 @@ impl Client {
     pub async fn watch(&self, path: &str, token: &str) -> Watch {
         let bearer = format!("Bearer {token}");
         let (code, _, body) = self
-            .ask(Method::GET, path, &[("authorization", &bearer)], "")
+            .request(Method::GET, path, &[("authorization", &bearer)], "")
             .await;
         assert_eq!(code, 200, "{path}");
         Watch::new(body)

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation};
 
-use crate::harness::{Running, SOON};
+use crate::harness::{TIMEOUT, TestServer};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -17,27 +17,27 @@ fn owner(name: &str, uid: &Value, blocks: bool) -> Value {
 }
 
 /// Creates a ConfigMap with owners, and returns its uid.
-async fn map(server: &Running, name: &str, owners: &[Value], finalizers: &[&str]) -> Value {
+async fn create_config_map(server: &TestServer, name: &str, owners: &[Value], finalizers: &[&str]) -> Value {
     let metadata = json!({"name": name, "ownerReferences": owners, "finalizers": finalizers});
-    let (code, made) = server.post(MAPS, &json!({"metadata": metadata})).await;
-    assert_eq!(code, 201, "{made}");
-    made["metadata"]["uid"].clone()
+    let (code, created) = server.post(MAPS, &json!({"metadata": metadata})).await;
+    assert_eq!(code, 201, "{created}");
+    created["metadata"]["uid"].clone()
 }
 
-async fn get(server: &Running, name: &str) -> Option<Value> {
+async fn get(server: &TestServer, name: &str) -> Option<Value> {
     let (code, object) = server.get(&format!("{MAPS}/{name}")).await;
     (code == 200).then_some(object)
 }
 
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
-    while !is_so().await {
-        assert!(start.elapsed() < SOON, "never: {what}");
+    while !condition().await {
+        assert!(start.elapsed() < TIMEOUT, "never: {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn delete(server: &Running, name: &str, policy: &str) -> (u16, Value) {
+async fn delete(server: &TestServer, name: &str, policy: &str) -> (u16, Value) {
     let options = json!({"propagationPolicy": policy}).to_string();
     server
         .http(
@@ -51,145 +51,161 @@ async fn delete(server: &Running, name: &str, policy: &str) -> (u16, Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_are_deleted_after_their_last_owner() {
-    let server = Running::start().await;
-    let (a, b) = (
-        map(&server, "a", &[], &[]).await,
-        map(&server, "b", &[], &[]).await,
-    );
-    map(&server, "of-a", &[owner("a", &a, false)], &[]).await;
+    let server = TestServer::start().await;
+    let a = create_config_map(&server, "a", &[], &[]).await;
+    let b = create_config_map(&server, "b", &[], &[]).await;
+
+    create_config_map(&server, "of-a", &[owner("a", &a, false)], &[]).await;
     let of_a = get(&server, "of-a").await.unwrap()["metadata"]["uid"].clone();
-    map(&server, "of-of-a", &[owner("of-a", &of_a, false)], &[]).await;
-    map(
+    create_config_map(&server, "of-of-a", &[owner("of-a", &of_a, false)], &[]).await;
+    create_config_map(
         &server,
         "of-both",
         &[owner("a", &a, false), owner("b", &b, false)],
         &[],
     )
     .await;
+
     let foreign = json!({"apiVersion": "example.com/v1", "kind": "Widget", "name": "d", "uid": "d"});
-    map(&server, "of-a-kind-elsewhere", &[foreign], &[]).await;
+    create_config_map(&server, "of-a-kind-elsewhere", &[foreign], &[]).await;
+
     // The owner of that name has another uid.
-    map(
+    create_config_map(
         &server,
         "of-a-former-b",
         &[owner("b", &json!("former"), false)],
         &[],
     )
     .await;
-    until("an owner that is not there", async || {
+    wait_until("an owner that is not there", async || {
         get(&server, "of-a-former-b").await.is_none()
     })
     .await;
 
     server.kubectl(&["delete", "configmap", "a"]).await;
-    until("the dependent goes", async || {
+    wait_until("the dependent goes", async || {
         get(&server, "of-a").await.is_none()
     })
     .await;
-    until("and what belongs to it", async || {
+    wait_until("and what belongs to it", async || {
         get(&server, "of-of-a").await.is_none()
     })
     .await;
-    until("the reference goes", async || {
+    wait_until("the reference goes", async || {
         let owners = get(&server, "of-both").await.unwrap()["metadata"]["ownerReferences"].clone();
         owners.as_array().unwrap().len() == 1 && owners[0]["name"] == "b"
     })
     .await;
     assert!(get(&server, "of-a-kind-elsewhere").await.is_some());
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dependents_can_be_orphaned() {
-    let server = Running::start().await;
-    let a = map(&server, "a", &[], &[]).await;
-    map(&server, "of-a", &[owner("a", &a, true)], &[]).await;
+    let server = TestServer::start().await;
+    let a = create_config_map(&server, "a", &[], &[]).await;
+    create_config_map(&server, "of-a", &[owner("a", &a, true)], &[]).await;
     server
         .kubectl(&["delete", "configmap", "a", "--cascade=orphan"])
         .await;
     assert!(get(&server, "a").await.is_none());
-    let left = get(&server, "of-a").await.unwrap();
-    assert_eq!(left["metadata"].get("ownerReferences"), None, "{left}");
-    assert_eq!(left["metadata"].get("deletionTimestamp"), None, "{left}");
+
+    let orphan = get(&server, "of-a").await.unwrap();
+    assert_eq!(orphan["metadata"].get("ownerReferences"), None, "{orphan}");
+    assert_eq!(orphan["metadata"].get("deletionTimestamp"), None, "{orphan}");
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_waits_for_dependents_that_block_it() {
-    let server = Running::start().await;
-    let a = map(&server, "a", &[], &[]).await;
-    map(&server, "blocks", &[owner("a", &a, true)], &["example.com/hold"]).await;
-    map(
+    let server = TestServer::start().await;
+    let a = create_config_map(&server, "a", &[], &[]).await;
+    create_config_map(&server, "blocks", &[owner("a", &a, true)], &["example.com/hold"]).await;
+    create_config_map(
         &server,
         "does-not",
         &[owner("a", &a, false)],
         &["example.com/hold"],
     )
     .await;
-    let (code, going) = delete(&server, "a", "Foreground").await;
+
+    let (code, deleted) = delete(&server, "a", "Foreground").await;
     assert_eq!(code, 200);
-    assert_eq!(going["metadata"]["finalizers"], json!(["foregroundDeletion"]));
-    let terminating = async |name: &str| {
+    assert_eq!(deleted["metadata"]["finalizers"], json!(["foregroundDeletion"]));
+
+    let is_terminating = async |name: &str| {
         let object = get(&server, name).await.unwrap();
         object["metadata"]["deletionTimestamp"].is_string()
     };
-    until("the dependents go", async || {
-        terminating("blocks").await && terminating("does-not").await
+
+    wait_until("the dependents go", async || {
+        is_terminating("blocks").await && is_terminating("does-not").await
     })
     .await;
-    assert!(terminating("a").await, "the owner waits");
+    assert!(is_terminating("a").await, "the owner waits");
+
     let patch = json!({"metadata": {"finalizers": null}}).to_string();
     let path = format!("{MAPS}/blocks");
     let (code, _) = server
         .http(Method::PATCH, &path, "application/merge-patch+json", patch)
         .await;
     assert_eq!(code, 200);
-    until("the owner goes", async || get(&server, "a").await.is_none()).await;
+    wait_until("the owner goes", async || get(&server, "a").await.is_none()).await;
     assert!(get(&server, "does-not").await.is_some(), "which blocks nothing");
+
     // Without dependents, nothing delays the deletion.
-    map(&server, "alone", &[], &[]).await;
+    create_config_map(&server, "alone", &[], &[]).await;
     server
         .kubectl(&["delete", "configmap", "alone", "--cascade=foreground"])
         .await;
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cycle_of_owners_is_deleted_in_the_foreground() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for size in 1..=3 {
-        let names: Vec<String> = (0..size).map(|at| format!("ring{size}-{at}")).collect();
+        let names: Vec<String> = (0..size).map(|index| format!("ring{size}-{index}")).collect();
         let mut owners = Vec::new();
         for name in &names {
-            owners.push(owner(name, &map(&server, name, &[], &[]).await, true));
+            owners.push(owner(
+                name,
+                &create_config_map(&server, name, &[], &[]).await,
+                true,
+            ));
         }
-        for (at, name) in names.iter().enumerate() {
-            let patch = json!({"metadata": {"ownerReferences": [owners[(at + 1) % size]]}}).to_string();
-            let (path, merge) = (format!("{MAPS}/{name}"), "application/merge-patch+json");
+
+        for (index, name) in names.iter().enumerate() {
+            let patch = json!({"metadata": {"ownerReferences": [owners[(index + 1) % size]]}}).to_string();
+            let path = format!("{MAPS}/{name}");
+            let merge = "application/merge-patch+json";
             assert_eq!(server.http(Method::PATCH, &path, merge, patch).await.0, 200);
         }
+
         // A dependent outside the cycle still blocks its owner.
         let outside = format!("outside{size}");
-        map(&server, &outside, &owners[..1], &["example.com/hold"]).await;
+        create_config_map(&server, &outside, &owners[..1], &["example.com/hold"]).await;
 
         assert_eq!(delete(&server, &names[0], "Foreground").await.0, 200);
-        until("the dependent outside the cycle is deleted", async || {
+        wait_until("the dependent outside the cycle is deleted", async || {
             get(&server, &outside).await.unwrap()["metadata"]["deletionTimestamp"].is_string()
         })
         .await;
         assert!(get(&server, &names[0]).await.is_some());
 
-        let (path, release) = (
-            format!("{MAPS}/{outside}"),
-            r#"{"metadata": {"finalizers": null}}"#,
-        );
+        let path = format!("{MAPS}/{outside}");
+        let release = r#"{"metadata": {"finalizers": null}}"#;
         server
             .http(Method::PATCH, &path, "application/merge-patch+json", release)
             .await;
+
         for name in &names {
-            until(name, async || get(&server, name).await.is_none()).await;
+            wait_until(name, async || get(&server, name).await.is_none()).await;
         }
     }
+
     server.stop().await;
 }
 
@@ -215,12 +231,12 @@ impl Admission for FailingDeletions {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_deletion_is_retried() {
     let failing = Arc::new(FailingDeletions(AtomicUsize::new(0)));
-    let server = Running::start_with(Arc::new(tempfile::tempdir().unwrap()), vec![failing.clone()]).await;
-    let a = map(&server, "a", &[], &[]).await;
-    map(&server, "of-a", &[owner("a", &a, false)], &[]).await;
+    let server = TestServer::start_with(Arc::new(tempfile::tempdir().unwrap()), vec![failing.clone()]).await;
+    let a = create_config_map(&server, "a", &[], &[]).await;
+    create_config_map(&server, "of-a", &[owner("a", &a, false)], &[]).await;
 
     assert_eq!(delete(&server, "a", "Background").await.0, 200);
-    until("the dependent is deleted", async || {
+    wait_until("the dependent is deleted", async || {
         get(&server, "of-a").await.is_none()
     })
     .await;
@@ -230,13 +246,14 @@ async fn a_failed_deletion_is_retried() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_collection_resumes_after_a_restart() {
-    let server = Running::start().await;
-    let a = map(&server, "a", &[], &["example.com/hold"]).await;
-    map(&server, "of-a", &[owner("a", &a, true)], &["example.com/hold"]).await;
+    let server = TestServer::start().await;
+    let a = create_config_map(&server, "a", &[], &["example.com/hold"]).await;
+    create_config_map(&server, "of-a", &[owner("a", &a, true)], &["example.com/hold"]).await;
     delete(&server, "a", "Foreground").await;
     let dir = server.stop().await;
-    let server = Running::start_with(dir, Vec::new()).await;
-    until("the dependent goes", async || {
+
+    let server = TestServer::start_with(dir, Vec::new()).await;
+    wait_until("the dependent goes", async || {
         get(&server, "of-a").await.unwrap()["metadata"]["deletionTimestamp"].is_string()
     })
     .await;
@@ -245,8 +262,8 @@ async fn garbage_collection_resumes_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_policies_are_refused() {
-    let server = Running::start().await;
-    map(&server, "a", &[], &[]).await;
+    let server = TestServer::start().await;
+    create_config_map(&server, "a", &[], &[]).await;
     let (code, refused) = delete(&server, "a", "Sideways").await;
     assert_eq!(code, 422);
     assert_eq!(
@@ -258,18 +275,29 @@ async fn invalid_policies_are_refused() {
     server.stop().await;
 }
 
+fn node_reference(uid: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": uid})
+}
+
+fn map_with_duplicate_owner(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {
+        "name": name, "ownerReferences": [node_reference("u1"), node_reference("u2"), node_reference("u1")],
+    }})
+}
+
+fn duplicate_owner_warnings(stage: &str) -> Vec<String> {
+    vec![format!(
+        "299 - \".metadata.ownerReferences contains duplicate entries{stage}; API server dedups owner references in 1.20+, and \
+             may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: u1\""
+    )]
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_owners_cause_a_warning() {
-    let server = Running::start().await;
-    let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": uid});
-    let twice = |name: &str| {
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {
-            "name": name, "ownerReferences": [owner("u1"), owner("u2"), owner("u1")],
-        }})
-    };
+    let server = TestServer::start().await;
     let send = async |method: Method, path: &str, media: &str, body: &Value| {
         let headers = [("content-type", media)];
-        let (code, headers, body) = server.http_full(method, path, &headers, body.to_string()).await;
+        let (code, headers, body) = server.http_raw(method, path, &headers, body.to_string()).await;
         let warnings = headers.get_all("warning").iter();
         let warnings: Vec<String> = warnings.map(|w| w.to_str().unwrap().to_string()).collect();
         let object: Value = serde_json::from_slice(&body).unwrap();
@@ -278,26 +306,50 @@ async fn duplicate_owners_cause_a_warning() {
             .map_or(0, Vec::len);
         (code, owners, warnings)
     };
-    let said = |moment: &str| {
-        vec![format!(
-            "299 - \".metadata.ownerReferences contains duplicate entries{moment}; API server dedups owner references in 1.20+, and \
-             may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: u1\""
-        )]
-    };
+
     // The missing owners would delete the object at once, so only the responses are checked.
-    let (path, json) = (format!("{MAPS}/a"), "application/json");
-    let made = send(Method::POST, &format!("{MAPS}?dryRun=All"), json, &twice("a")).await;
-    assert_eq!(made, (201, 2, said("")));
+    let path = format!("{MAPS}/a");
+    let json = "application/json";
+    let created = send(
+        Method::POST,
+        &format!("{MAPS}?dryRun=All"),
+        json,
+        &map_with_duplicate_owner("a"),
+    )
+    .await;
+    assert_eq!(created, (201, 2, duplicate_owner_warnings("")));
     assert_eq!(
         send(Method::POST, MAPS, json, &json!({"metadata": {"name": "a"}}))
             .await
             .0,
         201
     );
-    let updated = send(Method::PUT, &format!("{path}?dryRun=All"), json, &twice("a")).await;
-    assert_eq!(updated, (200, 2, said("")));
+
+    let updated = send(
+        Method::PUT,
+        &format!("{path}?dryRun=All"),
+        json,
+        &map_with_duplicate_owner("a"),
+    )
+    .await;
+    assert_eq!(updated, (200, 2, duplicate_owner_warnings("")));
+
     let merge = "application/merge-patch+json";
-    let patched = send(Method::PATCH, &format!("{path}?dryRun=All"), merge, &twice("a")).await;
-    assert_eq!(patched, (200, 2, said(" after mutating admission happens")));
+    let patched = send(
+        Method::PATCH,
+        &format!("{path}?dryRun=All"),
+        merge,
+        &map_with_duplicate_owner("a"),
+    )
+    .await;
+    assert_eq!(
+        patched,
+        (
+            200,
+            2,
+            duplicate_owner_warnings(" after mutating admission happens")
+        )
+    );
+
     server.stop().await;
 }

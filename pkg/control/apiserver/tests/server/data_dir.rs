@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use svcnet_apiserver::{ApiServer, Problem, replace_lost_ca, restore_store, salvage_store, snapshot_store};
 
-use crate::harness::{Running, config};
+use crate::harness::{TestServer, config};
 
 const MAP: &str = "/api/v1/namespaces/default/configmaps/m";
 
 async fn stopped_server() -> std::sync::Arc<tempfile::TempDir> {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (kind, name) in [("configmaps", "m"), ("secrets", "s")] {
         let path = format!("/api/v1/namespaces/default/{kind}");
         assert_eq!(
@@ -36,7 +36,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// The error of a start, which must not change anything.
-async fn refusal(dir: &Path) -> String {
+async fn start_error(dir: &Path) -> String {
     let before = files(dir);
     let error = ApiServer::start(config(dir)).await.unwrap_err().to_string();
     assert!(files(dir) == before, "{error}");
@@ -56,13 +56,19 @@ async fn a_missing_part_stops_the_start_with_a_remedy() {
         (&["store/FORMAT"], "svcnet store salvage"),
         (&["store/db"], "svcnet store salvage"),
     ];
+
     for (parts, remedy) in cases {
-        let away = |index: usize| dir.path().join(format!("away{index}"));
-        (0..parts.len()).for_each(|index| fs::rename(data.join(parts[index]), away(index)).unwrap());
-        let error = refusal(dir.path()).await;
+        let moved_path = |index: usize| dir.path().join(format!("away{index}"));
+        for (index, part) in parts.iter().enumerate() {
+            fs::rename(data.join(part), moved_path(index)).unwrap();
+        }
+        let error = start_error(dir.path()).await;
         assert!(error.contains(remedy), "{parts:?}: {error}");
-        (0..parts.len()).for_each(|index| fs::rename(away(index), data.join(parts[index])).unwrap());
+        for (index, part) in parts.iter().enumerate() {
+            fs::rename(moved_path(index), data.join(part)).unwrap();
+        }
     }
+
     assert!(
         replace_lost_ca(&data)
             .unwrap_err()
@@ -72,23 +78,25 @@ async fn a_missing_part_stops_the_start_with_a_remedy() {
 
     fs::copy(data.join("pki/admin.key"), data.join("pki/ca.key")).unwrap();
     assert!(
-        refusal(dir.path())
+        start_error(dir.path())
             .await
             .contains("ca.key is not the key of ca.crt")
     );
-    let aside = replace_lost_ca(&data).unwrap().unwrap();
-    let server = Running::start_with(dir, Vec::new()).await;
+
+    let backup_dir = replace_lost_ca(&data).unwrap().unwrap();
+    let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(server.get(MAP).await.0, 200);
     assert_ne!(
-        fs::read(aside.join("ca.crt")).unwrap(),
+        fs::read(backup_dir.join("ca.crt")).unwrap(),
         fs::read(data.join("pki/ca.crt")).unwrap()
     );
     assert_eq!(
-        crate::client::Client::of(&server, "etc/kubeconfig.yaml")
+        crate::client::Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
             .get(MAP)
             .await,
         200
     );
+
     server.stop().await;
 }
 
@@ -105,26 +113,29 @@ async fn a_snapshot_starts_in_a_fresh_directory_once_without_a_ca() {
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
     let data = dir.path().join("data");
     restore_store(&snapshot, &data, false).unwrap();
-    assert!(refusal(dir.path()).await.contains("encryption.key"));
+    assert!(start_error(dir.path()).await.contains("encryption.key"));
+
     fs::copy(
         old.path().join("data/encryption.key"),
         data.join("encryption.key"),
     )
     .unwrap();
-    let server = Running::start_with(dir, Vec::new()).await;
+    let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(server.get(MAP).await.0, 200);
 
     let dir = server.stop().await;
     fs::remove_dir_all(data.join("pki")).unwrap();
-    assert!(refusal(dir.path()).await.contains("pki"));
+    assert!(start_error(dir.path()).await.contains("pki"));
+
     restore_store(&snapshot, &data, true).unwrap();
-    assert!(refusal(dir.path()).await.contains("pki"));
+    assert!(start_error(dir.path()).await.contains("pki"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_encryption_key_everything_else_is_salvaged() {
     let dir = stopped_server().await;
-    let (data, snapshot) = (dir.path().join("data"), dir.path().join("snapshot"));
+    let data = dir.path().join("data");
+    let snapshot = dir.path().join("snapshot");
     fs::remove_file(data.join("encryption.key")).unwrap();
 
     let salvaged = salvage_store(&data).unwrap();
@@ -133,9 +144,10 @@ async fn without_the_encryption_key_everything_else_is_salvaged() {
         matches!(problems[..], [Problem::Unusable { path, .. }] if path == "default/s"),
         "{problems:?}"
     );
+
     fs::write(&snapshot, salvaged.snapshot.concat()).unwrap();
     restore_store(&snapshot, &data, true).unwrap();
-    let server = Running::start_with(dir, Vec::new()).await;
+    let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(server.get(MAP).await.0, 200);
     server.stop().await;
 }

@@ -6,7 +6,7 @@ use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::{Admission, ApiError, Kind, Request, Reservation};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 const MERGE: &str = "application/merge-patch+json";
@@ -39,18 +39,21 @@ fn ingress(name: &str) -> Value {
 
 #[tokio::test]
 async fn an_ingress_has_a_status_once_it_is_written() {
-    let server = Running::start_with(
+    let server = TestServer::start_with(
         Arc::new(tempfile::tempdir().unwrap()),
         vec![Arc::new(EarlierRelease)],
     )
     .await;
+
     let (code, stored) = server.post(INGRESSES, &ingress("old")).await;
     assert_eq!((code, stored.get("status")), (201, None));
 
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
-    let (path, status) = (format!("{INGRESSES}/old"), json!({"loadBalancer": {}}));
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
+    let path = format!("{INGRESSES}/old");
+    let status = json!({"loadBalancer": {}});
     assert_eq!(server.post(INGRESSES, &ingress("new")).await.1["status"], status);
     assert_eq!(server.get(&path).await.1, stored, "an upgrade changes no status");
+
     let mut labelled = stored;
     labelled["metadata"]["labels"] = json!({"app": "web"});
     assert_eq!(server.put(&path, &labelled).await.1["status"], status);
@@ -59,32 +62,33 @@ async fn an_ingress_has_a_status_once_it_is_written() {
 
 #[tokio::test]
 async fn stored_objects_are_completed_once() {
-    let server = Running::start_with(
+    let server = TestServer::start_with(
         Arc::new(tempfile::tempdir().unwrap()),
         vec![Arc::new(EarlierRelease)],
     )
     .await;
     let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+
     let (code, stored) = server
         .post(policies, &json!({"metadata": {"name": "old"}, "spec": {}}))
         .await;
     assert_eq!((code, stored["spec"].get("podSelector")), (201, None));
 
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
     let (_, migrated) = server.get(&format!("{policies}/old")).await;
     let mut expected = stored;
     expected["spec"]["podSelector"] = json!({});
     expected["metadata"]["resourceVersion"] = migrated["metadata"]["resourceVersion"].clone();
     assert_eq!(migrated, expected);
 
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
     assert_eq!(server.get(&format!("{policies}/old")).await.1, migrated);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn omitting_what_the_server_fills_in_is_not_a_change() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
     let policy = json!({"metadata": {"name": "p"}});
     let (_, created) = server.post(path, &policy).await;
@@ -96,7 +100,7 @@ async fn omitting_what_the_server_fills_in_is_not_a_change() {
 
 #[tokio::test]
 async fn conditions_are_stored_and_refused_as_in_kubernetes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let set_condition = async |path: &str, time: Value| {
         let condition =
             json!({"type": "Checked", "status": "True", "reason": "Test", "lastTransitionTime": time});
@@ -110,6 +114,7 @@ async fn conditions_are_stored_and_refused_as_in_kubernetes() {
     let service = "/api/v1/namespaces/default/services/kubernetes";
     let without_time = json!({"type": "Checked", "status": "True", "reason": "Test", "message": ""});
     assert_eq!(set_condition(service, Value::Null).await, (200, without_time));
+
     let (_, in_utc) = set_condition(service, json!("2026-01-01T01:00:00.5+01:00")).await;
     assert_eq!(in_utc["lastTransitionTime"], "2026-01-01T00:00:00Z");
     for time in [
@@ -125,5 +130,6 @@ async fn conditions_are_stored_and_refused_as_in_kubernetes() {
     let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "a.test/c"}});
     assert_eq!(server.post(classes, &class).await.0, 201);
     assert_eq!(set_condition(&format!("{classes}/c"), Value::Null).await.0, 422);
+
     server.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A small kubelet: it demands a certificate of the cluster's CA, echoes upgraded connections, and has logs.
+//! A small kubelet: it requires a client certificate from the cluster's CA, echoes upgraded connections, and has logs.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use crate::harness::{Running, SOON};
+use crate::harness::{TIMEOUT, TestServer};
 
 const PROTOCOL_VERSION: &str = "x-stream-protocol-version";
 
@@ -36,19 +36,21 @@ pub struct FakeKubelet {
 
 impl FakeKubelet {
     /// Has a self-signed certificate, as a kubelet has by default.
-    pub async fn start(server: &Running) -> Self {
-        let own = rcgen::generate_simple_self_signed(["n1".to_string()]).unwrap();
-        Self::start_with(server, &own.cert.pem(), &own.signing_key).await
+    pub async fn start(server: &TestServer) -> Self {
+        let certified = rcgen::generate_simple_self_signed(["n1".to_string()]).unwrap();
+        Self::start_with(server, &certified.cert.pem(), &certified.signing_key).await
     }
 
-    pub async fn start_with(server: &Running, pem: &str, key: &rcgen::KeyPair) -> Self {
+    pub async fn start_with(server: &TestServer, pem: &str, key: &rcgen::KeyPair) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let authority = std::fs::read(server.path("data/pki/ca.crt")).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_slice(&authority).unwrap())
             .unwrap();
+
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
         let tls = ServerConfig::builder_with_provider(provider)
@@ -57,10 +59,12 @@ impl FakeKubelet {
             .with_client_cert_verifier(clients.unwrap())
             .with_single_cert(vec![certificate.clone()], key)
             .unwrap();
+
         let hash = Sha256::digest(&certificate)
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (open, tunnels) = watch::channel(0);
         let kubelet = Self {
@@ -69,20 +73,24 @@ impl FakeKubelet {
             requests: Arc::default(),
             tunnels,
         };
-        let (acceptor, requests) = (TlsAcceptor::from(Arc::new(tls)), kubelet.requests.clone());
+
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let requests = kubelet.requests.clone();
         let open = Arc::new(open);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, requests, open) = (acceptor.clone(), requests.clone(), open.clone());
+                let acceptor = acceptor.clone();
+                let requests = requests.clone();
+                let open = open.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
                     };
                     let service = service_fn(move |request: Request<Incoming>| {
-                        let seen = format!("{} {}", request.method(), request.uri());
-                        requests.lock().unwrap().push(seen);
-                        let answer = answer(request, open.clone());
-                        async move { Ok::<_, Infallible>(answer) }
+                        let request_line = format!("{} {}", request.method(), request.uri());
+                        requests.lock().unwrap().push(request_line);
+                        let response = respond(request, open.clone());
+                        async move { Ok::<_, Infallible>(response) }
                     });
                     let http = hyper::server::conn::http1::Builder::new();
                     _ = http
@@ -107,33 +115,36 @@ impl FakeKubelet {
         })
     }
 
-    pub fn last(&self) -> String {
+    pub fn last_request(&self) -> String {
         self.requests.lock().unwrap().last().cloned().unwrap_or_default()
     }
 
     pub async fn wait_for_tunnels(&mut self, count: usize) {
         let reached = self.tunnels.wait_for(|open| *open == count);
-        tokio::time::timeout(SOON, reached)
+        tokio::time::timeout(TIMEOUT, reached)
             .await
             .expect("the tunnels end in time")
             .unwrap();
     }
 }
 
-fn answer(
+fn text_response(code: u16, text: &'static str) -> Response<BoxBody<Bytes, Infallible>> {
+    let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())).boxed());
+    *response.status_mut() = StatusCode::from_u16(code).unwrap();
+    response
+}
+
+fn respond(
     mut request: Request<Incoming>,
     open: Arc<watch::Sender<usize>>,
 ) -> Response<BoxBody<Bytes, Infallible>> {
-    let text = |code: u16, text: &'static str| {
-        let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())).boxed());
-        *response.status_mut() = StatusCode::from_u16(code).unwrap();
-        response
-    };
     let path = request.uri().path().to_string();
     let protocol = request.headers().get(header::UPGRADE).cloned();
     match (path.split('/').nth(1).unwrap_or_default(), protocol) {
-        ("exec" | "attach" | "portForward", Some(protocol)) if protocol == "websocket" => text(403, ""),
-        ("exec", _) if path.ends_with("/waiting") => text(500, "container not found (waiting)"),
+        ("exec" | "attach" | "portForward", Some(protocol)) if protocol == "websocket" => {
+            text_response(403, "")
+        }
+        ("exec", _) if path.ends_with("/waiting") => text_response(500, "container not found (waiting)"),
         ("exec" | "attach" | "portForward", Some(protocol)) => {
             let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
@@ -147,7 +158,7 @@ fn answer(
                 }
                 open.send_modify(|open| *open -= 1);
             });
-            let mut response = text(101, "");
+            let mut response = text_response(101, "");
             response
                 .headers_mut()
                 .insert(header::CONNECTION, "Upgrade".parse().unwrap());
@@ -157,13 +168,13 @@ fn answer(
             response
         }
         ("containerLogs", _) if path.ends_with("/waiting") => {
-            text(400, "container \"waiting\" is waiting to start")
+            text_response(400, "container \"waiting\" is waiting to start")
         }
-        ("containerLogs", _) => text(200, "first\nsecond\n"),
+        ("containerLogs", _) => text_response(200, "first\nsecond\n"),
         ("stats", _) if request.uri().query() == Some("only_cpu_and_memory=true") => {
-            text(200, crate::resource_metrics::SUMMARY)
+            text_response(200, crate::resource_metrics::SUMMARY)
         }
-        ("stats", _) => text(200, "{}"),
-        _ => text(404, "404 page not found\n"),
+        ("stats", _) => text_response(200, "{}"),
+        _ => text_response(404, "404 page not found\n"),
     }
 }

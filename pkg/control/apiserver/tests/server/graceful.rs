@@ -5,7 +5,7 @@ use std::time::Instant;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Running, SOON};
+use crate::harness::{TIMEOUT, TestServer};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -20,15 +20,15 @@ fn pod(name: &str, node: &str, grace: i64) -> Value {
     pod
 }
 
-async fn with_node() -> Running {
-    let server = Running::start().await;
+async fn start_with_node() -> TestServer {
+    let server = TestServer::start().await;
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
     assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
     server
 }
 
 /// A pod that its node has started.
-async fn started(server: &Running, pod: &Value) {
+async fn create_running_pod(server: &TestServer, pod: &Value) {
     assert_eq!(server.post(PODS, pod).await.0, 201);
     let path = format!("{PODS}/{}/status", pod["metadata"]["name"].as_str().unwrap());
     let status = json!({"status": {"phase": "Running", "startTime": "2026-11-27T00:00:00Z"}}).to_string();
@@ -36,7 +36,7 @@ async fn started(server: &Running, pod: &Value) {
     assert_eq!(server.http(Method::PATCH, &path, merge, status).await.0, 200);
 }
 
-async fn delete(server: &Running, name: &str, options: Value) -> (u16, Value) {
+async fn delete(server: &TestServer, name: &str, options: Value) -> (u16, Value) {
     let path = format!("{PODS}/{name}");
     server
         .http(Method::DELETE, &path, "application/json", options.to_string())
@@ -45,22 +45,28 @@ async fn delete(server: &Running, name: &str, options: Value) -> (u16, Value) {
 
 #[tokio::test]
 async fn a_pod_on_a_node_is_deleted_when_its_node_confirms() {
-    let server = with_node().await;
-    started(&server, &pod("p", "n1", 3600)).await;
+    let server = start_with_node().await;
+    create_running_pod(&server, &pod("p", "n1", 3600)).await;
     let mut watch = server.watch(&format!("{PODS}?watch=1")).await;
     assert_eq!(watch.next_named().await, ("ADDED".to_string(), "p".to_string()));
-    let (code, dying) = delete(&server, "p", json!({})).await;
+
+    let (code, terminating) = delete(&server, "p", json!({})).await;
     assert_eq!(code, 200);
     assert_eq!(
-        (&dying["kind"], &dying["metadata"]["deletionGracePeriodSeconds"]),
+        (
+            &terminating["kind"],
+            &terminating["metadata"]["deletionGracePeriodSeconds"]
+        ),
         (&json!("Pod"), &json!(3600))
     );
-    assert!(dying["metadata"]["deletionTimestamp"].is_string());
+    assert!(terminating["metadata"]["deletionTimestamp"].is_string());
     assert_eq!(watch.next_named().await.0, "MODIFIED");
-    let (_, again) = delete(&server, "p", json!({})).await;
-    assert_eq!(again, dying, "a second deletion changes nothing");
-    let (_, sooner) = delete(&server, "p", json!({"gracePeriodSeconds": 1800})).await;
-    assert_eq!(sooner["metadata"]["deletionGracePeriodSeconds"], 1800);
+
+    let (_, repeated) = delete(&server, "p", json!({})).await;
+    assert_eq!(repeated, terminating, "a second deletion changes nothing");
+    let (_, shortened) = delete(&server, "p", json!({"gracePeriodSeconds": 1800})).await;
+    assert_eq!(shortened["metadata"]["deletionGracePeriodSeconds"], 1800);
+
     // It still exists: its status can be written, but it takes no new finalizer.
     let status = json!({"status": {"phase": "Running"}}).to_string();
     let (code, _) = server
@@ -72,25 +78,29 @@ async fn a_pod_on_a_node_is_deleted_when_its_node_confirms() {
         )
         .await;
     assert_eq!(code, 200);
+
     let other = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": "another"}});
     assert_eq!(delete(&server, "p", other).await.0, 409);
     let (code, done) = server.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await;
     assert_eq!((code, done["kind"].as_str()), (200, Some("Pod")), "{done}");
     assert_eq!(server.get(&format!("{PODS}/p")).await.0, 404);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn pods_that_were_never_started_are_deleted_at_once() {
-    let server = with_node().await;
+    let server = start_with_node().await;
     server.post(PODS, &pod("unbound", "", 3600)).await;
     server.post(PODS, &pod("by-hand", "n1", 3600)).await;
-    started(&server, &pod("forced", "n1", 3600)).await;
-    started(&server, &pod("quick", "n1", 0)).await;
-    started(&server, &pod("done", "n1", 3600)).await;
+    create_running_pod(&server, &pod("forced", "n1", 3600)).await;
+    create_running_pod(&server, &pod("quick", "n1", 0)).await;
+    create_running_pod(&server, &pod("done", "n1", 3600)).await;
+
     let (_, mut done) = server.get(&format!("{PODS}/done")).await;
     done["status"]["phase"] = "Succeeded".into();
     assert_eq!(server.put(&format!("{PODS}/done/status"), &done).await.0, 200);
+
     for (name, options) in [
         ("unbound", json!({})),
         ("by-hand", json!({})),
@@ -107,20 +117,21 @@ async fn pods_that_were_never_started_are_deleted_at_once() {
 /// A kubelet may have started a pod without reporting it, and may be cut off instead of dead.
 #[tokio::test]
 async fn a_pod_stays_terminating_until_its_kubelet_confirms_or_its_node_is_deleted() {
-    let server = with_node().await;
+    let server = start_with_node().await;
     let unreachable = json!({"metadata": {"name": "n2"}, "status": {
         "nodeInfo": {"kubeletVersion": "v1.34.3"}, "conditions": [{"type": "Ready", "status": "Unknown"}],
     }});
     assert_eq!(server.post("/api/v1/nodes", &unreachable).await.0, 201);
-    started(&server, &pod("a-running", "n2", 1)).await;
+
+    create_running_pod(&server, &pod("a-running", "n2", 1)).await;
     assert_eq!(server.post(PODS, &pod("b-unreported", "n2", 1)).await.0, 201);
-    started(&server, &pod("c-without-kubelet", "n1", 1)).await;
+    create_running_pod(&server, &pod("c-without-kubelet", "n1", 1)).await;
     for name in ["a-running", "b-unreported", "c-without-kubelet"] {
         assert_eq!(delete(&server, name, json!({})).await.0, 200);
     }
 
     // The server checks pods in the order of their names, so it has passed over the others by then.
-    until_gone(&server, "c-without-kubelet").await;
+    wait_for_deletion(&server, "c-without-kubelet").await;
     for name in ["a-running", "b-unreported"] {
         let (code, pod) = server.get(&format!("{PODS}/{name}")).await;
         assert!(
@@ -130,15 +141,16 @@ async fn a_pod_stays_terminating_until_its_kubelet_confirms_or_its_node_is_delet
     }
 
     assert_eq!(server.delete("/api/v1/nodes/n2").await.0, 200);
-    until_gone(&server, "a-running").await;
-    until_gone(&server, "b-unreported").await;
+    wait_for_deletion(&server, "a-running").await;
+    wait_for_deletion(&server, "b-unreported").await;
+
     server.stop().await;
 }
 
-async fn until_gone(server: &Running, name: &str) {
+async fn wait_for_deletion(server: &TestServer, name: &str) {
     let start = Instant::now();
     while server.get(&format!("{PODS}/{name}")).await.0 != 404 {
-        assert!(start.elapsed() < SOON, "pod {name} is not deleted");
+        assert!(start.elapsed() < TIMEOUT, "pod {name} is not deleted");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }
@@ -146,28 +158,30 @@ async fn until_gone(server: &Running, name: &str) {
 /// If the node no longer exists, the server does not wait.
 #[tokio::test]
 async fn a_pod_of_a_lost_node_is_deleted() {
-    let server = with_node().await;
-    started(&server, &pod("p", "never", 3600)).await;
+    let server = start_with_node().await;
+    create_running_pod(&server, &pod("p", "never", 3600)).await;
     assert_eq!(delete(&server, "p", json!({})).await.0, 200);
-    until_gone(&server, "p").await;
+    wait_for_deletion(&server, "p").await;
     server.stop().await;
 }
 
 #[tokio::test]
 async fn finalizers_hold_a_pod_beyond_its_grace_period() {
-    let server = with_node().await;
-    let mut held = pod("p", "n1", 3600);
-    held["metadata"]["finalizers"] = json!(["example.com/x"]);
-    started(&server, &held).await;
+    let server = start_with_node().await;
+    let mut with_finalizer = pod("p", "n1", 3600);
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/x"]);
+    create_running_pod(&server, &with_finalizer).await;
     delete(&server, "p", json!({})).await;
-    let loose = json!({"metadata": {"finalizers": null}}).to_string();
+
+    let remove_finalizers = json!({"metadata": {"finalizers": null}}).to_string();
     let merge = "application/merge-patch+json";
     server
-        .http(Method::PATCH, &format!("{PODS}/p"), merge, loose)
+        .http(Method::PATCH, &format!("{PODS}/p"), merge, remove_finalizers)
         .await;
-    let (code, still) = server.get(&format!("{PODS}/p")).await;
+
+    let (code, remaining) = server.get(&format!("{PODS}/p")).await;
     assert_eq!(
-        (code, still["metadata"].get("finalizers")),
+        (code, remaining["metadata"].get("finalizers")),
         (200, None),
         "its node still has it"
     );
@@ -181,15 +195,19 @@ async fn finalizers_hold_a_pod_beyond_its_grace_period() {
 
 #[tokio::test]
 async fn unsupported_subresources_name_an_alternative() {
-    let server = with_node().await;
+    let server = start_with_node().await;
     server.post(PODS, &pod("p", "n1", 0)).await;
     let (code, refused) = server.get(&format!("{PODS}/p/log")).await;
-    let words = "node n1 has no kubelet, which this request requires: use the node's container runtime";
+    let expected = "node n1 has no kubelet, which this request requires: use the node's container runtime";
     assert_eq!(code, 405);
-    assert!(refused["message"].as_str().unwrap().contains(words), "{refused}");
-    let (code, gone) = server.get(&format!("{PODS}/none/log")).await;
+    assert!(
+        refused["message"].as_str().unwrap().contains(expected),
+        "{refused}"
+    );
+
+    let (code, not_found) = server.get(&format!("{PODS}/none/log")).await;
     assert_eq!(
-        (code, gone["message"].as_str().unwrap()),
+        (code, not_found["message"].as_str().unwrap()),
         (404, "pods \"none\" not found")
     );
     server.stop().await;

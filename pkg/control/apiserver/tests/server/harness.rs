@@ -16,18 +16,19 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A generous limit for what should happen at once.
-pub const SOON: Duration = Duration::from_secs(60);
+/// Generous timeout for events that should happen immediately.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The ConfigMap that each namespace has.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
 
-pub struct Running {
+pub struct TestServer {
     pub dir: Arc<tempfile::TempDir>,
     pub url: String,
-    pub plain: String,
+    pub plain_url: String,
     pub kubeconfig: PathBuf,
-    pub as_whom: Option<PathBuf>,
+    /// Overrides `kubeconfig` for kubectl.
+    pub user_kubeconfig: Option<PathBuf>,
     pub program: PathBuf,
     shutdown: CancellationToken,
     task: Option<JoinHandle<()>>,
@@ -57,19 +58,19 @@ pub fn config(dir: &Path) -> Config {
     }
 }
 
-impl Running {
+impl TestServer {
     pub async fn start() -> Self {
         Self::start_with(Arc::new(tempfile::tempdir().unwrap()), Vec::new()).await
     }
 
     pub async fn start_with(dir: Arc<tempfile::TempDir>, admissions: Vec<Arc<dyn Admission>>) -> Self {
-        Self::start_as(dir, |config| config.admissions = admissions).await
+        Self::start_with_config(dir, |config| config.admissions = admissions).await
     }
 
-    /// A server with another configuration.
-    pub async fn start_as(dir: Arc<tempfile::TempDir>, differ: impl FnOnce(&mut Config)) -> Self {
+    /// Starts a server with a modified default configuration.
+    pub async fn start_with_config(dir: Arc<tempfile::TempDir>, customize: impl FnOnce(&mut Config)) -> Self {
         let mut config = config(dir.path());
-        differ(&mut config);
+        customize(&mut config);
         Self::run(dir, ApiServer::start(config).await.unwrap())
     }
 
@@ -78,9 +79,9 @@ impl Running {
         let mut running = Self {
             dir,
             url: format!("https://{}", server.addresses()[0]),
-            plain: format!("http://{}", server.plain_address().unwrap()),
+            plain_url: format!("http://{}", server.plain_address().unwrap()),
             kubeconfig: server.admin_kubeconfig().to_path_buf(),
-            as_whom: None,
+            user_kubeconfig: None,
             program: "kubectl".into(),
             shutdown: shutdown.clone(),
             task: None,
@@ -103,7 +104,7 @@ impl Running {
         let mut command = Command::new(&self.program);
         command
             .arg("--kubeconfig")
-            .arg(self.as_whom.as_ref().unwrap_or(&self.kubeconfig))
+            .arg(self.user_kubeconfig.as_ref().unwrap_or(&self.kubeconfig))
             .arg("--cache-dir")
             .arg(self.path("kubectl-cache"))
             .args(args)
@@ -115,7 +116,7 @@ impl Running {
     }
 
     /// Runs kubectl on a thread outside the runtime's workers.
-    pub async fn kubectl_full(&self, args: &[&str], stdin: &str) -> Output {
+    pub async fn kubectl_output(&self, args: &[&str], stdin: &str) -> Output {
         let mut command = self.kubectl_command(args);
         let stdin = stdin.to_string();
         tokio::task::spawn_blocking(move || {
@@ -129,10 +130,11 @@ impl Running {
         .unwrap()
     }
 
-    /// The output of another kubectl than the one on the PATH, which must succeed.
-    pub async fn kubectl_of(&self, program: &std::path::Path, args: &[&str]) -> String {
+    /// Runs the given kubectl binary, which must succeed, and returns its output.
+    pub async fn kubectl_with_binary(&self, program: &std::path::Path, args: &[&str]) -> String {
         let mut command = Command::new(program);
         command.args(self.kubectl_command(args).get_args());
+
         // Versions of kubectl cannot read each other's caches.
         let cache = program
             .file_name()
@@ -144,33 +146,36 @@ impl Running {
             .arg(self.path(&cache))
             .env("HOME", self.dir.path())
             .env_remove("KUBECONFIG");
+
         let output = tokio::task::spawn_blocking(move || command.output().expect("kubectl runs"))
             .await
             .unwrap();
-        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        let stdout = text(&output.stdout);
+        let stderr = text(&output.stderr);
         assert!(
             output.status.success(),
-            "{} {args:?}\n{out}{err}",
+            "{} {args:?}\n{stdout}{stderr}",
             program.display()
         );
-        out
+        stdout
     }
 
     /// The output of kubectl, which must succeed.
     pub async fn kubectl(&self, args: &[&str]) -> String {
-        self.kubectl_in(args, "").await
+        self.kubectl_with_stdin(args, "").await
     }
 
-    pub async fn kubectl_in(&self, args: &[&str], stdin: &str) -> String {
-        let output = self.kubectl_full(args, stdin).await;
-        let (out, err) = (text(&output.stdout), text(&output.stderr));
-        assert!(output.status.success(), "kubectl {args:?}\n{out}{err}");
-        out
+    pub async fn kubectl_with_stdin(&self, args: &[&str], stdin: &str) -> String {
+        let output = self.kubectl_output(args, stdin).await;
+        let stdout = text(&output.stdout);
+        let stderr = text(&output.stderr);
+        assert!(output.status.success(), "kubectl {args:?}\n{stdout}{stderr}");
+        stdout
     }
 
     /// The error output of kubectl, which must fail.
-    pub async fn kubectl_refused(&self, args: &[&str], stdin: &str) -> String {
-        let output = self.kubectl_full(args, stdin).await;
+    pub async fn kubectl_error(&self, args: &[&str], stdin: &str) -> String {
+        let output = self.kubectl_output(args, stdin).await;
         assert!(
             !output.status.success(),
             "kubectl {args:?} was not refused: {}",
@@ -180,17 +185,17 @@ impl Running {
     }
 
     /// Starts a kubectl in the background, with its output in a file.
-    pub fn kubectl_spawn(&self, args: &[&str], out: &str) -> Background {
-        let file = std::fs::File::create(self.path(out)).unwrap();
+    pub fn kubectl_spawn(&self, args: &[&str], file_name: &str) -> KubectlProcess {
+        let file = std::fs::File::create(self.path(file_name)).unwrap();
         let child = self
             .kubectl_command(args)
             .stdout(file)
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        Background {
+        KubectlProcess {
             child,
-            out: self.path(out),
+            output_path: self.path(file_name),
         }
     }
 
@@ -203,24 +208,25 @@ impl Running {
         body: impl Into<Bytes>,
     ) -> (u16, Value) {
         let (code, _, body) = self
-            .http_full(method, path, &[("content-type", media)], body)
+            .http_raw(method, path, &[("content-type", media)], body)
             .await;
         (code, serde_json::from_slice(&body).unwrap_or(Value::Null))
     }
 
-    pub async fn http_full(
+    pub async fn http_raw(
         &self,
         method: Method,
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
     ) -> (u16, http::HeaderMap, Bytes) {
-        let address = self.plain.trim_start_matches("http://");
+        let address = self.plain_url.trim_start_matches("http://");
         let stream = TcpStream::connect(address).await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .unwrap();
         tokio::spawn(connection);
+
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -228,6 +234,7 @@ impl Running {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let response = sender
             .send_request(request.body(Full::new(body.into())).unwrap())
             .await
@@ -260,12 +267,13 @@ impl Running {
 
     /// A watch over plain HTTP.
     pub async fn watch(&self, path: &str) -> Watch {
-        let address = self.plain.trim_start_matches("http://");
+        let address = self.plain_url.trim_start_matches("http://");
         let stream = TcpStream::connect(address).await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .unwrap();
         tokio::spawn(connection);
+
         let request = Request::get(path)
             .header("host", address)
             .body(Full::new(Bytes::new()))
@@ -277,13 +285,13 @@ impl Running {
 
     /// The complete lines of the audit log. The server may be writing: text after the last line feed is an
     /// incomplete line.
-    pub fn audited(&self) -> Vec<Value> {
+    pub fn audit_events(&self) -> Vec<Value> {
         let text = std::fs::read(self.path(AUDIT_LOG)).unwrap_or_default();
-        let whole = text
+        let complete_len = text
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |at| at + 1);
-        text[..whole]
+        text[..complete_len]
             .split(|byte| *byte == b'\n')
             .filter(|line| !line.is_empty())
             .map(|line| serde_json::from_slice(line).unwrap())
@@ -292,11 +300,9 @@ impl Running {
 
     /// Waits for the line of the only request with this user agent. Parses no other lines: tests make
     /// hundreds of requests.
-    pub async fn audited_request(&self, user_agent: &str) -> Value {
-        let (start, field) = (
-            Instant::now(),
-            format!("\"userAgent\":{}", Value::from(user_agent)),
-        );
+    pub async fn wait_for_audit_event_of(&self, user_agent: &str) -> Value {
+        let start = Instant::now();
+        let field = format!("\"userAgent\":{}", Value::from(user_agent));
         loop {
             let text = std::fs::read_to_string(self.path(AUDIT_LOG)).unwrap_or_default();
             let line = text.lines().rfind(|line| line.contains(&field));
@@ -304,7 +310,7 @@ impl Running {
                 return line;
             }
             assert!(
-                start.elapsed() < SOON,
+                start.elapsed() < TIMEOUT,
                 "{user_agent} is not in the audit log: {text}"
             );
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -312,20 +318,28 @@ impl Running {
     }
 
     /// Waits for a line in the audit log, and returns it.
-    pub async fn audited_soon(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    pub async fn wait_for_audit_event(&self, what: &str, expected: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();
         loop {
-            if let Some(line) = self.audited().into_iter().find(&wanted) {
+            if let Some(line) = self.audit_events().into_iter().find(&expected) {
                 return line;
             }
             assert!(
-                start.elapsed() < SOON,
+                start.elapsed() < TIMEOUT,
                 "{what} is not in the audit log: {:#?}",
-                self.audited()
+                self.audit_events()
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+fn minor_version(file: &Path) -> Option<u32> {
+    file.file_name()?
+        .to_str()?
+        .strip_prefix("kubectl.1.")?
+        .parse()
+        .ok()
 }
 
 /// The oldest and the newest kubectl of this machine. Other versions are in the directory of the one on the
@@ -336,19 +350,13 @@ pub fn kubectls() -> Vec<PathBuf> {
         .map(|dir| dir.join("kubectl"))
         .find(|file| file.is_file());
     let found = found.expect("kubectl on the PATH");
-    let minor = |file: &PathBuf| -> Option<u32> {
-        file.file_name()?
-            .to_str()?
-            .strip_prefix("kubectl.1.")?
-            .parse()
-            .ok()
-    };
-    let beside = std::fs::read_dir(found.canonicalize().unwrap().parent().unwrap()).unwrap();
-    let mut versions: Vec<PathBuf> = beside
+    let siblings = std::fs::read_dir(found.canonicalize().unwrap().parent().unwrap()).unwrap();
+    let mut versions: Vec<PathBuf> = siblings
         .map(|entry| entry.unwrap().path())
-        .filter(|f| minor(f).is_some())
+        .filter(|file| minor_version(file).is_some())
         .collect();
-    versions.sort_by_key(minor);
+    versions.sort_by_key(|file| minor_version(file));
+
     match &versions[..] {
         [] => vec![found],
         [one] => vec![one.clone()],
@@ -356,10 +364,10 @@ pub fn kubectls() -> Vec<PathBuf> {
     }
 }
 
-/// Configures an audit log.
+/// Path of the audit log in the test directory.
 pub const AUDIT_LOG: &str = "audit/audit.log";
 
-pub fn auditing(config: &mut Config) {
+pub fn enable_audit_log(config: &mut Config) {
     let dir = config.data_dir.parent().unwrap();
     config.audit = Some(AuditConfig {
         path: dir.join(AUDIT_LOG),
@@ -370,32 +378,33 @@ pub fn auditing(config: &mut Config) {
 
 pub struct Watch {
     body: hyper::body::Incoming,
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Watch {
     pub fn new(body: hyper::body::Incoming) -> Self {
         Self {
             body,
-            rest: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
-    /// The next event that is not about [`ROOT_CA`], or `None` if the server has ended the watch.
+    /// The next event that is not about [`ROOT_CA`], or `None` if the server has closed the watch.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(end) = self.rest.iter().position(|b| *b == b'\n') {
-                let line: Vec<u8> = self.rest.drain(..=end).collect();
+            if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=end).collect();
                 let event: Value = serde_json::from_slice(&line).unwrap();
                 if event["object"]["metadata"]["name"] == ROOT_CA {
                     continue;
                 }
                 return Some(event);
             }
-            let frame = tokio::time::timeout(SOON, self.body.frame())
+            let frame = tokio::time::timeout(TIMEOUT, self.body.frame())
                 .await
                 .expect("an event in time")?;
-            self.rest.extend_from_slice(&frame.unwrap().into_data().unwrap());
+            self.buffer
+                .extend_from_slice(&frame.unwrap().into_data().unwrap());
         }
     }
 
@@ -410,28 +419,28 @@ impl Watch {
     }
 }
 
-pub struct Background {
+pub struct KubectlProcess {
     child: Child,
-    out: PathBuf,
+    output_path: PathBuf,
 }
 
-impl Background {
+impl KubectlProcess {
     /// Waits for a condition of the output.
-    pub async fn until(&self, wanted: impl Fn(&str) -> bool) -> String {
+    pub async fn wait_for_output(&self, expected: impl Fn(&str) -> bool) -> String {
         let start = Instant::now();
         loop {
-            let text = std::fs::read_to_string(&self.out).unwrap();
-            if wanted(&text) {
+            let text = std::fs::read_to_string(&self.output_path).unwrap();
+            if expected(&text) {
                 return text;
             }
-            assert!(start.elapsed() < SOON, "kubectl has only said: {text}");
+            assert!(start.elapsed() < TIMEOUT, "kubectl has only said: {text}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    pub async fn ended(mut self) -> bool {
+    pub async fn wait_for_exit(mut self) -> bool {
         let start = Instant::now();
-        while start.elapsed() < SOON {
+        while start.elapsed() < TIMEOUT {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.success();
             }
@@ -441,7 +450,7 @@ impl Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for KubectlProcess {
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
@@ -459,15 +468,17 @@ pub fn write_private(path: &Path, text: &str) {
 }
 
 /// Reads from a connection until a text appears.
-pub async fn read_until(stream: &mut TcpStream, wanted: &str) -> String {
-    let (mut answer, mut buffer) = (String::new(), [0; 4096]);
-    while !answer.contains(wanted) {
-        let read = tokio::time::timeout(SOON, stream.read(&mut buffer))
+pub async fn read_until(stream: &mut TcpStream, expected: &str) -> String {
+    let mut response = String::new();
+    let mut buffer = [0; 4096];
+    while !response.contains(expected) {
+        let read = tokio::time::timeout(TIMEOUT, stream.read(&mut buffer))
             .await
             .expect("an answer in time")
             .unwrap();
-        assert!(read > 0, "the connection ended with: {answer}");
-        answer.push_str(&String::from_utf8_lossy(&buffer[..read]));
+        assert!(read > 0, "the connection ended with: {response}");
+        response.push_str(&String::from_utf8_lossy(&buffer[..read]));
     }
-    answer
+
+    response
 }

@@ -4,18 +4,18 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, create};
-use crate::harness::{Running, text};
+use crate::harness::{TestServer, text};
 
 const COMPONENTS: &str = "/api/v1/componentstatuses";
 
-async fn check(server: &Running, path: &str) -> (u16, String) {
-    let (code, _, body) = server.http_full(Method::GET, path, &[], "").await;
+async fn check(server: &TestServer, path: &str) -> (u16, String) {
+    let (code, _, body) = server.http_raw(Method::GET, path, &[], "").await;
     (code, text(&body))
 }
 
 #[tokio::test]
 async fn checks_have_the_names_of_kube_apiserver() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for endpoint in ["healthz", "livez", "readyz"] {
         let (code, lines) = check(&server, &format!("/{endpoint}?verbose=1")).await;
         assert!(code == 200 && !lines.contains("[-]"), "{lines}");
@@ -48,24 +48,25 @@ async fn checks_have_the_names_of_kube_apiserver() {
 
 #[tokio::test]
 async fn a_missing_default_object_fails_its_check_but_not_the_server() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
+
     // The ServiceCIDR is recreated within seconds, so the checks must see it missing in one of the rounds.
-    crate::collect::until("the check fails", async || {
+    crate::collect::wait_until("the check fails", async || {
         server
             .delete("/apis/networking.k8s.io/v1/servicecidrs/kubernetes")
             .await;
         let name = "poststarthook/start-service-ip-repair-controllers";
-        let (own, _) = check(&server, &format!("/readyz/{name}")).await;
+        let (check_code, _) = check(&server, &format!("/readyz/{name}")).await;
         let (code, lines) = check(&server, "/readyz?verbose").await;
         assert_eq!(code, 200, "{lines}");
-        own == 500 && lines.contains(&format!("[-]{name} failed"))
+        check_code == 500 && lines.contains(&format!("[-]{name} failed"))
     })
     .await;
 }
 
 #[tokio::test]
 async fn the_system_priority_classes_exist_and_stay() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let path = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
     assert_eq!(server.get(path).await.1["value"], 2_000_001_000);
     assert_eq!(server.delete(path).await.0, 403);
@@ -75,7 +76,7 @@ async fn the_system_priority_classes_exist_and_stay() {
 }
 
 /// The components that are healthy.
-async fn healthy(server: &Running) -> Vec<Value> {
+async fn healthy(server: &TestServer) -> Vec<Value> {
     let (_, list) = server.get(COMPONENTS).await;
     let all = list["items"].as_array().unwrap();
     assert_eq!(all.len(), 3);
@@ -87,7 +88,7 @@ async fn healthy(server: &Running) -> Vec<Value> {
 
 #[tokio::test]
 async fn components_are_healthy_while_their_lease_is_renewed() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(healthy(&server).await, ["etcd-0"]);
 
     let now = format!("{:.6}", jiff::Timestamp::now());
@@ -120,6 +121,7 @@ async fn components_are_healthy_while_their_lease_is_renewed() {
         table.split_whitespace().collect::<Vec<_>>(),
         ["scheduler", "Healthy", "ok"]
     );
+
     let selected = ["get", "cs", "--field-selector=metadata.name=etcd-0", "-o", "name"];
     assert_eq!(server.kubectl(&selected).await, "componentstatus/etcd-0\n");
 

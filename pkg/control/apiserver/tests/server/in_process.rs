@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use svcnet_apiserver::ApiServer;
 use svcnet_runtime::connect;
 
-use crate::harness::{Running, SOON, config};
+use crate::harness::{TIMEOUT, TestServer, config};
 
 async fn post(client: &kube::Client, path: &str, object: &Value) -> Result<Value, u16> {
     let request = http::Request::post(path).header("content-type", "application/json");
@@ -29,7 +29,7 @@ async fn it_is_treated_like_the_controllers_certificate() {
     let server = ApiServer::start(config(dir.path())).await.unwrap();
     let in_process = server.controller_client();
     let connected = connect::client(server.controller_kubeconfig()).await.unwrap();
-    let _server = Running::run(dir, server);
+    let _server = TestServer::run(dir, server);
 
     let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
@@ -54,7 +54,7 @@ async fn it_is_treated_like_the_controllers_certificate() {
     let web = serde_json::from_value(web).unwrap();
     endpoints.create(&PostParams::default(), &web).await.unwrap();
 
-    let event = tokio::time::timeout(SOON, events.try_next()).await.unwrap();
+    let event = tokio::time::timeout(TIMEOUT, events.try_next()).await.unwrap();
     let Ok(Some(WatchEvent::Added(web))) = event else {
         panic!("{event:?}");
     };

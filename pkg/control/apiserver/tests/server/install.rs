@@ -1,4 +1,4 @@
-//! Who may download svcnet from a server, and what the handler learns about the request.
+//! Authorization of svcnet downloads, and the request that the handler receives.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use svcnet_apiserver::{ApiServer, Config};
 use svcnet_join::install::Request;
 
 use crate::client::Client;
-use crate::harness::{Running, config};
+use crate::harness::{TestServer, config};
 
 const PATH: &str = "/svcnet/v1/install/files/svcnet-amd64";
 
 /// A server whose handler describes each request.
-async fn start(dir: Arc<tempfile::TempDir>, config: Config) -> Running {
+async fn start(dir: Arc<tempfile::TempDir>, config: Config) -> TestServer {
     let server = ApiServer::start(config).await.unwrap();
     let server = server.with_installer(|request: Request| {
         let described = json!({
@@ -26,7 +26,7 @@ async fn start(dir: Arc<tempfile::TempDir>, config: Config) -> Running {
         });
         std::future::ready(Ok(described.to_string().into_response())).boxed()
     });
-    Running::run(dir, server)
+    TestServer::run(dir, server)
 }
 
 async fn get(client: &Client, token: &str) -> (u16, Value) {
@@ -37,11 +37,11 @@ async fn get(client: &Client, token: &str) -> (u16, Value) {
 async fn only_join_tokens_nodes_and_administrators_may_download() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let server = start(dir.clone(), config(dir.path())).await;
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (id, join) = admin.token(json!({"role": "join", "node": "n2"})).await;
-    let (_, node) = admin.token(json!({"role": "node", "node": "n2"})).await;
-    let (_, viewer) = admin.token(json!({"role": "viewer"})).await;
+    let (id, join) = admin.create_token(json!({"role": "join", "node": "n2"})).await;
+    let (_, node) = admin.create_token(json!({"role": "node", "node": "n2"})).await;
+    let (_, viewer) = admin.create_token(json!({"role": "viewer"})).await;
 
     // A download does not use up the token, whose hash of the CA is optional.
     let address = server.url.trim_start_matches("https://");
@@ -52,18 +52,21 @@ async fn only_join_tokens_nodes_and_administrators_may_download() {
         assert_eq!(request["token"], join);
         assert_eq!([&request["address"], &request["authority"]], [address; 2]);
     }
+
     for (client, token) in [(&client, node.as_str()), (&admin, "")] {
         let (code, request) = get(client, token).await;
         assert_eq!((code, &request["token"]), (200, &Value::Null), "{request}");
     }
 
-    let controller = Client::of(&server, "data/controller/kubeconfig.yaml");
+    let controller = Client::from_kubeconfig(&server, "data/controller/kubeconfig.yaml");
     assert_eq!(get(&controller, "").await.0, 403);
     assert_eq!(get(&client, &viewer).await.0, 403);
     assert_eq!(get(&client, "").await.0, 401);
     assert_eq!(client.send(Method::POST, PATH, &join, &Value::Null).await.0, 405);
+
     admin.revoke(&id).await;
     assert_eq!(get(&client, &join).await.0, 401);
+
     server.stop().await;
 }
 
@@ -75,7 +78,7 @@ async fn the_pinned_key_outlasts_a_restart_with_a_new_certificate() {
         let mut config = config(dir.path());
         config.tls_sans = vec![name.to_string()];
         let server = start(dir.clone(), config).await;
-        let admin = Client::of(&server, "etc/kubeconfig.yaml");
+        let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
 
         let stream = admin.stream(name).await.unwrap();
         let der = stream.get_ref().1.peer_certificates().unwrap()[0].clone();

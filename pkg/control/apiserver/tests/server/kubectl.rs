@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::harness::{Running, text};
+use crate::harness::{TestServer, text};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -27,10 +27,11 @@ spec:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn looking_around() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let version = server.kubectl(&["version"]).await;
     println!("{version}");
     assert!(version.contains("v1.36.0+svcnet"));
+
     let services = server.kubectl(&["get", "svc", "-A", "-o", "wide"]).await;
     let line = services.lines().find(|l| l.contains("kubernetes")).unwrap();
     let words: Vec<&str> = line.split_whitespace().collect();
@@ -46,66 +47,86 @@ async fn looking_around() {
         ]
     );
     assert!(services.contains("53/UDP,53/TCP"));
+
     let resources = server.kubectl(&["api-resources"]).await;
     assert!(resources.contains("endpointslices") && resources.contains("metallb.io/v1beta1"));
     let explained = server.kubectl(&["explain", "service.spec.ports.nodePort"]).await;
     assert!(explained.contains("nodePort <integer>"), "{explained}");
+
     server.kubectl(&["get", "namespaces", "--chunk-size=1"]).await;
     server.kubectl(&["api-versions"]).await;
     server.kubectl(&["cluster-info"]).await;
     let raw = server.kubectl(&["get", "--raw", "/readyz?verbose"]).await;
     assert!(raw.contains("readyz check passed"));
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn apply_change_and_apply_again() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(
-        server.kubectl_in(&["apply", "-f", "-"], NGINX).await.trim(),
+        server
+            .kubectl_with_stdin(&["apply", "-f", "-"], NGINX)
+            .await
+            .trim(),
         "service/nginx created"
     );
     assert_eq!(
-        server.kubectl_in(&["apply", "-f", "-"], NGINX).await.trim(),
+        server
+            .kubectl_with_stdin(&["apply", "-f", "-"], NGINX)
+            .await
+            .trim(),
         "service/nginx unchanged"
     );
+
     let changed = NGINX.replace("port: 80, targetPort: 8080", "port: 81, targetPort: 8081");
-    let diff = server.kubectl_full(&["diff", "-f", "-"], &changed).await;
+    let diff = server.kubectl_output(&["diff", "-f", "-"], &changed).await;
     assert_eq!(diff.status.code(), Some(1), "{}", text(&diff.stderr));
     assert!(text(&diff.stdout).contains("+    targetPort: 8081"));
     assert_eq!(
-        server.kubectl_in(&["apply", "-f", "-"], &changed).await.trim(),
+        server
+            .kubectl_with_stdin(&["apply", "-f", "-"], &changed)
+            .await
+            .trim(),
         "service/nginx configured"
     );
+
     let ports = server
         .kubectl(&["get", "svc", "nginx", "-o", "jsonpath={.spec.ports[*].port}"])
         .await;
     assert_eq!(ports, "81");
-    let dry = server
-        .kubectl_in(&["apply", "--dry-run=server", "-f", "-"], NGINX)
+
+    let dry_run = server
+        .kubectl_with_stdin(&["apply", "--dry-run=server", "-f", "-"], NGINX)
         .await;
-    assert_eq!(dry.trim(), "service/nginx configured (server dry run)");
+    assert_eq!(dry_run.trim(), "service/nginx configured (server dry run)");
+
     let wrong = server
-        .kubectl_refused(&["apply", "-f", "-"], &NGINX.replace("ports:", "prots:"))
+        .kubectl_error(&["apply", "-f", "-"], &NGINX.replace("ports:", "prots:"))
         .await;
     assert!(wrong.contains("unknown field \"spec.prots\""), "{wrong}");
-    server.kubectl_in(&["replace", "-f", "-"], NGINX).await;
+
+    server.kubectl_with_stdin(&["replace", "-f", "-"], NGINX).await;
     let manifest = NGINX.replace("8080", "8082");
     let applied = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
-    let applied = server.kubectl_in(&applied, &manifest).await;
+    let applied = server.kubectl_with_stdin(&applied, &manifest).await;
     assert_eq!(applied.trim(), "service/nginx serverside-applied");
+
     let missing = server
-        .kubectl_refused(&["create", "configmap", "c", "-n", "nope"], "")
+        .kubectl_error(&["create", "configmap", "c", "-n", "nope"], "")
         .await;
     assert!(missing.contains("namespaces \"nope\" not found"), "{missing}");
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn making_services_and_changing_them_by_hand() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
+
     // Since 1.32, kubectl sends this in protobuf.
-    let made = [
+    let args = [
         "create",
         "service",
         "clusterip",
@@ -113,7 +134,8 @@ async fn making_services_and_changing_them_by_hand() {
         "--tcp=80:8080",
         "--clusterip=10.96.9.9",
     ];
-    assert_eq!(server.kubectl(&made).await.trim(), "service/foo created");
+    assert_eq!(server.kubectl(&args).await.trim(), "service/foo created");
+
     server
         .kubectl(&[
             "create",
@@ -124,14 +146,17 @@ async fn making_services_and_changing_them_by_hand() {
             "www.example.com",
         ])
         .await;
-    let shown = server.kubectl(&["describe", "svc", "foo"]).await;
-    let shown: Vec<String> = shown
+
+    let description = server.kubectl(&["describe", "svc", "foo"]).await;
+    let description: Vec<String> = description
         .lines()
         .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect();
+
     for line in ["IP: 10.96.9.9", "TargetPort: 8080/TCP", "Selector: app=foo"] {
-        assert!(shown.iter().any(|l| l == line), "{shown:#?}");
+        assert!(description.iter().any(|l| l == line), "{description:#?}");
     }
+
     server.kubectl(&["label", "svc", "foo", "x=y"]).await;
     server.kubectl(&["annotate", "svc", "foo", "note=1"]).await;
     assert_eq!(
@@ -141,6 +166,7 @@ async fn making_services_and_changing_them_by_hand() {
             .trim(),
         "service/foo"
     );
+
     server
         .kubectl(&["set", "selector", "svc", "foo", "app=other"])
         .await;
@@ -163,6 +189,7 @@ async fn making_services_and_changing_them_by_hand() {
             r#"[{"op":"remove","path":"/metadata/labels/x"}]"#,
         ])
         .await;
+
     let template = "jsonpath={.spec.selector.app} {.spec.ports[0].targetPort} {.metadata.labels.x}";
     assert_eq!(
         server.kubectl(&["get", "svc", "foo", "-o", template]).await,
@@ -174,8 +201,8 @@ async fn making_services_and_changing_them_by_hand() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn editing_and_exposing() {
-    let server = Running::start().await;
-    server.kubectl_in(&["apply", "-f", "-"], NGINX).await;
+    let server = TestServer::start().await;
+    server.kubectl_with_stdin(&["apply", "-f", "-"], NGINX).await;
     let editor = server.path("editor");
     std::fs::write(
         &editor,
@@ -187,6 +214,7 @@ async fn editing_and_exposing() {
         server.kubectl(&["edit", "svc", "nginx"]).await.trim(),
         "service/nginx edited"
     );
+
     let port = server
         .kubectl(&[
             "get",
@@ -198,7 +226,7 @@ async fn editing_and_exposing() {
         .await;
     assert_eq!(port, "7070");
 
-    server.kubectl_in(&["apply", "-f", "-"], POD).await;
+    server.kubectl_with_stdin(&["apply", "-f", "-"], POD).await;
     let pods = server
         .kubectl(&["get", "pods", "-o", "wide", "--show-labels"])
         .await;
@@ -225,6 +253,7 @@ async fn editing_and_exposing() {
             "LABELS"
         ]
     );
+
     let exposed = server
         .kubectl(&[
             "expose",
@@ -243,14 +272,15 @@ async fn editing_and_exposing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_and_watching() {
-    let server = Running::start().await;
-    server.kubectl_in(&["apply", "-f", "-"], POD).await;
+    let server = TestServer::start().await;
+    server.kubectl_with_stdin(&["apply", "-f", "-"], POD).await;
     let watch = server.kubectl_spawn(&["get", "pods", "-w"], "watch.out");
-    let outside = server.kubectl_spawn(
+    let watch_only = server.kubectl_spawn(
         &["get", "pods", "--watch-only", "-l", "app=nginx", "-o", "name"],
         "only.out",
     );
-    watch.until(|out| out.contains("web ")).await;
+    watch.wait_for_output(|out| out.contains("web ")).await;
+
     let wait = server.kubectl_spawn(
         &["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"],
         "wait.out",
@@ -267,13 +297,15 @@ async fn waiting_and_watching() {
             status,
         ])
         .await;
-    wait.until(|out| out.contains("condition met")).await;
-    assert!(wait.ended().await);
+
+    wait.wait_for_output(|out| out.contains("condition met")).await;
+    assert!(wait.wait_for_exit().await);
     watch
-        .until(|out| out.lines().filter(|l| l.starts_with("web ")).count() >= 2)
+        .wait_for_output(|out| out.lines().filter(|l| l.starts_with("web ")).count() >= 2)
         .await;
+
     // `--watch-only` prints nothing when it starts, so it may have missed every change so far.
-    let touches = async {
+    let updates = async {
         for count in 0.. {
             let annotation = format!("touched={count}");
             server
@@ -282,26 +314,30 @@ async fn waiting_and_watching() {
         }
     };
     tokio::select! {
-        _ = outside.until(|out| out.contains("pod/web")) => {}
-        () = touches => {}
+        _ = watch_only.wait_for_output(|out| out.contains("pod/web")) => {}
+        () = updates => {}
     }
-    let gone = server.kubectl_spawn(&["wait", "--for=delete", "pod/web", "--timeout=60s"], "gone.out");
+
+    let wait_for_deletion =
+        server.kubectl_spawn(&["wait", "--for=delete", "pod/web", "--timeout=60s"], "gone.out");
     assert_eq!(
         server.kubectl(&["delete", "pod", "web"]).await.trim(),
         "pod \"web\" deleted"
     );
-    assert!(gone.ended().await);
+    assert!(wait_for_deletion.wait_for_exit().await);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_in_all_ways() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for name in ["a", "b", "c"] {
         server
             .kubectl(&["create", "configmap", name, "--from-literal=k=v"])
             .await;
     }
+
     server.kubectl(&["label", "configmap", "a", "b", "x=y"]).await;
     server
         .kubectl(&["delete", "configmap", "-l", "x=y", "--wait"])
@@ -310,23 +346,27 @@ async fn deleting_in_all_ways() {
         server.kubectl(&["get", "configmaps", "-o", "name"]).await.trim(),
         "configmap/c\nconfigmap/kube-root-ca.crt"
     );
+
     server
         .kubectl(&["delete", "configmap", "--all", "--cascade=foreground"])
         .await;
-    let none = server.kubectl_refused(&["get", "configmap", "c"], "").await;
+    let none = server.kubectl_error(&["get", "configmap", "c"], "").await;
     assert_eq!(
         none.trim(),
         "Error from server (NotFound): configmaps \"c\" not found"
     );
+
     let default = server
-        .kubectl_refused(&["delete", "namespace", "default"], "")
+        .kubectl_error(&["delete", "namespace", "default"], "")
         .await;
     assert!(default.contains("this namespace may not be deleted"), "{default}");
+
     server.kubectl(&["create", "namespace", "x"]).await;
     server
         .kubectl(&["delete", "namespace", "x", "--wait=false"])
         .await;
-    let dying = server.kubectl(&["get", "namespace", "x"]).await;
-    assert!(dying.contains("Terminating"), "{dying}");
+    let terminating = server.kubectl(&["get", "namespace", "x"]).await;
+    assert!(terminating.contains("Terminating"), "{terminating}");
+
     server.stop().await;
 }

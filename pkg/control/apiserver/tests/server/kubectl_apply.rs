@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::Value;
 
-use crate::harness::{Running, kubectls, text};
+use crate::harness::{TestServer, kubectls, text};
 
 const WEB: &str = "
 apiVersion: v1
@@ -20,28 +20,29 @@ spec:
 
 const SERVER_SIDE: [&str; 4] = ["apply", "--server-side", "-f", "-"];
 
-async fn started(program: &std::path::Path) -> Running {
-    let mut server = Running::start().await;
+async fn start_with_kubectl(program: &std::path::Path) -> TestServer {
+    let mut server = TestServer::start().await;
     server.program = program.to_path_buf();
     println!("{}", server.kubectl(&["version", "--client"]).await);
     server
 }
 
-async fn web(server: &Running) -> Value {
+async fn get_service(server: &TestServer) -> Value {
     server.get("/api/v1/namespaces/default/services/web").await.1
+}
+
+fn manager_and_operation(entry: &Value) -> String {
+    format!(
+        "{} {}",
+        entry["manager"].as_str().unwrap(),
+        entry["operation"].as_str().unwrap()
+    )
 }
 
 /// Manager and operation of each entry in the managed fields.
 fn owners(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array().unwrap();
-    let name = |e: &Value| {
-        format!(
-            "{} {}",
-            e["manager"].as_str().unwrap(),
-            e["operation"].as_str().unwrap()
-        )
-    };
-    let mut owners: Vec<String> = entries.iter().map(name).collect();
+    let mut owners: Vec<String> = entries.iter().map(manager_and_operation).collect();
     owners.sort();
     owners
 }
@@ -49,13 +50,18 @@ fn owners(object: &Value) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn apply_on_the_server_conflicts_and_edits() {
     for program in kubectls() {
-        let server = started(&program).await;
-        let said = server.kubectl_in(&SERVER_SIDE, WEB).await;
-        assert_eq!(said.trim(), "service/web serverside-applied");
-        let first = web(&server).await;
+        let server = start_with_kubectl(&program).await;
+        let output = server.kubectl_with_stdin(&SERVER_SIDE, WEB).await;
+        assert_eq!(output.trim(), "service/web serverside-applied");
+
+        let first = get_service(&server).await;
         assert_eq!(owners(&first), ["kubectl Apply"]);
-        server.kubectl_in(&SERVER_SIDE, WEB).await;
-        assert_eq!(web(&server).await, first, "applied again, nothing is written");
+        server.kubectl_with_stdin(&SERVER_SIDE, WEB).await;
+        assert_eq!(
+            get_service(&server).await,
+            first,
+            "applied again, nothing is written"
+        );
 
         let editor = server.path("editor");
         std::fs::write(
@@ -64,12 +70,14 @@ async fn apply_on_the_server_conflicts_and_edits() {
         )
         .unwrap();
         std::fs::set_permissions(&editor, std::fs::Permissions::from_mode(0o755)).unwrap();
+
         server.kubectl(&["edit", "svc", "web"]).await;
         assert_eq!(
-            owners(&web(&server).await),
+            owners(&get_service(&server).await),
             ["kubectl Apply", "kubectl-edit Update"]
         );
-        let refused = server.kubectl_refused(&SERVER_SIDE, WEB).await;
+
+        let refused = server.kubectl_error(&SERVER_SIDE, WEB).await;
         assert!(
             refused.starts_with(
                 "error: Apply failed with 1 conflict: conflict with \"kubectl-edit\" using v1: \
@@ -77,41 +85,49 @@ async fn apply_on_the_server_conflicts_and_edits() {
             ),
             "{refused}"
         );
-        let shown = server
-            .kubectl_full(&["diff", "--server-side", "--force-conflicts", "-f", "-"], WEB)
+
+        let diff = server
+            .kubectl_output(&["diff", "--server-side", "--force-conflicts", "-f", "-"], WEB)
             .await;
-        assert_eq!(shown.status.code(), Some(1), "{}", text(&shown.stderr));
+        assert_eq!(diff.status.code(), Some(1), "{}", text(&diff.stderr));
         assert!(
-            text(&shown.stdout).contains("+    targetPort: 8080"),
+            text(&diff.stdout).contains("+    targetPort: 8080"),
             "{}",
-            text(&shown.stdout)
+            text(&diff.stdout)
         );
+
         let forced = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
-        server.kubectl_in(&forced, WEB).await;
-        let taken = web(&server).await;
+        server.kubectl_with_stdin(&forced, WEB).await;
+        let after_force = get_service(&server).await;
         assert_eq!(
-            (owners(&taken), &taken["spec"]["ports"][0]["targetPort"]),
+            (
+                owners(&after_force),
+                &after_force["spec"]["ports"][0]["targetPort"]
+            ),
             (vec!["kubectl Apply".to_string()], &8080.into())
         );
 
         // Omitted fields are removed, unless another manager applies them.
-        let mine = "apiVersion: v1\nkind: Service\nmetadata: {name: web, labels: {mine: x}}\n";
+        let label_manifest = "apiVersion: v1\nkind: Service\nmetadata: {name: web, labels: {mine: x}}\n";
         let other = ["apply", "--server-side", "--field-manager=other", "-f", "-"];
-        server.kubectl_in(&other, mine).await;
-        let fewer = WEB
+        server.kubectl_with_stdin(&other, label_manifest).await;
+        let reduced = WEB
             .replace("  - {name: admin, port: 81, targetPort: 8081}\n", "")
             .replace("tier: front", "tier: back");
-        server.kubectl_in(&SERVER_SIDE, &fewer).await;
-        let now = web(&server).await;
-        assert_eq!(now["spec"]["ports"].as_array().unwrap().len(), 1);
+        server.kubectl_with_stdin(&SERVER_SIDE, &reduced).await;
+
+        let current = get_service(&server).await;
+        assert_eq!(current["spec"]["ports"].as_array().unwrap().len(), 1);
         assert_eq!(
-            now["metadata"]["labels"],
+            current["metadata"]["labels"],
             serde_json::json!({"tier": "back", "mine": "x"})
         );
-        let dry = ["apply", "--server-side", "--dry-run=server", "-f", "-"];
-        let said = server.kubectl_in(&dry, WEB).await;
-        assert_eq!(said.trim(), "service/web serverside-applied (server dry run)");
-        assert_eq!(web(&server).await, now);
+
+        let dry_run = ["apply", "--server-side", "--dry-run=server", "-f", "-"];
+        let output = server.kubectl_with_stdin(&dry_run, WEB).await;
+        assert_eq!(output.trim(), "service/web serverside-applied (server dry run)");
+        assert_eq!(get_service(&server).await, current);
+
         server.stop().await;
     }
 }
@@ -119,30 +135,42 @@ async fn apply_on_the_server_conflicts_and_edits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn from_client_side_apply_to_server_side_and_back() {
     for program in kubectls() {
-        let server = started(&program).await;
+        let server = start_with_kubectl(&program).await;
         let client_side = ["apply", "-f", "-"];
-        server.kubectl_in(&client_side, WEB).await;
-        assert_eq!(owners(&web(&server).await), ["kubectl-client-side-apply Update"]);
+        server.kubectl_with_stdin(&client_side, WEB).await;
+        assert_eq!(
+            owners(&get_service(&server).await),
+            ["kubectl-client-side-apply Update"]
+        );
+
         let changed = WEB.replace("8080", "8082");
-        server.kubectl_in(&SERVER_SIDE, &changed).await;
-        let over = web(&server).await;
-        assert_eq!(over["spec"]["ports"][0]["targetPort"], 8082);
-        let note = over["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"]
-            .as_str()
-            .unwrap();
-        assert!(note.contains("8082"), "the annotation is kept up: {note}");
+        server.kubectl_with_stdin(&SERVER_SIDE, &changed).await;
+        let migrated = get_service(&server).await;
+        assert_eq!(migrated["spec"]["ports"][0]["targetPort"], 8082);
+
+        let last_applied =
+            migrated["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"]
+                .as_str()
+                .unwrap();
+        assert!(
+            last_applied.contains("8082"),
+            "the annotation is kept up: {last_applied}"
+        );
+
         // Fields that only client-side apply owned can be removed.
-        let fewer = changed.replace(", labels: {tier: front}", "");
-        server.kubectl_in(&SERVER_SIDE, &fewer).await;
-        let less = web(&server).await;
-        if owners(&less).contains(&"kubectl-last-applied Apply".to_string()) {
-            assert_eq!(less["metadata"].get("labels"), None, "{less:#}");
+        let reduced = changed.replace(", labels: {tier: front}", "");
+        server.kubectl_with_stdin(&SERVER_SIDE, &reduced).await;
+        let pruned = get_service(&server).await;
+        if owners(&pruned).contains(&"kubectl-last-applied Apply".to_string()) {
+            assert_eq!(pruned["metadata"].get("labels"), None, "{pruned:#}");
         }
-        let said = server
-            .kubectl_in(&client_side, &fewer.replace("8082", "8083"))
+
+        let output = server
+            .kubectl_with_stdin(&client_side, &reduced.replace("8082", "8083"))
             .await;
-        assert_eq!(said.trim(), "service/web configured");
-        assert_eq!(web(&server).await["spec"]["ports"][0]["targetPort"], 8083);
+        assert_eq!(output.trim(), "service/web configured");
+        assert_eq!(get_service(&server).await["spec"]["ports"][0]["targetPort"], 8083);
+
         server.stop().await;
     }
 }
@@ -150,13 +178,14 @@ async fn from_client_side_apply_to_server_side_and_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_reach_the_users_of_kubectl() {
     for program in kubectls() {
-        let server = started(&program).await;
+        let server = start_with_kubectl(&program).await;
         let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\n\
                    spec: {nodeName: n1, containers: [{name: c, image: i}]}\n";
-        server.kubectl_in(&["apply", "-f", "-"], pod).await;
+        server.kubectl_with_stdin(&["apply", "-f", "-"], pod).await;
         let node = serde_json::json!({"metadata": {"name": "n1"}, "status": {"nodeInfo": {"kubeletVersion": "v1.33.0+svcnet"}}});
         assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
-        for (args, words) in [
+
+        for (args, expected) in [
             (
                 vec!["logs", "p"],
                 "node n1 has no kubelet, which this request requires: use the node's container runtime (crictl logs)",
@@ -167,13 +196,15 @@ async fn refusals_reach_the_users_of_kubectl() {
             ),
             (vec!["top", "nodes"], "metrics not available yet"),
         ] {
-            let refused = server.kubectl_refused(&args, "").await;
+            let refused = server.kubectl_error(&args, "").await;
             println!("{args:?}: {refused}");
-            assert!(refused.contains(words), "{args:?}: {refused}");
+            assert!(refused.contains(expected), "{args:?}: {refused}");
         }
+
         server
             .kubectl(&["delete", "pod", "p", "--force", "--grace-period=0"])
             .await;
+
         server.stop().await;
     }
 }

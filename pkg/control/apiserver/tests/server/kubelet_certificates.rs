@@ -1,4 +1,4 @@
-//! The serving certificates of kubelets: what a node gets, who accepts it, and how its agent renews it.
+//! The serving certificates of kubelets: issuance, verification and renewal.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use x509_parser::pem::parse_x509_pem;
 
 use crate::actor::create;
 use crate::client::Client;
-use crate::collect::until;
+use crate::collect::wait_until;
 use crate::fake_kubelet::FakeKubelet;
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const PATH: &str = "/svcnet/v1/kubelet-certificate";
 const NODES: &str = "/api/v1/nodes";
@@ -25,13 +25,13 @@ const MERGE: &str = "application/merge-patch+json";
 /// An address in the API server's certificate.
 const API: &str = "198.51.100.1";
 
-async fn start() -> Running {
+async fn start() -> TestServer {
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    Running::start_as(dir, |config| config.tls_sans.push(API.to_string())).await
+    TestServer::start_with_config(dir, |config| config.tls_sans.push(API.to_string())).await
 }
 
 /// Writes the kubeconfig `NODE.yaml`.
-async fn join(server: &Running, node: &str) -> Client {
+async fn join(server: &TestServer, node: &str) -> Client {
     let token = std::fs::read_to_string(server.path("data/token")).unwrap();
     let joined = svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), node).await;
     let file = format!("{node}.yaml");
@@ -39,23 +39,23 @@ async fn join(server: &Running, node: &str) -> Client {
         .unwrap()
         .write_kubeconfig(&server.path(&file), &server.url)
         .unwrap();
-    Client::of(server, &file)
+    Client::from_kubeconfig(server, &file)
 }
 
 /// Registers a node with a kubelet, or changes its addresses.
-async fn claim(server: &Running, node: &str, addresses: &[&str]) {
+async fn register_node(server: &TestServer, node: &str, addresses: &[&str]) {
     server.post(NODES, &json!({"metadata": {"name": node}})).await;
     let addresses: Value = addresses
         .iter()
-        .map(|it| json!({"type": "InternalIP", "address": it}))
+        .map(|address| json!({"type": "InternalIP", "address": address}))
         .collect();
     let status = json!({"status": {"addresses": addresses, "nodeInfo": {"kubeletVersion": "v1.34.0"}}});
     let path = format!("{NODES}/{node}/status");
-    let (code, answer) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
+    assert_eq!(code, 200, "{response}");
 }
 
-/// The request asks for a name that it must not get.
+/// Requests a certificate. The CSR includes a name that must not be granted.
 async fn request(client: &Client, token: &str, key: &KeyPair, addresses: &[&str]) -> (u16, Value) {
     let params = CertificateParams::new(["kubernetes.default.svc".to_string()]).unwrap();
     let csr = params.serialize_request(key).unwrap().pem().unwrap();
@@ -70,12 +70,12 @@ async fn request(client: &Client, token: &str, key: &KeyPair, addresses: &[&str]
 }
 
 /// The names in the certificate that the client gets, and why others are omitted.
-async fn granted(client: &Client, addresses: &[&str]) -> (String, String) {
-    let (code, answer) = request(client, "", &KeyPair::generate().unwrap(), addresses).await;
-    assert_eq!(code, 200, "{answer}");
+async fn granted_names(client: &Client, addresses: &[&str]) -> (String, String) {
+    let (code, response) = request(client, "", &KeyPair::generate().unwrap(), addresses).await;
+    assert_eq!(code, 200, "{response}");
     (
-        names(answer["certificate"].as_str().unwrap()),
-        answer["omitted"].to_string(),
+        names(response["certificate"].as_str().unwrap()),
+        response["omitted"].to_string(),
     )
 }
 
@@ -92,7 +92,7 @@ fn names(pem: &str) -> String {
     names.collect::<Vec<_>>().join(" ")
 }
 
-fn end(pem: &str) -> i64 {
+fn expiry(pem: &str) -> i64 {
     let (_, block) = parse_x509_pem(pem.as_bytes()).unwrap();
     block.parse_x509().unwrap().validity().not_after.timestamp()
 }
@@ -101,7 +101,7 @@ fn end(pem: &str) -> i64 {
 async fn a_certificate_covers_only_what_identifies_the_node() {
     let server = start().await;
     let node = join(&server, "n2").await;
-    claim(&server, "n3", &["198.51.100.3"]).await;
+    register_node(&server, "n3", &["198.51.100.3"]).await;
     let host = json!({"metadata": {"annotations": {"svcnet.io/host-addresses": "198.51.100.33"}}});
     server
         .http(Method::PATCH, &format!("{NODES}/n3"), MERGE, host.to_string())
@@ -120,6 +120,7 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
         pool,
     )
     .await;
+
     let services = "/api/v1/namespaces/default/services";
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 443}]});
     create(
@@ -128,6 +129,7 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
         json!({"metadata": {"name": "web"}, "spec": spec}),
     )
     .await;
+
     let status =
         json!({"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}, {"ip": "198.51.100.2"}]}}});
     server
@@ -150,7 +152,7 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
         ("198.51.100.3", "node n3"),
         ("198.51.100.33", "node n3"),
     ] {
-        let (names, omitted) = granted(&node, &[address, "198.51.100.2", "2001:db8::2"]).await;
+        let (names, omitted) = granted_names(&node, &[address, "198.51.100.2", "2001:db8::2"]).await;
         assert_eq!(names, "n2 198.51.100.2 2001:db8::2", "{address}");
         assert!(omitted.contains(reason), "{address}: {omitted}");
     }
@@ -165,11 +167,12 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
     ] {
         let client = join(&server, name).await;
         assert_eq!(
-            granted(&client, &["198.51.100.4"]).await.0,
+            granted_names(&client, &["198.51.100.4"]).await.0,
             "198.51.100.4",
             "{name}"
         );
     }
+
     server.stop().await;
 }
 
@@ -177,11 +180,14 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
 async fn only_the_servers_own_agent_gets_its_name_and_address() {
     let server = start().await;
     let key = KeyPair::generate().unwrap();
-    let own = Client::of(&server, "data/agent/kubeconfig.yaml");
-    assert_eq!(granted(&own, &[API, "10.96.0.1"]).await.0, format!("n1 {API}"));
+    let own = Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml");
+    assert_eq!(
+        granted_names(&own, &[API, "10.96.0.1"]).await.0,
+        format!("n1 {API}")
+    );
 
-    let namesake = join(&server, "n1").await;
-    let (code, refusal) = request(&namesake, "", &key, &[API]).await;
+    let same_name = join(&server, "n1").await;
+    let (code, refusal) = request(&same_name, "", &key, &[API]).await;
     assert_eq!(code, 403, "{refusal}");
     assert!(
         refusal["message"]
@@ -190,8 +196,8 @@ async fn only_the_servers_own_agent_gets_its_name_and_address() {
             .contains("n1 identifies the API server")
     );
 
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
-    let (_, token) = admin.token(json!({"role": "node", "node": "n1"})).await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
     assert_eq!(request(&admin, "", &key, &[]).await.0, 403);
     assert_eq!(
         request(&Client::anonymous(&server), &token, &key, &[]).await.0,
@@ -203,6 +209,7 @@ async fn only_the_servers_own_agent_gets_its_name_and_address() {
             .0,
         400
     );
+
     server.stop().await;
 }
 
@@ -211,8 +218,8 @@ async fn a_certificate_is_accepted_only_from_the_kubelet_of_its_node() {
     let server = start().await;
     let node = join(&server, "n2").await;
     let key = KeyPair::generate().unwrap();
-    let (_, answer) = request(&node, "", &key, &[]).await;
-    let pem = answer["certificate"].as_str().unwrap();
+    let (_, response) = request(&node, "", &key, &[]).await;
+    let pem = response["certificate"].as_str().unwrap();
 
     let as_client = Client::new(
         &server,
@@ -229,22 +236,25 @@ async fn a_certificate_is_accepted_only_from_the_kubelet_of_its_node() {
         object["metadata"]["annotations"].take();
         server.delete(&format!("{NODES}/{name}")).await;
         create(&server, NODES, object).await;
-        let (code, answer) = server.get(&format!("{NODES}/{name}/proxy/stats/summary")).await;
-        (code, answer.to_string())
+        let (code, response) = server.get(&format!("{NODES}/{name}/proxy/stats/summary")).await;
+        (code, response.to_string())
     };
+
     assert_eq!(stats("n2").await.0, 200);
     assert!(stats("n3").await.1.contains("issued to system:node:n2"));
 
     assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.0, 200);
     assert!(stats("n2").await.1.contains("has been revoked"));
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_follows_addresses_and_renews_in_time() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let server = Running::start_as(dir, |config| config.certificates_last = Duration::from_secs(12)).await;
-    claim(&server, "n1", &["198.51.100.2"]).await;
+    let server =
+        TestServer::start_with_config(dir, |config| config.certificates_last = Duration::from_secs(12)).await;
+    register_node(&server, "n1", &["198.51.100.2"]).await;
     let file = server.path("data/kubelet/serving.pem");
     svcnet_files::replace(&file, b"damaged", svcnet_files::PRIVATE).unwrap();
 
@@ -264,34 +274,36 @@ async fn the_agent_follows_addresses_and_renews_in_time() {
     context.informers.start();
 
     let pem = || std::fs::read_to_string(&file).unwrap();
-    until("the file is replaced", async || pem() != "damaged").await;
+    wait_until("the file is replaced", async || pem() != "damaged").await;
     assert_eq!(names(&pem()), "n1 198.51.100.2");
 
-    claim(&server, "n1", &["198.51.100.9"]).await;
-    until("the address is covered", async || {
+    register_node(&server, "n1", &["198.51.100.9"]).await;
+    wait_until("the address is covered", async || {
         names(&pem()) == "n1 198.51.100.9"
     })
     .await;
 
-    let first = end(&pem());
-    until("the certificate is renewed", async || end(&pem()) > first).await;
+    let first = expiry(&pem());
+    wait_until("the certificate is renewed", async || expiry(&pem()) > first).await;
     shutdown.cancel();
     renewal.await.unwrap().unwrap();
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kubelet_starts_with_a_certificate_even_while_the_api_is_down() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let data_dir = server.path("data");
     let kubeconfig = server.path("data/agent/kubeconfig.yaml");
-    let start = async |last: u8| {
-        let addresses = [IpAddr::from([198, 51, 100, last])];
+    let start = async |last_octet: u8| {
+        let addresses = [IpAddr::from([198, 51, 100, last_octet])];
         let own = configure(json!({}), &data_dir, &kubeconfig, "n1", &addresses)
             .await
             .unwrap();
         names(&std::fs::read_to_string(own["tlsCertFile"].as_str().unwrap()).unwrap())
     };
+
     assert_eq!(start(2).await, "n1 198.51.100.2");
 
     let _dir = server.stop().await;

@@ -1,4 +1,4 @@
-//! What kubelets do for users: `exec`, `attach`, `port-forward`, `logs`, and the proxy to nodes.
+//! Requests that are forwarded to kubelets: `exec`, `attach`, `port-forward`, `logs`, and the proxy to nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::fake_kubelet::FakeKubelet;
-use crate::harness::{Running, SOON, auditing, read_until};
+use crate::harness::{TIMEOUT, TestServer, enable_audit_log, read_until};
 
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 const VIEWER: [(&str, &str); 2] = [
@@ -24,28 +24,30 @@ fn pod(node: &str) -> Value {
     ]}})
 }
 
-async fn with_kubelet(differ: impl FnOnce(&mut svcnet_apiserver::Config)) -> (Running, FakeKubelet) {
-    let server = Running::start_as(Arc::new(tempfile::tempdir().unwrap()), differ).await;
+async fn start_with_kubelet(
+    customize: impl FnOnce(&mut svcnet_apiserver::Config),
+) -> (TestServer, FakeKubelet) {
+    let server = TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), customize).await;
     let kubelet = FakeKubelet::start(&server).await;
     assert_eq!(server.post("/api/v1/nodes", &kubelet.node("n1")).await.0, 201);
-    let (code, made) = server.post("/api/v1/namespaces/default/pods", &pod("n1")).await;
-    assert_eq!(code, 201, "{made}");
+    let (code, created) = server.post("/api/v1/namespaces/default/pods", &pod("n1")).await;
+    assert_eq!(code, 201, "{created}");
     (server, kubelet)
 }
 
-/// Asks for another protocol, and returns the connection with the head of the response.
-async fn upgrade(server: &Running, method: &str, path: &str, protocol: &str) -> (TcpStream, String) {
+/// Requests a protocol upgrade, and returns the connection with the head of the response.
+async fn upgrade(server: &TestServer, method: &str, path: &str, protocol: &str) -> (TcpStream, String) {
     upgrade_with(server, method, path, protocol, "v4.channel.k8s.io").await
 }
 
 async fn upgrade_with(
-    server: &Running,
+    server: &TestServer,
     method: &str,
     path: &str,
     protocol: &str,
     subprotocol: &str,
 ) -> (TcpStream, String) {
-    let address = server.plain.trim_start_matches("http://");
+    let address = server.plain_url.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\nContent-Length: 0\r\n\
@@ -53,60 +55,69 @@ async fn upgrade_with(
          Sec-WebSocket-Protocol: {subprotocol}\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    let answer = read_until(&mut stream, "\r\n\r\n").await;
-    (stream, answer)
+    let response = read_until(&mut stream, "\r\n\r\n").await;
+    (stream, response)
+}
+
+fn is_exec(line: &Value, code: u16) -> bool {
+    line["objectRef"]["subresource"] == "exec" && line["responseStatus"]["code"] == code
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_run_through_the_kubelet_of_the_node() {
-    let (server, mut kubelet) = with_kubelet(auditing).await;
+    let (server, mut kubelet) = start_with_kubelet(enable_audit_log).await;
     let exec = format!(
         "{POD}/exec?command=sh&command=-c&command=ls+%2F&container=c&stdin=true&stdout=true&stderr=false"
     );
+
     // Older WebSocket protocols are left to the kubelet, and this one refuses them.
     let (_, refused) = upgrade(&server, "GET", &exec, "websocket").await;
     assert!(refused.starts_with("HTTP/1.1 403"), "{refused}");
-    let (mut stream, answer) = upgrade(&server, "POST", &exec, "SPDY/3.1").await;
+
+    let (mut stream, response) = upgrade(&server, "POST", &exec, "SPDY/3.1").await;
     assert!(
-        answer.starts_with("HTTP/1.1 101") && answer.contains("SPDY/3.1"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 101") && response.contains("SPDY/3.1"),
+        "{response}"
     );
     assert_eq!(
-        kubelet.last(),
+        kubelet.last_request(),
         "POST /exec/default/web/c?input=1&output=1&command=sh&command=-c&command=ls+%2F"
     );
+
     kubelet.wait_for_tunnels(1).await;
     let mut echo = [0; 5];
     stream.write_all(b"hello").await.unwrap();
     stream.read_exact(&mut echo).await.unwrap();
     assert_eq!(&echo, b"hello");
+
     drop(stream);
     kubelet.wait_for_tunnels(0).await;
-    let (_stream, answer) = upgrade(&server, "POST", &format!("{POD}/portforward"), "SPDY/3.1").await;
-    assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
-    assert_eq!(kubelet.last(), "POST /portForward/default/web");
+    let (_stream, response) = upgrade(&server, "POST", &format!("{POD}/portforward"), "SPDY/3.1").await;
+    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
+    assert_eq!(kubelet.last_request(), "POST /portForward/default/web");
+
     kubelet.wait_for_tunnels(1).await;
-    let is_exec = |code: u16| {
-        move |line: &Value| {
-            line["objectRef"]["subresource"] == "exec" && line["responseStatus"]["code"] == code
-        }
-    };
-    server.audited_soon("the GET for a WebSocket", is_exec(403)).await;
-    let line = server.audited_soon("the command", is_exec(101)).await;
+    server
+        .wait_for_audit_event("the GET for a WebSocket", |line| is_exec(line, 403))
+        .await;
+    let line = server
+        .wait_for_audit_event("the command", |line| is_exec(line, 101))
+        .await;
     assert!(
         line["requestURI"].as_str().unwrap().contains("command=ls"),
         "{line}"
     );
-    // Tunnels end with the server.
+
+    // Tunnels are closed when the server stops.
     server.stop().await;
     kubelet.wait_for_tunnels(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_websockets_of_kubectl_reach_the_kubelet_as_spdy() {
-    let (server, mut kubelet) = with_kubelet(|_| {}).await;
+    let (server, mut kubelet) = start_with_kubelet(|_| {}).await;
     let forward = "SPDY/3.1+portforward.k8s.io";
-    let (mut socket, answer) = upgrade_with(
+    let (mut socket, response) = upgrade_with(
         &server,
         "GET",
         &format!("{POD}/portforward"),
@@ -115,10 +126,11 @@ async fn the_websockets_of_kubectl_reach_the_kubelet_as_spdy() {
     )
     .await;
     assert!(
-        answer.starts_with("HTTP/1.1 101") && answer.contains(forward),
-        "{answer}"
+        response.starts_with("HTTP/1.1 101") && response.contains(forward),
+        "{response}"
     );
-    assert_eq!(kubelet.last(), "POST /portForward/default/web");
+    assert_eq!(kubelet.last_request(), "POST /portForward/default/web");
+
     // A mask of zeros changes nothing.
     socket.write_all(b"\x82\x85\0\0\0\0hello").await.unwrap();
     read_until(&mut socket, "\x05hello").await;
@@ -127,25 +139,31 @@ async fn the_websockets_of_kubectl_reach_the_kubelet_as_spdy() {
 
     let exec = async |container: &str| {
         let path = format!("{POD}/exec?command=ls&stdout=1&container={container}");
-        let (socket, answer) = upgrade_with(&server, "GET", &path, "websocket", "v5.channel.k8s.io").await;
+        let (socket, response) = upgrade_with(&server, "GET", &path, "websocket", "v5.channel.k8s.io").await;
         assert!(
-            answer.starts_with("HTTP/1.1 101") && answer.contains("v5.channel.k8s.io"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 101") && response.contains("v5.channel.k8s.io"),
+            "{response}"
         );
-        (socket, answer)
+        (socket, response)
     };
+
     let (socket, _) = exec("c").await;
-    assert_eq!(kubelet.last(), "POST /exec/default/web/c?output=1&command=ls");
+    assert_eq!(
+        kubelet.last_request(),
+        "POST /exec/default/web/c?output=1&command=ls"
+    );
+
     kubelet.wait_for_tunnels(1).await;
     drop(socket);
     kubelet.wait_for_tunnels(0).await;
 
     // The status may have arrived with the head.
     let refusal = "unable to upgrade connection: container not found (waiting)";
-    let (mut socket, answer) = exec("waiting").await;
-    if !answer.contains(refusal) {
+    let (mut socket, response) = exec("waiting").await;
+    if !response.contains(refusal) {
         read_until(&mut socket, refusal).await;
     }
+
     server.stop().await;
 }
 
@@ -155,13 +173,15 @@ async fn a_tunnel_counts_until_it_ends() {
         watches_max: 1,
         ..Limits::default()
     };
-    let (server, mut kubelet) = with_kubelet(|config| config.limits = limits).await;
+    let (server, mut kubelet) = start_with_kubelet(|config| config.limits = limits).await;
     let attach = format!("{POD}/attach?container=c&stdout=1");
-    let (first, answer) = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
-    assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
+
+    let (first, response) = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
+    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
     kubelet.wait_for_tunnels(1).await;
-    let (_, answer) = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
-    assert!(answer.starts_with("HTTP/1.1 429"), "{answer}");
+    let (_, response) = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
+    assert!(response.starts_with("HTTP/1.1 429"), "{response}");
+
     drop(first);
     let start = Instant::now();
     while !upgrade(&server, "POST", &attach, "SPDY/3.1")
@@ -169,7 +189,7 @@ async fn a_tunnel_counts_until_it_ends() {
         .1
         .starts_with("HTTP/1.1 101")
     {
-        assert!(start.elapsed() < SOON, "the closed tunnel still counts");
+        assert!(start.elapsed() < TIMEOUT, "the closed tunnel still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     server.stop().await;
@@ -177,15 +197,16 @@ async fn a_tunnel_counts_until_it_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn viewers_read_logs_and_do_nothing_else() {
-    let (server, kubelet) = with_kubelet(|_| {}).await;
+    let (server, kubelet) = start_with_kubelet(|_| {}).await;
     let log = format!("{POD}/log?container=c&tailLines=5&follow=true");
-    let (code, headers, body) = server.http_full(Method::GET, &log, &VIEWER, "").await;
+    let (code, headers, body) = server.http_raw(Method::GET, &log, &VIEWER, "").await;
     assert_eq!((code, &body[..]), (200, &b"first\nsecond\n"[..]));
     assert_eq!(headers["content-type"], "text/plain");
     assert_eq!(
-        kubelet.last(),
+        kubelet.last_request(),
         "GET /containerLogs/default/web/c?follow=true&tailLines=5"
     );
+
     for path in [
         format!("{POD}/exec?command=ls&container=c&stdout=1"),
         format!("{POD}/attach?container=c&stdout=1"),
@@ -193,53 +214,64 @@ async fn viewers_read_logs_and_do_nothing_else() {
         "/api/v1/nodes/n1/proxy/stats/summary".to_string(),
     ] {
         for method in [Method::GET, Method::POST] {
-            let (code, _, _) = server.http_full(method.clone(), &path, &VIEWER, "").await;
+            let (code, _, _) = server.http_raw(method.clone(), &path, &VIEWER, "").await;
             assert_eq!(code, 403, "{method} {path}");
         }
     }
+
     let node = [
         ("impersonate-user", "system:node:n1"),
         ("impersonate-group", "system:nodes"),
     ];
-    assert_eq!(server.http_full(Method::GET, &log, &node, "").await.0, 403);
+    assert_eq!(server.http_raw(Method::GET, &log, &node, "").await.0, 403);
+
     let message = async |path: &str| {
-        let (code, answer) = server.get(path).await;
-        (code, answer["message"].as_str().unwrap_or_default().to_string())
+        let (code, response) = server.get(path).await;
+        (code, response["message"].as_str().unwrap_or_default().to_string())
     };
-    let (code, why) = message(&format!("{POD}/log?container=waiting")).await;
+
+    let (code, reason) = message(&format!("{POD}/log?container=waiting")).await;
     assert_eq!(
-        (code, why.as_str()),
+        (code, reason.as_str()),
         (400, "container \"waiting\" is waiting to start")
     );
-    let (code, why) = message(&format!("{POD}/log")).await;
-    assert!(code == 400 && why.contains("choose one of: [c waiting]"), "{why}");
+
+    let (code, reason) = message(&format!("{POD}/log")).await;
+    assert!(
+        code == 400 && reason.contains("choose one of: [c waiting]"),
+        "{reason}"
+    );
+
     // A browser gets the output in frames.
-    let (mut socket, mut answer) = upgrade(&server, "GET", &log, "websocket").await;
-    assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
+    let (mut socket, mut response) = upgrade(&server, "GET", &log, "websocket").await;
+    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
+
     // The first frame may have arrived with the head.
-    if !answer.contains("second\n") {
-        answer += &read_until(&mut socket, "second\n").await;
+    if !response.contains("second\n") {
+        response += &read_until(&mut socket, "second\n").await;
     }
-    assert!(answer.contains("first\nsecond\n"), "{answer}");
+    assert!(response.contains("first\nsecond\n"), "{response}");
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn administrators_reach_kubelets_through_the_proxy() {
-    let (server, kubelet) = with_kubelet(|_| {}).await;
+    let (server, kubelet) = start_with_kubelet(|_| {}).await;
     let port = kubelet.address.port();
     for name in ["n1".to_string(), format!("n1:{port}"), format!("https:n1:{port}")] {
         let (code, _) = server
             .get(&format!("/api/v1/nodes/{name}/proxy/stats/summary?a=b"))
             .await;
         assert_eq!(
-            (code, kubelet.last().as_str()),
+            (code, kubelet.last_request().as_str()),
             (200, "GET /stats/summary?a=b"),
             "{name}"
         );
     }
+
     let (code, headers, _) = server
-        .http_full(Method::GET, "/api/v1/nodes/n1/proxy", &[], "")
+        .http_raw(Method::GET, "/api/v1/nodes/n1/proxy", &[], "")
         .await;
     assert_eq!(
         (code, headers["location"].to_str().unwrap()),
@@ -251,7 +283,7 @@ async fn administrators_reach_kubelets_through_the_proxy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_name_the_node_and_the_remedy() {
-    let (server, kubelet) = with_kubelet(|_| {}).await;
+    let (server, kubelet) = start_with_kubelet(|_| {}).await;
     let log = format!("{POD}/log?container=c");
     let message = async || {
         server.get(&log).await.1["message"]
@@ -259,54 +291,70 @@ async fn failures_name_the_node_and_the_remedy() {
             .unwrap_or_default()
             .to_string()
     };
+
     let merge = "application/merge-patch+json";
     let patch = async |path: &str, patch: Value| {
-        let (code, answer) = server.http(Method::PATCH, path, merge, patch.to_string()).await;
-        assert_eq!(code, 200, "{answer}");
+        let (code, response) = server.http(Method::PATCH, path, merge, patch.to_string()).await;
+        assert_eq!(code, 200, "{response}");
     };
-    let (node, status) = ("/api/v1/nodes/n1", "/api/v1/nodes/n1/status");
-    // Another program answers at the kubelet's port.
+
+    let node = "/api/v1/nodes/n1";
+    let status = "/api/v1/nodes/n1/status";
+
+    // Another program listens on the kubelet's port.
     let other = json!({"metadata": {"annotations": {"svcnet.io/kubelet-certificate": "00"}}});
     patch(node, other).await;
-    let why = message().await;
+    let reason = message().await;
     assert!(
-        why.contains("the kubelet of node n1") && why.contains("svcnet agent"),
-        "{why}"
+        reason.contains("the kubelet of node n1") && reason.contains("svcnet agent"),
+        "{reason}"
     );
+
     let insecure = format!("{log}&insecureSkipTLSVerifyBackend=true");
     assert_eq!(server.get(&insecure).await.0, 200);
+
     // Nothing listens there. Port 1 needs root.
     patch(
         status,
         json!({"status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": 1}}}}),
     )
     .await;
-    let why = message().await;
-    assert!(why.contains("the kubelet of node n1: 127.0.0.1:1: "), "{why}");
-    // An agent alone.
-    let none = json!({"status": {"daemonEndpoints": null, "nodeInfo": {"kubeletVersion": "v1.33.0+svcnet"}}});
-    patch(status, none).await;
-    let why = message().await;
+
+    let reason = message().await;
     assert!(
-        why.contains("node n1 has no kubelet") && why.contains("crictl logs"),
-        "{why}"
+        reason.contains("the kubelet of node n1: 127.0.0.1:1: "),
+        "{reason}"
     );
+
+    // The node runs an agent, but no kubelet.
+    let without_kubelet =
+        json!({"status": {"daemonEndpoints": null, "nodeInfo": {"kubeletVersion": "v1.33.0+svcnet"}}});
+    patch(status, without_kubelet).await;
+    let reason = message().await;
+    assert!(
+        reason.contains("node n1 has no kubelet") && reason.contains("crictl logs"),
+        "{reason}"
+    );
+
     drop(kubelet);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_for_debugging_are_added_to_a_running_pod() {
-    let (server, _kubelet) = with_kubelet(|_| {}).await;
+    let (server, _kubelet) = start_with_kubelet(|_| {}).await;
     let merge = "application/strategic-merge-patch+json";
     let patch =
         json!({"spec": {"ephemeralContainers": [{"name": "debugger", "image": "busybox", "stdin": true}]}})
             .to_string();
     let path = format!("{POD}/ephemeralcontainers");
+
     let (code, pod) = server.http(Method::PATCH, &path, merge, patch.clone()).await;
     assert_eq!(code, 200, "{pod}");
     assert_eq!(pod["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "Always");
     assert_eq!(pod["spec"]["containers"].as_array().unwrap().len(), 2);
+
     let other = patch.replace("debugger", "other");
     let (code, refused) = server.http(Method::PATCH, POD, merge, other).await;
     assert!(

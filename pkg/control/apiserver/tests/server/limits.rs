@@ -12,11 +12,13 @@ use svcnet_apiserver::Limits;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::client::{Client, field};
-use crate::harness::{Running, SOON, Watch, read_until};
+use crate::client::{Client, kubeconfig_field};
+use crate::harness::{TIMEOUT, TestServer, Watch, read_until};
 
-async fn limited(limits: Limits) -> Running {
-    Running::start_as(Arc::new(tempfile::tempdir().unwrap()), |config| {
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+async fn start_with_limits(limits: Limits) -> TestServer {
+    TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), |config| {
         config.limits = limits
     })
     .await
@@ -28,33 +30,38 @@ async fn json_of(body: hyper::body::Incoming) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_watches_of_a_client_are_limited() {
-    let server = limited(Limits {
+    let server = start_with_limits(Limits {
         watches_max: 2,
         ..Limits::default()
     })
     .await;
-    let (admin, client) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (_, alice) = admin.token(json!({"role": "viewer", "user": "alice"})).await;
-    let (_, bob) = admin.token(json!({"role": "viewer", "user": "bob"})).await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, alice) = admin
+        .create_token(json!({"role": "viewer", "user": "alice"}))
+        .await;
+    let (_, bob) = admin.create_token(json!({"role": "viewer", "user": "bob"})).await;
+
     let path = "/api/v1/namespaces?watch=true";
-    let (_first, second) = (client.watch(path, &alice).await, client.watch(path, &alice).await);
+    let _first = client.watch(path, &alice).await;
+    let second = client.watch(path, &alice).await;
     let bearer = format!("Bearer {alice}");
-    let ask = async || {
+    let start_watch = async || {
         let headers = [("authorization", bearer.as_str())];
-        client.ask(Method::GET, path, &headers, "").await
+        client.request(Method::GET, path, &headers, "").await
     };
-    let (code, headers, body) = ask().await;
+
+    let (code, headers, body) = start_watch().await;
     assert_eq!(code, 429);
     assert_eq!(headers["retry-after"], "1");
+
     let refused = json_of(body).await;
     assert_eq!(refused["message"], "Too many requests, please try again later.");
     assert_eq!(
         (&refused["reason"], &refused["details"]),
         (&json!("TooManyRequests"), &json!({"retryAfterSeconds": 1}))
     );
+
     // Other clients, and other requests of this one, are not affected.
     _ = client.watch(path, &bob).await;
     assert_eq!(
@@ -64,32 +71,36 @@ async fn the_watches_of_a_client_are_limited() {
             .0,
         200
     );
+
     drop(second);
     let start = Instant::now();
-    while ask().await.0 != 200 {
-        assert!(start.elapsed() < SOON, "the watch that ended still counts");
+    while start_watch().await.0 != 200 {
+        assert!(start.elapsed() < TIMEOUT, "the watch that ended still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_requests_in_flight_of_a_client_are_limited() {
-    let server = limited(Limits {
+    let server = start_with_limits(Limits {
         requests_max: 1,
         ..Limits::default()
     })
     .await;
-    let (admin, client) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (_, alice) = admin.token(json!({"role": "admin", "user": "alice"})).await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, alice) = admin
+        .create_token(json!({"role": "admin", "user": "alice"}))
+        .await;
     let bearer = format!("authorization: Bearer {alice}\r\nhost: x\r\n");
+
     // The body never arrives, so the request stays in flight.
-    let mut held = client.stream("127.0.0.1").await.unwrap();
+    let mut stalled = client.stream("127.0.0.1").await.unwrap();
     let head = format!("POST /api/v1/namespaces HTTP/1.1\r\n{bearer}content-length: 100\r\n\r\n");
-    held.write_all(head.as_bytes()).await.unwrap();
+    stalled.write_all(head.as_bytes()).await.unwrap();
+
     let start = Instant::now();
     loop {
         let (code, body) = client
@@ -99,16 +110,18 @@ async fn the_requests_in_flight_of_a_client_are_limited() {
             assert_eq!(body["reason"], "TooManyRequests");
             break;
         }
-        assert!(start.elapsed() < SOON, "never refused");
+        assert!(start.elapsed() < TIMEOUT, "never refused");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     // Health checks always get a response, and other clients are not affected.
     assert_eq!(
         client.send(Method::GET, "/livez", &alice, &Value::Null).await.0,
         200
     );
     assert_eq!(admin.get("/api/v1/pods").await, 200);
-    drop(held);
+
+    drop(stalled);
     let start = Instant::now();
     while client
         .send(Method::GET, "/api/v1/pods", &alice, &Value::Null)
@@ -116,47 +129,51 @@ async fn the_requests_in_flight_of_a_client_are_limited() {
         .0
         != 200
     {
-        assert!(start.elapsed() < SOON, "the request that ended still counts");
+        assert!(start.elapsed() < TIMEOUT, "the request that ended still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_bodies_are_refused_with_the_limit() {
-    let server = Running::start().await;
-    let address = server.plain.trim_start_matches("http://").to_string();
+    let server = TestServer::start().await;
+    let address = server.plain_url.trim_start_matches("http://").to_string();
     let limit = "Request entity too large: limit is 3145728";
+
     // With a length in the header: refused before any of the body is sent.
-    let mut told = TcpStream::connect(&address).await.unwrap();
+    let mut with_length = TcpStream::connect(&address).await.unwrap();
     let head = "POST /api/v1/namespaces HTTP/1.1\r\nhost: x\r\ncontent-length: 9999999\r\n\r\n";
-    told.write_all(head.as_bytes()).await.unwrap();
-    assert_answer(told, "413 Payload Too Large", limit).await;
+    with_length.write_all(head.as_bytes()).await.unwrap();
+    assert_too_large(with_length, "413 Payload Too Large", limit).await;
+
     // Without: refused at the limit.
-    let mut untold = TcpStream::connect(&address).await.unwrap();
+    let mut chunked = TcpStream::connect(&address).await.unwrap();
     let head = "POST /api/v1/namespaces HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
-    untold.write_all(head.as_bytes()).await.unwrap();
+    chunked.write_all(head.as_bytes()).await.unwrap();
     let chunk = [b"10000\r\n".as_slice(), &[b' '; 0x10000], b"\r\n"].concat();
+
     for _ in 0..49 {
-        if untold.write_all(&chunk).await.is_err() {
+        if chunked.write_all(&chunk).await.is_err() {
             break;
         }
     }
-    assert_answer(untold, "413 Payload Too Large", limit).await;
+    assert_too_large(chunked, "413 Payload Too Large", limit).await;
     server.stop().await;
 }
 
-async fn assert_answer(mut stream: TcpStream, status: &str, message: &str) {
-    let answer = read_until(&mut stream, message).await;
-    assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
+async fn assert_too_large(mut stream: TcpStream, status: &str, message: &str) {
+    let response = read_until(&mut stream, message).await;
+    assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
     assert!(
-        answer.contains("\"reason\":\"RequestEntityTooLarge\""),
-        "{answer}"
+        response.contains("\"reason\":\"RequestEntityTooLarge\""),
+        "{response}"
     );
 }
 
 /// A connection with small buffers, so that unread data soon blocks the server.
-async fn narrow(address: &str) -> TcpStream {
+async fn connect_with_small_buffer(address: &str) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
     socket.connect(address.parse().unwrap()).await.unwrap()
@@ -164,120 +181,136 @@ async fn narrow(address: &str) -> TcpStream {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_does_not_read_is_disconnected() {
-    let server = limited(Limits {
+    let server = start_with_limits(Limits {
         unread_max: Duration::from_secs(1),
         watches_max: 1,
         ..Limits::default()
     })
     .await;
-    let address = server.plain.trim_start_matches("http://").to_string();
-    let mut deaf = narrow(&address).await;
+    let address = server.plain_url.trim_start_matches("http://").to_string();
+    let mut stalled = connect_with_small_buffer(&address).await;
     let head = "GET /api/v1/configmaps?watch=true HTTP/1.1\r\nhost: x\r\n\r\n";
-    deaf.write_all(head.as_bytes()).await.unwrap();
-    let mut begun = [0; 15];
-    deaf.read_exact(&mut begun).await.unwrap();
-    assert_eq!(&begun, b"HTTP/1.1 200 OK");
-    let watches = || async {
+    stalled.write_all(head.as_bytes()).await.unwrap();
+
+    let mut status_line = [0; 15];
+    stalled.read_exact(&mut status_line).await.unwrap();
+    assert_eq!(&status_line, b"HTTP/1.1 200 OK");
+
+    let watch_status = async || {
         server
             .get("/api/v1/configmaps?watch=true&timeoutSeconds=1")
             .await
             .0
     };
-    let maps = "/api/v1/namespaces/default/configmaps";
+
     let map = json!({"metadata": {"name": "m"}, "data": {"text": "x".repeat(500_000)}});
-    assert_eq!(server.post(maps, &map).await.0, 201);
+    assert_eq!(server.post(CONFIG_MAPS, &map).await.0, 201);
     let start = Instant::now();
     let mut number = 0;
+
     // The client's only watch counts until it is disconnected.
-    while watches().await == 429 {
-        assert!(start.elapsed() < SOON, "still there");
+    while watch_status().await == 429 {
+        assert!(start.elapsed() < TIMEOUT, "still there");
         number += 1;
         let mut map = map.clone();
         map["metadata"]["labels"] = json!({"number": number.to_string()});
-        assert_eq!(server.put(&format!("{maps}/m"), &map).await.0, 200);
+        assert_eq!(server.put(&format!("{CONFIG_MAPS}/m"), &map).await.0, 200);
     }
+
     // Data in flight arrives, then the end or a reset, but never all events.
-    let mut got = 0;
+    let mut received = 0;
     let mut buffer = vec![0; 1 << 20];
     let start = Instant::now();
-    while let Ok(read @ 1..) = deaf.read(&mut buffer).await {
-        got += read;
+    while let Ok(read @ 1..) = stalled.read(&mut buffer).await {
+        received += read;
         assert!(
-            start.elapsed() < SOON,
-            "the connection is still open after {got} bytes"
+            start.elapsed() < TIMEOUT,
+            "the connection is still open after {received} bytes"
         );
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_is_too_slow_must_list_again() {
-    let server = limited(Limits {
+    let server = start_with_limits(Limits {
         unread_max: Duration::from_secs(600),
         ..Limits::default()
     })
     .await;
-    let maps = "/api/v1/namespaces/default/configmaps";
     let text = "x".repeat(900_000);
     let map = |number: usize| json!({"metadata": {"name": "m", "labels": {"number": number.to_string()}}, "data": {"text": text}});
-    assert_eq!(server.post(maps, &map(0)).await.0, 201);
-    let stream = narrow(server.plain.trim_start_matches("http://")).await;
+    assert_eq!(server.post(CONFIG_MAPS, &map(0)).await.0, 201);
+
+    let stream = connect_with_small_buffer(server.plain_url.trim_start_matches("http://")).await;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .unwrap();
     tokio::spawn(connection);
+
     let request = Request::get("/api/v1/configmaps?watch=true")
         .header("host", "x")
         .body(Full::new(Bytes::new()));
     let response = sender.send_request(request.unwrap()).await.unwrap();
+
     // More than the history and all buffers hold.
     for number in 1..60 {
-        assert_eq!(server.put(&format!("{maps}/m"), &map(number)).await.0, 200);
+        assert_eq!(server.put(&format!("{CONFIG_MAPS}/m"), &map(number)).await.0, 200);
     }
+
     let mut watch = Watch::new(response.into_body());
     let mut last = Value::Null;
     while let Some(event) = watch.next().await {
         last = event;
     }
+
     assert_eq!(last["type"], "ERROR");
     assert_eq!(
         (&last["object"]["code"], &last["object"]["reason"]),
         (&json!(410), &json!("Expired"))
     );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_sends_nothing_after_the_handshake_is_disconnected() {
-    let server = limited(Limits {
+    let server = start_with_limits(Limits {
         unread_max: Duration::from_secs(1),
         ..Limits::default()
     })
     .await;
+
     for alpn in [&b"h2"[..], b"http/1.1"] {
         let mut stream = Client::new(&server, None, alpn)
             .stream("127.0.0.1")
             .await
             .unwrap();
-        let ended = tokio::time::timeout(SOON, stream.read(&mut [0; 64])).await;
+        let result = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 64])).await;
         // Closed, or reset.
-        assert!(matches!(ended, Ok(Ok(0) | Err(_))), "{ended:?}");
+        assert!(matches!(result, Ok(Ok(0) | Err(_))), "{result:?}");
     }
     assert_eq!(server.get("/api/v1/namespaces").await.0, 200);
     server.stop().await;
 }
 
+fn large_config_map(number: usize) -> Value {
+    let labels = json!({"number": number.to_string()});
+    json!({"metadata": {"name": "m", "labels": labels}, "data": {"text": "x".repeat(500_000)}})
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unread_http_2_stream_closes_its_connection() {
-    let server = limited(Limits {
+    let server = start_with_limits(Limits {
         unread_max: Duration::from_secs(1),
         ..Limits::default()
     })
     .await;
     let text = std::fs::read_to_string(&server.kubeconfig).unwrap();
     let identity = (
-        field(&text, "client-certificate-data"),
-        field(&text, "client-key-data"),
+        kubeconfig_field(&text, "client-certificate-data"),
+        kubeconfig_field(&text, "client-key-data"),
     );
     let stream = Client::new(&server, Some(identity), b"h2")
         .stream("127.0.0.1")
@@ -287,74 +320,97 @@ async fn an_unread_http_2_stream_closes_its_connection() {
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
             .await
             .unwrap();
+
     // The client answers pings and reads other streams, but not this one.
     let connection = tokio::spawn(connection);
     let watch =
         Request::get(format!("{}/api/v1/configmaps?watch=true", server.url)).body(Full::new(Bytes::new()));
     let response = sender.send_request(watch.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
-    let maps = "/api/v1/namespaces/default/configmaps";
-    let map = |number: usize| {
-        let labels = json!({"number": number.to_string()});
-        json!({"metadata": {"name": "m", "labels": labels}, "data": {"text": "x".repeat(500_000)}})
-    };
-    assert_eq!(server.post(maps, &map(0)).await.0, 201);
-    let (start, mut number) = (Instant::now(), 0);
+    assert_eq!(server.post(CONFIG_MAPS, &large_config_map(0)).await.0, 201);
+
+    let start = Instant::now();
+    let mut number = 0;
     while !connection.is_finished() {
-        assert!(start.elapsed() < SOON, "the connection is still there");
+        assert!(start.elapsed() < TIMEOUT, "the connection is still there");
         number += 1;
-        assert_eq!(server.put(&format!("{maps}/m"), &map(number)).await.0, 200);
+        assert_eq!(
+            server
+                .put(&format!("{CONFIG_MAPS}/m"), &large_config_map(number))
+                .await
+                .0,
+            200
+        );
     }
+
     drop(response);
+
     server.stop().await;
+}
+
+/// Sends only the head of a request, so that the server waits for the body until the deadline.
+async fn post_without_body(server: &TestServer, query: &str) -> (String, Value) {
+    let admin = Client::from_kubeconfig(server, "etc/kubeconfig.yaml");
+    let mut stream = admin.stream("127.0.0.1").await.unwrap();
+    let head = format!(
+        "POST {CONFIG_MAPS}?{query} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 100\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+
+    let mut response = String::new();
+    // The server may close without a TLS closing message.
+    _ = stream.read_to_string(&mut response).await;
+    let (head, body) = response.split_once("\r\n\r\n").expect("an answer");
+    let status: Value = serde_json::from_str(body).unwrap();
+    (head.split(' ').nth(1).unwrap().to_string(), status)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_end_at_the_deadline_of_client_or_server() {
-    let maps = "/api/v1/namespaces/default/configmaps";
-    // The body never arrives.
-    let ask = async |server: &Running, query: &str| {
-        let admin = Client::of(server, "etc/kubeconfig.yaml");
-        let mut stream = admin.stream("127.0.0.1").await.unwrap();
-        let head = format!(
-            "POST {maps}?{query} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 100\r\n\r\n"
-        );
-        stream.write_all(head.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        // The server may close without a TLS closing message.
-        _ = stream.read_to_string(&mut answer).await;
-        let (head, body) = answer.split_once("\r\n\r\n").expect("an answer");
-        let status: Value = serde_json::from_str(body).unwrap();
-        (head.split(' ').nth(1).unwrap().to_string(), status)
-    };
-    let late = "Timeout: request did not complete within requested timeout - context deadline exceeded";
-    let patient = Running::start().await;
-    let (code, status) = ask(&patient, "timeout=300ms").await;
-    assert_eq!((code.as_str(), &status["message"]), ("504", &json!(late)));
+    let timeout_message =
+        "Timeout: request did not complete within requested timeout - context deadline exceeded";
+    let default_server = TestServer::start().await;
+    let (code, status) = post_without_body(&default_server, "timeout=300ms").await;
+    assert_eq!(
+        (code.as_str(), &status["message"]),
+        ("504", &json!(timeout_message))
+    );
     assert_eq!(
         (&status["reason"], &status["details"]),
         (&json!("Timeout"), &json!({}))
     );
-    let (code, status) = ask(&patient, "timeout=soon").await;
-    let why = "invalid timeout specified in the request URL - time: invalid duration \"soon\"";
-    assert_eq!((code.as_str(), &status["message"]), ("400", &json!(why)));
+
+    let (code, status) = post_without_body(&default_server, "timeout=soon").await;
+    let reason = "invalid timeout specified in the request URL - time: invalid duration \"soon\"";
+    assert_eq!((code.as_str(), &status["message"]), ("400", &json!(reason)));
+
     // kubectl sends this parameter. It does not affect faster requests, nor watches.
-    let admin = Client::of(&patient, "etc/kubeconfig.yaml");
-    assert_eq!(admin.get(&format!("{maps}?timeout=34s")).await, 200);
+    let admin = Client::from_kubeconfig(&default_server, "etc/kubeconfig.yaml");
+    assert_eq!(admin.get(&format!("{CONFIG_MAPS}?timeout=34s")).await, 200);
+
     let mut watch = admin.watch("/api/v1/namespaces?watch=true&timeout=1ms", "").await;
-    let made = json!({"metadata": {"name": "late"}});
+    let namespace = json!({"metadata": {"name": "late"}});
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(
-        admin.send(Method::POST, "/api/v1/namespaces", "", &made).await.0,
+        admin
+            .send(Method::POST, "/api/v1/namespaces", "", &namespace)
+            .await
+            .0,
         201
     );
+
     while watch.next_named().await.1 != "late" {}
-    patient.stop().await;
-    let hasty = limited(Limits {
+
+    default_server.stop().await;
+    let short_timeout_server = start_with_limits(Limits {
         request_max: Duration::from_millis(300),
         ..Limits::default()
     })
     .await;
-    assert_eq!(ask(&hasty, "timeout=34s").await.1["message"], late);
-    hasty.stop().await;
+    assert_eq!(
+        post_without_body(&short_timeout_server, "timeout=34s").await.1["message"],
+        timeout_message
+    );
+
+    short_timeout_server.stop().await;
 }

@@ -4,11 +4,11 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::actor::{DEFAULT, create};
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 #[tokio::test]
 async fn only_custom_resources_have_a_type_in_a_list() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});
     create(&server, &format!("{DEFAULT}/events"), event).await;
     let classes = "/apis/gateway.networking.k8s.io/v1/gatewayclasses";
@@ -39,7 +39,7 @@ async fn only_custom_resources_have_a_type_in_a_list() {
 
 #[tokio::test]
 async fn metadata_has_a_type_in_a_list_unless_the_client_prefers_protobuf() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let as_list = ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
     let json = format!("application/json{as_list}");
     let protobuf = format!("application/vnd.kubernetes.protobuf{as_list},{json}");
@@ -47,14 +47,14 @@ async fn metadata_has_a_type_in_a_list_unless_the_client_prefers_protobuf() {
     for (accept, fields) in [(json, 3), (protobuf, 1)] {
         let headers = [("accept", accept.as_str())];
         let (_, _, body) = server
-            .http_full(Method::GET, "/api/v1/namespaces", &headers, "")
+            .http_raw(Method::GET, "/api/v1/namespaces", &headers, "")
             .await;
         let list: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(list["items"][0].as_object().unwrap().len(), fields, "{accept}");
     }
 }
 
-pub async fn storage_hash(server: &Running, path: &str, resource: &str) -> Value {
+pub async fn storage_hash(server: &TestServer, path: &str, resource: &str) -> Value {
     let (_, list) = server.get(path).await;
     let mut resources = list["resources"].as_array().unwrap().iter();
     resources.find(|it| it["name"] == resource).unwrap()["storageVersionHash"].clone()
@@ -62,7 +62,7 @@ pub async fn storage_hash(server: &Running, path: &str, resource: &str) -> Value
 
 #[tokio::test]
 async fn discovery_has_the_storage_version_hashes_of_kube_apiserver() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (path, resource, expected) in [
         ("/api/v1", "pods", json!("xPOwRZ+Yhw8=")),
         ("/apis/apps/v1", "deployments", json!("8aSe+NMegvE=")),

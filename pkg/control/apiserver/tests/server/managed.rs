@@ -3,34 +3,34 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const APPLY: &str = "application/apply-patch+yaml";
 const MERGE: &str = "application/merge-patch+json";
 
-fn service(part: Value) -> Value {
-    let mut whole = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}});
-    json_patch(&mut whole, part);
-    whole
+fn service(patch: Value) -> Value {
+    let mut object = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}});
+    merge_patch(&mut object, patch);
+    object
 }
 
 /// RFC 7396, as far as these tests need it.
-fn json_patch(into: &mut Value, part: Value) {
-    match (into, part) {
-        (Value::Object(into), Value::Object(part)) => {
-            for (key, value) in part {
-                json_patch(into.entry(key).or_insert(Value::Null), value);
+fn merge_patch(target: &mut Value, patch: Value) {
+    match (target, patch) {
+        (Value::Object(target), Value::Object(patch)) => {
+            for (key, value) in patch {
+                merge_patch(target.entry(key).or_insert(Value::Null), value);
             }
         }
-        (into, part) => *into = part,
+        (target, patch) => *target = patch,
     }
 }
 
-async fn apply(server: &Running, manager: &str, more: &str, part: Value) -> (u16, Value) {
-    let path = format!("{SERVICES}/web?fieldManager={manager}{more}");
+async fn apply(server: &TestServer, manager: &str, query: &str, patch: Value) -> (u16, Value) {
+    let path = format!("{SERVICES}/web?fieldManager={manager}{query}");
     server
-        .http(Method::PATCH, &path, APPLY, service(part).to_string())
+        .http(Method::PATCH, &path, APPLY, service(patch).to_string())
         .await
 }
 
@@ -41,8 +41,8 @@ fn owners(object: &Value) -> Vec<String> {
         .as_array()
         .cloned()
         .unwrap_or_default();
-    let named = entries.iter().map(|e| {
-        let text = |name: &str| e[name].as_str().unwrap_or_default();
+    let named = entries.iter().map(|entry| {
+        let text = |name: &str| entry[name].as_str().unwrap_or_default();
         let name = format!(
             "{} {} {}",
             text("manager"),
@@ -60,27 +60,29 @@ fn owned_by(object: &Value, manager: &str) -> Value {
     let entries = object["metadata"]["managedFields"].as_array().unwrap();
     entries
         .iter()
-        .find(|e| e["manager"] == manager)
-        .map(|e| e["fieldsV1"].clone())
+        .find(|entry| entry["manager"] == manager)
+        .map(|entry| entry["fieldsV1"].clone())
         .unwrap_or_default()
 }
 
 #[tokio::test]
 async fn every_write_has_an_owner() {
-    let server = Running::start().await;
-    let made =
+    let server = TestServer::start().await;
+    let manifest =
         service(json!({"spec": {"clusterIP": "10.96.1.1", "selector": {"a": "b"}, "ports": [{"port": 80}]}}));
     let headers = [
         ("content-type", "application/json"),
         ("user-agent", "kubectl/v1.33.0 (linux/amd64)"),
     ];
+
     let (code, _, body) = server
-        .http_full(Method::POST, SERVICES, &headers, made.to_string())
+        .http_raw(Method::POST, SERVICES, &headers, manifest.to_string())
         .await;
     assert_eq!(code, 201);
-    let made: Value = serde_json::from_slice(&body).unwrap();
+
+    let created: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(
-        owned_by(&made, "kubectl"),
+        owned_by(&created, "kubectl"),
         json!({"f:spec": {
             "f:clusterIP": {}, "f:internalTrafficPolicy": {},
             "f:ports": {".": {}, "k:{\"port\":80,\"protocol\":\"TCP\"}": {
@@ -90,40 +92,49 @@ async fn every_write_has_an_owner() {
         }}),
         "with the defaults, without what the server has allocated, without the status"
     );
-    let one = format!("{SERVICES}/web?fieldManager=editor");
+
+    let editor_path = format!("{SERVICES}/web?fieldManager=editor");
     let (_, patched) = server
         .http(
             Method::PATCH,
-            &one,
+            &editor_path,
             MERGE,
             json!({"metadata": {"labels": {"x": "1"}}}).to_string(),
         )
         .await;
     assert_eq!(owners(&patched), ["editor Update", "kubectl Update"]);
+
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}}});
     let path = format!("{SERVICES}/web/status?fieldManager=announcer");
-    let (_, told) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
+    let (_, with_status) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
     assert_eq!(
-        owners(&told),
+        owners(&with_status),
         ["announcer Update status", "editor Update", "kubectl Update"]
     );
     assert_eq!(
-        owned_by(&told, "announcer"),
+        owned_by(&with_status, "announcer"),
         json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}})
     );
 
     // An update that drops unknown fields and changes nothing creates no revision.
-    let mut bare = told.clone();
-    bare["metadata"].as_object_mut().unwrap().remove("managedFields");
-    let (code, same) = server.put(&format!("{SERVICES}/web"), &bare).await;
+    let mut without_managed_fields = with_status.clone();
+    without_managed_fields["metadata"]
+        .as_object_mut()
+        .unwrap()
+        .remove("managedFields");
+
+    let (code, unchanged) = server
+        .put(&format!("{SERVICES}/web"), &without_managed_fields)
+        .await;
     assert_eq!(
-        (code, same["metadata"]["resourceVersion"].clone()),
-        (200, told["metadata"]["resourceVersion"].clone())
+        (code, unchanged["metadata"]["resourceVersion"].clone()),
+        (200, with_status["metadata"]["resourceVersion"].clone())
     );
     assert_eq!(
-        same["metadata"]["managedFields"],
-        told["metadata"]["managedFields"]
+        unchanged["metadata"]["managedFields"],
+        with_status["metadata"]["managedFields"]
     );
+
     for reset in [json!([]), json!([{}])] {
         let (_, kubernetes) = server.get(&format!("{SERVICES}/kubernetes")).await;
         assert_eq!(
@@ -131,58 +142,75 @@ async fn every_write_has_an_owner() {
             ["svcnet Update"],
             "the server's own writes have an owner too"
         );
-        bare["metadata"]["managedFields"] = reset;
-        let (_, cleared) = server.put(&format!("{SERVICES}/web"), &bare).await;
+
+        without_managed_fields["metadata"]["managedFields"] = reset;
+        let (_, cleared) = server
+            .put(&format!("{SERVICES}/web"), &without_managed_fields)
+            .await;
         assert_eq!(cleared["metadata"].get("managedFields"), None, "{cleared}");
-        bare["metadata"]["resourceVersion"] = cleared["metadata"]["resourceVersion"].clone();
+
+        without_managed_fields["metadata"]["resourceVersion"] =
+            cleared["metadata"]["resourceVersion"].clone();
     }
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn an_apply_creates_merges_removes_and_skips_empty_writes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let spec = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80, "name": "http"}, {"port": 81, "name": "b"}]}});
-    let (code, dry) = apply(&server, "a", "&dryRun=All", spec.clone()).await;
-    assert_eq!((code, owners(&dry)), (201, vec!["a Apply".to_string()]), "{dry}");
-    assert_eq!(server.get(&format!("{SERVICES}/web")).await.0, 404);
-    let (code, made) = apply(&server, "a", "", spec.clone()).await;
-    assert_eq!((code, owners(&made)), (201, vec!["a Apply".to_string()]));
+    let (code, dry_run) = apply(&server, "a", "&dryRun=All", spec.clone()).await;
     assert_eq!(
-        made["spec"]["type"], "ClusterIP",
+        (code, owners(&dry_run)),
+        (201, vec!["a Apply".to_string()]),
+        "{dry_run}"
+    );
+    assert_eq!(server.get(&format!("{SERVICES}/web")).await.0, 404);
+
+    let (code, created) = apply(&server, "a", "", spec.clone()).await;
+    assert_eq!((code, owners(&created)), (201, vec!["a Apply".to_string()]));
+    assert_eq!(
+        created["spec"]["type"], "ClusterIP",
         "defaults exist without an owner"
     );
     assert_eq!(
-        owned_by(&made, "a"),
+        owned_by(&created, "a"),
         json!({"f:spec": {"f:clusterIP": {}, "f:ports": {
             "k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:name": {}, "f:port": {}},
             "k:{\"port\":81,\"protocol\":\"TCP\"}": {".": {}, "f:name": {}, "f:port": {}},
         }}})
     );
-    let (code, again) = apply(&server, "a", "", spec.clone()).await;
-    assert_eq!((code, &again), (200, &made), "not even a revision");
-    let mut fewer = spec.clone();
-    fewer["spec"]["ports"].as_array_mut().unwrap().pop();
-    let (_, less) = apply(&server, "a", "", fewer).await;
+
+    let (code, reapplied) = apply(&server, "a", "", spec.clone()).await;
+    assert_eq!((code, &reapplied), (200, &created), "not even a revision");
+    let mut fewer_ports = spec.clone();
+    fewer_ports["spec"]["ports"].as_array_mut().unwrap().pop();
+    let (_, pruned) = apply(&server, "a", "", fewer_ports).await;
     assert_eq!(
-        less["spec"]["ports"],
+        pruned["spec"]["ports"],
         json!([{"name": "http", "port": 80, "protocol": "TCP", "targetPort": 80}]),
         "what nobody owns besides goes"
     );
+
     server.stop().await;
+}
+
+fn target_port_patch(port: u16) -> Value {
+    json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80, "targetPort": port}]}})
 }
 
 #[tokio::test]
 async fn conflicts_name_the_owner_and_force_takes() {
-    let server = Running::start().await;
-    let port = |n: u16| json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80, "targetPort": n}]}});
+    let server = TestServer::start().await;
     server
         .post(
             &format!("{SERVICES}?fieldManager=kubectl-create"),
-            &service(port(8080)),
+            &service(target_port_patch(8080)),
         )
         .await;
-    let (code, conflict) = apply(&server, "b", "", port(9090)).await;
+
+    let (code, conflict) = apply(&server, "b", "", target_port_patch(9090)).await;
     let field = ".spec.ports[port=80,protocol=\"TCP\"].targetPort";
     assert_eq!(
         (code, conflict),
@@ -199,27 +227,30 @@ async fn conflicts_name_the_owner_and_force_takes() {
             })
         )
     );
-    let (code, forced) = apply(&server, "b", "&force=true", port(9090)).await;
+
+    let (code, forced) = apply(&server, "b", "&force=true", target_port_patch(9090)).await;
     assert_eq!(
         (code, forced["spec"]["ports"][0]["targetPort"].as_i64()),
         (200, Some(9090))
     );
+
     let ports =
         &owned_by(&forced, "kubectl-create")["f:spec"]["f:ports"]["k:{\"port\":80,\"protocol\":\"TCP\"}"];
     assert_eq!(
         (ports.get("f:targetPort"), ports.get("f:port")),
         (None, Some(&json!({})))
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn an_apply_needs_a_manager_and_only_applies_can_be_forced() {
-    let server = Running::start().await;
-    let good = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
+    let server = TestServer::start().await;
+    let valid = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
     let path = format!("{SERVICES}/web");
     let (code, refused) = server
-        .http(Method::PATCH, &path, APPLY, service(good.clone()).to_string())
+        .http(Method::PATCH, &path, APPLY, service(valid.clone()).to_string())
         .await;
     assert_eq!(code, 422);
     assert_eq!(
@@ -234,6 +265,7 @@ async fn an_apply_needs_a_manager_and_only_applies_can_be_forced() {
             }]})
         )
     );
+
     let (code, refused) = server
         .http(Method::PATCH, &format!("{path}?force=true"), MERGE, "{}")
         .await;
@@ -244,14 +276,15 @@ async fn an_apply_needs_a_manager_and_only_applies_can_be_forced() {
             .unwrap()
             .contains("may not be specified for non-apply patch")
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_applies_are_refused_in_kubernetes_words() {
-    let server = Running::start().await;
-    let good = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
-    for (part, code, words) in [
+    let server = TestServer::start().await;
+    let valid = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
+    for (patch, code, expected) in [
         (json!({"kind": "Pod"}), 400, "invalid object type: /v1, Kind=Pod"),
         (
             json!({"metadata": {"managedFields": []}}),
@@ -275,17 +308,18 @@ async fn invalid_applies_are_refused_in_kubernetes_words() {
             "failed to create typed patch object (/web; /v1, Kind=Service): .spec.foo: field not declared in schema",
         ),
     ] {
-        let mut whole = good.clone();
-        json_patch(&mut whole, part);
-        let (got, refused) = apply(&server, "a", "", whole).await;
+        let mut object = valid.clone();
+        merge_patch(&mut object, patch);
+        let (actual, refused) = apply(&server, "a", "", object).await;
         assert_eq!(
-            (got, refused["message"].as_str().unwrap()),
-            (code, words),
+            (actual, refused["message"].as_str().unwrap()),
+            (code, expected),
             "{refused}"
         );
     }
-    let (_, made) = apply(&server, "a", "", good.clone()).await;
-    let mut old = good;
+
+    let (_, created) = apply(&server, "a", "", valid.clone()).await;
+    let mut old = valid;
     old["metadata"] = json!({"resourceVersion": "1", "labels": {"x": "y"}});
     let (code, refused) = apply(&server, "a", "", old.clone()).await;
     assert_eq!(
@@ -293,14 +327,16 @@ async fn invalid_applies_are_refused_in_kubernetes_words() {
         (409, "Conflict"),
         "a revision is a condition"
     );
-    old["metadata"]["resourceVersion"] = made["metadata"]["resourceVersion"].clone();
+
+    old["metadata"]["resourceVersion"] = created["metadata"]["resourceVersion"].clone();
     assert_eq!(apply(&server, "a", "", old).await.0, 200);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn the_status_is_applied_separately() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     apply(
         &server,
         "a",
@@ -308,6 +344,7 @@ async fn the_status_is_applied_separately() {
         json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}}),
     )
     .await;
+
     let status = service(json!({
         "spec": {"type": "NodePort"},
         "status": {"conditions": [{
@@ -315,14 +352,19 @@ async fn the_status_is_applied_separately() {
         }]},
     }));
     let path = format!("{SERVICES}/web/status?fieldManager=b");
-    let (code, told) = server.http(Method::PATCH, &path, APPLY, status.to_string()).await;
-    assert_eq!(code, 200, "{told}");
+
+    let (code, with_status) = server.http(Method::PATCH, &path, APPLY, status.to_string()).await;
+    assert_eq!(code, 200, "{with_status}");
     assert_eq!(
-        (&told["spec"]["type"], &told["status"]["conditions"][0]["reason"]),
+        (
+            &with_status["spec"]["type"],
+            &with_status["status"]["conditions"][0]["reason"]
+        ),
         (&json!("ClusterIP"), &json!("Fine"))
     );
-    assert_eq!(owners(&told), ["a Apply", "b Apply status"]);
-    assert_eq!(owned_by(&told, "b").get("f:spec"), None);
+    assert_eq!(owners(&with_status), ["a Apply", "b Apply status"]);
+    assert_eq!(owned_by(&with_status, "b").get("f:spec"), None);
+
     let path = format!("{SERVICES}/gone/status?fieldManager=b");
     let (code, _) = server
         .http(
@@ -333,29 +375,32 @@ async fn the_status_is_applied_separately() {
         )
         .await;
     assert_eq!(code, 404, "a subresource makes nothing");
+
     server.stop().await;
 }
 
 /// Concurrent appliers, each with its own label, lose nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_appliers_lose_nothing() {
-    let server = std::sync::Arc::new(Running::start().await);
+    let server = std::sync::Arc::new(TestServer::start().await);
     let tasks: Vec<_> = (0..12)
         .map(|i| {
             let server = server.clone();
             tokio::spawn(async move {
-                let part = json!({
+                let patch = json!({
                     "metadata": {"labels": {format!("l{i}"): "1"}},
                     "spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]},
                 });
-                apply(&server, &format!("m{i}"), "", part).await
+                apply(&server, &format!("m{i}"), "", patch).await
             })
         })
         .collect();
+
     for task in tasks {
-        let (code, answer) = task.await.unwrap();
-        assert!(code == 200 || code == 201, "{answer}");
+        let (code, response) = task.await.unwrap();
+        assert!(code == 200 || code == 201, "{response}");
     }
+
     let (_, all) = server.get(&format!("{SERVICES}/web")).await;
     assert_eq!(all["metadata"]["labels"].as_object().unwrap().len(), 12);
     assert_eq!(owners(&all).len(), 12);

@@ -7,15 +7,15 @@ use serde_json::json;
 
 use crate::actor::create;
 use crate::client::Client;
-use crate::collect::until;
-use crate::harness::{Running, text};
+use crate::collect::wait_until;
+use crate::harness::{TestServer, text};
 use crate::webhooks::{CONFIG_MAPS, config_map};
 
 pub struct Scrape(String);
 
 impl Scrape {
-    pub async fn of(server: &Running) -> Self {
-        let (code, _, body) = server.http_full(Method::GET, "/metrics", &[], "").await;
+    pub async fn fetch(server: &TestServer) -> Self {
+        let (code, _, body) = server.http_raw(Method::GET, "/metrics", &[], "").await;
         assert_eq!(code, 200);
 
         // Prometheus rejects repeated series and types.
@@ -24,23 +24,25 @@ impl Scrape {
         for line in text.lines() {
             assert!(seen.insert(line.rsplit_once(' ').unwrap().0), "{line}");
         }
+
         Self(text)
     }
 
     /// The sum of the series with these labels, which are given as `a=b c=d`.
     pub fn sum(&self, name: &str, labels: &str) -> f64 {
-        let wanted: Vec<String> = labels
+        let required: Vec<String> = labels
             .split_whitespace()
-            .map(|it| it.replace('=', "=\"") + "\"")
+            .map(|label| label.replace('=', "=\"") + "\"")
             .collect();
         let mut sum = 0.0;
         for line in self.0.lines() {
             let (series, value) = line.rsplit_once(' ').unwrap();
             let parts: Vec<&str> = series.split(['{', ',', '}']).collect();
-            if parts[0] == name && wanted.iter().all(|label| parts.contains(&label.as_str())) {
+            if parts[0] == name && required.iter().all(|label| parts.contains(&label.as_str())) {
                 sum += value.parse::<f64>().unwrap();
             }
         }
+
         sum
     }
 
@@ -56,7 +58,7 @@ impl Scrape {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_have_the_labels_of_kubernetes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     create(&server, CONFIG_MAPS, config_map("a")).await;
     server
         .post(&format!("{CONFIG_MAPS}?dryRun=All"), &config_map("b"))
@@ -64,18 +66,21 @@ async fn requests_have_the_labels_of_kubernetes() {
     server.get(CONFIG_MAPS).await;
     server.get("/apis/apps/v1/deployments").await;
     server.get("/api/v1/namespaces/default/pods/missing/status").await;
+
     let apply = format!("{CONFIG_MAPS}/a?fieldManager=test");
     let object = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
     server
         .http(Method::PATCH, &apply, "application/apply-patch+yaml", object)
         .await;
     assert_eq!(
-        Client::of(&server, "etc/kubeconfig.yaml").get("/version").await,
+        Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
+            .get("/version")
+            .await,
         200
     );
     let watch = server.watch(&format!("{CONFIG_MAPS}?watch=1")).await;
 
-    let scrape = Scrape::of(&server).await;
+    let scrape = Scrape::fetch(&server).await;
     for labels in [
         "verb=POST dry_run= group= version=v1 resource=configmaps scope=resource component=apiserver code=201",
         "verb=POST dry_run=All resource=configmaps",
@@ -88,6 +93,7 @@ async fn requests_have_the_labels_of_kubernetes() {
     ] {
         scrape.assert("apiserver_request_total", labels, 1);
     }
+
     scrape.assert(
         "apiserver_request_duration_seconds_bucket",
         "verb=POST le=+Inf",
@@ -104,6 +110,7 @@ async fn requests_have_the_labels_of_kubernetes() {
         "verb=WATCH resource=configmaps",
         1,
     );
+
     let expiration = "apiserver_client_certificate_expiration_seconds";
     scrape.assert(&format!("{expiration}_bucket"), "le=15552000", 0);
     scrape.assert(&format!("{expiration}_count"), "", 1);
@@ -121,18 +128,19 @@ async fn requests_have_the_labels_of_kubernetes() {
     assert!((3.0..scrape.sum("process_max_fds", "")).contains(&scrape.sum("process_open_fds", "")));
 
     drop(watch);
-    until("nothing is in flight", async || {
-        let scrape = Scrape::of(&server).await;
+    wait_until("nothing is in flight", async || {
+        let scrape = Scrape::fetch(&server).await;
         let running = scrape.sum("apiserver_current_inflight_requests", "");
         running + scrape.sum("apiserver_longrunning_requests", "") < 1.0
     })
     .await;
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for path in [
         "/bogus",
         "/api/v1/bogus",
@@ -145,8 +153,9 @@ async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
             .http(Method::from_bytes(b"bogus").unwrap(), path, "text/plain", "")
             .await;
     }
+
     assert_eq!(Client::anonymous(&server).get("/api/v1/secrets").await, 401);
-    let scrape = Scrape::of(&server).await;
+    let scrape = Scrape::fetch(&server).await;
     assert!(!scrape.0.contains("bogus"));
     scrape.assert("apiserver_request_total", "verb=LIST resource= code=401", 1);
 
@@ -162,11 +171,12 @@ async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
         json!({"metadata": {"name": "widgets.example.com"}, "spec": spec}),
     )
     .await;
+
     let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}});
     let created = async || server.post("/apis/example.com/v1/widgets", &widget).await.0 == 201;
-    until("a widget is created", created).await;
+    wait_until("a widget is created", created).await;
 
-    let scrape = Scrape::of(&server).await;
+    let scrape = Scrape::fetch(&server).await;
     scrape.assert(
         "apiserver_request_total",
         "group=example.com resource=widgets code=201",
@@ -180,9 +190,10 @@ async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
     );
 
     server.delete(&format!("{definitions}/widgets.example.com")).await;
-    until("its series are gone", async || {
-        !Scrape::of(&server).await.0.contains("widgets")
+    wait_until("its series are gone", async || {
+        !Scrape::fetch(&server).await.0.contains("widgets")
     })
     .await;
+
     server.stop().await;
 }

@@ -7,34 +7,35 @@ use serde_json::{Value, json};
 
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
 use crate::client::Client;
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const TOKENS: &str = "/api/v1/namespaces/default/serviceaccounts/default/token";
 
-fn pod(name: &str, node: &str, more: Value) -> Value {
+fn pod(name: &str, node: &str, overrides: Value) -> Value {
     let mut pod = json!({"metadata": {"name": name}, "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]}});
-    json_patch::merge(&mut pod, &more);
+    json_patch::merge(&mut pod, &overrides);
     pod
 }
 
-fn token_request(pod: &Value, more: Value) -> Value {
+fn token_request(pod: &Value, overrides: Value) -> Value {
     let metadata = &pod["metadata"];
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": metadata["name"], "uid": metadata["uid"]});
     let mut request = json!({"spec": {"boundObjectRef": bound}});
-    json_patch::merge(&mut request["spec"], &more);
+    json_patch::merge(&mut request["spec"], &overrides);
     request
 }
 
-async fn token_of(actor: &Actor<'_>, pod: &Value, more: Value) -> String {
-    let (code, issued) = actor.post(TOKENS, &token_request(pod, more)).await;
+async fn token_of(actor: &Actor<'_>, pod: &Value, overrides: Value) -> String {
+    let (code, issued) = actor.post(TOKENS, &token_request(pod, overrides)).await;
     assert_eq!(code, 201, "{issued}");
     issued["status"]["token"].as_str().unwrap().to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_gets_no_token_for_a_pod_that_it_created() {
-    let server = Running::start().await;
-    let (node, pods) = (Actor::node(&server, "n1"), format!("{DEFAULT}/pods"));
+    let server = TestServer::start().await;
+    let node = Actor::node(&server, "n1");
+    let pods = format!("{DEFAULT}/pods");
     let registered = json!({"metadata": {"annotations": {"svcnet.io/not-for-kubelets": "true"}}});
     let mut with_account = pod("x", "n1", registered.clone());
     with_account["spec"]["serviceAccountName"] = "default".into();
@@ -56,6 +57,7 @@ async fn a_node_gets_no_token_for_a_pod_that_it_created() {
     for path in [format!("{pods}/x"), format!("{pods}/x/status")] {
         assert_eq!(node.patch(&path, &unmarked).await.0, 403, "{path}");
     }
+
     let media = "application/merge-patch+json";
     assert_eq!(
         server
@@ -65,15 +67,18 @@ async fn a_node_gets_no_token_for_a_pod_that_it_created() {
         200
     );
     assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
-    let server = Running::start().await;
-    let (node, pods) = (Actor::node(&server, "n1"), format!("{DEFAULT}/pods"));
+    let server = TestServer::start().await;
+    let node = Actor::node(&server, "n1");
+    let pods = format!("{DEFAULT}/pods");
     create(&server, "/api/v1/nodes", json!({"metadata": {"name": "n1"}})).await;
     create(&server, &pods, pod("own", "n1", json!({}))).await;
+
     create(&server, &pods, pod("other", "n2", json!({}))).await;
     assert_eq!(
         node.delete("/api/v1/nodes/n1").await,
@@ -89,6 +94,7 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
         json!([rule(&["*"], "*", &["*"])]),
     )
     .await;
+
     let relabelled = json!({"metadata": {"labels": {"app": "bank"}}});
     let image = json!({"spec": {"containers": [{"name": "c", "image": "evil"}]}});
     let debugger = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
@@ -122,15 +128,17 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
             .contains("DisruptionTarget")
     );
     assert_eq!(node.post(&format!("{pods}/own/eviction"), &eviction).await.0, 201);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_restriction_applies_to_removing_the_last_finalizer() {
-    let server = Running::start().await;
-    let (node, pods) = (Actor::node(&server, "n1"), format!("{DEFAULT}/pods"));
-    let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
-    create(&server, &pods, pod("other", "n2", held)).await;
+    let server = TestServer::start().await;
+    let node = Actor::node(&server, "n1");
+    let pods = format!("{DEFAULT}/pods");
+    let with_finalizer = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, &pods, pod("other", "n2", with_finalizer)).await;
     grant(
         &server,
         "all",
@@ -138,11 +146,12 @@ async fn node_restriction_applies_to_removing_the_last_finalizer() {
         json!([rule(&["*"], "*", &["*"])]),
     )
     .await;
+
     let other = format!("{pods}/other");
-    let at_once = json!({"gracePeriodSeconds": 0}).to_string();
+    let no_grace_period = json!({"gracePeriodSeconds": 0}).to_string();
     assert_eq!(
         server
-            .http(Method::DELETE, &other, "application/json", at_once)
+            .http(Method::DELETE, &other, "application/json", no_grace_period)
             .await
             .0,
         200
@@ -164,11 +173,16 @@ async fn node_restriction_applies_to_removing_the_last_finalizer() {
         200
     );
     assert_eq!(server.get(&other).await.0, 404);
+
     server.stop().await;
 }
 
+fn secret_reference(name: &str) -> Value {
+    json!({"namespace": "kube-system", "name": name})
+}
+
 /// A pod on n1 with an inline CSI volume, a ConfigMap, and a claim that a CSI volume is bound to.
-async fn create_pod_with_volumes(server: &Running) {
+async fn create_pod_with_volumes(server: &TestServer) {
     let storage = json!({"storage": "1Gi"});
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": storage}});
     create(
@@ -177,10 +191,10 @@ async fn create_pod_with_volumes(server: &Running) {
         json!({"metadata": {"name": "data"}, "spec": claim}),
     )
     .await;
-    let secret = |name: &str| json!({"namespace": "kube-system", "name": name});
+
     let volume = json!({
         "accessModes": ["ReadWriteOnce"], "capacity": storage, "claimRef": {"namespace": "default", "name": "data"},
-        "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": secret("stage"), "controllerPublishSecretRef": secret("attach")},
+        "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": secret_reference("stage"), "controllerPublishSecretRef": secret_reference("attach")},
     });
     create(
         server,
@@ -188,6 +202,7 @@ async fn create_pod_with_volumes(server: &Running) {
         json!({"metadata": {"name": "disk"}, "spec": volume}),
     )
     .await;
+
     let volumes = json!([
         {"name": "a", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "inline"}}},
         {"name": "b", "persistentVolumeClaim": {"claimName": "data"}},
@@ -203,8 +218,9 @@ async fn create_pod_with_volumes(server: &Running) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
-    let server = Running::start().await;
-    let (own, other) = (Actor::node(&server, "n1"), Actor::node(&server, "n2"));
+    let server = TestServer::start().await;
+    let own = Actor::node(&server, "n1");
+    let other = Actor::node(&server, "n2");
     create_pod_with_volumes(&server).await;
 
     // 404 is an authorized read of an object that does not exist.
@@ -216,6 +232,7 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
         ("namespaces/default/serviceaccounts/default", 200),
         ("persistentvolumes/disk", 200),
     ];
+
     for (path, expected) in related {
         let path = format!("/api/v1/{path}");
         assert_eq!(
@@ -224,6 +241,7 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
             "{path}"
         );
     }
+
     assert_eq!(
         own.get("/api/v1/namespaces/kube-system/secrets/attach").await,
         403
@@ -250,15 +268,17 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
             .0,
         200
     );
+
     for (path, _) in related {
         assert_eq!(own.get(&format!("/api/v1/{path}")).await, 403, "{path}");
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_reads_the_config_maps_of_its_roles() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let node = Actor::node(&server, "n1");
     let headers = "/api/v1/namespaces/kube-public/configmaps/headers";
     for (path, expected) in [
@@ -298,13 +318,15 @@ async fn a_node_reads_the_config_maps_of_its_roles() {
     )
     .await;
     assert_eq!(node.get(headers).await, 404);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_of_pods_are_revoked_with_their_node() {
-    let server = Running::start().await;
-    let (node, program) = (Actor::node(&server, "n2"), Client::anonymous(&server));
+    let server = TestServer::start().await;
+    let node = Actor::node(&server, "n2");
+    let client = Client::anonymous(&server);
     let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n2", json!({}))).await;
     let vault = token_request(&pod, json!({"audiences": ["vault"]}));
     assert_eq!(
@@ -312,7 +334,7 @@ async fn tokens_of_pods_are_revoked_with_their_node() {
         403,
         "no volume of the pod has this audience"
     );
-    let code = async |token: &str| program.send(Method::GET, "/api", token, &Value::Null).await.0;
+    let code = async |token: &str| client.send(Method::GET, "/api", token, &Value::Null).await.0;
 
     // Twice within a second.
     for _ in 0..2 {
@@ -326,7 +348,7 @@ async fn tokens_of_pods_are_revoked_with_their_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_default_token_of_a_pod_lasts_a_year() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n1", json!({}))).await;
     for (requested, expected) in [(3607, 365 * 24 * 3600), (3600, 3600)] {
         let request = token_request(&pod, json!({"expirationSeconds": requested}));
@@ -349,7 +371,7 @@ async fn the_default_token_of_a_pod_lasts_a_year() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_is_closed_when_its_account_is_deleted() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     create(
         &server,
         &format!("{DEFAULT}/serviceaccounts"),
@@ -363,6 +385,7 @@ async fn a_watch_is_closed_when_its_account_is_deleted() {
         json!([rule(&["watch"], "", &["secrets"])]),
     )
     .await;
+
     let issued = create(
         &server,
         &format!("{DEFAULT}/serviceaccounts/spy/token"),
@@ -381,16 +404,22 @@ async fn a_watch_is_closed_when_its_account_is_deleted() {
         server.delete(&format!("{DEFAULT}/serviceaccounts/spy")).await.0,
         200
     );
+
     create(&server, &secrets, json!({"metadata": {"name": "after"}})).await;
     assert_eq!(watch.next().await, None);
+
     server.stop().await;
+}
+
+fn credential_id(id: &str) -> Value {
+    json!({"authentication.kubernetes.io/credential-id": [id]})
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubelets_learn_that_a_certificate_is_revoked() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let kubelet = Actor::node(&server, "n1");
-    let admits = async |groups: &Value, extra: Value| {
+    let is_allowed = async |groups: &Value, extra: Value| {
         let logs = json!({"verb": "get", "resource": "nodes", "subresource": "proxy", "name": "n1"});
         let review = json!({"spec": {"user": "svcnet-admin", "groups": groups, "extra": extra, "resourceAttributes": logs}});
         kubelet
@@ -399,18 +428,20 @@ async fn kubelets_learn_that_a_certificate_is_revoked() {
             .1["status"]["allowed"]
             == true
     };
-    let credential = |id: &str| json!({"authentication.kubernetes.io/credential-id": [id]});
+
     let leaked = json!(["system:masters", "system:authenticated"]);
-    assert!(admits(&leaked, Value::Null).await);
+    assert!(is_allowed(&leaked, Value::Null).await);
 
     assert_eq!(server.delete("/svcnet/v1/tokens/users/svcnet-admin").await.0, 200);
-    assert!(!admits(&leaked, Value::Null).await && !admits(&leaked, credential("X509SHA256=00")).await);
-    assert!(admits(&leaked, credential("TOKEN=later")).await);
+    assert!(
+        !is_allowed(&leaked, Value::Null).await && !is_allowed(&leaked, credential_id("X509SHA256=00")).await
+    );
+    assert!(is_allowed(&leaked, credential_id("TOKEN=later")).await);
 
     // The groups of the certificate that replaces it.
     let start = std::time::Instant::now();
     let groups = loop {
-        let admin = Client::of(&server, "etc/kubeconfig.yaml");
+        let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
         let (code, review) = admin
             .send(
                 Method::POST,
@@ -422,16 +453,20 @@ async fn kubelets_learn_that_a_certificate_is_revoked() {
         if code == 201 {
             break review["status"]["userInfo"]["groups"].clone();
         }
-        assert!(start.elapsed() < crate::harness::SOON, "{review}");
+        assert!(start.elapsed() < crate::harness::TIMEOUT, "{review}");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     };
-    assert!(admits(&groups, credential("X509SHA256=01")).await, "{groups}");
+    assert!(
+        is_allowed(&groups, credential_id("X509SHA256=01")).await,
+        "{groups}"
+    );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_from_the_future_is_revoked_too() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let read = |name: &str| std::fs::read_to_string(server.path(&format!("data/pki/{name}"))).unwrap();
     let issuer = rcgen::Issuer::from_ca_cert_pem(
         &read("ca.crt"),
@@ -445,29 +480,30 @@ async fn a_certificate_from_the_future_is_revoked_too() {
     params
         .distinguished_name
         .push(rcgen::DnType::OrganizationName, "system:nodes");
-    let in_days = |days: u64| {
-        let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
-        rcgen::date_time_ymd(1970, 1, 1) + now + std::time::Duration::from_secs(days * 24 * 3600)
-    };
-    (params.not_before, params.not_after) = (in_days(2), in_days(300));
+
+    let now = rcgen::date_time_ymd(1970, 1, 1) + std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
+    let day = std::time::Duration::from_secs(24 * 3600);
+    params.not_before = now + 2 * day;
+    params.not_after = now + 300 * day;
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
-    let shed = Client::new(
+    let client = Client::new(
         &server,
         Some((certificate.pem().into(), key.serialize_pem().into())),
         b"http/1.1",
     );
 
-    assert_eq!(shed.get("/api/v1/services").await, 200);
+    assert_eq!(client.get("/api/v1/services").await, 200);
     assert_eq!(server.delete("/svcnet/v1/tokens/nodes/shed").await.0, 200);
-    assert_eq!(shed.get("/api/v1/services").await, 401);
+    assert_eq!(client.get("/api/v1/services").await, 401);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
     const BUILT_IN: &str = "svcnet.io/local-path";
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (name, provisioner, node, policy, phase, expected) in [
         ("released", BUILT_IN, "n1", "Delete", "Released", 200),
         ("bound", BUILT_IN, "n1", "Delete", "Bound", 403),
@@ -490,5 +526,6 @@ async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
         assert_eq!(is_readable, provisioner == BUILT_IN && node == "n1", "{name}");
         assert_eq!(Actor::node(&server, "n1").delete(&path).await, expected, "{name}");
     }
+
     server.stop().await;
 }

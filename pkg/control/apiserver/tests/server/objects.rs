@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{ROOT_CA, Running};
+use crate::harness::{ROOT_CA, TestServer};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -31,14 +31,20 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn objects_outside_namespaces_lose_a_given_one() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let classes = "/apis/networking.k8s.io/v1/ingressclasses";
     let class = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
         "metadata": {"name": "edge", "namespace": "ingress"}, "spec": {"controller": "example.com/ingress"},
     });
-    let (code, made) = server.post(classes, &class).await;
-    assert_eq!((code, made["metadata"].get("namespace")), (201, None), "{made}");
+
+    let (code, created) = server.post(classes, &class).await;
+    assert_eq!(
+        (code, created["metadata"].get("namespace")),
+        (201, None),
+        "{created}"
+    );
+
     let (code, replaced) = server.put(&format!("{classes}/edge"), &class).await;
     assert_eq!(
         (code, replaced["metadata"].get("namespace")),
@@ -49,64 +55,74 @@ async fn objects_outside_namespaces_lose_a_given_one() {
 
 #[tokio::test]
 async fn an_object_is_created_read_updated_and_deleted() {
-    let server = Running::start().await;
-    let (code, made) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
-    assert_eq!(code, 201, "{made}");
+    let server = TestServer::start().await;
+    let (code, created) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
+    assert_eq!(code, 201, "{created}");
     assert_eq!(
-        made["spec"]["ports"][0]["protocol"], "TCP",
+        created["spec"]["ports"][0]["protocol"], "TCP",
         "defaults are filled in"
     );
-    assert_eq!(made["metadata"]["namespace"], "default");
-    assert!(made["metadata"]["uid"].as_str().unwrap().len() == 36);
-    let (code, again) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
-    assert_eq!((code, again["reason"].as_str().unwrap()), (409, "AlreadyExists"));
-    assert_eq!(again["message"], "services \"web\" already exists");
+    assert_eq!(created["metadata"]["namespace"], "default");
+    assert!(created["metadata"]["uid"].as_str().unwrap().len() == 36);
 
-    let one = format!("{SERVICES}/web");
-    let (code, got) = server.get(&one).await;
-    assert_eq!((code, &got), (200, &made));
-    let mut changed = got.clone();
+    let (code, repeated) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
+    assert_eq!(
+        (code, repeated["reason"].as_str().unwrap()),
+        (409, "AlreadyExists")
+    );
+    assert_eq!(repeated["message"], "services \"web\" already exists");
+
+    let object_path = format!("{SERVICES}/web");
+    let (code, actual) = server.get(&object_path).await;
+    assert_eq!((code, &actual), (200, &created));
+
+    let mut changed = actual.clone();
     changed["metadata"]["labels"]["x"] = "y".into();
     changed["status"] = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
-    let (code, updated) = server.put(&one, &changed).await;
+    let (code, updated) = server.put(&object_path, &changed).await;
     assert_eq!(code, 200, "{updated}");
     assert_eq!(
         updated["status"]["loadBalancer"],
         json!({}),
         "the status has a subresource of its own"
     );
-    let (code, conflict) = server.put(&one, &changed).await;
+
+    let (code, conflict) = server.put(&object_path, &changed).await;
     assert_eq!(code, 409);
     assert_eq!(
         conflict["message"],
         "Operation cannot be fulfilled on services \"web\": the object has been modified; please apply your changes to \
          the latest version and try again"
     );
-    let (code, same) = server.put(&one, &updated).await;
+
+    let (code, unchanged) = server.put(&object_path, &updated).await;
     assert_eq!(
-        (code, &same),
+        (code, &unchanged),
         (200, &updated),
         "a write that changes nothing takes no revision"
     );
 
-    let (code, deleted) = server.delete(&one).await;
+    let (code, deleted) = server.delete(&object_path).await;
     assert_eq!((code, deleted["kind"].as_str()), (200, Some("Service")));
-    assert_eq!(deleted["metadata"]["uid"], made["metadata"]["uid"]);
-    let (code, gone) = server.get(&one).await;
+    assert_eq!(deleted["metadata"]["uid"], created["metadata"]["uid"]);
+
+    let (code, removed) = server.get(&object_path).await;
     assert_eq!(code, 404);
-    assert_eq!(gone["message"], "services \"web\" not found");
-    assert_eq!(gone["details"], json!({"name": "web", "kind": "services"}));
+    assert_eq!(removed["message"], "services \"web\" not found");
+    assert_eq!(removed["details"], json!({"name": "web", "kind": "services"}));
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn the_status_is_written_separately() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     server.post(SERVICES, &service("web", "10.96.1.1")).await;
     let status = format!("{SERVICES}/web/status");
     let patch = json!({
         "spec": {"selector": {"a": "b"}}, "status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}},
     });
+
     let (code, patched) = server
         .http(
             Method::PATCH,
@@ -118,33 +134,40 @@ async fn the_status_is_written_separately() {
     assert_eq!(code, 200, "{patched}");
     assert_eq!(patched["status"]["loadBalancer"]["ingress"][0]["ip"], "1.2.3.4");
     assert_eq!(patched["spec"].get("selector"), None);
-    let (code, got) = server.get(&status).await;
-    assert_eq!((code, &got), (200, &patched));
+
+    let (code, actual) = server.get(&status).await;
+    assert_eq!((code, &actual), (200, &patched));
     let (code, none) = server
         .put(&format!("{MAPS}/x/status"), &map("x", &json!({})))
         .await;
     assert_eq!((code, none["reason"].as_str().unwrap()), (404, "NotFound"));
+
     server.stop().await;
+}
+
+fn secret(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
 }
 
 #[tokio::test]
 async fn pages_of_a_list_have_one_revision() {
-    // Only this test creates Services here.
-    const MAPS: &str = "/api/v1/namespaces/default/secrets";
-    let map = |name: &str, _: &Value| json!({"metadata": {"name": name}});
-    let server = Running::start().await;
+    // Only this test creates Secrets here.
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    let server = TestServer::start().await;
     for i in 0..10 {
-        let mut object = map(&format!("m{i}"), &json!({}));
+        let mut object = secret(&format!("m{i}"));
         object["metadata"]["labels"] = json!({"half": (i % 2).to_string()});
-        assert_eq!(server.post(MAPS, &object).await.0, 201);
+        assert_eq!(server.post(SECRETS, &object).await.0, 201);
     }
-    let (_, first) = server.get(&format!("{MAPS}?limit=4")).await;
+
+    let (_, first) = server.get(&format!("{SECRETS}?limit=4")).await;
     assert_eq!(names(&first), ["m0", "m1", "m2", "m3"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 6);
-    server.post(MAPS, &map("m35", &json!({}))).await;
-    server.delete(&format!("{MAPS}/m5")).await;
+
+    server.post(SECRETS, &secret("m35")).await;
+    server.delete(&format!("{SECRETS}/m5")).await;
     let token = first["metadata"]["continue"].as_str().unwrap();
-    let (_, second) = server.get(&format!("{MAPS}?limit=4&continue={token}")).await;
+    let (_, second) = server.get(&format!("{SECRETS}?limit=4&continue={token}")).await;
     assert_eq!(
         names(&second),
         ["m4", "m5", "m6", "m7"],
@@ -155,8 +178,9 @@ async fn pages_of_a_list_have_one_revision() {
         second["metadata"]["resourceVersion"],
         first["metadata"]["resourceVersion"]
     );
+
     let token = second["metadata"]["continue"].as_str().unwrap();
-    let (_, third) = server.get(&format!("{MAPS}?limit=4&continue={token}")).await;
+    let (_, third) = server.get(&format!("{SECRETS}?limit=4&continue={token}")).await;
     assert_eq!(
         (names(&third), third["metadata"].get("continue")),
         (vec!["m8", "m9"], None)
@@ -164,7 +188,7 @@ async fn pages_of_a_list_have_one_revision() {
     assert_eq!(third["metadata"].get("remainingItemCount"), None);
 
     let (_, odd) = server
-        .get(&format!("{MAPS}?labelSelector=half%3D1&limit=2"))
+        .get(&format!("{SECRETS}?labelSelector=half%3D1&limit=2"))
         .await;
     assert_eq!(names(&odd), ["m1", "m3"]);
     assert_eq!(
@@ -172,46 +196,59 @@ async fn pages_of_a_list_have_one_revision() {
         None,
         "not told of selections"
     );
+
     let token = odd["metadata"]["continue"].as_str().unwrap();
     let (_, odd) = server
-        .get(&format!("{MAPS}?labelSelector=half%3D1&limit=2&continue={token}"))
+        .get(&format!(
+            "{SECRETS}?labelSelector=half%3D1&limit=2&continue={token}"
+        ))
         .await;
     assert_eq!(names(&odd), ["m7", "m9"]);
-    let (_, one) = server
-        .get(&format!("{MAPS}?fieldSelector=metadata.name%3Dm4"))
+
+    let (_, selected) = server
+        .get(&format!("{SECRETS}?fieldSelector=metadata.name%3Dm4"))
         .await;
-    assert_eq!(names(&one), ["m4"]);
-    let (code, refused) = server.get(&format!("{MAPS}?fieldSelector=spec.foo%3Dm4")).await;
+    assert_eq!(names(&selected), ["m4"]);
+
+    let (code, refused) = server
+        .get(&format!("{SECRETS}?fieldSelector=spec.foo%3Dm4"))
+        .await;
     assert_eq!(code, 400, "{refused}");
+
     let (_, all) = server.get("/api/v1/secrets?limit=500").await;
     assert_eq!(names(&all).len(), 10);
+
     // The server itself has created one in kube-system.
     let (_, all) = server.get("/api/v1/configmaps?limit=500").await;
     assert!(names(&all).contains(&"kube-proxy"), "{all}");
-    let (code, refused) = server.get(&format!("{MAPS}?continue=rubbish")).await;
+
+    let (code, refused) = server.get(&format!("{SECRETS}?continue=rubbish")).await;
     assert_eq!(code, 400, "{refused}");
-    let (code, future) = server.get(&format!("{MAPS}?resourceVersion=99999999")).await;
+    let (code, future) = server.get(&format!("{SECRETS}?resourceVersion=99999999")).await;
     assert_eq!((code, future["reason"].as_str().unwrap()), (504, "Timeout"));
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn bad_bodies_are_refused_with_reasons() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut wrong = service("web", "10.96.1.1");
     wrong["spec"]["prots"] = json!([]);
     let (code, refused) = server
         .post(&format!("{SERVICES}?fieldValidation=Strict"), &wrong)
         .await;
     assert_eq!(code, 400);
+
     let message = refused["message"].as_str().unwrap();
     assert!(
         message.ends_with("strict decoding error: unknown field \"spec.prots\""),
         "{message}"
     );
+
     let body = wrong.to_string();
     let headers = [("content-type", "application/json")];
-    let (code, headers, _) = server.http_full(Method::POST, SERVICES, &headers, body).await;
+    let (code, headers, _) = server.http_raw(Method::POST, SERVICES, &headers, body).await;
     assert_eq!(code, 201);
     assert_eq!(headers["warning"], "299 - \"unknown field \\\"spec.prots\\\"\"");
 
@@ -241,38 +278,41 @@ async fn bad_bodies_are_refused_with_reasons() {
             400,
         ),
     ] {
-        let (got, status) = server.http(Method::POST, SERVICES, media, body).await;
-        assert_eq!(got, code, "{body} {status}");
+        let (actual, status) = server.http(Method::POST, SERVICES, media, body).await;
+        assert_eq!(actual, code, "{body} {status}");
         assert_eq!(status["kind"], "Status", "{body}");
     }
+
     let (code, _) = server
         .http(Method::POST, SERVICES, "application/json", vec![b' '; 4 << 20])
         .await;
     assert_eq!(code, 413);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn yaml_is_read_and_names_are_generated() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata: {generateName: gen-}\ndata: {a: b}\n";
-    let (code, one) = server.http(Method::POST, MAPS, "application/yaml", yaml).await;
-    assert_eq!(code, 201, "{one}");
-    let (_, two) = server.http(Method::POST, MAPS, "application/yaml", yaml).await;
-    let name = one["metadata"]["name"].as_str().unwrap();
+    let (code, first) = server.http(Method::POST, MAPS, "application/yaml", yaml).await;
+    assert_eq!(code, 201, "{first}");
+    let (_, second) = server.http(Method::POST, MAPS, "application/yaml", yaml).await;
+    let name = first["metadata"]["name"].as_str().unwrap();
     assert!(name.starts_with("gen-") && name.len() == 9);
-    assert_ne!(one["metadata"]["name"], two["metadata"]["name"]);
+    assert_ne!(first["metadata"]["name"], second["metadata"]["name"]);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_dry_run_stores_nothing() {
-    let server = Running::start().await;
-    let (code, made) = server
+    let server = TestServer::start().await;
+    let (code, created) = server
         .post(&format!("{MAPS}?dryRun=All"), &map("m", &json!({"a": "b"})))
         .await;
-    assert_eq!((code, made["data"]["a"].as_str().unwrap()), (201, "b"));
+    assert_eq!((code, created["data"]["a"].as_str().unwrap()), (201, "b"));
     assert_eq!(server.get(&format!("{MAPS}/m")).await.0, 404);
+
     server.post(MAPS, &map("m", &json!({}))).await;
     let (code, _) = server.delete(&format!("{MAPS}/m?dryRun=All")).await;
     assert_eq!((code, server.get(&format!("{MAPS}/m")).await.0), (200, 200));
@@ -282,23 +322,29 @@ async fn a_dry_run_stores_nothing() {
 
 #[tokio::test]
 async fn namespaces_are_deleted_after_their_finalizers() {
-    let server = Running::start().await;
-    let space = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}});
-    let (code, made) = server.post("/api/v1/namespaces", &space).await;
-    assert_eq!((code, &made["spec"]["finalizers"]), (201, &json!(["kubernetes"])));
+    let server = TestServer::start().await;
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}});
+    let (code, created) = server.post("/api/v1/namespaces", &namespace).await;
+    assert_eq!(
+        (code, &created["spec"]["finalizers"]),
+        (201, &json!(["kubernetes"]))
+    );
+
     let maps = "/api/v1/namespaces/x/configmaps";
     assert_eq!(server.post(maps, &map("m", &json!({}))).await.0, 201);
-    let (code, dying) = server.delete("/api/v1/namespaces/x").await;
+    let (code, terminating) = server.delete("/api/v1/namespaces/x").await;
     assert_eq!(
-        (code, dying["status"]["phase"].as_str().unwrap()),
+        (code, terminating["status"]["phase"].as_str().unwrap()),
         (200, "Terminating")
     );
+
     let (code, refused) = server.post(maps, &map("n", &json!({}))).await;
     assert_eq!(code, 403);
     assert_eq!(
         refused["message"],
         "configmaps \"n\" is forbidden: unable to create new content in namespace x because it is being terminated"
     );
+
     let (code, missing) = server
         .post("/api/v1/namespaces/nope/configmaps", &map("n", &json!({})))
         .await;
@@ -306,59 +352,81 @@ async fn namespaces_are_deleted_after_their_finalizers() {
         (code, missing["message"].as_str().unwrap()),
         (404, "namespaces \"nope\" not found")
     );
+
     // A plain update cannot remove the finalizers.
-    let mut done = dying.clone();
-    done["spec"]["finalizers"] = json!([]);
-    let (_, kept) = server.put("/api/v1/namespaces/x", &done).await;
+    let mut finalized = terminating.clone();
+    finalized["spec"]["finalizers"] = json!([]);
+    let (_, kept) = server.put("/api/v1/namespaces/x", &finalized).await;
     assert_eq!(kept["spec"]["finalizers"], json!(["kubernetes"]));
-    done["metadata"]["resourceVersion"] = kept["metadata"]["resourceVersion"].clone();
-    assert_eq!(server.put("/api/v1/namespaces/x/finalize", &done).await.0, 200);
+
+    finalized["metadata"]["resourceVersion"] = kept["metadata"]["resourceVersion"].clone();
+    assert_eq!(
+        server.put("/api/v1/namespaces/x/finalize", &finalized).await.0,
+        200
+    );
     assert_eq!(server.get("/api/v1/namespaces/x").await.0, 404);
+
     let (code, refused) = server.delete("/api/v1/namespaces/default").await;
     assert_eq!(code, 403, "{refused}");
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn finalizers_hold_an_object() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut object = map("m", &json!({}));
     object["metadata"]["finalizers"] = json!(["example.com/hold"]);
     server.post(MAPS, &object).await;
-    let one = format!("{MAPS}/m");
-    let (code, dying) = server.delete(&one).await;
+    let object_path = format!("{MAPS}/m");
+
+    let (code, terminating) = server.delete(&object_path).await;
     assert_eq!(code, 200);
-    assert!(dying["metadata"]["deletionTimestamp"].is_string());
-    let (_, again) = server.delete(&one).await;
+    assert!(terminating["metadata"]["deletionTimestamp"].is_string());
+
+    let (_, repeated) = server.delete(&object_path).await;
     assert_eq!(
-        again["metadata"]["resourceVersion"],
-        dying["metadata"]["resourceVersion"]
+        repeated["metadata"]["resourceVersion"],
+        terminating["metadata"]["resourceVersion"]
     );
+
     let patch = r#"{"metadata":{"finalizers":["example.com/hold","example.com/more"]}}"#;
     let (code, refused) = server
-        .http(Method::PATCH, &one, "application/merge-patch+json", patch)
+        .http(Method::PATCH, &object_path, "application/merge-patch+json", patch)
         .await;
     assert_eq!(code, 422, "{refused}");
+
     let patch = r#"{"metadata":{"finalizers":null}}"#;
     let (code, _) = server
-        .http(Method::PATCH, &one, "application/merge-patch+json", patch)
+        .http(Method::PATCH, &object_path, "application/merge-patch+json", patch)
         .await;
-    assert_eq!((code, server.get(&one).await.0), (200, 404));
+    assert_eq!((code, server.get(&object_path).await.0), (200, 404));
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn deletions_check_their_preconditions() {
-    let server = Running::start().await;
-    let (_, made) = server.post(MAPS, &map("m", &json!({}))).await;
-    let one = format!("{MAPS}/m");
+    let server = TestServer::start().await;
+    let (_, created) = server.post(MAPS, &map("m", &json!({}))).await;
+    let object_path = format!("{MAPS}/m");
     let wrong = r#"{"preconditions":{"uid":"other"}}"#;
-    let (code, refused) = server.http(Method::DELETE, &one, "application/json", wrong).await;
+
+    let (code, refused) = server
+        .http(Method::DELETE, &object_path, "application/json", wrong)
+        .await;
     assert_eq!((code, refused["reason"].as_str().unwrap()), (409, "Conflict"));
-    let right = json!({"preconditions": {"uid": made["metadata"]["uid"]}, "propagationPolicy": "Background"});
+
+    let right =
+        json!({"preconditions": {"uid": created["metadata"]["uid"]}, "propagationPolicy": "Background"});
     assert_eq!(
         server
-            .http(Method::DELETE, &one, "application/json", right.to_string())
+            .http(
+                Method::DELETE,
+                &object_path,
+                "application/json",
+                right.to_string()
+            )
             .await
             .0,
         200
@@ -369,54 +437,62 @@ async fn deletions_check_their_preconditions() {
         object["metadata"]["labels"] = json!({"x": (name == "c").to_string()});
         server.post(MAPS, &object).await;
     }
-    let (code, gone) = server.delete(&format!("{MAPS}?labelSelector=x%3Dfalse")).await;
-    assert_eq!((code, names(&gone)), (200, vec!["a", "b"]));
+
+    let (code, removed) = server.delete(&format!("{MAPS}?labelSelector=x%3Dfalse")).await;
+    assert_eq!((code, names(&removed)), (200, vec!["a", "b"]));
     assert_eq!(names(&server.get(MAPS).await.1), ["c"]);
     assert_eq!(server.delete("/api/v1/configmaps").await.0, 405);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn tables_and_metadata_are_served_on_request() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     server.post(SERVICES, &service("web", "10.96.1.1")).await;
-    let accept = |a| [("accept", a)];
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-    let (_, _, body) = server.http_full(Method::GET, SERVICES, &accept(table), "").await;
-    let shown: Value = serde_json::from_slice(&body).unwrap();
-    assert_eq!(shown["kind"], "Table");
-    assert_eq!(shown["columnDefinitions"][0]["name"], "Name");
-    assert_eq!(shown["rows"][1]["cells"][0], "web");
-    assert_eq!(shown["rows"][1]["object"]["kind"], "PartialObjectMetadata");
+    let (_, _, body) = server
+        .http_raw(Method::GET, SERVICES, &[("accept", table)], "")
+        .await;
+    let document: Value = serde_json::from_slice(&body).unwrap();
+    assert_eq!(document["kind"], "Table");
+    assert_eq!(document["columnDefinitions"][0]["name"], "Name");
+    assert_eq!(document["rows"][1]["cells"][0], "web");
+    assert_eq!(document["rows"][1]["object"]["kind"], "PartialObjectMetadata");
+
     let partial = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
     let (_, _, body) = server
-        .http_full(Method::GET, SERVICES, &accept(partial), "")
+        .http_raw(Method::GET, SERVICES, &[("accept", partial)], "")
         .await;
-    let shown: Value = serde_json::from_slice(&body).unwrap();
+    let document: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(
-        (names(&shown), shown["items"][1].get("spec")),
+        (names(&document), document["items"][1].get("spec")),
         (vec!["kubernetes", "web"], None)
     );
+
     let (_, headers, body) = server
-        .http_full(Method::GET, &format!("{SERVICES}?pretty=true"), &[], "")
+        .http_raw(Method::GET, &format!("{SERVICES}?pretty=true"), &[], "")
         .await;
     assert_eq!(headers["content-type"], "application/json");
     assert!(body.starts_with(b"{\n  \"kind\": \"ServiceList\",\n  \"apiVersion\""));
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn long_lists_are_compressed() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for i in 0..20 {
         server
             .post(MAPS, &map(&format!("m{i}"), &json!({"text": "x".repeat(20_000)})))
             .await;
     }
+
     let (_, headers, body) = server
-        .http_full(Method::GET, MAPS, &[("accept-encoding", "gzip")], "")
+        .http_raw(Method::GET, MAPS, &[("accept-encoding", "gzip")], "")
         .await;
     assert_eq!(headers["content-encoding"], "gzip");
+
     let mut plain = String::new();
     std::io::Read::read_to_string(&mut flate2::read::GzDecoder::new(&body[..]), &mut plain).unwrap();
     assert_eq!(names(&serde_json::from_str(&plain).unwrap()).len(), 20);
@@ -424,55 +500,70 @@ async fn long_lists_are_compressed() {
     server.stop().await;
 }
 
+fn client_key_line(text: &str) -> String {
+    text.lines()
+        .find(|l| l.contains("client-key-data"))
+        .unwrap()
+        .to_string()
+}
+
 #[tokio::test]
 async fn objects_survive_a_restart() {
-    let server = Running::start().await;
-    let (_, made) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
+    let server = TestServer::start().await;
+    let (_, created) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1"}});
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     assert_eq!(server.post(leases, &lease).await.0, 201);
+
     // Leases of other programs' leader elections survive a restart, and deleted ones stay deleted.
     let elections = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-    let (_, held) = server.post(elections, &lease).await;
-    let mut renewed = held.clone();
+    let (_, election_lease) = server.post(elections, &lease).await;
+    let mut renewed = election_lease.clone();
     renewed["spec"] = json!({"holderIdentity": "me"});
-    let (status, held) = server.put(&format!("{elections}/n1"), &renewed).await;
+
+    let (status, election_lease) = server.put(&format!("{elections}/n1"), &renewed).await;
     assert_eq!(status, 200);
-    let over = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "over"}});
-    assert_eq!(server.post(elections, &over).await.0, 201);
+    let finished =
+        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "over"}});
+    assert_eq!(server.post(elections, &finished).await.0, 201);
     assert_eq!(server.delete(&format!("{elections}/over")).await.0, 200);
+
     let config = std::fs::read(&server.kubeconfig).unwrap();
     let dir = server.stop().await;
-    let server = Running::start_with(dir, Vec::new()).await;
-    assert_eq!(server.get(&format!("{SERVICES}/web")).await, (200, made));
+    let server = TestServer::start_with(dir, Vec::new()).await;
+    assert_eq!(server.get(&format!("{SERVICES}/web")).await, (200, created));
     assert_eq!(
         server.get(&format!("{leases}/n1")).await.0,
         404,
         "heartbeats are in memory alone"
     );
-    assert_eq!(server.get(&format!("{elections}/n1")).await, (200, held));
+    assert_eq!(
+        server.get(&format!("{elections}/n1")).await,
+        (200, election_lease)
+    );
     assert_eq!(server.get(&format!("{elections}/over")).await.0, 404);
+
     let before = String::from_utf8(config).unwrap();
     let after = std::fs::read_to_string(&server.kubeconfig).unwrap();
-    let key = |text: &str| {
-        text.lines()
-            .find(|l| l.contains("client-key-data"))
-            .unwrap()
-            .to_string()
-    };
-    assert_eq!(key(&before), key(&after), "certificates outlive a restart");
+    assert_eq!(
+        client_key_line(&before),
+        client_key_line(&after),
+        "certificates outlive a restart"
+    );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn default_objects_are_restored() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let (_, before) = server.get(&format!("{SERVICES}/kubernetes")).await;
     assert_eq!(before["spec"]["clusterIP"], "10.96.0.1");
     assert_eq!(server.delete(&format!("{SERVICES}/kubernetes")).await.0, 200);
+
     let start = std::time::Instant::now();
     while server.get(&format!("{SERVICES}/kubernetes")).await.0 != 200 {
-        assert!(start.elapsed() < crate::harness::SOON);
+        assert!(start.elapsed() < crate::harness::TIMEOUT);
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
     server.stop().await;
@@ -480,16 +571,17 @@ async fn default_objects_are_restored() {
 
 #[tokio::test]
 async fn updates_create_some_kinds() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let mut lease =
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1"}});
-    let one = format!("{leases}/n1");
-    assert_eq!(server.put(&one, &lease).await.0, 201);
-    server.delete(&one).await;
+    let object_path = format!("{leases}/n1");
+    assert_eq!(server.put(&object_path, &lease).await.0, 201);
+
+    server.delete(&object_path).await;
     lease["metadata"]["resourceVersion"] = "7".into();
     assert_eq!(
-        server.put(&one, &lease).await.0,
+        server.put(&object_path, &lease).await.0,
         404,
         "who renews what is lost must see it"
     );
@@ -502,15 +594,17 @@ async fn updates_create_some_kinds() {
 
 #[tokio::test]
 async fn an_idle_server_is_small() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for i in 0..200 {
         assert_eq!(server.post(MAPS, &map(&format!("m{i}"), &json!({}))).await.0, 201);
     }
+
     server.get("/openapi/v3/api/v1").await;
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|l| l.starts_with("RssAnon:")).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     println!("resident without files: {kib} KiB");
+
     // Resident program text depends on the profile and the page cache. This only detects gross errors, the
     // benchmark measures.
     assert!(kib < 12 << 10, "{kib} KiB");
@@ -519,15 +613,16 @@ async fn an_idle_server_is_small() {
 
 #[tokio::test]
 async fn root_paths() {
-    let server = Running::start().await;
-    let (code, _, body) = server.http_full(Method::GET, "/readyz?verbose", &[], "").await;
+    let server = TestServer::start().await;
+    let (code, _, body) = server.http_raw(Method::GET, "/readyz?verbose", &[], "").await;
     let text = String::from_utf8(body.to_vec()).unwrap();
     assert_eq!(code, 200);
     assert!(
         text.contains("[+]store ok") && text.contains("readyz check passed"),
         "{text}"
     );
-    let (_, _, body) = server.http_full(Method::GET, "/metrics", &[], "").await;
+
+    let (_, _, body) = server.http_raw(Method::GET, "/metrics", &[], "").await;
     assert!(body.starts_with(b"svcnet_up 1\n"));
     let (_, api) = server.get("/openapi/v3").await;
     let path = api["paths"]["api/v1"]["serverRelativeURL"].as_str().unwrap();
@@ -538,14 +633,14 @@ async fn root_paths() {
             .get("io.k8s.api.core.v1.Service")
             .is_some()
     );
+
     let v2 = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-    let (_, headers, body) = server
-        .http_full(Method::GET, "/apis", &[("accept", v2)], "")
-        .await;
+    let (_, headers, body) = server.http_raw(Method::GET, "/apis", &[("accept", v2)], "").await;
     assert_eq!(
         headers["content-type"],
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
     );
+
     let groups: Value = serde_json::from_slice(&body).unwrap();
     assert!(names(&groups).contains(&"discovery.k8s.io"));
     for (method, path, code) in [
@@ -558,8 +653,13 @@ async fn root_paths() {
         (Method::GET, "/%ff", 404),
         (Method::GET, "/openapi/v1", 404),
     ] {
-        let (got, status) = server.http(method, path, "application/json", "").await;
-        assert_eq!((got, status["kind"].as_str()), (code, Some("Status")), "{path}");
+        let (actual, status) = server.http(method, path, "application/json", "").await;
+        assert_eq!(
+            (actual, status["kind"].as_str()),
+            (code, Some("Status")),
+            "{path}"
+        );
     }
+
     server.stop().await;
 }

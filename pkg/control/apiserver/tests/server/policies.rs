@@ -5,8 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, RBAC, binding, create, grant, rule};
-use crate::harness::{Running, SOON};
-use crate::webhooks::{CONFIG_MAPS, REGISTRATION, audited_server, config_map, message, notes, rules, with};
+use crate::harness::{TIMEOUT, TestServer};
+use crate::webhooks::{
+    CONFIG_MAPS, REGISTRATION, audited_server, config_map, merged, message, rules, warnings_and_annotations,
+};
 
 const POLICIES: &str = "validatingadmissionpolicies";
 const BINDINGS: &str = "validatingadmissionpolicybindings";
@@ -19,19 +21,19 @@ fn policy(patch: &Value) -> Value {
         "matchConstraints": {"resourceRules": rules("", "v1", "configmaps")},
         "validations": [{"expression": "false"}],
     });
-    json!({"metadata": {"name": "p"}, "spec": with(spec, patch)})
+    json!({"metadata": {"name": "p"}, "spec": merged(spec, patch)})
 }
 
 fn policy_binding(patch: &Value) -> Value {
     let spec = json!({"policyName": "p", "validationActions": ["Deny"]});
-    json!({"metadata": {"name": "p"}, "spec": with(spec, patch)})
+    json!({"metadata": {"name": "p"}, "spec": merged(spec, patch)})
 }
 
 /// Replaces the policy `p` and its binding.
-async fn install(server: &Running, of_policy: &Value, of_binding: &Value) {
+async fn install(server: &TestServer, policy_patch: &Value, binding_patch: &Value) {
     for (resource, object) in [
-        (POLICIES, policy(of_policy)),
-        (BINDINGS, policy_binding(of_binding)),
+        (POLICIES, policy(policy_patch)),
+        (BINDINGS, policy_binding(binding_patch)),
     ] {
         server.delete(&format!("{REGISTRATION}/{resource}/p")).await;
         create(server, &format!("{REGISTRATION}/{resource}"), object).await;
@@ -39,14 +41,14 @@ async fn install(server: &Running, of_policy: &Value, of_binding: &Value) {
 }
 
 /// The code and the end of the message for a dry run of creating the ConfigMap `a`.
-async fn attempt(server: &Running) -> (u16, String) {
+async fn try_create_config_map(server: &TestServer) -> (u16, String) {
     let (code, status) = server
         .post(&format!("{CONFIG_MAPS}?dryRun=All"), &config_map("a"))
         .await;
     (code, message(&status).trim_start_matches(DENIED).to_string())
 }
 
-async fn type_warnings(server: &Running, generation: i64) -> Value {
+async fn type_warnings(server: &TestServer, generation: i64) -> Value {
     let checked = async {
         loop {
             let (_, mut policy) = server.get(&format!("{REGISTRATION}/{POLICIES}/p")).await;
@@ -57,12 +59,12 @@ async fn type_warnings(server: &Running, generation: i64) -> Value {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(SOON, checked).await.unwrap()
+    tokio::time::timeout(TIMEOUT, checked).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_validation_decides_the_code_and_the_message() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let variables = json!([
         {"name": "a", "expression": "object.data.a"},
         {"name": "twice", "expression": "variables.a + variables.a"},
@@ -103,41 +105,45 @@ async fn a_validation_decides_the_code_and_the_message() {
             "depends on itself",
         ),
     ] {
-        let validation = with(json!({"expression": "false"}), &validation);
+        let validation = merged(json!({"expression": "false"}), &validation);
         install(
             &server,
             &json!({"variables": variables, "validations": [validation]}),
             &json!({}),
         )
         .await;
-        let (got, why) = attempt(&server).await;
+        let (actual, reason) = try_create_config_map(&server).await;
         assert!(
-            got == code && why.ends_with(expected),
-            "{validation}: {got} {why}"
+            actual == code && reason.ends_with(expected),
+            "{validation}: {actual} {reason}"
         );
     }
 
     let failing = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.x == 1"}]});
     install(&server, &failing, &json!({})).await;
-    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.0, 201);
+}
+
+fn rules_for_name(name: &str) -> Value {
+    json!([merged(
+        rules("*", "*", "*")[0].take(),
+        &json!({"resourceNames": [name]})
+    )])
+}
+
+fn match_condition(text: &str) -> Value {
+    json!({"matchConditions": [{"name": "a", "expression": text}]})
 }
 
 #[tokio::test]
 async fn both_the_policy_and_the_binding_must_match() {
-    let server = Running::start().await;
-    let named = |name: &str| {
-        json!([with(
-            rules("*", "*", "*")[0].take(),
-            &json!({"resourceNames": [name]})
-        )])
-    };
+    let server = TestServer::start().await;
     let selector = json!({"matchLabels": {"a": "a"}});
-    let condition = |text: &str| json!({"matchConditions": [{"name": "a", "expression": text}]});
 
-    for (of_policy, resources, code) in [
+    for (policy_patch, resources, code) in [
         (json!({}), json!(null), 422),
-        (json!({}), json!({"resourceRules": named("a")}), 422),
-        (json!({}), json!({"resourceRules": named("b")}), 201),
+        (json!({}), json!({"resourceRules": rules_for_name("a")}), 422),
+        (json!({}), json!({"resourceRules": rules_for_name("b")}), 201),
         (json!({}), json!({"namespaceSelector": selector}), 201),
         (
             json!({"matchConstraints": {"objectSelector": selector}}),
@@ -145,34 +151,39 @@ async fn both_the_policy_and_the_binding_must_match() {
             201,
         ),
         (
-            json!({"matchConstraints": {"excludeResourceRules": named("a")}}),
+            json!({"matchConstraints": {"excludeResourceRules": rules_for_name("a")}}),
             json!(null),
             201,
         ),
         (
-            json!({"matchConstraints": {"excludeResourceRules": named("b")}}),
+            json!({"matchConstraints": {"excludeResourceRules": rules_for_name("b")}}),
             json!(null),
             422,
         ),
-        (condition("request.name == 'a'"), json!(null), 422),
-        (condition("request.name == 'b'"), json!(null), 201),
+        (match_condition("request.name == 'a'"), json!(null), 422),
+        (match_condition("request.name == 'b'"), json!(null), 201),
     ] {
-        install(&server, &of_policy, &json!({"matchResources": resources})).await;
-        assert_eq!(attempt(&server).await.0, code, "{of_policy} {resources}");
+        install(&server, &policy_patch, &json!({"matchResources": resources})).await;
+        assert_eq!(
+            try_create_config_map(&server).await.0,
+            code,
+            "{policy_patch} {resources}"
+        );
     }
 
     install(&server, &json!({}), &json!({"policyName": "other"})).await;
-    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.0, 201);
 }
 
 #[tokio::test]
 async fn every_selected_parameter_object_is_evaluated() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (name, allowed) in [("one", "1"), ("two", "2")] {
         let params =
             json!({"metadata": {"name": name, "labels": {"params": ""}}, "data": {"allowed": allowed}});
         create(&server, CONFIG_MAPS, params).await;
     }
+
     let spec = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "validations": [{"expression": "object.data.a == params.data.allowed", "messageExpression": "'' + params.metadata.name"}],
@@ -191,9 +202,9 @@ async fn every_selected_parameter_object_is_evaluated() {
             "",
         ),
     ] {
-        let reference = with(json!({"parameterNotFoundAction": "Deny"}), &reference);
+        let reference = merged(json!({"parameterNotFoundAction": "Deny"}), &reference);
         install(&server, &spec, &json!({"paramRef": reference})).await;
-        assert_eq!(attempt(&server).await, (code, expected.to_string()));
+        assert_eq!(try_create_config_map(&server).await, (code, expected.to_string()));
     }
 
     install(
@@ -202,16 +213,17 @@ async fn every_selected_parameter_object_is_evaluated() {
         &json!({}),
     )
     .await;
-    let (_, why) = attempt(&server).await;
+
+    let (_, reason) = try_create_config_map(&server).await;
     assert!(
-        why.ends_with("failed to find resource referenced by paramKind: 'example.com/v1, Kind=No'"),
-        "{why}"
+        reason.ends_with("failed to find resource referenced by paramKind: 'example.com/v1, Kind=No'"),
+        "{reason}"
     );
 }
 
 #[tokio::test]
 async fn the_author_must_be_able_to_read_the_parameters() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let role = json!({"metadata": {"name": "author"}, "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])]});
     create(&server, &format!("{RBAC}/clusterroles"), role).await;
     create(
@@ -220,11 +232,10 @@ async fn the_author_must_be_able_to_read_the_parameters() {
         binding("author", "alice", "ClusterRole", "author"),
     )
     .await;
+
     let alice = Actor::user(&server, "alice");
-    let (policies, bindings) = (
-        format!("{REGISTRATION}/{POLICIES}"),
-        format!("{REGISTRATION}/{BINDINGS}"),
-    );
+    let policies = format!("{REGISTRATION}/{POLICIES}");
+    let bindings = format!("{REGISTRATION}/{BINDINGS}");
 
     let policy = policy(&json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}}));
     let (code, status) = alice.post(&policies, &policy).await;
@@ -241,6 +252,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
         code == 422 && message(&status).contains("spec.paramRef: Forbidden"),
         "{status}"
     );
+
     grant(
         &server,
         "reader",
@@ -253,13 +265,13 @@ async fn the_author_must_be_able_to_read_the_parameters() {
 
 #[tokio::test]
 async fn a_refused_write_has_its_warnings() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     install(&server, &json!({}), &json!({})).await;
     let mut warning = policy_binding(&json!({"validationActions": ["Warn"]}));
     warning["metadata"]["name"] = json!("a-warning");
     create(&server, &format!("{REGISTRATION}/{BINDINGS}"), warning).await;
 
-    let printed = server.kubectl_refused(&["create", "configmap", "a"], "").await;
+    let printed = server.kubectl_error(&["create", "configmap", "a"], "").await;
     assert!(printed.contains("Warning: Validation failed"), "{printed}");
     assert!(printed.contains("denied request"), "{printed}");
 }
@@ -273,7 +285,8 @@ async fn failures_can_warn_and_be_audited() {
     });
     install(&server, &spec, &json!({"validationActions": ["Warn", "Audit"]})).await;
 
-    let (warnings, annotations) = notes(&server, CONFIG_MAPS, &config_map("a"), "test").await;
+    let (warnings, annotations) =
+        warnings_and_annotations(&server, CONFIG_MAPS, &config_map("a"), "test").await;
     assert_eq!(
         warnings,
         ["299 - \"Validation failed for ValidatingAdmissionPolicy 'p' with binding 'p': no\""]
@@ -282,6 +295,7 @@ async fn failures_can_warn_and_be_audited() {
         [&annotations["p/a"], &annotations["p/b"]],
         [&json!("1"), &Value::Null]
     );
+
     let failure = annotations["validation.policy.admission.k8s.io/validation_failure"]
         .as_str()
         .unwrap();
@@ -291,15 +305,19 @@ async fn failures_can_warn_and_be_audited() {
     );
 }
 
+fn expensive_variable(index: usize) -> Value {
+    json!({"name": format!("v{index}"), "expression": "string(object.data.a).contains(string(object.data.a))"})
+}
+
 #[tokio::test]
 async fn variables_count_against_the_budget() {
-    let server = Running::start().await;
-    // A search costs the product of a tenth of each length: 640,000 here.
-    let variable = |index| json!({"name": format!("v{index}"), "expression": "string(object.data.a).contains(string(object.data.a))"});
+    let server = TestServer::start().await;
+
+    // Each variable's search costs the product of a tenth of each length: 640,000 here.
     let object = json!({"metadata": {"name": "a"}, "data": {"a": "a".repeat(8000)}});
 
     for (count, code) in [(10, 201), (20, 422)] {
-        let variables: Vec<_> = (0..count).map(variable).collect();
+        let variables: Vec<_> = (0..count).map(expensive_variable).collect();
         let validations: Vec<_> = (0..count)
             .map(|index| json!({"expression": format!("variables.v{index}")}))
             .collect();
@@ -309,8 +327,9 @@ async fn variables_count_against_the_budget() {
             &json!({}),
         )
         .await;
-        let (got, status) = server.post(&format!("{CONFIG_MAPS}?dryRun=All"), &object).await;
-        assert_eq!(got, code, "{}", message(&status));
+
+        let (actual, status) = server.post(&format!("{CONFIG_MAPS}?dryRun=All"), &object).await;
+        assert_eq!(actual, code, "{}", message(&status));
         assert!(
             code == 201 || message(&status).contains("running out of cost budget"),
             "{status}"
@@ -320,8 +339,9 @@ async fn variables_count_against_the_budget() {
 
 #[tokio::test]
 async fn only_a_policy_that_names_nodes_applies_to_their_own_writes() {
-    let server = Running::start().await;
-    let (node, object) = (Actor::node(&server, "n2"), json!({"metadata": {"name": "n2"}}));
+    let server = TestServer::start().await;
+    let node = Actor::node(&server, "n2");
+    let object = json!({"metadata": {"name": "n2"}});
     for (resource, code) in [("nodes", 422), ("*/*", 201)] {
         install(
             &server,
@@ -331,26 +351,31 @@ async fn only_a_policy_that_names_nodes_applies_to_their_own_writes() {
         .await;
         assert_eq!(node.post("/api/v1/nodes", &object).await.0, code);
     }
-    assert_eq!(attempt(&server).await.0, 422);
+
+    assert_eq!(try_create_config_map(&server).await.0, 422);
     assert_eq!(
         server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await.0,
         200
     );
 }
 
+fn named_object(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
+}
+
 #[tokio::test]
 async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let for_nodes = json!({"matchConstraints": {"resourceRules": rules("", "v1", "nodes")}});
     install(&server, &for_nodes, &json!({})).await;
+
     // The write of the policy's status is a change too.
     type_warnings(&server, 1).await;
 
     // A user sees the response.
-    let object = |name: &str| json!({"metadata": {"name": name}});
-    assert_eq!(server.post("/api/v1/nodes", &object("n1")).await.0, 422);
+    assert_eq!(server.post("/api/v1/nodes", &named_object("n1")).await.0, 422);
     let (_, status) = Actor::node(&server, "n2")
-        .post("/api/v1/nodes", &object("n2"))
+        .post("/api/v1/nodes", &named_object("n2"))
         .await;
     let path = "/svcnet/v1/extensions";
     assert_eq!(
@@ -370,8 +395,9 @@ async fn a_policy_for_leases_stops_neither_heartbeats_nor_elections() {
     let server = audited_server().await;
     let for_leases = json!({"matchConstraints": {"resourceRules": rules("*", "*", "leases")}});
     let policies = format!("{REGISTRATION}/{POLICIES}");
-    let (warnings, _) = notes(&server, &policies, &policy(&for_leases), "test").await;
+    let (warnings, _) = warnings_and_annotations(&server, &policies, &policy(&for_leases), "test").await;
     assert!(warnings[0].contains("does not apply when nodes"), "{warnings:?}");
+
     create(
         &server,
         &format!("{REGISTRATION}/{BINDINGS}"),
@@ -387,14 +413,14 @@ async fn a_policy_for_leases_stops_neither_heartbeats_nor_elections() {
         (admin, "default", 422),
     ] {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
-        let (got, body) = writer.post(&path, &json!({"metadata": {"name": "n2"}})).await;
-        assert_eq!(got, code, "{body}");
+        let (actual, body) = writer.post(&path, &json!({"metadata": {"name": "n2"}})).await;
+        assert_eq!(actual, code, "{body}");
     }
 }
 
 #[tokio::test]
 async fn the_empty_lists_of_a_policy_are_omitted() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let annotation = json!({"key": "a", "valueExpression": "'a'"});
     let only_audits = policy(&json!({"validations": [], "auditAnnotations": [annotation]}));
 
@@ -405,7 +431,7 @@ async fn the_empty_lists_of_a_policy_are_omitted() {
 
 #[tokio::test]
 async fn expressions_are_type_checked_against_built_in_kinds() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let constraints = json!({"resourceRules": rules("apps", "v1", "deployments")});
     let correct = json!([{"expression": "object.spec.replicas > 1 && object.metadata.namespace != ''"}]);
     install(
@@ -416,13 +442,13 @@ async fn expressions_are_type_checked_against_built_in_kinds() {
     .await;
     assert_eq!(type_warnings(&server, 1).await, Value::Null);
 
-    let confused =
+    let mistyped =
         json!([{"expression": "object.spec.replicas > '1'", "messageExpression": "'' + object.spec.x"}]);
     let admin = Actor::user(&server, "admin").in_group("system:masters");
     let path = format!("{REGISTRATION}/{POLICIES}/p");
     assert_eq!(
         admin
-            .patch(&path, &json!({"spec": {"validations": confused}}))
+            .patch(&path, &json!({"spec": {"validations": mistyped}}))
             .await
             .0,
         200
@@ -438,9 +464,13 @@ async fn expressions_are_type_checked_against_built_in_kinds() {
     assert_eq!(warnings[1]["fieldRef"], "spec.validations[0].messageExpression");
 }
 
+fn limit(name: &str, max: i64) -> Value {
+    json!({"apiVersion": "example.com/v1", "kind": "Limit", "metadata": {"name": name}, "max": max})
+}
+
 #[tokio::test]
 async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let schema = json!({"type": "object", "properties": {"max": {"type": "integer"}}});
     let definition = json!({"metadata": {"name": "limits.example.com"}, "spec": {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "limits", "kind": "Limit"},
@@ -456,7 +486,6 @@ async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
         .kubectl(&["wait", "--for=condition=Established", "crd/limits.example.com"])
         .await;
     let limits = "/apis/example.com/v1/limits";
-    let limit = |name: &str, max: i64| json!({"apiVersion": "example.com/v1", "kind": "Limit", "metadata": {"name": name}, "max": max});
     create(&server, limits, limit("top", 5)).await;
 
     let spec = json!({

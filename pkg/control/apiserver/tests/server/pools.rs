@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 fn pools(namespace: &str) -> String {
     format!("/apis/metallb.io/v1beta1/namespaces/{namespace}/ipaddresspools")
@@ -17,18 +17,20 @@ fn pool(name: &str, addresses: &[&str]) -> Value {
 
 #[tokio::test]
 async fn pools_must_not_overlap_with_pools_or_nodes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let home = pools("metallb-system");
     let node = json!({
         "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"addresses": [{"type": "InternalIP", "address": "172.30.0.11"}]},
     });
     assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
+
     let (code, first) = server
         .post(&home, &pool("first", &["172.30.0.220-172.30.0.229"]))
         .await;
     assert_eq!(code, 201, "{first}");
-    for (addresses, words) in [
+
+    for (addresses, expected) in [
         (
             ["172.30.0.250/32", "172.30.0.225-172.30.0.240"],
             "spec.addresses[1]: Invalid value: \"172.30.0.225-172.30.0.240\": CIDR \"172.30.0.225-172.30.0.240\" in pool \
@@ -49,36 +51,49 @@ async fn pools_must_not_overlap_with_pools_or_nodes() {
     ] {
         let (code, refused) = server.post(&home, &pool("second", &addresses)).await;
         assert_eq!(code, 422, "{refused}");
-        assert!(refused["message"].as_str().unwrap().contains(words), "{refused}");
+        assert!(
+            refused["message"].as_str().unwrap().contains(expected),
+            "{refused}"
+        );
     }
+
     let (code, third) = server.post(&home, &pool("third", &["172.30.0.250/32"])).await;
     assert_eq!(code, 201, "{third}");
     let mut wider = third.clone();
     wider["spec"]["addresses"] = json!(["172.30.0.229-172.30.0.250"]);
-    let one = format!("{home}/third");
-    assert_eq!(server.put(&one, &wider).await.0, 422);
+    let pool_path = format!("{home}/third");
+    assert_eq!(server.put(&pool_path, &wider).await.0, 422);
+
     let mut labelled = third;
     labelled["metadata"]["labels"] = json!({"a": "b"});
-    assert_eq!(server.put(&one, &labelled).await.0, 200);
+    assert_eq!(server.put(&pool_path, &labelled).await.0, 200);
+}
+
+fn ignored_annotation(pool: &Value) -> Value {
+    pool["metadata"]["annotations"]["svcnet.io/ignored"].clone()
 }
 
 #[tokio::test]
 async fn pools_in_other_namespaces_are_stored_and_marked() {
-    let server = Running::start().await;
-    let (code, made) = server
+    let server = TestServer::start().await;
+    let (code, created) = server
         .post(&pools("default"), &pool("a", &["172.30.0.220/30"]))
         .await;
-    assert_eq!(code, 201, "{made}");
-    let marked = |pool: &Value| pool["metadata"]["annotations"]["svcnet.io/ignored"].clone();
-    assert_eq!(marked(&made), "not in metallb-system");
-    let mut bare = made.clone();
-    bare["metadata"]["annotations"] = Value::Null;
-    let one = format!("{}/a", pools("default"));
-    let (code, updated) = server.put(&one, &bare).await;
-    assert_eq!((code, marked(&updated)), (200, marked(&made)));
+    assert_eq!(code, 201, "{created}");
+    assert_eq!(ignored_annotation(&created), "not in metallb-system");
+
+    let mut unannotated = created.clone();
+    unannotated["metadata"]["annotations"] = Value::Null;
+    let pool_path = format!("{}/a", pools("default"));
+    let (code, updated) = server.put(&pool_path, &unannotated).await;
+    assert_eq!(
+        (code, ignored_annotation(&updated)),
+        (200, ignored_annotation(&created))
+    );
+
     // It has no effect, so it conflicts with no other pool.
     let (code, home) = server
         .post(&pools("metallb-system"), &pool("a", &["172.30.0.220/30"]))
         .await;
-    assert_eq!((code, marked(&home)), (201, Value::Null), "{home}");
+    assert_eq!((code, ignored_annotation(&home)), (201, Value::Null), "{home}");
 }

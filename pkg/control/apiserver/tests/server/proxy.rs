@@ -1,4 +1,4 @@
-//! `services/NAME/proxy` and `pods/NAME/proxy`: who may use them, and what they lead to. The lab's tests
+//! `services/NAME/proxy` and `pods/NAME/proxy`: authorization and target resolution. The lab's tests
 //! reach pods through them.
 
 use http::Method;
@@ -6,32 +6,36 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
-use crate::harness::{Running, read_until};
+use crate::harness::{TestServer, read_until};
 
 const WEB: &str = "/api/v1/namespaces/default/services/web:80/proxy/";
 const POD: &str = "/api/v1/namespaces/default/pods/web:80/proxy/";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_proxy_leads_to_pods_alone() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let message = async |path: &str| {
         let (code, refused) = server.get(path).await;
         (code, refused["message"].as_str().unwrap_or_default().to_string())
     };
+
     assert_eq!(
         message(WEB).await,
         (404, "services \"web\" not found".to_string())
     );
+
     let core = "/api/v1/namespaces/default";
     let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
     assert_eq!(server.post(&format!("{core}/services"), &service).await.0, 201);
-    let none = (503, "no endpoints available for service \"web\"".to_string());
-    assert_eq!(message(WEB).await, none);
-    let (_, headers, _) = server.http_full(Method::GET, WEB, &[], "").await;
+
+    let no_endpoints = (503, "no endpoints available for service \"web\"".to_string());
+    assert_eq!(message(WEB).await, no_endpoints);
+    let (_, headers, _) = server.http_raw(Method::GET, WEB, &[], "").await;
     assert!(
         !headers.contains_key("retry-after"),
         "kubectl would repeat the request"
     );
+
     // An address without a Pod, as any user who may write EndpointSlices could choose it.
     let slice = json!({
         "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
@@ -39,7 +43,7 @@ async fn the_proxy_leads_to_pods_alone() {
     });
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
     assert_eq!(server.post(slices, &slice).await.0, 201);
-    assert_eq!(message(WEB).await, none);
+    assert_eq!(message(WEB).await, no_endpoints);
 
     let pod = json!({"metadata": {"name": "web"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     assert_eq!(server.post(&format!("{core}/pods"), &pod).await.0, 201);
@@ -47,6 +51,7 @@ async fn the_proxy_leads_to_pods_alone() {
         message(POD).await,
         (503, "pod \"web\" has no address yet".to_string())
     );
+
     let status = json!({"status": {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}]}}).to_string();
     let merge = "application/merge-patch+json";
     let patched = server
@@ -54,24 +59,26 @@ async fn the_proxy_leads_to_pods_alone() {
         .await;
     assert_eq!(patched.0, 200, "{}", patched.1);
     assert_eq!(message(POD).await, (400, "address not allowed".to_string()));
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_use_the_proxy() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (user, group) in [("alice", "svcnet:viewers"), ("system:node:n2", "system:nodes")] {
         let headers = [("impersonate-user", user), ("impersonate-group", group)];
         for path in [WEB, POD] {
             for method in [Method::GET, Method::POST, Method::OPTIONS] {
-                let (code, _, _) = server.http_full(method.clone(), path, &headers, "").await;
+                let (code, _, _) = server.http_raw(method.clone(), path, &headers, "").await;
                 assert_eq!(code, 403, "{user} {method} {path}");
             }
         }
     }
+
     let relative = WEB.trim_end_matches('/');
     let (code, headers, _) = server
-        .http_full(Method::GET, &format!("{relative}?a=b"), &[], "")
+        .http_raw(Method::GET, &format!("{relative}?a=b"), &[], "")
         .await;
     assert_eq!(
         (code, headers["location"].to_str().unwrap()),
@@ -80,7 +87,7 @@ async fn only_administrators_use_the_proxy() {
     server.stop().await;
 }
 
-/// Answers with a page that shows the request line, or with a redirect.
+/// Responds with a page that shows the request line, or with a redirect.
 async fn serve_pages(listener: TcpListener) {
     let address = listener.local_addr().unwrap();
     while let Ok((mut stream, _)) = listener.accept().await {
@@ -101,16 +108,17 @@ async fn serve_pages(listener: TcpListener) {
 /// Pods, Services and nodes share this code. Only a node may have a loopback address.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_methods_are_forwarded_and_links_point_through_the_proxy() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = format!("/api/v1/nodes/n1:{}/proxy", listener.local_addr().unwrap().port());
     tokio::spawn(serve_pages(listener));
     let addresses = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
     let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
     assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
+
     let request = async |method: &str, path: &str| {
         server
-            .http_full(method.parse().unwrap(), &format!("{proxy}{path}"), &[], "")
+            .http_raw(method.parse().unwrap(), &format!("{proxy}{path}"), &[], "")
             .await
     };
 
@@ -120,6 +128,7 @@ async fn all_methods_are_forwarded_and_links_point_through_the_proxy() {
         assert_eq!(page, format!("<a href=\"{proxy}/next\">{method} /a</a>"));
         assert!(!headers.contains_key("access-control-allow-origin"));
     }
+
     assert_eq!(request("HEAD", "/a").await.0, 200);
     assert_eq!(request("OPTIONS", "").await.0, 200);
     assert_eq!(request("TRACE", "/a").await.0, 405);
@@ -128,5 +137,6 @@ async fn all_methods_are_forwarded_and_links_point_through_the_proxy() {
         format!("{proxy}/new?a=b")
     );
     assert_eq!(request("GET", "/text").await.2, "<a href=\"/next\">GET /text</a>");
+
     server.stop().await;
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::collect::until;
+use crate::collect::wait_until;
 use crate::etcd::Etcd;
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
@@ -17,44 +17,47 @@ fn pod(name: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": {"containers": [container]}})
 }
 
-async fn create_quota(server: &Running, spec: Value) {
+async fn create_quota(server: &TestServer, spec: Value) {
     let (code, quota) = server
         .post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": spec}))
         .await;
     assert_eq!(code, 201, "{quota}");
 }
 
-async fn patch(server: &Running, path: &str, patch: Value) -> u16 {
+async fn patch(server: &TestServer, path: &str, patch: Value) -> u16 {
     let merge = "application/merge-patch+json";
     server.http(Method::PATCH, path, merge, patch.to_string()).await.0
 }
 
-async fn until_status(server: &Running, hard: &Value, used: Value) {
+async fn wait_for_status(server: &TestServer, hard: &Value, used: Value) {
     let status = json!({"hard": hard, "used": used});
-    until(&status.to_string(), async || {
+    wait_until(&status.to_string(), async || {
         server.get(&format!("{QUOTAS}/q")).await.1["status"] == status
     })
     .await;
 }
 
 /// Sends more concurrent creates than a quota has room for, distributed over the servers.
-async fn exactly_the_quota_is_admitted(servers: &[Running]) {
+async fn check_concurrent_admission(servers: &[TestServer]) {
     let hard = json!({"pods": "100", "requests.memory": "10Gi"});
     create_quota(&servers[0], json!({"hard": hard})).await;
 
-    let creates = (0..30).map(async |at| {
-        servers[at % servers.len()]
-            .post(PODS, &pod(&format!("p{at}")))
+    let creates = (0..30).map(async |index| {
+        servers[index % servers.len()]
+            .post(PODS, &pod(&format!("p{index}")))
             .await
     });
     let responses = futures::future::join_all(creates).await;
     let refused: Vec<_> = responses.iter().filter(|(code, _)| *code != 201).collect();
     assert_eq!(refused.len(), 20, "{refused:?}");
+
     for (_, status) in refused {
-        let why = "requested: requests.memory=1Gi, used: requests.memory=10Gi, limited: requests.memory=10Gi";
-        assert!(status["message"].as_str().unwrap().ends_with(why), "{status}");
+        let reason =
+            "requested: requests.memory=1Gi, used: requests.memory=10Gi, limited: requests.memory=10Gi";
+        assert!(status["message"].as_str().unwrap().ends_with(reason), "{status}");
     }
-    until_status(
+
+    wait_for_status(
         &servers[0],
         &hard,
         json!({"pods": "10", "requests.memory": "10Gi"}),
@@ -63,13 +66,13 @@ async fn exactly_the_quota_is_admitted(servers: &[Running]) {
 
     assert_eq!(servers[0].delete(PODS).await.0, 200);
     assert_eq!(servers.last().unwrap().post(PODS, &pod("again")).await.0, 201);
-    until_status(&servers[0], &hard, json!({"pods": "1", "requests.memory": "1Gi"})).await;
+    wait_for_status(&servers[0], &hard, json!({"pods": "1", "requests.memory": "1Gi"})).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_creates_do_not_exceed_a_quota() {
-    let server = Running::start().await;
-    exactly_the_quota_is_admitted(std::slice::from_ref(&server)).await;
+    let server = TestServer::start().await;
+    check_concurrent_admission(std::slice::from_ref(&server)).await;
     server.stop().await;
 }
 
@@ -78,14 +81,14 @@ async fn servers_on_one_etcd_do_not_exceed_a_quota() {
     let etcd = Etcd::start().await;
     let mut servers = Vec::new();
     for _ in 0..2 {
-        let server = Running::start_as(Arc::new(tempfile::tempdir().unwrap()), |config| {
+        let server = TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), |config| {
             config.datastore = Some(etcd.config("/svcnet"));
             config.token = Some("a-secret-of-our-own".to_string());
         });
         servers.push(server.await);
     }
 
-    exactly_the_quota_is_admitted(&servers).await;
+    check_concurrent_admission(&servers).await;
     for server in servers {
         server.stop().await;
     }
@@ -93,11 +96,11 @@ async fn servers_on_one_etcd_do_not_exceed_a_quota() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overwritten_status_is_corrected_and_never_trusted() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(server.post(PODS, &pod("a")).await.0, 201);
     let hard = json!({"pods": "1"});
     create_quota(&server, json!({"hard": hard})).await;
-    until_status(&server, &hard, json!({"pods": "1"})).await;
+    wait_for_status(&server, &hard, json!({"pods": "1"})).await;
 
     for status in [
         json!({"hard": {"pods": "7"}}),
@@ -109,20 +112,20 @@ async fn an_overwritten_status_is_corrected_and_never_trusted() {
             200
         );
         assert_eq!(server.post(PODS, &pod("b")).await.0, 403);
-        until_status(&server, &hard, json!({"pods": "1"})).await;
+        wait_for_status(&server, &hard, json!({"pods": "1"})).await;
     }
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn usage_follows_updates_of_pods() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let hard = json!({"pods": "1"});
     create_quota(&server, json!({"hard": hard, "scopes": ["Terminating"]})).await;
     for name in ["a", "b"] {
         assert_eq!(server.post(PODS, &pod(name)).await.0, 201);
     }
-    until_status(&server, &hard, json!({"pods": "0"})).await;
+    wait_for_status(&server, &hard, json!({"pods": "0"})).await;
 
     let enter_scope = async |name: &str| {
         patch(
@@ -132,6 +135,7 @@ async fn usage_follows_updates_of_pods() {
         )
         .await
     };
+
     assert_eq!([enter_scope("a").await, enter_scope("b").await], [200, 403]);
 
     let succeeded = json!({"status": {"phase": "Succeeded"}});

@@ -1,4 +1,4 @@
-//! RBAC as in Kubernetes: rules grant what they say, and nobody grants more than they hold.
+//! RBAC as in Kubernetes: rule matching, aggregation and privilege escalation prevention.
 
 use std::time::{Duration, Instant};
 
@@ -7,27 +7,26 @@ use serde_json::{Value, json};
 
 use crate::actor::{Actor, DEFAULT, RBAC, binding, create, grant, rule};
 use crate::client::Client;
-use crate::harness::{Running, SOON};
+use crate::harness::{TIMEOUT, TestServer};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const APPLY: &str = "application/apply-patch+yaml";
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
     let start = Instant::now();
-    while !holds().await {
-        assert!(start.elapsed() < SOON, "timed out until {what}");
+    while !condition().await {
+        assert!(start.elapsed() < TIMEOUT, "timed out until {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_grant_reviews_and_resources_that_are_not_served() {
-    let server = Running::start().await;
-    let (app, helper) = (Actor::user(&server, "app"), Actor::user(&server, "helper"));
-    let (tokens, review) = (
-        "/apis/authentication.k8s.io/v1/tokenreviews",
-        json!({"spec": {"token": "x"}}),
-    );
+    let server = TestServer::start().await;
+    let app = Actor::user(&server, "app");
+    let helper = Actor::user(&server, "helper");
+    let tokens = "/apis/authentication.k8s.io/v1/tokenreviews";
+    let review = json!({"spec": {"token": "x"}});
     assert_eq!(app.post(tokens, &review).await.0, 403);
 
     let rules = json!([
@@ -53,14 +52,16 @@ async fn rules_grant_reviews_and_resources_that_are_not_served() {
         ),
         (201, 200)
     );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paths_are_granted_but_never_the_cluster_api() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let monitor = Actor::user(&server, "monitor");
     assert_eq!(monitor.get("/metrics").await, 403);
+
     grant(
         &server,
         "monitor",
@@ -78,7 +79,7 @@ async fn paths_are_granted_but_never_the_cluster_api() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn creating_by_apply_or_put_needs_the_verb_create() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     grant(
         &server,
         "labeler",
@@ -86,14 +87,14 @@ async fn creating_by_apply_or_put_needs_the_verb_create() {
         json!([rule(&["patch", "update"], "", &["pods", "services"])]),
     )
     .await;
+
     let labeler = Actor::user(&server, "labeler");
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "new"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let service = json!({"metadata": {"name": "new"}, "spec": {"ports": [{"port": 80}]}});
-    let (pod_path, service_path) = (
-        format!("{DEFAULT}/pods/new?fieldManager=x"),
-        format!("{DEFAULT}/services/new"),
-    );
+    let pod_path = format!("{DEFAULT}/pods/new?fieldManager=x");
+    let service_path = format!("{DEFAULT}/services/new");
     let apply = async || labeler.send(Method::PATCH, &pod_path, APPLY, &pod).await;
+
     let put = async || {
         labeler
             .send(Method::PUT, &service_path, "application/json", &service)
@@ -106,6 +107,7 @@ async fn creating_by_apply_or_put_needs_the_verb_create() {
             "{refused}"
         );
     }
+
     grant(
         &server,
         "creator",
@@ -114,12 +116,17 @@ async fn creating_by_apply_or_put_needs_the_verb_create() {
     )
     .await;
     assert_eq!((apply().await.0, put().await.0), (201, 201));
+
     server.stop().await;
+}
+
+fn reader_role(name: &str, resource: &str) -> Value {
+    json!({"metadata": {"name": name}, "rules": [rule(&["get"], "", &[resource])]})
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn roles_and_bindings_stay_within_the_writers_permissions() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let rules = json!([
         rule(&["get"], "", &["configmaps"]),
         rule(
@@ -129,14 +136,18 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
         ),
     ]);
     grant(&server, "operator", "operator", rules).await;
-    let operator = Actor::user(&server, "operator");
-    let (roles, bindings) = (
-        format!("{RBAC}/namespaces/default/roles"),
-        format!("{RBAC}/namespaces/default/rolebindings"),
-    );
-    let role = |name: &str, resource: &str| json!({"metadata": {"name": name}, "rules": [rule(&["get"], "", &[resource])]});
 
-    assert_eq!(operator.post(&roles, &role("reader", "configmaps")).await.0, 201);
+    let operator = Actor::user(&server, "operator");
+    let roles = format!("{RBAC}/namespaces/default/roles");
+    let bindings = format!("{RBAC}/namespaces/default/rolebindings");
+
+    assert_eq!(
+        operator
+            .post(&roles, &reader_role("reader", "configmaps"))
+            .await
+            .0,
+        201
+    );
     assert_eq!(
         operator
             .post(&bindings, &binding("reader", "bob", "Role", "reader"))
@@ -144,7 +155,8 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
             .0,
         201
     );
-    let (code, refused) = operator.post(&roles, &role("thief", "secrets")).await;
+
+    let (code, refused) = operator.post(&roles, &reader_role("thief", "secrets")).await;
     assert_eq!(
         (code, refused["message"].as_str().unwrap()),
         (
@@ -155,11 +167,12 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
     );
     assert_eq!(
         operator
-            .patch(&format!("{roles}/reader"), &role("reader", "secrets"))
+            .patch(&format!("{roles}/reader"), &reader_role("reader", "secrets"))
             .await
             .0,
         403
     );
+
     let root = binding("root", "operator", "ClusterRole", "cluster-admin");
     assert_eq!(operator.post(&bindings, &root).await.0, 403);
     let later = binding("later", "operator", "ClusterRole", "not-yet");
@@ -168,6 +181,7 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
         404,
         "the role could get any rules"
     );
+
     let all = json!({"metadata": {"name": "all"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
     assert_eq!(operator.post(&format!("{RBAC}/clusterroles"), &all).await.0, 403);
 
@@ -188,13 +202,21 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
         201
     );
     assert_eq!(operator.post(&bindings, &root).await.0, 403);
-    assert_eq!(operator.post(&roles, &role("thief", "secrets")).await.0, 201);
+    assert_eq!(
+        operator.post(&roles, &reader_role("thief", "secrets")).await.0,
+        201
+    );
+
     server.stop().await;
+}
+
+fn root_binding(user: &str) -> Value {
+    binding("root", user, "ClusterRole", "cluster-admin")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_patch_that_only_omits_defaults_is_no_escalation() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     grant(
         &server,
         "operator",
@@ -202,20 +224,27 @@ async fn a_patch_that_only_omits_defaults_is_no_escalation() {
         json!([rule(&["patch"], GROUP, &["clusterrolebindings"])]),
     )
     .await;
-    let (operator, path) = (
-        Actor::user(&server, "operator"),
-        format!("{RBAC}/clusterrolebindings/root"),
-    );
-    let root = |user| binding("root", user, "ClusterRole", "cluster-admin");
-    create(&server, &format!("{RBAC}/clusterrolebindings"), root("carol")).await;
-    assert_eq!(operator.patch(&path, &root("carol")).await.0, 200);
-    assert_eq!(operator.patch(&path, &root("operator")).await.0, 403);
+
+    let operator = Actor::user(&server, "operator");
+    let path = format!("{RBAC}/clusterrolebindings/root");
+    create(
+        &server,
+        &format!("{RBAC}/clusterrolebindings"),
+        root_binding("carol"),
+    )
+    .await;
+    assert_eq!(operator.patch(&path, &root_binding("carol")).await.0, 200);
+    assert_eq!(operator.patch(&path, &root_binding("operator")).await.0, 403);
     server.stop().await;
+}
+
+async fn can_list_gadgets(user: &Actor<'_>) -> bool {
+    user.can("list", "example.com", "gadgets").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn default_roles_aggregate_and_are_restored() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for role in ["view", "edit", "admin"] {
         create(
             &server,
@@ -224,6 +253,7 @@ async fn default_roles_aggregate_and_are_restored() {
         )
         .await;
     }
+
     let users = ["view", "edit", "admin"].map(|name| Actor::user(&server, name));
     for (verb, group, resource, expected) in [
         ("get", "", "pods/log", [true; 3]),
@@ -255,33 +285,39 @@ async fn default_roles_aggregate_and_are_restored() {
     let labels = json!({"rbac.authorization.k8s.io/aggregate-to-view": "true"});
     let more = json!({"metadata": {"name": "more", "labels": labels}, "rules": [rule(&["list"], "example.com", &["gadgets"])]});
     create(&server, &format!("{RBAC}/clusterroles"), more).await;
-    let lists = async |user: &Actor<'_>| user.can("list", "example.com", "gadgets").await;
-    until("view and admin include the rule", async || {
-        lists(&users[0]).await && lists(&users[2]).await
+    wait_until("view and admin include the rule", async || {
+        can_list_gadgets(&users[0]).await && can_list_gadgets(&users[2]).await
     })
     .await;
     assert_eq!(server.delete(&format!("{RBAC}/clusterroles/more")).await.0, 200);
-    until("admin loses the rule", async || !lists(&users[2]).await).await;
+    wait_until("admin loses the rule", async || {
+        !can_list_gadgets(&users[2]).await
+    })
+    .await;
 
     assert_eq!(server.delete(&format!("{RBAC}/clusterroles/view")).await.0, 200);
-    until("view is restored", async || {
+    wait_until("view is restored", async || {
         users[0].can("list", "", "pods").await
     })
     .await;
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_needs_a_rule_for_each_attribute() {
-    let server = Running::start().await;
-    let (_, token) = Client::of(&server, "etc/kubeconfig.yaml")
-        .token(json!({"role": "viewer", "user": "proxy"}))
+    let server = TestServer::start().await;
+    let (_, token) = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
+        .create_token(json!({"role": "viewer", "user": "proxy"}))
         .await;
-    let (client, bearer) = (Client::anonymous(&server), format!("Bearer {token}"));
+    let client = Client::anonymous(&server);
+    let bearer = format!("Bearer {token}");
+
     let code = async |more: &[(&str, &str)]| {
         let headers = [&[("authorization", bearer.as_str())], more].concat();
-        client.ask(Method::GET, "/api", &headers, "").await.0
+        client.request(Method::GET, "/api", &headers, "").await.0
     };
+
     let account = ("impersonate-user", "system:serviceaccount:default:default");
     assert_eq!(code(&[account]).await, 403);
 
@@ -294,6 +330,7 @@ async fn impersonation_needs_a_rule_for_each_attribute() {
     .await;
     assert_eq!(code(&[account]).await, 200);
     assert_eq!(code(&[("impersonate-user", "svcnet-admin")]).await, 403);
+
     for more in [
         ("impersonate-group", "system:masters"),
         ("impersonate-uid", "1"),
@@ -301,14 +338,16 @@ async fn impersonation_needs_a_rule_for_each_attribute() {
     ] {
         assert_eq!(code(&[account, more]).await, 403, "{more:?}");
     }
+
     assert_eq!(code(&[("impersonate-group", "system:masters")]).await, 500);
-    assert_eq!(client.ask(Method::GET, "/api", &[account], "").await.0, 401);
+    assert_eq!(client.request(Method::GET, "/api", &[account], "").await.0, 401);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_review_has_no_table_form() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let review = json!({"spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}}).to_string();
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     for (accept, expected) in [
@@ -318,7 +357,7 @@ async fn a_review_has_no_table_form() {
         let headers = [("accept", accept.as_str()), ("content-type", "application/json")];
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
         let (code, _, body) = server
-            .http_full(Method::POST, path, &headers, review.clone())
+            .http_raw(Method::POST, path, &headers, review.clone())
             .await;
         assert_eq!(
             code,

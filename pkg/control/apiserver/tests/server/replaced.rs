@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use svcnet_apiserver::ApiServer;
 use tokio_util::sync::CancellationToken;
 
-use crate::collect::until;
-use crate::harness::{Running, config};
+use crate::collect::wait_until;
+use crate::harness::{TestServer, config};
 
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/metallb-system/deployments/controller";
 const DAEMON_SET: &str = "/apis/apps/v1/namespaces/metallb-system/daemonsets/speaker";
@@ -67,27 +67,28 @@ reclaimPolicy: Delete
 const APPLY: [&[&str]; 2] = [&["apply", "-f-"], &["apply", "--server-side", "-f-"]];
 
 /// Returns the warnings.
-async fn run(server: &Running, command: &[&str], manifest: &str) -> String {
-    let output = server.kubectl_full(command, manifest).await;
+async fn kubectl_warnings(server: &TestServer, command: &[&str], manifest: &str) -> String {
+    let output = server.kubectl_output(command, manifest).await;
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{command:?}: {errors}");
     errors
 }
 
-async fn pod_counts(server: &Running) -> (Value, Value) {
-    let (deployment, daemon_set) = (server.get(DEPLOYMENT).await.1, server.get(DAEMON_SET).await.1);
+async fn pod_counts(server: &TestServer) -> (Value, Value) {
+    let deployment = server.get(DEPLOYMENT).await.1;
+    let daemon_set = server.get(DAEMON_SET).await.1;
     (
         deployment["spec"]["replicas"].clone(),
         daemon_set["spec"]["template"]["spec"]["nodeSelector"].clone(),
     )
 }
 
-async fn class(server: &Running) -> Value {
+async fn class(server: &TestServer) -> Value {
     server.get(&format!("{CLASSES}/local-path")).await.1
 }
 
 /// Creates the built-in class, as the volume controller does.
-async fn create_class(server: &Running) -> u16 {
+async fn create_class(server: &TestServer) -> u16 {
     let class = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local-path"},
         "provisioner": "svcnet.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
@@ -96,15 +97,19 @@ async fn create_class(server: &Running) -> u16 {
 }
 
 /// Restarts the server with disabled components, until `check` returns.
-async fn with_disabled(server: Running, components: &[&str], check: impl AsyncFnOnce(&Running)) -> Running {
+async fn with_disabled(
+    server: TestServer,
+    components: &[&str],
+    check: impl AsyncFnOnce(&TestServer),
+) -> TestServer {
     // This value only serves as a client.
-    let mut client = Running::start().await;
+    let mut client = TestServer::start().await;
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path()))
         .await
         .unwrap()
         .with_disabled(components);
-    client.plain = format!("http://{}", restarted.plain_address().unwrap());
+    client.plain_url = format!("http://{}", restarted.plain_address().unwrap());
     client.kubeconfig = restarted.admin_kubeconfig().to_path_buf();
 
     let shutdown = CancellationToken::new();
@@ -112,26 +117,27 @@ async fn with_disabled(server: Running, components: &[&str], check: impl AsyncFn
     check(&client).await;
     shutdown.cancel();
     task.await.unwrap().unwrap();
-    Running::start_with(Arc::clone(&dir), Vec::new()).await
+    TestServer::start_with(Arc::clone(&dir), Vec::new()).await
 }
 
 #[tokio::test]
 async fn workloads_run_no_pods_however_often_they_are_applied() {
     for [first, second] in [APPLY, [APPLY[1], APPLY[0]]] {
-        let server = Running::start().await;
+        let server = TestServer::start().await;
         for command in [first, first, second, first] {
-            let warnings = run(&server, command, METALLB).await;
+            let warnings = kubectl_warnings(&server, command, METALLB).await;
             assert!(
                 warnings.contains("MetalLB runs no pods") && warnings.contains("--disable loadbalancer"),
                 "{warnings}"
             );
+
             let (replicas, selector) = pod_counts(&server).await;
             assert_eq!(
                 (replicas, &selector["svcnet.io/replaced-by"]),
                 (json!(0), &json!("svcnet"))
             );
 
-            run(&server, command, CERTIFICATE_JOB).await;
+            kubectl_warnings(&server, command, CERTIFICATE_JOB).await;
             let (_, job) = server
                 .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
                 .await;
@@ -142,7 +148,7 @@ async fn workloads_run_no_pods_however_often_they_are_applied() {
             );
         }
 
-        run(
+        kubectl_warnings(
             &server,
             &[
                 "-n",
@@ -160,42 +166,42 @@ async fn workloads_run_no_pods_however_often_they_are_applied() {
 
 #[tokio::test]
 async fn disabling_a_component_resumes_upstream_and_enabling_it_stops_no_pods() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(create_class(&server).await, 201);
     for manifest in [METALLB, CERTIFICATE_JOB, CLASS] {
-        run(&server, APPLY[0], manifest).await;
+        kubectl_warnings(&server, APPLY[0], manifest).await;
     }
 
     let running = (json!(2), json!({"kubernetes.io/os": "linux"}));
     let all = ["loadbalancer", "ingress", "local-storage"];
     let server = with_disabled(server, &all, async |server| {
-        until("the class is upstream's", async || {
+        wait_until("the class is upstream's", async || {
             class(server).await["provisioner"] == "rancher.io/local-path"
         })
         .await;
         assert_eq!(pod_counts(server).await, running);
 
         for manifest in [METALLB, CERTIFICATE_JOB, CLASS] {
-            assert_eq!(run(server, APPLY[0], manifest).await, "");
+            assert_eq!(kubectl_warnings(server, APPLY[0], manifest).await, "");
         }
         let (_, job) = server
             .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
             .await;
         assert_eq!(job["spec"]["completions"], 1);
 
-        run(server, &["delete", "-f-"], CLASS).await;
+        kubectl_warnings(server, &["delete", "-f-"], CLASS).await;
         assert_eq!(create_class(server).await, 403);
     })
     .await;
 
-    let warnings = run(&server, APPLY[0], &METALLB.replace(":v1", ":v2")).await;
+    let warnings = kubectl_warnings(&server, APPLY[0], &METALLB.replace(":v1", ":v2")).await;
     assert!(warnings.contains("MetalLB competes with"), "{warnings}");
     assert_eq!(pod_counts(&server).await, running);
 }
 
 #[tokio::test]
 async fn the_storage_class_keeps_its_provisioner_and_returns_after_a_deletion() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     assert_eq!(create_class(&server).await, 201);
     assert_eq!(
         class(&server).await["metadata"]["labels"]["app.kubernetes.io/managed-by"],
@@ -203,16 +209,17 @@ async fn the_storage_class_keeps_its_provisioner_and_returns_after_a_deletion() 
     );
 
     for command in [APPLY[1], APPLY[0], APPLY[0], APPLY[1]] {
-        let warnings = run(&server, command, CLASS).await;
+        let warnings = kubectl_warnings(&server, command, CLASS).await;
         assert!(warnings.contains("--disable local-storage"), "{warnings}");
         assert_eq!(class(&server).await["provisioner"], "svcnet.io/local-path");
     }
 
-    run(&server, &["delete", "-f-"], CLASS).await;
-    until("the class exists again", async || {
+    kubectl_warnings(&server, &["delete", "-f-"], CLASS).await;
+    wait_until("the class exists again", async || {
         class(&server).await["provisioner"] == "svcnet.io/local-path"
     })
     .await;
+
     let annotations = &class(&server).await["metadata"]["annotations"];
     assert_eq!(annotations["storageclass.kubernetes.io/is-default-class"], "true");
 }

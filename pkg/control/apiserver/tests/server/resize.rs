@@ -4,15 +4,15 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
-use crate::collect::until;
-use crate::harness::Running;
+use crate::collect::wait_until;
+use crate::harness::TestServer;
 
 const POD: &str = "/api/v1/namespaces/default/pods/p";
 const RESIZE: &str = "/api/v1/namespaces/default/pods/p/resize";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 
-async fn with_pod() -> Running {
-    let server = Running::start().await;
+async fn start_with_pod() -> TestServer {
+    let server = TestServer::start().await;
     let labels = json!({"topology.kubernetes.io/zone": "east", "kubernetes.io/hostname": "n1"});
     let node = json!({"metadata": {"name": "n1", "labels": labels}, "status": {"allocatable": {"cpu": "8", "memory": "4Gi"}}});
     create(&server, "/api/v1/nodes", node).await;
@@ -36,7 +36,7 @@ async fn with_pod() -> Running {
     server
 }
 
-async fn patch(server: &Running, path: &str, patch: &Value) -> (u16, Value) {
+async fn patch(server: &TestServer, path: &str, patch: &Value) -> (u16, Value) {
     server
         .http(Method::PATCH, path, STRATEGIC, patch.to_string())
         .await
@@ -50,27 +50,28 @@ fn cpu(amount: &str) -> Value {
     resources(json!({"requests": {"cpu": amount}}))
 }
 
-async fn assert_refused(server: &Running, change: &Value, code: u16, end: &str) {
-    let (is, status) = patch(server, RESIZE, change).await;
+async fn assert_refused(server: &TestServer, change: &Value, code: u16, suffix: &str) {
+    let (actual_code, status) = patch(server, RESIZE, change).await;
     assert!(
-        is == code && status["message"].as_str().unwrap().ends_with(end),
+        actual_code == code && status["message"].as_str().unwrap().ends_with(suffix),
         "{status}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_resources_change_and_only_through_the_subresource() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     assert_eq!(patch(&server, POD, &cpu("2")).await.0, 422);
 
     let (_, before) = server.get(RESIZE).await;
-    let mut wanted = before.clone();
-    wanted["metadata"]["labels"] = json!({"a": "b"});
-    wanted["spec"]["containers"][0]["image"] = "other".into();
-    wanted["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "2".into();
-    wanted["spec"]["initContainers"][1]["resources"]["limits"] = json!({"memory": "1Gi"});
-    wanted["status"]["phase"] = "Failed".into();
-    let (code, pod) = server.put(RESIZE, &wanted).await;
+    let mut desired = before.clone();
+    desired["metadata"]["labels"] = json!({"a": "b"});
+    desired["spec"]["containers"][0]["image"] = "other".into();
+    desired["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "2".into();
+    desired["spec"]["initContainers"][1]["resources"]["limits"] = json!({"memory": "1Gi"});
+    desired["status"]["phase"] = "Failed".into();
+
+    let (code, pod) = server.put(RESIZE, &desired).await;
     assert_eq!(code, 200, "{pod}");
 
     let mut expected = before["spec"].clone();
@@ -82,22 +83,23 @@ async fn only_resources_change_and_only_through_the_subresource() {
         (&pod["metadata"]["generation"], &pod["metadata"]["labels"]),
         (&json!(2), &before["metadata"]["labels"])
     );
-    assert_eq!(server.put(RESIZE, &wanted).await.0, 409);
+    assert_eq!(server.put(RESIZE, &desired).await.0, 409);
 
     let change = cpu("3").to_string();
     let patched = server
         .kubectl(&["patch", "pod", "p", "--subresource=resize", "-p", &change])
         .await;
     assert_eq!(patched, "pod/p patched\n");
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_resizes_are_refused() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
     let immutable = "spec: Forbidden: only cpu and memory resources are mutable";
-    for (change, end) in [
+    for (change, suffix) in [
         (cpu("5"), "must be less than or equal to cpu limit of 4"),
         (
             resources(json!({"limits": null})),
@@ -120,14 +122,14 @@ async fn invalid_resizes_are_refused() {
             "only cpu and memory resources for init or sidecar containers are mutable",
         ),
     ] {
-        assert_refused(&server, &change, 422, end).await;
+        assert_refused(&server, &change, 422, suffix).await;
     }
 
     let plain = json!({"metadata": {"name": "plain"}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
     create(&server, &format!("{DEFAULT}/pods"), plain).await;
     let (_, status) = patch(&server, &format!("{DEFAULT}/pods/plain/resize"), &cpu("1")).await;
-    let end = "\"BestEffort\": Pod QOS Class may not change as a result of resizing";
-    assert!(status["message"].as_str().unwrap().ends_with(end), "{status}");
+    let suffix = "\"BestEffort\": Pod QOS Class may not change as a result of resizing";
+    assert!(status["message"].as_str().unwrap().ends_with(suffix), "{status}");
 
     // This kubelet does not report the resources of its containers.
     let running = json!({"status": {"containerStatuses": [{"name": "a", "state": {"running": {}}}]}});
@@ -139,19 +141,21 @@ async fn invalid_resizes_are_refused() {
         "Pod running on node without support for resize",
     )
     .await;
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quotas_charge_the_larger_of_desired_and_actual_resources() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "4"}}});
     create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
-    let until_used = async |amount: &str| {
+    let wait_for_usage = async |amount: &str| {
         let used =
             async || server.get(&format!("{DEFAULT}/resourcequotas/q")).await.1["status"]["used"].take();
-        until(amount, async || used().await["requests.cpu"] == amount).await;
+        wait_until(amount, async || used().await["requests.cpu"] == amount).await;
     };
+
     let report = async |amount: &str| {
         let actual = json!({"name": "a", "allocatedResources": {"cpu": amount}, "resources": {"requests": {"cpu": amount}}});
         let conditions = json!([{"type": "PodResizeInProgress", "status": "True", "observedGeneration": 2}]);
@@ -162,20 +166,23 @@ async fn quotas_charge_the_larger_of_desired_and_actual_resources() {
         assert_eq!(code, 200, "{pod}");
     };
 
-    let end = "requested: requests.cpu=3, used: requests.cpu=2, limited: requests.cpu=4";
-    assert_refused(&server, &cpu("4"), 403, end).await;
+    let suffix = "requested: requests.cpu=3, used: requests.cpu=2, limited: requests.cpu=4";
+    assert_refused(&server, &cpu("4"), 403, suffix).await;
     assert_eq!(patch(&server, RESIZE, &cpu("3")).await.0, 200);
+
     report("3").await;
     assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.0, 200);
-    until_used("4").await;
+    wait_for_usage("4").await;
+
     report("500m").await;
-    until_used("1500m").await;
+    wait_for_usage("1500m").await;
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limit_ranges_apply_to_a_resize() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let limits = json!([{"type": "Container", "min": {"cpu": "500m"}}]);
     create(
         &server,
@@ -196,10 +203,12 @@ async fn limit_ranges_apply_to_a_resize() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resizing_is_a_permission_of_its_own() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let mut change = resources(json!({"requests": {"cpu": "2"}, "limits": {"cpu": "4", "memory": "2Gi"}}));
     change["spec"]["containers"][0]["image"] = "i".into();
-    let (alice, node) = (Actor::user(&server, "alice"), Actor::node(&server, "n1"));
+    let alice = Actor::user(&server, "alice");
+    let node = Actor::node(&server, "n1");
+
     grant(&server, "pods", "alice", json!([rule(&["patch"], "", &["pods"])])).await;
     assert_eq!(alice.patch(RESIZE, &change).await.0, 403);
     grant(
@@ -220,12 +229,13 @@ async fn resizing_is_a_permission_of_its_own() {
     )
     .await;
     assert_eq!(node.patch(RESIZE, &change).await.0, 403);
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_node_must_be_able_to_apply_a_resize() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let large = resources(json!({"requests": {"memory": "5Gi"}, "limits": {"memory": "5Gi"}}));
     let (code, status) = patch(&server, RESIZE, &large).await;
     assert_eq!(
@@ -248,35 +258,39 @@ async fn the_node_must_be_able_to_apply_a_resize() {
         "InPlacePodLevelResourcesVerticalScaling",
         "InPlacePodVerticalScalingInitContainers",
     ];
+
     for (change, feature) in [&shared, &init].into_iter().zip(features) {
-        let end = format!("requires features {feature} which are not available on node \"n1\"");
-        assert_refused(&server, change, 403, &end).await;
+        let suffix = format!("requires features {feature} which are not available on node \"n1\"");
+        assert_refused(&server, change, 403, &suffix).await;
     }
 
     let declared = json!({"status": {"declaredFeatures": features}});
     let node = Actor::node(&server, "n1");
     assert_eq!(node.patch("/api/v1/nodes/n1/status", &declared).await.0, 200);
     assert_eq!(patch(&server, RESIZE, &init).await.0, 200);
+
     let (_, pod) = patch(&server, RESIZE, &shared).await;
     assert_eq!(pod["spec"]["resources"], shared["spec"]["resources"], "{pod}");
 
-    for (resources, end) in [
+    for (resources, suffix) in [
         (
             json!({"requests": {"cpu": "1"}}),
             "aggregate container requests of 3",
         ),
         (Value::Null, "pod-level resources cannot be removed"),
     ] {
-        assert_refused(&server, &json!({"spec": {"resources": resources}}), 422, end).await;
+        assert_refused(&server, &json!({"spec": {"resources": resources}}), 422, suffix).await;
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let declared = json!({"status": {"declaredFeatures": ["InPlacePodLevelResourcesVerticalScaling"]}});
     assert_eq!(patch(&server, "/api/v1/nodes/n1/status", &declared).await.0, 200);
+
     let shared = json!({"spec": {"resources": {"requests": {"cpu": "3"}}}});
     assert_eq!(patch(&server, RESIZE, &shared).await.0, 200);
 
@@ -285,7 +299,7 @@ async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
     for (actual, charged) in [("5", "5"), ("2", "3")] {
         let status = json!({"status": {"resources": {"requests": {"cpu": actual}}}});
         assert_eq!(patch(&server, &format!("{POD}/status"), &status).await.0, 200);
-        until(charged, async || {
+        wait_until(charged, async || {
             let (_, quota) = server.get(&format!("{DEFAULT}/resourcequotas/q")).await;
             quota["status"]["used"]["requests.cpu"] == charged
         })
@@ -296,7 +310,7 @@ async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_get_the_zone_of_their_node() {
-    let server = with_pod().await;
+    let server = start_with_pod().await;
     let labels = json!({"topology.kubernetes.io/zone": "claimed"});
     let pending = json!({"metadata": {"name": "q", "labels": labels}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
     create(&server, &format!("{DEFAULT}/pods"), pending).await;

@@ -6,9 +6,9 @@ use tokio::net::TcpListener;
 
 use crate::actor::{Actor, binding, create};
 use crate::aggregation::{API_SERVICES, Backend};
-use crate::collect::until;
+use crate::collect::wait_until;
 use crate::fake_kubelet::FakeKubelet;
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -28,8 +28,8 @@ pub const SUMMARY: &str = r#"{
     ]
 }"#;
 
-async fn cluster() -> (Running, FakeKubelet) {
-    let server = Running::start().await;
+async fn cluster() -> (TestServer, FakeKubelet) {
+    let server = TestServer::start().await;
     let kubelet = FakeKubelet::start(&server).await;
     let mut node = kubelet.node("n1");
     node["status"]["allocatable"] = json!({"cpu": "2", "memory": "2Gi"});
@@ -44,10 +44,9 @@ async fn cluster() -> (Running, FakeKubelet) {
             json!({"metadata": {"name": name, "labels": {"app": name}}, "spec": spec}),
         )
         .await;
-        let (path, running) = (
-            format!("{PODS}/{name}/status"),
-            r#"{"status": {"phase": "Running"}}"#,
-        );
+
+        let path = format!("{PODS}/{name}/status");
+        let running = r#"{"status": {"phase": "Running"}}"#;
         assert_eq!(
             server
                 .http(Method::PATCH, &path, "application/merge-patch+json", running)
@@ -56,6 +55,7 @@ async fn cluster() -> (Running, FakeKubelet) {
             200
         );
     }
+
     (server, kubelet)
 }
 
@@ -70,7 +70,7 @@ fn names(list: &Value) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_top_shows_what_the_kubelets_report() {
     let (server, kubelet) = cluster().await;
-    assert_eq!(kubelet.last(), "");
+    assert_eq!(kubelet.last_request(), "");
     for (command, row) in [
         ("top node n1", "n1 500m 25% 1024Mi 50%"),
         ("top pods", "web 3m 3Mi"),
@@ -81,7 +81,11 @@ async fn kubectl_top_shows_what_the_kubelets_report() {
         let output = server.kubectl(&args).await;
         assert_eq!(output.split_whitespace().collect::<Vec<_>>().join(" "), row);
     }
-    assert_eq!(kubelet.last(), "GET /stats/summary?only_cpu_and_memory=true");
+
+    assert_eq!(
+        kubelet.last_request(),
+        "GET /stats/summary?only_cpu_and_memory=true"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,6 +113,7 @@ async fn only_selected_objects_with_complete_metrics_are_returned() {
         (code, &status["message"]),
         (404, &json!("podmetrics.metrics.k8s.io \"default/new\" not found"))
     );
+
     for (path, code) in [
         ("nodes/router", 404),
         ("nodes/n2", 404),
@@ -128,7 +133,7 @@ async fn a_hanging_kubelet_causes_a_warning() {
     create(&server, "/api/v1/nodes", node).await;
 
     let (code, headers, body) = server
-        .http_full(Method::GET, &format!("{METRICS}/nodes"), &[], "")
+        .http_raw(Method::GET, &format!("{METRICS}/nodes"), &[], "")
         .await;
     assert_eq!(
         (code, names(&serde_json::from_slice(&body).unwrap())),
@@ -145,10 +150,8 @@ async fn a_hanging_kubelet_causes_a_warning() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_role_view_grants_the_metrics_of_its_namespace() {
     let (server, _kubelet) = cluster().await;
-    let (alice, pods) = (
-        Actor::user(&server, "alice"),
-        format!("{METRICS}/namespaces/default/pods"),
-    );
+    let alice = Actor::user(&server, "alice");
+    let pods = format!("{METRICS}/namespaces/default/pods");
     assert_eq!(alice.get(&pods).await, 403);
 
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
@@ -160,7 +163,7 @@ async fn the_role_view_grants_the_metrics_of_its_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_api_service_takes_over_while_it_exists() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let nodes = format!("{METRICS}/nodes");
     Backend::start(&server)
         .await
@@ -175,7 +178,7 @@ async fn an_api_service_takes_over_while_it_exists() {
             .0,
         200
     );
-    until("the server answers", async || {
+    wait_until("the server answers", async || {
         server.get(&nodes).await.1["kind"] == "NodeMetricsList"
     })
     .await;

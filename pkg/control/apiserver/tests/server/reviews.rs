@@ -1,13 +1,13 @@
-//! `kubectl auth can-i` and `auth whoami`: the answers must match what requests are allowed to do.
+//! `kubectl auth can-i` and `auth whoami`: the results must match the authorizer's decisions.
 
 use http::Method;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::harness::{Running, text};
+use crate::harness::{TestServer, text};
 
 /// Writes a kubeconfig with a token.
-fn kubeconfig(server: &Running, name: &str, token: &str) -> std::path::PathBuf {
+fn kubeconfig(server: &TestServer, name: &str, token: &str) -> std::path::PathBuf {
     let admin = std::fs::read_to_string(&server.kubeconfig).unwrap();
     let users = admin.find("users:").unwrap();
     let path = server.path(name);
@@ -22,57 +22,59 @@ fn kubeconfig(server: &Running, name: &str, token: &str) -> std::path::PathBuf {
     path
 }
 
-async fn as_role(server: &mut Running, wanted: Value) -> String {
-    let admin = Client::of(server, "etc/kubeconfig.yaml");
-    let (_, token) = admin.token(wanted).await;
-    server.as_whom = Some(kubeconfig(server, "other.yaml", &token));
+async fn use_token(server: &mut TestServer, request: Value) -> String {
+    let admin = Client::from_kubeconfig(server, "etc/kubeconfig.yaml");
+    let (_, token) = admin.create_token(request).await;
+    server.user_kubeconfig = Some(kubeconfig(server, "other.yaml", &token));
     token
 }
 
-/// The answer of `kubectl auth can-i`, whose exit code differs.
-async fn can_i(server: &Running, question: &str) -> String {
+/// Returns the output of `kubectl auth can-i`, after checking that the exit code matches it.
+async fn can_i(server: &TestServer, query: &str) -> String {
     let mut args = vec!["auth", "can-i"];
-    args.extend(question.split_whitespace());
-    let output = server.kubectl_full(&args, "").await;
-    let said = text(&output.stdout);
+    args.extend(query.split_whitespace());
+    let output = server.kubectl_output(&args, "").await;
+    let stdout = text(&output.stdout);
     assert_eq!(
         output.status.success(),
-        said.starts_with("yes"),
-        "{question}: {said}{}",
+        stdout.starts_with("yes"),
+        "{query}: {stdout}{}",
         text(&output.stderr)
     );
-    said.trim().to_string()
+    stdout.trim().to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn administrators_may_do_everything() {
-    let server = Running::start().await;
-    for question in [
+    let server = TestServer::start().await;
+    for query in [
         "* *",
         "delete secrets -A",
         "create services/status",
         "get /metrics",
         "post /svcnet/v1/tokens",
     ] {
-        assert_eq!(can_i(&server, question).await, "yes", "{question}");
+        assert_eq!(can_i(&server, query).await, "yes", "{query}");
     }
+
     let listed = server.kubectl(&["auth", "can-i", "--list"]).await;
     assert!(listed.contains("*.*") && listed.contains("[*]"), "{listed}");
     let resources = server.kubectl(&["api-resources", "--verbs=create"]).await;
     assert!(resources.contains("selfsubjectaccessreviews"), "{resources}");
-    let who = server.kubectl(&["auth", "whoami"]).await;
+
+    let identity = server.kubectl(&["auth", "whoami"]).await;
     assert!(
-        who.contains("svcnet-admin") && who.contains("[system:masters system:authenticated]"),
-        "{who}"
+        identity.contains("svcnet-admin") && identity.contains("[system:masters system:authenticated]"),
+        "{identity}"
     );
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_for_viewers_match_their_rights() {
-    let mut server = Running::start().await;
-    as_role(&mut server, json!({"role": "viewer", "user": "alice"})).await;
-    for (question, answer) in [
+    let mut server = TestServer::start().await;
+    use_token(&mut server, json!({"role": "viewer", "user": "alice"})).await;
+    for (query, response) in [
         ("list pods -A", "yes"),
         ("watch endpointslices", "yes"),
         ("get services/status", "yes"),
@@ -85,44 +87,50 @@ async fn answers_for_viewers_match_their_rights() {
         ("create subjectaccessreviews.authorization.k8s.io", "no"),
         ("* *", "no"),
     ] {
-        assert_eq!(can_i(&server, question).await, answer, "{question}");
+        assert_eq!(can_i(&server, query).await, response, "{query}");
     }
+
     let listed = server.kubectl(&["auth", "can-i", "--list"]).await;
     assert!(
         listed.contains("[get list watch]") && !listed.contains("secrets"),
         "{listed}"
     );
-    let who = server.kubectl(&["auth", "whoami", "-o", "json"]).await;
-    let who: Value = serde_json::from_str(&who).unwrap();
-    assert_eq!(who["status"]["userInfo"]["username"], "alice");
+
+    let identity = server.kubectl(&["auth", "whoami", "-o", "json"]).await;
+    let identity: Value = serde_json::from_str(&identity).unwrap();
+    assert_eq!(identity["status"]["userInfo"]["username"], "alice");
     assert_eq!(
-        who["status"]["userInfo"]["groups"],
+        identity["status"]["userInfo"]["groups"],
         json!(["svcnet:viewers", "system:authenticated"])
     );
-    let refused = server.kubectl_refused(&["get", "secrets"], "").await;
+
+    let refused = server.kubectl_error(&["get", "secrets"], "").await;
     assert_eq!(
         refused.trim(),
         "Error from server (Forbidden): secrets is forbidden: User \"alice\" cannot list resource \"secrets\" in API group \
          \"\" in the namespace \"default\""
     );
-    let refused = server.kubectl_refused(&["get", "pods", "--as", "bob"], "").await;
+
+    let refused = server.kubectl_error(&["get", "pods", "--as", "bob"], "").await;
     assert!(
         refused.contains("cannot impersonate resource \"users\" in API group \"\" at the cluster scope"),
         "{refused}"
     );
-    server.as_whom = Some(kubeconfig(&server, "wrong.yaml", "no.token"));
-    let refused = server.kubectl_refused(&["get", "pods"], "").await;
+
+    server.user_kubeconfig = Some(kubeconfig(&server, "wrong.yaml", "no.token"));
+    let refused = server.kubectl_error(&["get", "pods"], "").await;
     assert!(
         refused.contains("You must be logged in to the server"),
         "{refused}"
     );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_for_nodes_match_their_rights() {
-    let mut server = Running::start().await;
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let mut server = TestServer::start().await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     for (name, node) in [("mine", "n1"), ("theirs", "n2")] {
         let pod = json!({
             "metadata": {"name": name}, "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
@@ -135,10 +143,11 @@ async fn answers_for_nodes_match_their_rights() {
             201
         );
     }
-    as_role(&mut server, json!({"role": "node", "node": "n1"})).await;
+
+    use_token(&mut server, json!({"role": "node", "node": "n1"})).await;
     let own = "no - node \"n1\" may only do this to its own pods";
     let theirs = "no - pods \"theirs\" is forbidden: node \"n1\" can only delete pods with spec.nodeName set to itself";
-    for (question, answer) in [
+    for (query, response) in [
         ("list services -A", "yes"),
         ("update services", "no"),
         ("update nodes/n1", "yes"),
@@ -154,22 +163,31 @@ async fn answers_for_nodes_match_their_rights() {
         ("get secrets/any", "no"),
         ("post /svcnet/v1/tokens", "no"),
     ] {
-        assert_eq!(can_i(&server, question).await, answer, "{question}");
+        assert_eq!(can_i(&server, query).await, response, "{query}");
     }
-    let listed = server.kubectl_full(&["auth", "can-i", "--list"], "").await;
+
+    let listed = server.kubectl_output(&["auth", "can-i", "--list"], "").await;
     assert!(text(&listed.stdout).contains("[n1]"), "{}", text(&listed.stdout));
     assert!(
         text(&listed.stderr).contains("incomplete"),
         "{}",
         text(&listed.stderr)
     );
+
     server.stop().await;
+}
+
+fn access_review(user: &str, groups: Value, verb: &str) -> Value {
+    json!({
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
+        "spec": {"user": user, "groups": groups, "resourceAttributes": {"verb": verb, "resource": "pods"}},
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn administrators_ask_about_others() {
-    let server = Running::start().await;
-    for (question, answer) in [
+    let server = TestServer::start().await;
+    for (query, response) in [
         ("list pods --as alice", "no"),
         ("list pods --as alice --as-group svcnet:viewers", "yes"),
         ("list secrets --as alice --as-group svcnet:viewers", "no"),
@@ -178,27 +196,29 @@ async fn administrators_ask_about_others() {
             "yes",
         ),
     ] {
-        assert_eq!(can_i(&server, question).await, answer, "{question}");
+        assert_eq!(can_i(&server, query).await, response, "{query}");
     }
+
     let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
-    let ask = |user: &str, groups: Value, verb: &str| {
-        json!({
-            "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
-            "spec": {"user": user, "groups": groups, "resourceAttributes": {"verb": verb, "resource": "pods"}},
-        })
-    };
     let viewers = json!(["svcnet:viewers"]);
-    let (code, answer) = server.post(reviews, &ask("alice", viewers.clone(), "list")).await;
-    assert_eq!((code, &answer["status"]), (201, &json!({"allowed": true})));
-    let (_, answer) = server.post(reviews, &ask("alice", viewers, "create")).await;
-    assert_eq!(answer["status"], json!({"allowed": false}));
-    let (code, refused) = server.post(reviews, &ask("", json!([]), "list")).await;
+    let (code, response) = server
+        .post(reviews, &access_review("alice", viewers.clone(), "list"))
+        .await;
+    assert_eq!((code, &response["status"]), (201, &json!({"allowed": true})));
+
+    let (_, response) = server
+        .post(reviews, &access_review("alice", viewers, "create"))
+        .await;
+    assert_eq!(response["status"], json!({"allowed": false}));
+
+    let (code, refused) = server.post(reviews, &access_review("", json!([]), "list")).await;
     assert_eq!(code, 422);
     assert_eq!(
         refused["message"],
         "SubjectAccessReview.authorization.k8s.io \"\" is invalid: spec.user: Invalid value: \"\": at least one of user or \
          group must be specified"
     );
+
     let (code, refused) = server
         .post(
             "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
@@ -214,26 +234,30 @@ async fn administrators_ask_about_others() {
         "{refused}"
     );
     assert_eq!(server.get(reviews).await.0, 405);
+
     let tokens = "/apis/authentication.k8s.io/v1/tokenreviews";
     let (_, unknown) = server.post(tokens, &json!({"spec": {"token": "x.y"}})).await;
     assert_eq!(unknown["status"]["error"], "invalid bearer token");
-    let (_, token) = Client::of(&server, "etc/kubeconfig.yaml")
-        .token(json!({"role": "viewer", "user": "eve"}))
+
+    let (_, token) = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
+        .create_token(json!({"role": "viewer", "user": "eve"}))
         .await;
     let (_, known) = server.post(tokens, &json!({"spec": {"token": token}})).await;
     assert_eq!(known["status"]["authenticated"], true);
     assert_eq!(known["status"]["user"]["username"], "eve");
+
     let api = "https://kubernetes.default.svc.cluster.local";
-    for (audiences, is_for) in [
+    for (audiences, is_valid) in [
         (json!([]), true),
         (json!(["vault", api]), true),
         (json!(["vault"]), false),
     ] {
         let spec = json!({"token": token, "audiences": audiences});
         let (_, review) = server.post(tokens, &json!({"spec": spec})).await;
-        let expected = if is_for { json!([api]) } else { Value::Null };
+        let expected = if is_valid { json!([api]) } else { Value::Null };
         assert_eq!(review["status"]["audiences"], expected, "{audiences}");
-        assert_eq!(review["status"]["authenticated"] == true, is_for, "{audiences}");
+        assert_eq!(review["status"]["authenticated"] == true, is_valid, "{audiences}");
     }
+
     server.stop().await;
 }

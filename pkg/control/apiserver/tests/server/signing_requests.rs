@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use x509_parser::pem::parse_x509_pem;
 
 use crate::actor::{Actor, create, grant, rule};
-use crate::collect::until;
-use crate::harness::{Running, write_private};
+use crate::collect::wait_until;
+use crate::harness::{TestServer, write_private};
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const GROUP: &str = "certificates.k8s.io";
@@ -34,7 +34,8 @@ fn conditions(types: &[&str]) -> Value {
     json!({"status": {"conditions": conditions}})
 }
 
-fn assert_refused((code, status): (u16, Value), expected: u16, part: &str) {
+fn assert_refused(response: (u16, Value), expected: u16, part: &str) {
+    let (code, status) = response;
     assert!(
         code == expected && status["message"].as_str().unwrap().contains(part),
         "{status}"
@@ -42,12 +43,12 @@ fn assert_refused((code, status): (u16, Value), expected: u16, part: &str) {
 }
 
 /// Creates and approves a request. Returns its status once the signer has handled it.
-async fn signed(server: &Running, request: Value) -> Value {
+async fn approve_and_wait(server: &TestServer, request: Value) -> Value {
     let name = request["metadata"]["name"].as_str().unwrap().to_string();
     create(server, REQUESTS, request).await;
     server.kubectl(&["certificate", "approve", &name]).await;
     let status = async || server.get(&format!("{REQUESTS}/{name}")).await.1["status"].take();
-    until("signed", async || {
+    wait_until("signed", async || {
         let status = status().await;
         status["certificate"].is_string() || status["conditions"][1].is_object()
     })
@@ -56,12 +57,12 @@ async fn signed(server: &Running, request: Value) -> Value {
 }
 
 /// Makes kubectl use the certificate. Returns its lifetime in seconds.
-fn log_in(server: &mut Running, status: &Value, key: &KeyPair) -> i64 {
+fn log_in(server: &mut TestServer, status: &Value, key: &KeyPair) -> i64 {
     let mut config: Value =
         serde_saphyr::from_str(&std::fs::read_to_string(&server.kubeconfig).unwrap()).unwrap();
     config["users"][0]["user"] = json!({"client-certificate-data": status["certificate"], "client-key-data": STANDARD.encode(key.serialize_pem())});
     write_private(&server.path("alice"), &config.to_string());
-    server.as_whom = Some(server.path("alice"));
+    server.user_kubeconfig = Some(server.path("alice"));
 
     let (_, pem) =
         parse_x509_pem(&STANDARD.decode(status["certificate"].as_str().unwrap()).unwrap()).unwrap();
@@ -74,7 +75,8 @@ fn log_in(server: &mut Running, status: &Value, key: &KeyPair) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_approved_request_creates_a_user_that_can_be_revoked() {
-    let (mut server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let mut server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
     let whoami = [
         "auth",
         "whoami",
@@ -83,7 +85,8 @@ async fn an_approved_request_creates_a_user_that_can_be_revoked() {
     ];
     let mut first = request("first", CLIENT, &key, "ops");
     first["spec"]["expirationSeconds"] = 3600.into();
-    let status = signed(&server, first).await;
+
+    let status = approve_and_wait(&server, first).await;
     let selector = format!("--field-selector=spec.signerName={CLIENT}");
     let table = server.kubectl(&["get", "csr", "--no-headers", &selector]).await;
     assert_eq!(
@@ -97,12 +100,12 @@ async fn an_approved_request_creates_a_user_that_can_be_revoked() {
     );
 
     assert_eq!(server.delete("/svcnet/v1/tokens/users/alice").await.0, 200);
-    server.kubectl_refused(&whoami, "").await;
+    server.kubectl_error(&whoami, "").await;
 
-    server.as_whom = None;
+    server.user_kubeconfig = None;
     let mut second = request("second", CLIENT, &key, "ops");
     second["spec"]["expirationSeconds"] = i32::MAX.into();
-    let status = signed(&server, second).await;
+    let status = approve_and_wait(&server, second).await;
     assert_eq!(log_in(&mut server, &status, &key), 365 * 86_400 + 300);
     assert!(
         server
@@ -110,12 +113,14 @@ async fn an_approved_request_creates_a_user_that_can_be_revoked() {
             .await
             .starts_with(r#"alice ["dev","ops","svcnet:issued-after:"#)
     );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn privileged_subjects_are_refused() {
-    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
     for group in [
         "system:masters",
         "system:nodes",
@@ -123,25 +128,30 @@ async fn privileged_subjects_are_refused() {
         "system:bootstrappers",
         "svcnet:issued-after:9",
     ] {
-        let why = format!("use of {CLIENT} signer with {group} group is not allowed");
+        let reason = format!("use of {CLIENT} signer with {group} group is not allowed");
         assert_refused(
             server.post(REQUESTS, &request("a", CLIENT, &key, group)).await,
             403,
-            &why,
+            &reason,
         );
     }
-    let wide = DnValue::BmpString("system:masters".try_into().unwrap());
+
+    let bmp_string = DnValue::BmpString("system:masters".try_into().unwrap());
     assert_refused(
-        server.post(REQUESTS, &request("a", CLIENT, &key, wide)).await,
+        server
+            .post(REQUESTS, &request("a", CLIENT, &key, bmp_string))
+            .await,
         403,
         "printable strings",
     );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_are_not_signed() {
-    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
     let valid = request("a", CLIENT, &key, "ops");
     let (_, mut forged) = parse_x509_pem(
         &STANDARD
@@ -150,12 +160,14 @@ async fn invalid_requests_are_not_signed() {
     )
     .unwrap();
     *forged.contents.last_mut().unwrap() ^= 1;
+
     let forged = format!(
         "-----BEGIN {0}-----\n{1}\n-----END {0}-----\n",
         forged.label,
         STANDARD.encode(&forged.contents)
     );
-    for (field, value, why) in [
+
+    for (field, value, reason) in [
         (
             "request",
             json!("YQ=="),
@@ -184,12 +196,12 @@ async fn invalid_requests_are_not_signed() {
     ] {
         let mut invalid = valid.clone();
         invalid["spec"][field] = value;
-        assert_refused(server.post(REQUESTS, &invalid).await, 422, why);
+        assert_refused(server.post(REQUESTS, &invalid).await, 422, reason);
     }
 
     let mut serving = valid.clone();
     serving["spec"]["usages"] = json!(["client auth", "server auth"]);
-    let status = signed(&server, serving).await;
+    let status = approve_and_wait(&server, serving).await;
     assert_eq!(
         status["conditions"][1]["message"],
         "invalid usage for client certificate: server auth"
@@ -198,7 +210,7 @@ async fn invalid_requests_are_not_signed() {
 
     let kubelet = request("b", "kubernetes.io/kubelet-serving", &key, "system:nodes").to_string();
     let (code, headers, _) = server
-        .http_full(
+        .http_raw(
             Method::POST,
             REQUESTS,
             &[("content-type", "application/json")],
@@ -206,12 +218,18 @@ async fn invalid_requests_are_not_signed() {
         )
         .await;
     assert!(code == 201 && headers["warning"].to_str().unwrap().contains("svcnet signs only"));
+
     server.stop().await;
+}
+
+fn certificate_patch(pem: &str) -> Value {
+    json!({"status": {"certificate": STANDARD.encode(pem)}})
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_subresource_writes_its_own_part() {
-    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
     let resources = ["", "/approval", "/status"].map(|part| format!("certificatesigningrequests{part}"));
     grant(
         &server,
@@ -224,25 +242,28 @@ async fn each_subresource_writes_its_own_part() {
         )]),
     )
     .await;
-    let (bob, own) = (Actor::user(&server, "bob"), format!("{REQUESTS}/a"));
-    let (approval, status) = (format!("{own}/approval"), format!("{own}/status"));
 
-    let mut given = request("a", "example.com/signer", &key, "ops");
-    given["spec"]["username"] = "alice".into();
-    given["spec"]["extra"] = json!({"a": ["b"]});
-    given["status"] = conditions(&["Approved"])["status"].take();
-    let (_, created) = bob.post(REQUESTS, &given).await;
+    let bob = Actor::user(&server, "bob");
+    let request_path = format!("{REQUESTS}/a");
+    let approval = format!("{request_path}/approval");
+    let status = format!("{request_path}/status");
+
+    let mut submitted = request("a", "example.com/signer", &key, "ops");
+    submitted["spec"]["username"] = "alice".into();
+    submitted["spec"]["extra"] = json!({"a": ["b"]});
+    submitted["status"] = conditions(&["Approved"])["status"].take();
+    let (_, created) = bob.post(REQUESTS, &submitted).await;
     let spec = &created["spec"];
     assert_eq!(
         json!([spec["username"], spec["groups"], spec["extra"]]),
         json!(["bob", ["system:authenticated"], null])
     );
-    given["spec"]["signerName"] = CLIENT.into();
-    let (_, patched) = bob.patch(&own, &given).await;
+
+    submitted["spec"]["signerName"] = CLIENT.into();
+    let (_, patched) = bob.patch(&request_path, &submitted).await;
     assert_eq!((&patched["spec"], &patched["status"]), (spec, &json!({})));
 
     let pem = CertificateParams::default().self_signed(&key).unwrap().pem();
-    let issue = |pem: &str| json!({"status": {"certificate": STANDARD.encode(pem)}});
     let approve = conditions(&["Approved"]);
     assert_refused(
         bob.patch(&approval, &approve).await,
@@ -250,10 +271,11 @@ async fn each_subresource_writes_its_own_part() {
         "user not permitted to approve requests with signerName",
     );
     assert_refused(
-        bob.patch(&status, &issue(&pem)).await,
+        bob.patch(&status, &certificate_patch(&pem)).await,
         403,
         "user not permitted to sign requests with signerName",
     );
+
     let mut signers = rule(&["approve", "sign"], GROUP, &["signers"]);
     signers["resourceNames"] = json!(["example.com/*"]);
     grant(&server, "signers", "bob", json!([signers])).await;
@@ -275,27 +297,30 @@ async fn each_subresource_writes_its_own_part() {
         "updates may not remove a condition",
     );
 
-    assert!(bob.patch(&approval, &issue(&pem)).await.1["status"]["certificate"].is_null());
+    assert!(bob.patch(&approval, &certificate_patch(&pem)).await.1["status"]["certificate"].is_null());
     assert_refused(
-        bob.patch(&status, &issue("text")).await,
+        bob.patch(&status, &certificate_patch("text")).await,
         422,
         "must contain at least one CERTIFICATE PEM block",
     );
-    assert_eq!(bob.patch(&status, &issue(&pem)).await.0, 200);
+    assert_eq!(bob.patch(&status, &certificate_patch(&pem)).await.0, 200);
     assert_refused(
-        bob.patch(&status, &issue(&pem.repeat(2))).await,
+        bob.patch(&status, &certificate_patch(&pem.repeat(2))).await,
         422,
         "may not modify existing certificate content",
     );
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_requests_are_deleted() {
-    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
     for name in ["old", "new"] {
         create(&server, REQUESTS, request(name, CLIENT, &key, "ops")).await;
     }
+
     server.kubectl(&["certificate", "deny", "new"]).await;
     let mut denied = conditions(&["Denied"]);
     denied["status"]["conditions"][0]["lastUpdateTime"] = "2020-01-01T00:00:00Z".into();
@@ -313,8 +338,9 @@ async fn old_requests_are_deleted() {
         200
     );
 
-    until("deleted", async || server.get(&path).await.0 == 404).await;
+    wait_until("deleted", async || server.get(&path).await.0 == 404).await;
     let (code, new) = server.get(&format!("{REQUESTS}/new")).await;
     assert!(code == 200 && new["status"]["certificate"].is_null(), "{new}");
+
     server.stop().await;
 }

@@ -4,15 +4,15 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const PATH: &str = "/svcnet/v1/test-pod";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_gets_one_test_pod_on_itself_and_others_get_none() {
-    let server = Running::start().await;
-    let node = Client::of(&server, "data/agent/kubeconfig.yaml");
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let server = TestServer::start().await;
+    let node = Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml");
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let request = json!({"image": "sandbox:1"});
 
     let (code, first) = node.send(Method::POST, PATH, "", &request).await;
@@ -37,7 +37,9 @@ async fn a_node_gets_one_test_pod_on_itself_and_others_get_none() {
     for _ in 0..2 {
         assert_eq!(node.send(Method::DELETE, PATH, "", &Value::Null).await.0, 200);
     }
+
     assert_eq!(admin.get(&pod_path).await, 404);
     assert_eq!(admin.get(&service_path).await, 404);
+
     server.stop().await;
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use svcnet_api::{Kind, registry};
 
 use crate::client::Client;
-use crate::harness::{Running, auditing};
+use crate::harness::{TestServer, enable_audit_log};
 
 const VERBS: [(&str, Method, bool); 8] = [
     ("get", Method::GET, true),
@@ -29,7 +29,7 @@ fn path(kind: &Kind, verb: &str, named: bool) -> String {
     } else {
         format!("/apis/{}/{}", kind.group, kind.version)
     };
-    let place = if kind.namespaced {
+    let scope = if kind.namespaced {
         "/namespaces/default"
     } else {
         ""
@@ -40,26 +40,27 @@ fn path(kind: &Kind, verb: &str, named: bool) -> String {
     } else {
         ""
     };
-    format!("{root}{place}/{}{name}{watch}", kind.plural)
+    format!("{root}{scope}/{}{name}{watch}", kind.plural)
 }
 
-struct Stranger<'a> {
-    what: &'a str,
+struct Caller<'a> {
+    description: &'a str,
     client: &'a Client,
     token: &'a str,
     /// The user in the audit log.
     user: &'a str,
     code: u16,
     /// The reason in the audit log, if the response does not contain it.
-    why: Option<&'a str>,
+    reason: Option<&'a str>,
 }
 
-impl Stranger<'_> {
-    async fn is_refused(&self, server: &Running, verb: &str, method: &Method, path: &str) -> Value {
-        let what = format!("{} may not {verb} {path}", self.what);
+impl Caller<'_> {
+    async fn assert_refused(&self, server: &TestServer, verb: &str, method: &Method, path: &str) -> Value {
+        let context = format!("{} may not {verb} {path}", self.description);
         let bearer = format!("Bearer {}", self.token);
+
         // Identifies the line in the audit log.
-        let agent = format!("matrix/{}", what.replace(' ', "-"));
+        let agent = format!("matrix/{}", context.replace(' ', "-"));
         let mut headers = vec![
             ("user-agent", agent.as_str()),
             ("content-type", "application/json"),
@@ -67,42 +68,47 @@ impl Stranger<'_> {
         if *method == Method::PATCH {
             headers[1].1 = "application/merge-patch+json";
         }
+
         if !self.token.is_empty() {
             headers.push(("authorization", bearer.as_str()));
         }
-        let (code, _, body) = self.client.ask(method.clone(), path, &headers, "{}").await;
+
+        let (code, _, body) = self.client.request(method.clone(), path, &headers, "{}").await;
         let body: Value =
             serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
-        assert_eq!(code, self.code, "{what}: {body}");
-        assert_eq!(body["status"], "Failure", "{what}");
-        let line = server.audited_request(&agent).await;
-        assert_eq!(line["user"]["username"], self.user, "{what}: {line}");
-        assert_eq!(line["responseStatus"]["code"], self.code, "{what}: {line}");
+        assert_eq!(code, self.code, "{context}: {body}");
+        assert_eq!(body["status"], "Failure", "{context}");
+
+        let line = server.wait_for_audit_event_of(&agent).await;
+        assert_eq!(line["user"]["username"], self.user, "{context}: {line}");
+        assert_eq!(line["responseStatus"]["code"], self.code, "{context}: {line}");
         assert_eq!(
             line["annotations"]["authorization.k8s.io/decision"], "forbid",
-            "{what}: {line}"
+            "{context}: {line}"
         );
-        assert_eq!(line["requestURI"], path, "{what}: {line}");
-        if let Some(why) = self.why {
-            let told = line["annotations"]["svcnet.io/reason"]
+        assert_eq!(line["requestURI"], path, "{context}: {line}");
+
+        if let Some(reason) = self.reason {
+            let logged = line["annotations"]["svcnet.io/reason"]
                 .as_str()
                 .unwrap_or_default();
-            assert!(told.contains(why), "{what}: {line}");
+            assert!(logged.contains(reason), "{context}: {line}");
         }
-        assert_eq!(line["verb"], verb, "{what}: {line}");
+
+        assert_eq!(line["verb"], verb, "{context}: {line}");
         let resource = line["objectRef"]["resource"].as_str().unwrap_or("tokens");
         assert!(
             path.contains(resource) || path.ends_with("renew"),
-            "{what}: {line}"
+            "{context}: {line}"
         );
         body
     }
 }
 
 /// kube-apiserver's message if the role does not allow a request.
-fn refusal(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
+fn forbidden_message(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
     let object = if named { " \"theirs\"" } else { "" };
-    let place = if kind.namespaced {
+    let scope = if kind.namespaced {
         "in the namespace \"default\""
     } else if named && kind.plural == "namespaces" {
         "in the namespace \"theirs\""
@@ -110,7 +116,7 @@ fn refusal(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
         "at the cluster scope"
     };
     format!(
-        "{}{object} is forbidden: User \"{user}\" cannot {verb} resource \"{}\" in API group \"{}\" {place}",
+        "{}{object} is forbidden: User \"{user}\" cannot {verb} resource \"{}\" in API group \"{}\" {scope}",
         kind.resource(),
         kind.plural,
         kind.group
@@ -121,23 +127,21 @@ fn refusal(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
 async fn status_of_read(client: &Client, path: &str, token: &str) -> u16 {
     let bearer = format!("Bearer {token}");
     client
-        .ask(Method::GET, path, &[("authorization", &bearer)], "")
+        .request(Method::GET, path, &[("authorization", &bearer)], "")
         .await
         .0
 }
 
-async fn audited_server() -> Running {
-    Running::start_as(Arc::new(tempfile::tempdir().unwrap()), auditing).await
+async fn audited_server() -> TestServer {
+    TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), enable_audit_log).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_requests_are_refused_and_audited() {
     let server = audited_server().await;
-    let (admin, anonymous) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (revoked_id, revoked) = admin.token(json!({"role": "admin"})).await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let anonymous = Client::anonymous(&server);
+    let (revoked_id, revoked) = admin.create_token(json!({"role": "admin"})).await;
     assert_eq!(
         anonymous
             .send(Method::GET, "/api/v1/pods", &revoked, &Value::Null)
@@ -145,8 +149,12 @@ async fn unauthenticated_requests_are_refused_and_audited() {
             .0,
         200
     );
+
     admin.revoke(&revoked_id).await;
-    let (expired_id, expired) = admin.token(json!({"role": "admin", "ttlSeconds": 1})).await;
+    let (expired_id, expired) = admin
+        .create_token(json!({"role": "admin", "ttlSeconds": 1}))
+        .await;
+
     // Valid until its last second is over.
     while anonymous
         .send(Method::GET, "/api/v1/pods", &expired, &Value::Null)
@@ -156,27 +164,30 @@ async fn unauthenticated_requests_are_refused_and_audited() {
     {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
+
     let expiry = format!("token {expired_id} expired");
     let forged = format!("{revoked_id}.{}", "0".repeat(40));
-    let strangers = [
+    let callers = [
         ("a stranger", "", None),
         ("a revoked token", revoked.as_str(), Some("unknown or revoked")),
         ("an expired token", expired.as_str(), Some(expiry.as_str())),
         ("a forged token", forged.as_str(), Some("unknown or revoked")),
     ];
-    for (what, token, why) in strangers {
-        let stranger = Stranger {
-            what,
+
+    for (description, token, reason) in callers {
+        let caller = Caller {
+            description,
             client: &anonymous,
             token,
             user: "system:anonymous",
             code: 401,
-            why,
+            reason,
         };
+
         for kind in registry::kinds() {
             for (verb, method, named) in VERBS {
                 let path = path(kind, verb, named);
-                let body = stranger.is_refused(&server, verb, &method, &path).await;
+                let body = caller.assert_refused(&server, verb, &method, &path).await;
                 assert_eq!(
                     (&body["message"], &body["reason"]),
                     (&json!("Unauthorized"), &json!("Unauthorized"))
@@ -184,25 +195,27 @@ async fn unauthenticated_requests_are_refused_and_audited() {
             }
         }
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_viewer_cannot_write_or_read_secrets() {
     let server = audited_server().await;
-    let (admin, client) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (_, token) = admin.token(json!({"role": "viewer", "user": "alice"})).await;
-    let viewer = Stranger {
-        what: "a viewer",
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, token) = admin
+        .create_token(json!({"role": "viewer", "user": "alice"}))
+        .await;
+    let viewer = Caller {
+        description: "a viewer",
         client: &client,
         token: &token,
         user: "alice",
         code: 403,
-        why: None,
+        reason: None,
     };
+
     for kind in registry::kinds() {
         for (verb, method, named) in VERBS {
             let path = path(kind, verb, named);
@@ -212,35 +225,41 @@ async fn a_viewer_cannot_write_or_read_secrets() {
                 assert_eq!(code, if named { 404 } else { 200 }, "{path}");
                 continue;
             }
-            let body = viewer.is_refused(&server, verb, &method, &path).await;
-            assert_eq!(body["message"], refusal("alice", verb, kind, named));
+            let body = viewer.assert_refused(&server, verb, &method, &path).await;
+            assert_eq!(body["message"], forbidden_message("alice", verb, kind, named));
             assert_eq!(body["reason"], "Forbidden");
         }
     }
+
     for path in ["/svcnet/v1/tokens", "/svcnet/v1/renew"] {
-        viewer.is_refused(&server, "post", &Method::POST, path).await;
+        viewer.assert_refused(&server, "post", &Method::POST, path).await;
     }
+
     assert_eq!(
         client.send(Method::GET, "/metrics", &token, &Value::Null).await.0,
         200
     );
+
     server.stop().await;
 }
 
 /// Creates objects of another node, and a Secret that no pod needs.
-async fn make_theirs(admin: &Client) {
+async fn create_foreign_objects(admin: &Client) {
     let create = async |path: &str, object: Value| {
-        let (code, made) = admin.send(Method::POST, path, "", &object).await;
-        assert_eq!(code, 201, "{path}: {made}");
+        let (code, created) = admin.send(Method::POST, path, "", &object).await;
+        assert_eq!(code, 201, "{path}: {created}");
     };
+
     for nodes in ["/api/v1/nodes", "/apis/storage.k8s.io/v1/csinodes"] {
         create(nodes, json!({"metadata": {"name": "theirs"}})).await;
     }
+
     let container = json!([{"name": "c", "image": "i"}]);
     let pod = json!({"metadata": {"name": "theirs"}, "spec": {"nodeName": "n2", "containers": container}});
     create("/api/v1/namespaces/default/pods", pod).await;
-    let about = json!({"kind": "Pod", "name": "theirs", "namespace": "default"});
-    let event = json!({"metadata": {"name": "theirs"}, "involvedObject": about, "source": {"host": "n2"}});
+
+    let involved = json!({"kind": "Pod", "name": "theirs", "namespace": "default"});
+    let event = json!({"metadata": {"name": "theirs"}, "involvedObject": involved, "source": {"host": "n2"}});
     create("/api/v1/namespaces/default/events", event).await;
     create(
         LEASES,
@@ -252,6 +271,7 @@ async fn make_theirs(admin: &Client) {
         json!({"metadata": {"name": "theirs"}}),
     )
     .await;
+
     let labels = json!({"metallb.io/node": "n2"});
     create(
         "/apis/metallb.io/v1beta1/namespaces/default/servicel2statuses",
@@ -276,22 +296,22 @@ fn node_may_read(verb: &str, kind: &Kind) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_cannot_write_objects_of_others() {
     let server = audited_server().await;
-    let (admin, client) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (_, token) = admin.token(json!({"role": "node", "node": "n1"})).await;
-    make_theirs(&admin).await;
-    let node = Stranger {
-        what: "a node",
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    create_foreign_objects(&admin).await;
+
+    let node = Caller {
+        description: "a node",
         client: &client,
         token: &token,
         user: "system:node:n1",
         code: 403,
-        why: None,
+        reason: None,
     };
+
     for kind in registry::kinds() {
-        let own = matches!(
+        let is_node_writable = matches!(
             kind.plural,
             "nodes" | "csinodes" | "pods" | "events" | "leases" | "servicel2statuses"
         );
@@ -303,29 +323,40 @@ async fn a_node_cannot_write_objects_of_others() {
                 assert_eq!(code != 403, node_may_read(verb, kind), "{verb} {path}: {code}");
                 continue;
             }
+
             // For these kinds the object decides, so that missing objects get another response.
-            if own && (verb == "create" || kind.plural == "leases") && verb != "deletecollection" {
+            if is_node_writable && (verb == "create" || kind.plural == "leases") && verb != "deletecollection"
+            {
                 continue;
             }
-            if own && verb == "delete" && kind.plural == "events" {
-                let body = node.is_refused(&server, verb, &method, &path).await;
-                assert_eq!(body["message"], refusal("system:node:n1", verb, kind, named));
+
+            if is_node_writable && verb == "delete" && kind.plural == "events" {
+                let body = node.assert_refused(&server, verb, &method, &path).await;
+                assert_eq!(
+                    body["message"],
+                    forbidden_message("system:node:n1", verb, kind, named)
+                );
                 continue;
             }
-            let body = node.is_refused(&server, verb, &method, &path).await;
+
+            let body = node.assert_refused(&server, verb, &method, &path).await;
             assert_eq!(body["reason"], "Forbidden", "{body}");
-            if !own {
-                assert_eq!(body["message"], refusal("system:node:n1", verb, kind, named));
+            if !is_node_writable {
+                assert_eq!(
+                    body["message"],
+                    forbidden_message("system:node:n1", verb, kind, named)
+                );
             }
         }
     }
+
     let theirs = format!("{LEASES}/theirs");
     for (verb, method) in [
         ("update", Method::PUT),
         ("patch", Method::PATCH),
         ("delete", Method::DELETE),
     ] {
-        let body = node.is_refused(&server, verb, &method, &theirs).await;
+        let body = node.assert_refused(&server, verb, &method, &theirs).await;
         assert_eq!(
             body["message"],
             format!(
@@ -335,19 +366,19 @@ async fn a_node_cannot_write_objects_of_others() {
             )
         );
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_cannot_create_objects_of_another() {
     let server = audited_server().await;
-    let (admin, client) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (_, token) = admin.token(json!({"role": "node", "node": "n1"})).await;
-    let about = json!({"kind": "Node", "name": "n1"});
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    let involved = json!({"kind": "Node", "name": "n1"});
     let container = json!([{"name": "c", "image": "i"}]);
+
     for (path, object) in [
         ("/api/v1/nodes", json!({"metadata": {"name": "n2"}})),
         (
@@ -356,7 +387,7 @@ async fn a_node_cannot_create_objects_of_another() {
         ),
         (
             "/api/v1/namespaces/default/events",
-            json!({"metadata": {"name": "e"}, "involvedObject": about, "source": {"host": "n2"}}),
+            json!({"metadata": {"name": "e"}, "involvedObject": involved, "source": {"host": "n2"}}),
         ),
         (
             "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases",
@@ -371,34 +402,36 @@ async fn a_node_cannot_create_objects_of_another() {
         assert_eq!(code, 403, "{path}: {body}");
         let name = object["metadata"]["name"].as_str().unwrap();
         let line = server
-            .audited_soon(path, |line| {
+            .wait_for_audit_event(path, |line| {
                 line["requestURI"] == path && line["verb"] == "create"
             })
             .await;
+
         // A Lease in another namespace is refused before the body is read.
         if !path.ends_with("default/leases") {
             assert_eq!(line["objectRef"]["name"], name, "{line}");
         }
         assert_eq!(line["responseStatus"]["reason"], "Forbidden");
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_read_by_nodes_whose_pods_name_them() {
-    let server = Running::start().await;
-    let (admin, client) = (
-        Client::of(&server, "etc/kubeconfig.yaml"),
-        Client::anonymous(&server),
-    );
-    let (_, n1) = admin.token(json!({"role": "node", "node": "n1"})).await;
-    let (_, n2) = admin.token(json!({"role": "node", "node": "n2"})).await;
+    let server = TestServer::start().await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, n1) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    let (_, n2) = admin.create_token(json!({"role": "node", "node": "n2"})).await;
+
     for name in ["needed", "other"] {
         let secret = json!({"metadata": {"name": name}});
         admin
             .send(Method::POST, "/api/v1/namespaces/default/secrets", "", &secret)
             .await;
     }
+
     let secret = "/api/v1/namespaces/default/secrets/needed";
     assert_eq!(client.send(Method::GET, secret, &n1, &Value::Null).await.0, 403);
     let pod = json!({
@@ -408,15 +441,17 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
             "volumes": [{"name": "v", "secret": {"secretName": "needed"}}],
         },
     });
-    let (code, made) = admin
+    let (code, created) = admin
         .send(Method::POST, "/api/v1/namespaces/default/pods", "", &pod)
         .await;
-    assert_eq!(code, 201, "{made}");
+    assert_eq!(code, 201, "{created}");
     assert_eq!(client.send(Method::GET, secret, &n1, &Value::Null).await.0, 200);
+
     // As a kubelet does.
     let list = "/api/v1/namespaces/default/secrets?fieldSelector=metadata.name%3Dneeded";
     let (code, listed) = client.send(Method::GET, list, &n1, &Value::Null).await;
     assert_eq!((code, listed["items"].as_array().map(Vec::len)), (200, Some(1)));
+
     let (code, refused) = client.send(Method::GET, secret, &n2, &Value::Null).await;
     assert_eq!(code, 403);
     assert_eq!(
@@ -425,6 +460,7 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
          namespace \"default\": no relationship found between node 'n2' and this object"
     );
     assert_eq!(refused["details"]["causes"][0]["reason"], "SecretNotReferenced");
+
     for path in [
         "/api/v1/secrets",
         "/api/v1/namespaces/default/secrets",
@@ -436,15 +472,16 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
             "{path}"
         );
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_audited_and_heartbeats_are_not() {
     let server = audited_server().await;
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let maps = "/api/v1/namespaces/default/configmaps";
-    let (code, made) = admin
+    let (code, created) = admin
         .send(
             Method::POST,
             maps,
@@ -453,7 +490,8 @@ async fn writes_are_audited_and_heartbeats_are_not() {
         )
         .await;
     assert_eq!(code, 201);
-    let name = made["metadata"]["name"].as_str().unwrap().to_string();
+
+    let name = created["metadata"]["name"].as_str().unwrap().to_string();
     let lease = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let (code, _) = admin
         .send(
@@ -465,14 +503,15 @@ async fn writes_are_audited_and_heartbeats_are_not() {
         .await;
     assert_eq!(code, 201);
     assert_eq!(admin.get(&format!("{maps}/{name}")).await, 200);
+
     let headers = [
         ("impersonate-user", "bob"),
         ("impersonate-group", "system:masters"),
         ("content-type", "application/merge-patch+json"),
         ("audit-id", "ticket-7"),
     ];
-    let (code, told, _) = admin
-        .ask(
+    let (code, response_headers, _) = admin
+        .request(
             Method::PATCH,
             &format!("{maps}/{name}"),
             &headers,
@@ -480,12 +519,13 @@ async fn writes_are_audited_and_heartbeats_are_not() {
         )
         .await;
     assert_eq!(
-        (code, &told["audit-id"]),
+        (code, &response_headers["audit-id"]),
         (200, &HeaderValue::from_static("ticket-7"))
     );
+
     let invalid = json!({"metadata": {"name": "B"}}).to_string();
-    let (code, told, _) = admin
-        .ask(
+    let (code, response_headers, _) = admin
+        .request(
             Method::POST,
             maps,
             &[("content-type", "application/json")],
@@ -493,7 +533,8 @@ async fn writes_are_audited_and_heartbeats_are_not() {
         )
         .await;
     assert_eq!(code, 422);
-    let told = told["audit-id"].to_str().unwrap().to_string();
+
+    let audit_id = response_headers["audit-id"].to_str().unwrap().to_string();
     assert_eq!(
         admin
             .send(Method::DELETE, &format!("{maps}/{name}"), "", &Value::Null)
@@ -503,10 +544,12 @@ async fn writes_are_audited_and_heartbeats_are_not() {
     );
 
     let deleted = server
-        .audited_soon("the deletion", |line| line["verb"] == "delete")
+        .wait_for_audit_event("the deletion", |line| line["verb"] == "delete")
         .await;
     assert_eq!(deleted["objectRef"]["name"], name.as_str());
-    check_lines(&server.audited(), &name, &["ticket-7", &told]);
+
+    check_lines(&server.audit_events(), &name, &["ticket-7", &audit_id]);
+
     server.stop().await;
 }
 

@@ -6,32 +6,33 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::harness::{Running, read_until, text};
+use crate::harness::{TestServer, read_until, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_survives_a_refusal_before_the_body() {
-    let server = Running::start().await;
-    let mut stream = TcpStream::connect(server.plain.trim_start_matches("http://"))
+    let server = TestServer::start().await;
+    let mut stream = TcpStream::connect(server.plain_url.trim_start_matches("http://"))
         .await
         .unwrap();
     for _ in 0..3 {
         let head = "POST /api/v1/namespaces/default HTTP/1.1\r\nhost: x\r\ncontent-length: 100000\r\n\r\n";
         stream.write_all(head.as_bytes()).await.unwrap();
-        let answer = read_until(&mut stream, "MethodNotAllowed").await;
-        assert!(answer.starts_with("HTTP/1.1 405"), "{answer}");
+        let response = read_until(&mut stream, "MethodNotAllowed").await;
+        assert!(response.starts_with("HTTP/1.1 405"), "{response}");
         stream.write_all(&[b' '; 100_000]).await.unwrap();
     }
+
     stream
         .write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
         .await
         .unwrap();
-    let answer = read_until(&mut stream, "\r\n\r\nok").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let response = read_until(&mut stream, "\r\n\r\nok").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     server.stop().await;
 }
 
 /// The response and its code as curl prints them, or curl's error.
-async fn curl(server: &Running, path: &str, options: &[&str]) -> String {
+async fn curl(server: &TestServer, path: &str, options: &[&str]) -> String {
     let output = Command::new("curl")
         .args(["-sSk", "-w", " %{http_code}"])
         .args(options)
@@ -48,16 +49,17 @@ async fn curl(server: &Running, path: &str, options: &[&str]) -> String {
 /// Selectors with many values make long URLs.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_urls_are_accepted() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let names: Vec<String> = (0..4000).map(|number| format!("name-{number}")).collect();
     let path = format!(
         "/api/v1/namespaces?labelSelector=app%20in%20({})",
         names.join(",")
     );
     assert!(path.len() > 30_000, "{}", path.len());
+
     for version in ["--http1.1", "--http2"] {
-        let told = curl(&server, &path, &[version]).await;
-        assert!(told.ends_with(" 401"), "{version}: {told}");
+        let output = curl(&server, &path, &[version]).await;
+        assert!(output.ends_with(" 401"), "{version}: {output}");
     }
     server.stop().await;
 }
@@ -65,11 +67,12 @@ async fn long_urls_are_accepted() {
 /// curl sends headers and body separately, and loses a response if its stream is reset right after it.
 #[tokio::test(flavor = "multi_thread")]
 async fn curl_receives_early_refusals() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let body = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(body.path(), vec![b' '; 4 << 20]).unwrap();
     let short = "{}".to_string();
     let long = format!("@{}", body.path().display());
+
     for (path, data) in [
         ("/api/v1/namespaces", &short),
         ("/api/v1/namespaces", &long),
@@ -77,8 +80,8 @@ async fn curl_receives_early_refusals() {
         ("/nope", &short),
     ] {
         for version in ["--http1.1", "--http2"] {
-            let told = curl(&server, path, &[version, "-X", "POST", "--data-binary", data]).await;
-            assert!(told.ends_with(" 401"), "{version} {path} with {data}: {told}");
+            let output = curl(&server, path, &[version, "-X", "POST", "--data-binary", data]).await;
+            assert!(output.ends_with(" 401"), "{version} {path} with {data}: {output}");
         }
     }
     server.stop().await;

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// A path for lists. Each namespace has a ConfigMap of the server's own.
@@ -12,15 +12,15 @@ const SERVICES: &str = "/api/v1/namespaces/default/services";
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 
-async fn sent(
-    server: &Running,
+async fn send(
+    server: &TestServer,
     method: Method,
     path: &str,
     media: &str,
     body: &str,
 ) -> (u16, String, Vec<String>) {
     let headers = [("content-type", media)];
-    let (code, headers, body) = server.http_full(method, path, &headers, body.to_string()).await;
+    let (code, headers, body) = server.http_raw(method, path, &headers, body.to_string()).await;
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let warnings = headers
         .get_all("warning")
@@ -34,21 +34,21 @@ async fn sent(
     )
 }
 
+fn service_with_bad_fields(host: &str) -> String {
+    format!(
+        r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"w{host}"}},"spec":{{"clusterIP":"10.96.1.{host}","foo":1,"ports":[{{"port":80,"port":81}}]}}}}"#
+    )
+}
+
 #[tokio::test]
 async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
-    let server = Running::start().await;
-    let body = |name: &str| {
-        format!(
-            r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"{name}"}},"spec":{{"clusterIP":"10.96.1.{name}","foo":1,"ports":[{{"port":80,"port":81}}]}}}}"#
-        )
-    };
-    let body = |name: &str| body(name).replace(&format!("\"{name}\""), &format!("\"w{name}\""));
-    let (code, message, _) = sent(
+    let server = TestServer::start().await;
+    let (code, message, _) = send(
         &server,
         Method::POST,
         &format!("{SERVICES}?fieldValidation=Strict"),
         JSON,
-        &body("1"),
+        &service_with_bad_fields("1"),
     )
     .await;
     assert_eq!(
@@ -59,12 +59,13 @@ async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
              \"spec.foo\", duplicate field \"spec.ports[0].port\""
         )
     );
-    let (code, _, warnings) = sent(
+
+    let (code, _, warnings) = send(
         &server,
         Method::POST,
         &format!("{SERVICES}?fieldValidation=Warn"),
         JSON,
-        &body("2"),
+        &service_with_bad_fields("2"),
     )
     .await;
     assert_eq!(code, 201);
@@ -75,21 +76,23 @@ async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
             "299 - \"duplicate field \\\"spec.ports[0].port\\\"\""
         ]
     );
-    let (code, _, warnings) = sent(
+
+    let (code, _, warnings) = send(
         &server,
         Method::POST,
         &format!("{SERVICES}?fieldValidation=Ignore"),
         JSON,
-        &body("3"),
+        &service_with_bad_fields("3"),
     )
     .await;
     assert_eq!((code, warnings), (201, vec![]));
-    let (code, message, _) = sent(
+
+    let (code, message, _) = send(
         &server,
         Method::POST,
         &format!("{SERVICES}?fieldValidation=Loose"),
         JSON,
-        &body("4"),
+        &service_with_bad_fields("4"),
     )
     .await;
     assert_eq!(
@@ -100,19 +103,20 @@ async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
              \"\", \"Ignore\", \"Strict\", \"Warn\""
         )
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn yaml_errors_name_the_line() {
-    let server = Running::start().await;
-    let twice = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\ndata:\n  a: x\n  a: z\n";
-    let (code, message, _) = sent(
+    let server = TestServer::start().await;
+    let duplicate_key = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\ndata:\n  a: x\n  a: z\n";
+    let (code, message, _) = send(
         &server,
         Method::POST,
         &format!("{MAPS}?fieldValidation=Strict"),
         YAML,
-        twice,
+        duplicate_key,
     )
     .await;
     assert_eq!(
@@ -123,21 +127,23 @@ async fn yaml_errors_name_the_line() {
              errors:\n  line 7: key \"a\" already set in map"
         )
     );
-    let (code, _, warnings) = sent(&server, Method::POST, MAPS, YAML, twice).await;
+
+    let (code, _, warnings) = send(&server, Method::POST, MAPS, YAML, duplicate_key).await;
     assert_eq!((code, warnings.len()), (201, 1));
     assert!(
         warnings[0].contains("line 7: key \\\"a\\\" already set in map"),
         "{warnings:?}"
     );
-    let (_, made) = server.get(&format!("{MAPS}/m")).await;
-    assert_eq!(made["data"]["a"], "z", "the last one counts");
+
+    let (_, created) = server.get(&format!("{MAPS}/m")).await;
+    assert_eq!(created["data"]["a"], "z", "the last one counts");
     let apply = format!("{MAPS}/m?fieldManager=a&force=true&fieldValidation=Strict");
-    let (code, message, _) = sent(
+    let (code, message, _) = send(
         &server,
         Method::PATCH,
         &apply,
         "application/apply-patch+yaml",
-        twice,
+        duplicate_key,
     )
     .await;
     assert_eq!(
@@ -148,17 +154,19 @@ async fn yaml_errors_name_the_line() {
              already set in map"
         )
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn patches_with_unreadable_results_show_them() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
     server.post(MAPS, &map).await;
     let strict = format!("{MAPS}/m?fieldValidation=Strict");
     let strategic = "application/strategic-merge-patch+json";
-    let (code, message, _) = sent(
+
+    let (code, message, _) = send(
         &server,
         Method::PATCH,
         &strict,
@@ -174,8 +182,9 @@ async fn patches_with_unreadable_results_show_them() {
              \"foo\""
         )
     );
+
     let merge = "application/merge-patch+json";
-    let (code, message, _) = sent(
+    let (code, message, _) = send(
         &server,
         Method::PATCH,
         &strict,
@@ -192,7 +201,8 @@ async fn patches_with_unreadable_results_show_them() {
         message.ends_with(": strict decoding error: duplicate field \"data.a\""),
         "{message}"
     );
-    let (code, _, warnings) = sent(
+
+    let (code, _, warnings) = send(
         &server,
         Method::PATCH,
         &format!("{MAPS}/m"),
@@ -204,7 +214,8 @@ async fn patches_with_unreadable_results_show_them() {
         (code, warnings),
         (200, vec!["299 - \"unknown field \\\"foo\\\"\"".to_string()])
     );
-    let (code, message, _) = sent(
+
+    let (code, message, _) = send(
         &server,
         Method::PATCH,
         &format!("{MAPS}/m"),
@@ -219,33 +230,38 @@ async fn patches_with_unreadable_results_show_them() {
         ),
         "{message}"
     );
+
     server.stop().await;
+}
+
+fn secret(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}})
+}
+
+fn names(list: &Value) -> Vec<String> {
+    let items = list["items"].as_array().unwrap().iter();
+    items
+        .map(|item| item["metadata"]["name"].as_str().unwrap().to_string())
+        .collect()
 }
 
 #[tokio::test]
 async fn lists_have_the_requested_revision() {
-    let server = Running::start().await;
-    let map = |name: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
-    let (_, first) = server.post(SECRETS, &map("a")).await;
-    server.post(SECRETS, &map("b")).await;
-    let at = first["metadata"]["resourceVersion"].as_str().unwrap().to_string();
-    let names = |list: &Value| -> Vec<String> {
-        let items = list["items"].as_array().unwrap().iter();
-        items
-            .map(|i| i["metadata"]["name"].as_str().unwrap().to_string())
-            .collect()
-    };
-    for (query, expect) in [
+    let server = TestServer::start().await;
+    let (_, first) = server.post(SECRETS, &secret("a")).await;
+    server.post(SECRETS, &secret("b")).await;
+    let revision = first["metadata"]["resourceVersion"].as_str().unwrap().to_string();
+    for (query, expected) in [
         (
-            format!("resourceVersion={at}&resourceVersionMatch=Exact"),
+            format!("resourceVersion={revision}&resourceVersionMatch=Exact"),
             vec!["a"],
         ),
-        (format!("resourceVersion={at}&limit=5"), vec!["a"]),
+        (format!("resourceVersion={revision}&limit=5"), vec!["a"]),
         (
-            format!("resourceVersion={at}&resourceVersionMatch=NotOlderThan"),
+            format!("resourceVersion={revision}&resourceVersionMatch=NotOlderThan"),
             vec!["a", "b"],
         ),
-        (format!("resourceVersion={at}"), vec!["a", "b"]),
+        (format!("resourceVersion={revision}"), vec!["a", "b"]),
         ("resourceVersion=0".to_string(), vec!["a", "b"]),
         (
             "resourceVersion=0&resourceVersionMatch=NotOlderThan&limit=1".to_string(),
@@ -255,24 +271,30 @@ async fn lists_have_the_requested_revision() {
         let (code, list) = server.get(&format!("{SECRETS}?{query}")).await;
         assert_eq!(
             (code, names(&list)),
-            (200, expect.iter().map(ToString::to_string).collect()),
+            (200, expected.iter().map(ToString::to_string).collect()),
             "{query}"
         );
     }
+
     assert_eq!(
-        server.get(&format!("{SECRETS}/b?resourceVersion={at}")).await.0,
+        server
+            .get(&format!("{SECRETS}/b?resourceVersion={revision}"))
+            .await
+            .0,
         200
     );
+
     let (code, ahead) = server.get(&format!("{SECRETS}/b?resourceVersion=99999999")).await;
     assert_eq!(
         (code, &ahead["details"]["causes"][0]["reason"]),
         (504, &json!("ResourceVersionTooLarge"))
     );
+
     let (_, page) = server.get(&format!("{SECRETS}?limit=1")).await;
     let token = page["metadata"]["continue"].as_str().unwrap();
-    for (query, code, words) in [
+    for (query, code, expected_message) in [
         (
-            format!("limit=1&continue={token}&resourceVersion={at}"),
+            format!("limit=1&continue={token}&resourceVersion={revision}"),
             400,
             "specifying resource version is not allowed when using continue",
         ),
@@ -289,88 +311,99 @@ async fn lists_have_the_requested_revision() {
              setting resourceVersionMatch to NotOlderThan",
         ),
     ] {
-        let (got, refused) = server.get(&format!("{SECRETS}?{query}")).await;
-        assert_eq!((got, refused["message"].as_str().unwrap()), (code, words));
+        let (actual, refused) = server.get(&format!("{SECRETS}?{query}")).await;
+        assert_eq!(
+            (actual, refused["message"].as_str().unwrap()),
+            (code, expected_message)
+        );
     }
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn metadata_informers_get_only_metadata() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let map = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "m"}, "data": {"a": "Yg=="}});
     server.post(SECRETS, &map).await;
     let list = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
                 application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
     let (code, _, body) = server
-        .http_full(Method::GET, SECRETS, &[("accept", list)], "")
+        .http_raw(Method::GET, SECRETS, &[("accept", list)], "")
         .await;
     let all: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(
         (code, &all["kind"], &all["apiVersion"]),
         (200, &json!("PartialObjectMetadataList"), &json!("meta.k8s.io/v1"))
     );
+
     let one = &all["items"][0];
     assert_eq!(
         (one.get("kind"), &one["metadata"]["name"], one.get("data")),
         (None, &json!("m"), None)
     );
     assert!(one["metadata"]["managedFields"].is_array() && all["metadata"]["resourceVersion"].is_string());
+
     let one = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
     let (_, _, body) = server
-        .http_full(Method::GET, &format!("{SECRETS}/m"), &[("accept", one)], "")
+        .http_raw(Method::GET, &format!("{SECRETS}/m"), &[("accept", one)], "")
         .await;
-    let got: Value = serde_json::from_slice(&body).unwrap();
+    let actual: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(
-        (&got["kind"], got.get("data")),
+        (&actual["kind"], actual.get("data")),
         (&json!("PartialObjectMetadata"), None)
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn an_expired_page_token_can_continue_at_the_current_revision() {
-    let server = Running::start().await;
-    let map = |name: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
+    let server = TestServer::start().await;
     for name in ["a", "b", "c"] {
-        server.post(SECRETS, &map(name)).await;
+        server.post(SECRETS, &secret(name)).await;
     }
+
     let (_, first) = server.get(&format!("{SECRETS}?limit=1")).await;
     let token = first["metadata"]["continue"].as_str().unwrap().to_string();
     server.delete(&format!("{SECRETS}/b")).await;
+
     // A restarted server has no history.
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
-    let (code, gone) = server.get(&format!("{SECRETS}?limit=1&continue={token}")).await;
-    assert_eq!((code, &gone["reason"]), (410, &json!("Expired")));
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
+    let (code, expired) = server.get(&format!("{SECRETS}?limit=1&continue={token}")).await;
+    assert_eq!((code, &expired["reason"]), (410, &json!("Expired")));
     assert!(
-        gone["message"]
+        expired["message"]
             .as_str()
             .unwrap()
             .starts_with("The provided continue parameter is too old to display a consistent list result.")
     );
-    let token = gone["metadata"]["continue"].as_str().unwrap();
+
+    let token = expired["metadata"]["continue"].as_str().unwrap();
     let (code, rest) = server.get(&format!("{SECRETS}?limit=1&continue={token}")).await;
     assert_eq!((code, &rest["items"][0]["metadata"]["name"]), (200, &json!("c")));
     assert_eq!(rest["metadata"].get("continue"), None);
     server.stop().await;
 }
 
+fn nested_secret(levels: usize) -> Value {
+    let fields = (0..levels).fold(json!({}), |inner, _| json!({"f:a": inner}));
+    let managed = json!([{"manager": "x", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1",
+                              "time": "2026-01-01T00:00:00Z", "fieldsV1": fields}]);
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "managedFields": managed}})
+}
+
 /// Clients cannot parse lists that nest deeper than 128 levels: one such object would block every informer of
 /// its kind.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_nest_too_deep_are_refused() {
-    let server = Running::start().await;
-    let deep = |levels: usize| {
-        let fields = (0..levels).fold(json!({}), |inner, _| json!({"f:a": inner}));
-        let managed = json!([{"manager": "x", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1",
-                              "time": "2026-01-01T00:00:00Z", "fieldsV1": fields}]);
-        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "managedFields": managed}})
-    };
-    let (code, refused) = server.post(SECRETS, &deep(120)).await;
+    let server = TestServer::start().await;
+    let (code, refused) = server.post(SECRETS, &nested_secret(120)).await;
     assert_eq!(code, 400);
     assert_eq!(refused["message"], "the object nests deeper than 118 levels");
-    assert_eq!(server.post(SECRETS, &deep(90)).await.0, 201);
-    let (code, _) = server.put(&format!("{SECRETS}/a"), &deep(120)).await;
+    assert_eq!(server.post(SECRETS, &nested_secret(90)).await.0, 201);
+
+    let (code, _) = server.put(&format!("{SECRETS}/a"), &nested_secret(120)).await;
     assert_eq!(code, 400);
     let (code, list) = server.get(SECRETS).await;
     assert_eq!((code, list["items"].as_array().unwrap().len()), (200, 1));

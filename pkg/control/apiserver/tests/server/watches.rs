@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -11,7 +11,7 @@ fn map(name: &str, labels: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": labels}})
 }
 
-async fn label(server: &Running, name: &str, labels: &Value) {
+async fn set_labels(server: &TestServer, name: &str, labels: &Value) {
     let patch = json!({"metadata": {"labels": labels}}).to_string();
     let path = format!("{MAPS}/{name}");
     let (code, _) = server
@@ -20,19 +20,20 @@ async fn label(server: &Running, name: &str, labels: &Value) {
     assert_eq!(code, 200);
 }
 
-fn named(what: &str, name: &str) -> (String, String) {
-    (what.to_string(), name.to_string())
+fn expected_event(event_type: &str, name: &str) -> (String, String) {
+    (event_type.to_string(), name.to_string())
 }
 
 #[tokio::test]
 async fn continue_tokens_expire_while_watches_still_resume() {
     const SECRETS: &str = "/api/v1/namespaces/default/secrets";
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let create = async |name: &str| server.post(SECRETS, &json!({"metadata": {"name": name}})).await.0;
     let next_page = async |list: &serde_json::Value| {
         let token = list["metadata"]["continue"].as_str().unwrap();
         server.get(&format!("{SECRETS}?continue={token}")).await
     };
+
     assert_eq!([create("a").await, create("b").await], [201; 2]);
     let (_, first) = server.get(&format!("{SECRETS}?limit=1")).await;
     assert_eq!(create("c").await, 201);
@@ -66,30 +67,34 @@ async fn continue_tokens_expire_while_watches_still_resume() {
     let revision = first["metadata"]["resourceVersion"].as_str().unwrap();
     let exact = format!("{SECRETS}?resourceVersion={revision}&resourceVersionMatch=Exact");
     assert_eq!(server.get(&exact).await.0, 410);
+
     let mut watch = server
         .watch(&format!("{SECRETS}?watch=1&resourceVersion={revision}"))
         .await;
     assert_eq!(watch.next_named().await.1, "c");
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_watch_begins_with_the_existing_objects() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     server.post(MAPS, &map("a", &json!({}))).await;
     for revision in ["", "&resourceVersion=0"] {
         let mut watch = server.watch(&format!("{MAPS}?watch=1{revision}")).await;
-        assert_eq!(watch.next_named().await, named("ADDED", "a"));
+        assert_eq!(watch.next_named().await, expected_event("ADDED", "a"));
         server.post(MAPS, &map("b", &json!({}))).await;
-        assert_eq!(watch.next_named().await, named("ADDED", "b"));
-        label(&server, "b", &json!({"x": "y"})).await;
-        assert_eq!(watch.next_named().await, named("MODIFIED", "b"));
+        assert_eq!(watch.next_named().await, expected_event("ADDED", "b"));
+
+        set_labels(&server, "b", &json!({"x": "y"})).await;
+        assert_eq!(watch.next_named().await, expected_event("MODIFIED", "b"));
+
         // An object in another namespace.
         server
             .post("/api/v1/namespaces/kube-system/configmaps", &map("c", &json!({})))
             .await;
         server.delete(&format!("{MAPS}/b")).await;
-        assert_eq!(watch.next_named().await, named("DELETED", "b"));
+        assert_eq!(watch.next_named().await, expected_event("DELETED", "b"));
         server.delete("/api/v1/namespaces/kube-system/configmaps/c").await;
     }
     server.stop().await;
@@ -97,12 +102,13 @@ async fn a_watch_begins_with_the_existing_objects() {
 
 #[tokio::test]
 async fn a_watch_from_a_revision_sends_each_change_once() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let (_, list) = server.get(MAPS).await;
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
     for i in 0..20 {
         server.post(MAPS, &map(&format!("m{i}"), &json!({}))).await;
     }
+
     let mut watch = server
         .watch(&format!("{MAPS}?watch=true&resourceVersion={revision}"))
         .await;
@@ -118,86 +124,98 @@ async fn a_watch_from_a_revision_sends_each_change_once() {
         assert!(revision > last);
         last = revision;
     }
+
     let mut rest = server
         .watch(&format!("{MAPS}?watch=true&resourceVersion={last}"))
         .await;
     server.delete(&format!("{MAPS}/m3")).await;
     let event = rest.next().await.unwrap();
     assert_eq!(event["type"], "DELETED");
+
     let revision: u64 = event["object"]["metadata"]["resourceVersion"]
         .as_str()
         .unwrap()
         .parse()
         .unwrap();
     assert!(revision > last, "a deletion has a revision of its own");
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn objects_that_leave_the_selection_are_deleted_for_the_watcher() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     server.post(MAPS, &map("a", &json!({"app": "x"}))).await;
     server.post(MAPS, &map("b", &json!({"app": "y"}))).await;
     let mut watch = server
         .watch(&format!("{MAPS}?watch=1&labelSelector=app%3Dx"))
         .await;
-    assert_eq!(watch.next_named().await, named("ADDED", "a"));
-    label(&server, "b", &json!({"app": "x"})).await;
-    assert_eq!(watch.next_named().await, named("ADDED", "b"));
-    label(&server, "a", &json!({"app": "z"})).await;
-    let left = watch.next().await.unwrap();
+    assert_eq!(watch.next_named().await, expected_event("ADDED", "a"));
+
+    set_labels(&server, "b", &json!({"app": "x"})).await;
+    assert_eq!(watch.next_named().await, expected_event("ADDED", "b"));
+    set_labels(&server, "a", &json!({"app": "z"})).await;
+    let deletion = watch.next().await.unwrap();
     assert_eq!(
         (
-            left["type"].as_str().unwrap(),
-            &left["object"]["metadata"]["labels"]["app"]
+            deletion["type"].as_str().unwrap(),
+            &deletion["object"]["metadata"]["labels"]["app"]
         ),
         ("DELETED", &json!("x"))
     );
-    label(&server, "a", &json!({"app": "w"})).await;
+
+    set_labels(&server, "a", &json!({"app": "w"})).await;
     server.delete(&format!("{MAPS}/a")).await;
     server.delete(&format!("{MAPS}/b")).await;
-    assert_eq!(watch.next_named().await, named("DELETED", "b"));
+    assert_eq!(watch.next_named().await, expected_event("DELETED", "b"));
     server.stop().await;
+}
+
+fn revision_of(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"]
+        .as_str()
+        .unwrap()
+        .parse::<u64>()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn bookmarks_have_the_current_revision() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     server.post(MAPS, &map("a", &json!({}))).await;
     let path = format!(
         "{MAPS}?watch=1&allowWatchBookmarks=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan"
     );
+
     let mut watch = server.watch(&path).await;
-    assert_eq!(watch.next_named().await, named("ADDED", "a"));
-    let mark = watch.next().await.unwrap();
-    assert_eq!(mark["type"], "BOOKMARK");
+    assert_eq!(watch.next_named().await, expected_event("ADDED", "a"));
+    let bookmark = watch.next().await.unwrap();
+    assert_eq!(bookmark["type"], "BOOKMARK");
     assert_eq!(
-        mark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
+        bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
         "true"
     );
-    assert_eq!(mark["object"]["kind"], "ConfigMap");
+    assert_eq!(bookmark["object"]["kind"], "ConfigMap");
+
     // Changes of other objects advance the bookmark.
-    let (_, made) = server
+    let (_, created) = server
         .post("/api/v1/namespaces", &json!({"metadata": {"name": "x"}}))
         .await;
-    let at = |object: &Value| {
-        object["metadata"]["resourceVersion"]
-            .as_str()
-            .unwrap()
-            .parse::<u64>()
-            .unwrap()
-    };
-    let mark = watch.next().await.unwrap();
+    let bookmark = watch.next().await.unwrap();
     assert_eq!(
-        (mark["type"].as_str().unwrap(), at(&mark["object"]) >= at(&made)),
+        (
+            bookmark["type"].as_str().unwrap(),
+            revision_of(&bookmark["object"]) >= revision_of(&created)
+        ),
         ("BOOKMARK", true)
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn watches_end_at_their_timeout_and_with_the_server() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut short = server.watch(&format!("{MAPS}?watch=1&timeoutSeconds=1")).await;
     assert_eq!(short.next().await, None);
     let mut long = server.watch(&format!("{MAPS}?watch=1")).await;
@@ -205,28 +223,32 @@ async fn watches_end_at_their_timeout_and_with_the_server() {
     assert_eq!(long.next().await, None);
 }
 
+fn watch_path_from(object: &Value) -> String {
+    let revision = object["metadata"]["resourceVersion"].as_str().unwrap();
+    format!("{MAPS}?watch=1&resourceVersion={revision}")
+}
+
 #[tokio::test]
 async fn a_watch_resumes_after_a_restart_unless_its_revision_is_gone() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let (_, a) = server.post(MAPS, &map("a", &json!({}))).await;
     let (_, b) = server.post(MAPS, &map("b", &json!({}))).await;
     let dir = server.stop().await;
-    let server = Running::start_with(dir, Vec::new()).await;
-    let from = |object: &Value| {
-        let revision = object["metadata"]["resourceVersion"].as_str().unwrap();
-        format!("{MAPS}?watch=1&resourceVersion={revision}")
-    };
-    let mut gone = server.watch(&from(&a)).await;
-    let event = gone.next().await.unwrap();
+    let server = TestServer::start_with(dir, Vec::new()).await;
+    let mut expired = server.watch(&watch_path_from(&a)).await;
+
+    let event = expired.next().await.unwrap();
     assert_eq!(
         (event["type"].as_str().unwrap(), &event["object"]["code"]),
         ("ERROR", &json!(410))
     );
     assert_eq!(event["object"]["reason"], "Expired");
-    let mut seen = server.watch(&from(&b)).await;
+
+    let mut resumed = server.watch(&watch_path_from(&b)).await;
     server.post(MAPS, &map("c", &json!({}))).await;
-    assert_eq!(seen.next_named().await, named("ADDED", "c"));
-    // So is a revision that only another server had.
+    assert_eq!(resumed.next_named().await, expected_event("ADDED", "c"));
+
+    // A revision from another server is expired too.
     let mut foreign = server
         .watch(&format!("{MAPS}?watch=1&resourceVersion=999999999999"))
         .await;
@@ -237,11 +259,12 @@ async fn a_watch_resumes_after_a_restart_unless_its_revision_is_gone() {
 #[tokio::test]
 async fn the_history_of_a_busy_kind_is_freed_unless_a_list_needs_it() {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let create = async |name: &str| {
         let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(300_000)}});
         assert_eq!(server.post(MAPS, &map).await.0, 201);
     };
+
     // Only a watch that has expired begins with an error.
     let resumes_later = async |revision: &str| {
         for _ in 0..20 {

@@ -8,14 +8,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::client::Client;
-use crate::harness::{ROOT_CA, Running, SOON};
+use crate::harness::{ROOT_CA, TIMEOUT, TestServer};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TEXT: u8 = 0x81;
 const CLOSE: u8 = 0x88;
 
 /// Sends a WebSocket handshake, and returns the headers of the response.
-async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, path: &str, protocols: &str) -> String {
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, path: &str, protocols: &str) -> String {
     let offer = if protocols.is_empty() {
         String::new()
     } else {
@@ -26,20 +26,22 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, path: &str, pro
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nOrigin: http://x\r\n{offer}\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(
-            tokio::time::timeout(SOON, stream.read_u8())
+
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(
+            tokio::time::timeout(TIMEOUT, stream.read_u8())
                 .await
                 .unwrap()
                 .unwrap(),
         );
     }
-    String::from_utf8(answer).unwrap().to_lowercase()
+
+    String::from_utf8(response).unwrap().to_lowercase()
 }
 
 /// The next frame: its first byte and its content.
-async fn frame<S: AsyncRead + Unpin>(stream: &mut S) -> (u8, Vec<u8>) {
+async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> (u8, Vec<u8>) {
     let read = async {
         let kind = stream.read_u8().await.unwrap();
         let length = match stream.read_u8().await.unwrap() {
@@ -51,13 +53,15 @@ async fn frame<S: AsyncRead + Unpin>(stream: &mut S) -> (u8, Vec<u8>) {
         stream.read_exact(&mut data).await.unwrap();
         (kind, data)
     };
-    tokio::time::timeout(SOON, read).await.expect("a frame in time")
+    tokio::time::timeout(TIMEOUT, read)
+        .await
+        .expect("a frame in time")
 }
 
 /// Type and name of the next event, except those about the cluster's default objects.
-async fn event<S: AsyncRead + Unpin>(stream: &mut S) -> (String, String) {
+async fn read_event<S: AsyncRead + Unpin>(stream: &mut S) -> (String, String) {
     loop {
-        let (kind, data) = frame(stream).await;
+        let (kind, data) = read_frame(stream).await;
         assert_eq!(kind, TEXT, "{data:?}");
         let event: Value = serde_json::from_slice(&data).unwrap();
         let name = event["object"]["metadata"]["name"].as_str().unwrap();
@@ -67,31 +71,37 @@ async fn event<S: AsyncRead + Unpin>(stream: &mut S) -> (String, String) {
     }
 }
 
-async fn plain(server: &Running) -> TcpStream {
-    let address = server.plain.trim_start_matches("http://");
+async fn connect_plain(server: &TestServer) -> TcpStream {
+    let address = server.plain_url.trim_start_matches("http://");
     TcpStream::connect(address).await.unwrap()
+}
+
+fn expected_event(event_type: &str, name: &str) -> (String, String) {
+    (event_type.to_string(), name.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_browser_watches_with_a_token_as_subprotocol() {
-    let server = Running::start().await;
-    let admin = Client::of(&server, "etc/kubeconfig.yaml");
-    let (id, token) = admin.token(json!({"role": "viewer", "user": "alice"})).await;
+    let server = TestServer::start().await;
+    let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
+    let (id, token) = admin
+        .create_token(json!({"role": "viewer", "user": "alice"}))
+        .await;
     let bearer = format!(
         "base64url.bearer.authorization.k8s.io.{}",
         URL_SAFE_NO_PAD.encode(&token)
     );
     let offer = format!("{bearer}, base64.binary.k8s.io");
     let browser = Client::anonymous(&server);
-    let named = |what: &str, name: &str| (what.to_string(), name.to_string());
     server.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
+
     for path in [
         format!("{MAPS}?watch=1"),
         "/api/v1/watch/namespaces/default/configmaps".to_string(),
         "/api/v1/watch/namespaces/default/configmaps/a".to_string(),
     ] {
         let mut socket = browser.stream("127.0.0.1").await.unwrap();
-        let head = open(&mut socket, &path, &offer).await;
+        let head = handshake(&mut socket, &path, &offer).await;
         assert!(head.starts_with("http/1.1 101 "), "{head}");
         assert!(
             head.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo=\r\n"),
@@ -102,35 +112,45 @@ async fn a_browser_watches_with_a_token_as_subprotocol() {
             "{head}"
         );
         assert!(head.contains("audit-id: "), "{head}");
-        assert_eq!(event(&mut socket).await, named("ADDED", "a"));
+        assert_eq!(read_event(&mut socket).await, expected_event("ADDED", "a"));
     }
+
     let mut socket = browser.stream("127.0.0.1").await.unwrap();
-    open(&mut socket, &format!("{MAPS}?watch=yes"), &offer).await;
-    assert_eq!(event(&mut socket).await, named("ADDED", "a"));
+    handshake(&mut socket, &format!("{MAPS}?watch=yes"), &offer).await;
+    assert_eq!(read_event(&mut socket).await, expected_event("ADDED", "a"));
+
     server.post(MAPS, &json!({"metadata": {"name": "b"}})).await;
-    assert_eq!(event(&mut socket).await, named("ADDED", "b"));
-    // The watch ends with its token.
+    assert_eq!(read_event(&mut socket).await, expected_event("ADDED", "b"));
+
+    // Revoking the token closes the watch.
     admin.revoke(&id).await;
-    assert_eq!(frame(&mut socket).await.0, CLOSE);
+    assert_eq!(read_frame(&mut socket).await.0, CLOSE);
+
     for (path, protocols, code) in [
         (format!("{MAPS}?watch=1"), offer.as_str(), 401),
         (format!("{MAPS}?watch=1"), "", 401),
     ] {
         let mut socket = browser.stream("127.0.0.1").await.unwrap();
-        let head = open(&mut socket, &path, protocols).await;
+        let head = handshake(&mut socket, &path, protocols).await;
         assert!(head.starts_with(&format!("http/1.1 {code} ")), "{head}");
     }
+
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_requests_get_an_ordinary_response() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (path, code) in [(MAPS, 200), ("/api/v1/namespaces/default/pods/x/exec", 404)] {
-        let head = open(&mut plain(&server).await, path, "").await;
+        let head = handshake(&mut connect_plain(&server).await, path, "").await;
         assert!(head.starts_with(&format!("http/1.1 {code} ")), "{head}");
     }
     server.stop().await;
+}
+
+fn large_config_map(number: usize) -> Value {
+    let labels = json!({"number": number.to_string()});
+    json!({"metadata": {"name": "m", "labels": labels}, "data": {"text": "x".repeat(900_000)}})
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,42 +160,61 @@ async fn a_socket_counts_as_a_watch_until_it_is_closed() {
         unread_max: std::time::Duration::from_secs(1),
         ..Limits::default()
     };
-    let server = Running::start_as(std::sync::Arc::new(tempfile::tempdir().unwrap()), |config| {
+    let server = TestServer::start_with_config(std::sync::Arc::new(tempfile::tempdir().unwrap()), |config| {
         config.limits = limits
     })
     .await;
     let path = format!("{MAPS}?watch=1");
-    let mut first = plain(&server).await;
-    assert!(open(&mut first, &path, "").await.starts_with("http/1.1 101 "));
-    let mut second = plain(&server).await;
-    assert!(open(&mut second, &path, "").await.starts_with("http/1.1 429 "));
+
+    let mut first = connect_plain(&server).await;
+    assert!(
+        handshake(&mut first, &path, "")
+            .await
+            .starts_with("http/1.1 101 ")
+    );
+
+    let mut second = connect_plain(&server).await;
+    assert!(
+        handshake(&mut second, &path, "")
+            .await
+            .starts_with("http/1.1 429 ")
+    );
+
     // A closing frame, masked with zeros.
     first.write_all(&[CLOSE, 0x80, 0, 0, 0, 0]).await.unwrap();
     let start = std::time::Instant::now();
-    let deaf = loop {
-        let mut socket = plain(&server).await;
-        if open(&mut socket, &path, "").await.starts_with("http/1.1 101 ") {
+    let stalled = loop {
+        let mut socket = connect_plain(&server).await;
+        if handshake(&mut socket, &path, "")
+            .await
+            .starts_with("http/1.1 101 ")
+        {
             break socket;
         }
-        assert!(start.elapsed() < SOON, "the closed socket still counts");
+        assert!(start.elapsed() < TIMEOUT, "the closed socket still counts");
     };
-    let map = |number: usize| {
-        let labels = json!({"number": number.to_string()});
-        json!({"metadata": {"name": "m", "labels": labels}, "data": {"text": "x".repeat(900_000)}})
-    };
-    assert_eq!(server.post(MAPS, &map(0)).await.0, 201);
+    assert_eq!(server.post(MAPS, &large_config_map(0)).await.0, 201);
+
     let mut number = 0;
-    while !open(&mut plain(&server).await, &path, "")
+    while !handshake(&mut connect_plain(&server).await, &path, "")
         .await
         .starts_with("http/1.1 101 ")
     {
         assert!(
-            start.elapsed() < 2 * SOON,
+            start.elapsed() < 2 * TIMEOUT,
             "the socket that nobody reads still counts"
         );
         number += 1;
-        assert_eq!(server.put(&format!("{MAPS}/m"), &map(number)).await.0, 200);
+        assert_eq!(
+            server
+                .put(&format!("{MAPS}/m"), &large_config_map(number))
+                .await
+                .0,
+            200
+        );
     }
-    drop(deaf);
+
+    drop(stalled);
+
     server.stop().await;
 }

@@ -3,20 +3,20 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 const MERGE: &str = "application/merge-patch+json";
 
-async fn patch(server: &Running, path: &str, patch: &Value) -> (u16, Value) {
+async fn patch(server: &TestServer, path: &str, patch: &Value) -> (u16, Value) {
     server.http(Method::PATCH, path, MERGE, patch.to_string()).await
 }
 
 #[tokio::test]
 async fn the_annotations_of_a_deployment_count_for_its_generation() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let template =
         json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let spec = json!({"selector": {"matchLabels": {"app": "a"}}, "template": template});
@@ -37,28 +37,33 @@ async fn the_annotations_of_a_deployment_count_for_its_generation() {
 
 #[tokio::test]
 async fn a_deployment_is_scaled() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let template =
         json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let spec = json!({"selector": {"matchLabels": {"app": "a"}}, "template": template});
+
     let (code, _) = server
         .post(DEPLOYMENTS, &json!({"metadata": {"name": "web"}, "spec": spec}))
         .await;
     assert_eq!(code, 201);
+
     let path = format!("{DEPLOYMENTS}/web/scale");
     let (code, scale) = patch(&server, &path, &json!({"spec": {"replicas": 3}})).await;
     assert_eq!(
         (code, &scale["kind"], &scale["spec"]),
         (200, &json!("Scale"), &json!({"replicas": 3}))
     );
+
     // Another client has scaled it meanwhile.
     assert_eq!(
         patch(&server, &path, &json!({"spec": {"replicas": 4}})).await.0,
         200
     );
+
     let mut old = scale;
     old["spec"]["replicas"] = json!(5);
     assert_eq!(server.put(&path, &old).await.0, 409);
+
     // Server-side apply respects other managers of the number.
     let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": 4}});
     let apply = async |manager: &str, scale: &Value| {
@@ -66,10 +71,12 @@ async fn a_deployment_is_scaled() {
         let media = "application/apply-patch+yaml";
         server.http(Method::PATCH, &path, media, scale.to_string()).await
     };
+
     assert_eq!(apply("one", &scale).await.0, 200);
     let other = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": 9}});
     let (code, conflict) = apply("two", &other).await;
     assert_eq!(code, 409, "{conflict}");
+
     let (_, refused) = patch(&server, &path, &json!({"spec": {"replicas": "x"}})).await;
     assert_eq!(refused["status"], "Failure", "{refused}");
     let (_, web) = server.get(&format!("{DEPLOYMENTS}/web")).await;
@@ -77,28 +84,32 @@ async fn a_deployment_is_scaled() {
         (&web["spec"]["replicas"], &web["metadata"]["generation"]),
         (&json!(4), &json!(3))
     );
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn scaling_to_zero_leaves_the_replicas_without_an_owner() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let template =
         json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let web = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "a"}}, "template": template},
     });
+
     let apply = async || {
         let path = format!("{DEPLOYMENTS}/web?fieldManager=chart");
         let media = "application/apply-patch+yaml";
         server.http(Method::PATCH, &path, media, web.to_string()).await.0
     };
+
     let scale = async |replicas: u32| {
         let path = format!("{DEPLOYMENTS}/web/scale?fieldManager=admin");
         let (code, _) = patch(&server, &path, &json!({"spec": {"replicas": replicas}})).await;
         assert_eq!(code, 200);
     };
+
     assert_eq!(apply().await, 201);
 
     scale(3).await;
@@ -110,12 +121,13 @@ async fn scaling_to_zero_leaves_the_replicas_without_an_owner() {
     scale(0).await;
     scale(3).await;
     assert_eq!(apply().await, 200);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_mistyped_status_of_a_missing_workload_is_not_found() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let web = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "status": {"replicas": "x"},
     });
@@ -128,10 +140,11 @@ async fn a_mistyped_status_of_a_missing_workload_is_not_found() {
 
 #[tokio::test]
 async fn a_budget_delays_evictions() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let container = json!({"name": "c", "image": "i"});
     let pod = json!({"metadata": {"name": "p", "labels": {"app": "a"}}, "spec": {"containers": [container]}});
     assert_eq!(server.post(PODS, &pod).await.0, 201);
+
     let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n1"}});
     assert_eq!(server.post(&format!("{PODS}/p/binding"), &binding).await.0, 201);
     let (_, bound) = server.get(&format!("{PODS}/p")).await;
@@ -139,6 +152,7 @@ async fn a_budget_delays_evictions() {
         (&bound["spec"]["nodeName"], &bound["metadata"]["generation"]),
         (&json!("n1"), &json!(1))
     );
+
     let running =
         json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
     assert_eq!(patch(&server, &format!("{PODS}/p/status"), &running).await.0, 200);
@@ -146,11 +160,13 @@ async fn a_budget_delays_evictions() {
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}});
     let budget = json!({"metadata": {"name": "b"}, "spec": spec});
     assert_eq!(server.post(BUDGETS, &budget).await.0, 201);
+
     let allow = async |count: i64| {
         let status = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": count}});
         let (code, _) = patch(&server, &format!("{BUDGETS}/b/status"), &status).await;
         assert_eq!(code, 200);
     };
+
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
     let evict = format!("{PODS}/p/eviction");
     allow(0).await;
@@ -161,10 +177,12 @@ async fn a_budget_delays_evictions() {
     );
     assert_eq!(server.get(&format!("{PODS}/p")).await.0, 200);
     allow(1).await;
+
     // Its node has started the pod, and stops it now.
     let started = json!({"status": {"startTime": "2026-01-01T00:00:00Z"}});
     assert_eq!(patch(&server, &format!("{PODS}/p/status"), &started).await.0, 200);
     assert_eq!(server.post(&evict, &eviction).await.0, 201);
+
     let (_, evicted) = server.get(&format!("{PODS}/p")).await;
     assert!(evicted["metadata"]["deletionTimestamp"].is_string(), "{evicted}");
     let conditions = evicted["status"]["conditions"].as_array().unwrap();
@@ -172,8 +190,10 @@ async fn a_budget_delays_evictions() {
         .iter()
         .find(|condition| condition["type"] == "DisruptionTarget");
     assert_eq!(reason.unwrap()["reason"], "EvictionByEvictionAPI");
+
     let (_, budget) = server.get(&format!("{BUDGETS}/b")).await;
     assert_eq!(budget["status"]["disruptionsAllowed"], 0);
     assert!(budget["status"]["disruptedPods"]["p"].is_string(), "{budget}");
+
     server.stop().await;
 }

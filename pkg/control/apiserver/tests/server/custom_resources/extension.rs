@@ -25,8 +25,8 @@ use tokio_rustls::TlsAcceptor;
 use super::WIDGETS;
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
-use crate::collect::until;
-use crate::harness::Running;
+use crate::collect::wait_until;
+use crate::harness::TestServer;
 
 #[derive(Default)]
 struct Storage {
@@ -36,14 +36,14 @@ struct Storage {
 }
 
 /// Starts the server, and registers it for `example.com/v1`.
-pub(super) async fn start(server: &Running) {
-    let own = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
-    let key = PrivateKeyDer::from_pem_slice(own.signing_key.serialize_pem().as_bytes()).unwrap();
+pub(super) async fn start(server: &TestServer) {
+    let certified = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(certified.signing_key.serialize_pem().as_bytes()).unwrap();
     let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![own.cert.der().clone()], key);
+        .with_single_cert(vec![certified.cert.der().clone()], key);
     let acceptor = TlsAcceptor::from(Arc::new(tls.unwrap()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -60,10 +60,11 @@ pub(super) async fn start(server: &Running) {
     let api_service = json!({"metadata": {"name": "v1.example.com"}, "spec": {
         "group": "example.com", "version": "v1", "groupPriorityMinimum": 2000, "versionPriority": 10,
         "service": {"namespace": "default", "name": "backend", "port": port},
-        "caBundle": STANDARD.encode(own.cert.pem()),
+        "caBundle": STANDARD.encode(certified.cert.pem()),
     }});
+
     create(server, API_SERVICES, api_service).await;
-    until("widgets are served", async || server.get(WIDGETS).await.0 == 200).await;
+    wait_until("widgets are served", async || server.get(WIDGETS).await.0 == 200).await;
 }
 
 async fn serve(acceptor: TlsAcceptor, stream: TcpStream, storage: Arc<Mutex<Storage>>) {
@@ -84,6 +85,7 @@ async fn respond(
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let query = head.uri.query().unwrap_or_default().as_bytes();
     let query: BTreeMap<String, String> = form_urlencoded::parse(query).into_owned().collect();
+
     if let Some(policy) = query.get("propagationPolicy") {
         body["propagationPolicy"] = json!(policy);
     }
@@ -94,6 +96,7 @@ async fn respond(
             storage.watch(query["resourceVersion"].parse().unwrap()),
         ));
     }
+
     let (code, document) = storage.handle(head.method.as_str(), head.uri.path(), body);
     Ok(Response::builder()
         .status(code)
@@ -134,15 +137,7 @@ impl Storage {
                 (200, self.store(object, "MODIFIED"))
             }
             ("DELETE", _, Some(mut object)) => {
-                let metadata = &mut object["metadata"];
-                metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-                let mut finalizers = metadata["finalizers"].as_array().cloned().unwrap_or_default();
-                match body["propagationPolicy"].as_str() {
-                    Some("Foreground") => finalizers.push(json!("foregroundDeletion")),
-                    Some("Orphan") => finalizers.push(json!("orphan")),
-                    _ => {}
-                }
-                metadata["finalizers"] = json!(finalizers);
+                mark_for_deletion(&mut object, &body);
                 (200, self.store(object, "MODIFIED"))
             }
             _ => (404, json!({"kind": "Status", "reason": "NotFound"})),
@@ -175,6 +170,20 @@ impl Storage {
             Some((Ok::<_, Infallible>(line), (events, next + 1)))
         }))
     }
+}
+
+/// Sets the deletion timestamp, and adds the finalizer of the propagation policy.
+fn mark_for_deletion(object: &mut Value, options: &Value) {
+    let metadata = &mut object["metadata"];
+    metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+
+    let mut finalizers = metadata["finalizers"].as_array().cloned().unwrap_or_default();
+    match options["propagationPolicy"].as_str() {
+        Some("Foreground") => finalizers.push(json!("foregroundDeletion")),
+        Some("Orphan") => finalizers.push(json!("orphan")),
+        _ => {}
+    }
+    metadata["finalizers"] = json!(finalizers);
 }
 
 /// Whether a patch or a deletion requires another revision of the object.

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::{WIDGETS, extension, merge, server_with_widgets};
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
-use crate::collect::until;
-use crate::harness::Running;
+use crate::collect::wait_until;
+use crate::harness::TestServer;
 use crate::webhooks::mock::Mock;
 use crate::webhooks::{CONFIG_MAPS, REGISTRATION};
 
@@ -16,12 +16,13 @@ const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// Creates an object, and returns a reference to it.
-async fn add(server: &Running, collection: &str, metadata: Value) -> Value {
+async fn create_and_reference(server: &TestServer, collection: &str, metadata: Value) -> Value {
     let mut object = json!({"metadata": metadata});
     if collection == WIDGETS {
         object["apiVersion"] = "example.com/v1".into();
         object["kind"] = "Widget".into();
     }
+
     let created = create(server, collection, object).await;
     json!({
         "apiVersion": created["apiVersion"], "kind": created["kind"], "name": created["metadata"]["name"],
@@ -29,13 +30,13 @@ async fn add(server: &Running, collection: &str, metadata: Value) -> Value {
     })
 }
 
-async fn until_gone(server: &Running, path: &str) {
-    until(path, async || server.get(path).await.0 == 404).await;
+async fn wait_for_deletion(server: &TestServer, path: &str) {
+    wait_until(path, async || server.get(path).await.0 == 404).await;
 }
 
 /// Waits until a quota counts this many widgets. The garbage collector then knows them too.
-async fn until_counted(server: &Running, count: &str) {
-    until("the quota counts the widgets", async || {
+async fn wait_for_quota_usage(server: &TestServer, count: &str) {
+    wait_until("the quota counts the widgets", async || {
         let (_, quota) = server.get(&format!("{QUOTAS}/q")).await;
         quota["status"]["used"]["count/widgets.example.com"] == count
     })
@@ -43,7 +44,7 @@ async fn until_counted(server: &Running, count: &str) {
 }
 
 /// Deletes owners with each policy, with widgets as the owners and as the dependents.
-async fn check_policies(server: &Running) {
+async fn check_policies(server: &TestServer) {
     let hard = json!({"count/widgets.example.com": "9"});
     create(
         server,
@@ -56,16 +57,17 @@ async fn check_policies(server: &Running) {
         for policy in ["Background", "Foreground", "Orphan"] {
             let owner = format!("{owners}/owner");
             let dependent = format!("{dependents}/dependent");
-            let reference = add(server, owners, json!({"name": "owner"})).await;
+            let reference = create_and_reference(server, owners, json!({"name": "owner"})).await;
             let metadata = json!({"name": "dependent", "ownerReferences": [reference], "finalizers": ["example.com/hold"]});
-            add(server, dependents, metadata).await;
-            until_counted(server, "1").await;
+
+            create_and_reference(server, dependents, metadata).await;
+            wait_for_quota_usage(server, "1").await;
 
             server
                 .delete(&format!("{owner}?propagationPolicy={policy}"))
                 .await;
             if policy == "Orphan" {
-                until_gone(server, &owner).await;
+                wait_for_deletion(server, &owner).await;
                 let kept = server.get(&dependent).await.1["metadata"].take();
                 assert!(
                     kept["ownerReferences"].is_null() && kept["deletionTimestamp"].is_null(),
@@ -74,7 +76,7 @@ async fn check_policies(server: &Running) {
                 assert_eq!(kept["finalizers"], json!(["example.com/hold"]));
                 server.delete(&dependent).await;
             } else {
-                until("the dependent is deleted", async || {
+                wait_until("the dependent is deleted", async || {
                     server.get(&dependent).await.1["metadata"]["deletionTimestamp"].is_string()
                 })
                 .await;
@@ -86,8 +88,8 @@ async fn check_policies(server: &Running) {
             }
 
             merge(server, &dependent, &json!({"metadata": {"finalizers": null}})).await;
-            until_gone(server, &owner).await;
-            until_counted(server, "0").await;
+            wait_for_deletion(server, &owner).await;
+            wait_for_quota_usage(server, "0").await;
         }
     }
 }
@@ -99,19 +101,22 @@ async fn every_policy_works_with_custom_resources() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_policy_works_with_aggregated_resources() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     extension::start(&server).await;
 
     check_policies(&server).await;
 }
 
-/// Checks that a dependent of the first widget stays, while one of the second is deleted. Each widget is given as
-/// its `apiVersion` and name.
-async fn check_unknown_owner(server: &Running, unknown: (&str, &str), absent: (&str, &str)) {
+fn widget_reference(api_version: &str, name: &str) -> Value {
+    json!({"apiVersion": api_version, "kind": "Widget", "name": name})
+}
+
+/// Checks that the dependent of an owner whose state is unknown is kept, and that of an absent owner is deleted.
+async fn check_unknown_owner(server: &TestServer, unknown: Value, absent: Value) {
     // The collector checks them in this order.
-    for (name, (api_version, owner)) in [("a", unknown), ("b", absent)] {
-        let reference = json!({"apiVersion": api_version, "kind": "Widget", "name": owner, "uid": name});
-        add(
+    for (name, mut reference) in [("a", unknown), ("b", absent)] {
+        reference["uid"] = name.into();
+        create_and_reference(
             server,
             CONFIG_MAPS,
             json!({"name": name, "ownerReferences": [reference]}),
@@ -119,19 +124,19 @@ async fn check_unknown_owner(server: &Running, unknown: (&str, &str), absent: (&
         .await;
     }
 
-    until_gone(server, &format!("{CONFIG_MAPS}/b")).await;
+    wait_for_deletion(server, &format!("{CONFIG_MAPS}/b")).await;
     assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_garbled_response_does_not_mean_that_an_owner_is_gone() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     extension::start(&server).await;
 
     check_unknown_owner(
         &server,
-        ("example.com/v1", "garbled"),
-        ("example.com/v1", "absent"),
+        widget_reference("example.com/v1", "garbled"),
+        widget_reference("example.com/v1", "absent"),
     )
     .await;
 }
@@ -145,23 +150,29 @@ async fn a_definition_says_nothing_about_the_owners_of_an_unavailable_backend() 
     }});
     create(&server, API_SERVICES, api_service).await;
 
-    check_unknown_owner(&server, ("example.com/v2", "owner"), ("example.com/v1", "owner")).await;
+    check_unknown_owner(
+        &server,
+        widget_reference("example.com/v2", "owner"),
+        widget_reference("example.com/v1", "owner"),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     extension::start(&server).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/widgets.example.com": "9"}}});
     create(&server, QUOTAS, quota).await;
-    let reference = add(&server, CONFIG_MAPS, json!({"name": "owner"})).await;
-    add(
+    let reference = create_and_reference(&server, CONFIG_MAPS, json!({"name": "owner"})).await;
+
+    create_and_reference(
         &server,
         WIDGETS,
         json!({"name": "dependent", "ownerReferences": [reference]}),
     )
     .await;
-    until_counted(&server, "1").await;
+    wait_for_quota_usage(&server, "1").await;
 
     let api_service = format!("{API_SERVICES}/v1.example.com");
     merge(
@@ -170,10 +181,11 @@ async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
         &json!({"spec": {"service": {"name": "missing"}}}),
     )
     .await;
-    until("the API is unavailable", async || {
+    wait_until("the API is unavailable", async || {
         server.get(WIDGETS).await.0 == 503
     })
     .await;
+
     // Nothing shows that the watches have followed the change.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let owner = format!("{CONFIG_MAPS}/owner");
@@ -185,7 +197,7 @@ async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
     )
     .await;
 
-    until_gone(&server, &owner).await;
+    wait_for_deletion(&server, &owner).await;
     let (code, kept) = server.get(&format!("{WIDGETS}/dependent")).await;
     assert!(
         code == 200 && kept["metadata"]["ownerReferences"].is_null(),
@@ -195,25 +207,28 @@ async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_that_hangs_delays_no_other_kind() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
-    let first = add(&server, SECRETS, json!({"name": "first"})).await;
+    let first = create_and_reference(&server, SECRETS, json!({"name": "first"})).await;
+
     // Together, their calls outlast the test's timeout.
     for name in ["a", "b", "c", "d"] {
-        add(
+        create_and_reference(
             &server,
             CONFIG_MAPS,
             json!({"name": name, "ownerReferences": [first]}),
         )
         .await;
     }
-    let second = add(&server, SECRETS, json!({"name": "second"})).await;
-    add(
+
+    let second = create_and_reference(&server, SECRETS, json!({"name": "second"})).await;
+    create_and_reference(
         &server,
         SECRETS,
         json!({"name": "dependent", "ownerReferences": [second]}),
     )
     .await;
+
     let configuration = json!({"metadata": {"name": "test"}, "webhooks": [mock.webhook("hang", "/hang")]});
     create(
         &server,
@@ -223,9 +238,9 @@ async fn a_webhook_that_hangs_delays_no_other_kind() {
     .await;
 
     server.delete(&format!("{SECRETS}/first")).await;
-    until("the webhook is called", async || !mock.calls().is_empty()).await;
+    wait_until("the webhook is called", async || !mock.calls().is_empty()).await;
     server.delete(&format!("{SECRETS}/second")).await;
 
-    until_gone(&server, &format!("{SECRETS}/dependent")).await;
+    wait_for_deletion(&server, &format!("{SECRETS}/dependent")).await;
     assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.0, 200);
 }

@@ -6,19 +6,20 @@ use super::{
     DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, names, server_with_widgets, widget,
 };
 use crate::actor::create;
-use crate::collect::until;
-use crate::harness::Running;
-use crate::webhooks::{CONFIG_MAPS, config_map, message, with};
+use crate::collect::wait_until;
+use crate::harness::TestServer;
+use crate::webhooks::{CONFIG_MAPS, config_map, merged, message};
 
 fn owned_by(owner: &Value) -> Value {
-    let (name, uid) = (&owner["metadata"]["name"], &owner["metadata"]["uid"]);
+    let name = &owner["metadata"]["name"];
+    let uid = &owner["metadata"]["uid"];
     let reference =
         json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": name, "uid": uid});
     json!({"metadata": {"ownerReferences": [reference]}})
 }
 
-async fn until_gone(server: &Running, path: &str) {
-    until(path, async || server.get(path).await.0 == 404).await;
+async fn wait_for_deletion(server: &TestServer, path: &str) {
+    wait_until(path, async || server.get(path).await.0 == 404).await;
 }
 
 #[tokio::test]
@@ -28,23 +29,23 @@ async fn objects_and_their_owners_survive_a_restart() {
     let middle = create(
         &server,
         WIDGETS,
-        with(widget("middle", &json!({})), &owned_by(&top)),
+        merged(widget("middle", &json!({})), &owned_by(&top)),
     )
     .await;
     create(
         &server,
         CONFIG_MAPS,
-        with(config_map("bottom"), &owned_by(&middle)),
+        merged(config_map("bottom"), &owned_by(&middle)),
     )
     .await;
 
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
     assert_eq!(server.get(&format!("{WIDGETS}/middle")).await.1, middle);
     assert_eq!(server.get(&format!("{CONFIG_MAPS}/bottom")).await.0, 200);
 
     server.delete(&format!("{CONFIG_MAPS}/top")).await;
-    until_gone(&server, &format!("{WIDGETS}/middle")).await;
-    until_gone(&server, &format!("{CONFIG_MAPS}/bottom")).await;
+    wait_for_deletion(&server, &format!("{WIDGETS}/middle")).await;
+    wait_for_deletion(&server, &format!("{CONFIG_MAPS}/bottom")).await;
 }
 
 #[tokio::test]
@@ -54,15 +55,16 @@ async fn a_definition_is_removed_after_its_objects() {
     create(
         &server,
         CONFIG_MAPS,
-        with(config_map("dependent"), &owned_by(&free)),
+        merged(config_map("dependent"), &owned_by(&free)),
     )
     .await;
+
     let hold = json!({"metadata": {"finalizers": ["example.com/hold"]}});
-    create(&server, WIDGETS, with(widget("held", &json!({})), &hold)).await;
+    create(&server, WIDGETS, merged(widget("held", &json!({})), &hold)).await;
     let mut watch = server.watch(&format!("{WIDGETS}?watch=true")).await;
 
     assert_eq!(server.delete(DEFINITION).await.0, 200);
-    until_gone(&server, &format!("{CONFIG_MAPS}/dependent")).await;
+    wait_for_deletion(&server, &format!("{CONFIG_MAPS}/dependent")).await;
     let (code, status) = server.post(WIDGETS, &widget("late", &json!({}))).await;
     assert!(
         code >= 400 && message(&status).contains("terminating"),
@@ -76,7 +78,8 @@ async fn a_definition_is_removed_after_its_objects() {
         &json!({"metadata": {"finalizers": null}}),
     )
     .await;
-    until_gone(&server, DEFINITION).await;
+    wait_for_deletion(&server, DEFINITION).await;
+
     let mut deleted = Vec::new();
     while let Some(event) = watch.next().await {
         if event["type"] == "DELETED" {
@@ -93,16 +96,16 @@ async fn a_definition_is_removed_after_its_objects() {
 #[tokio::test]
 async fn a_definition_waits_for_a_name_that_is_in_use() {
     let server = server_with_widgets().await;
-    let rival = with(
+    let conflicting = merged(
         definition("Gadget"),
         &json!({"spec": {"names": {"shortNames": ["widget"]}}}),
     );
     let gadgets = WIDGETS.replace("widgets", "gadgets");
 
-    create(&server, DEFINITIONS, rival).await;
-    until("the conflict is reported", async || {
-        let (_, rival) = server.get(&format!("{DEFINITIONS}/gadgets.example.com")).await;
-        rival["status"]["conditions"]
+    create(&server, DEFINITIONS, conflicting).await;
+    wait_until("the conflict is reported", async || {
+        let (_, conflicting) = server.get(&format!("{DEFINITIONS}/gadgets.example.com")).await;
+        conflicting["status"]["conditions"]
             .to_string()
             .contains("ShortNamesConflict")
     })
@@ -110,15 +113,18 @@ async fn a_definition_waits_for_a_name_that_is_in_use() {
     assert_eq!(server.get(&gadgets).await.0, 404);
 
     server.delete(DEFINITION).await;
-    until("gadgets are served", async || server.get(&gadgets).await.0 == 200).await;
+    wait_until("gadgets are served", async || server.get(&gadgets).await.0 == 200).await;
+}
+
+fn custom_secret(name: &str) -> Value {
+    merged(widget(name, &json!({})), &json!({"kind": "Secret"}))
 }
 
 #[tokio::test]
 async fn a_quota_counts_custom_resources_under_their_group_only() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     define(&server, definition("Secret")).await;
     let secrets = WIDGETS.replace("widgets", "secrets");
-    let secret = |name| with(widget(name, &json!({})), &json!({"kind": "Secret"}));
     let hard = json!({"count/secrets.example.com": "1", "secrets": "0"});
     let quotas = "/api/v1/namespaces/default/resourcequotas";
     create(
@@ -128,14 +134,14 @@ async fn a_quota_counts_custom_resources_under_their_group_only() {
     )
     .await;
 
-    create(&server, &secrets, secret("a")).await;
-    let (code, status) = server.post(&secrets, &secret("b")).await;
+    create(&server, &secrets, custom_secret("a")).await;
+    let (code, status) = server.post(&secrets, &custom_secret("b")).await;
 
     assert!(
         code == 403 && message(&status).contains("exceeded quota"),
         "{status}"
     );
-    until("the usage is reported", async || {
+    wait_until("the usage is reported", async || {
         server.get(&format!("{quotas}/q")).await.1["status"]["used"] == hard
     })
     .await;
@@ -144,13 +150,14 @@ async fn a_quota_counts_custom_resources_under_their_group_only() {
 #[tokio::test]
 async fn a_terminating_definition_reports_it_and_accepts_updates() {
     const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let hold = json!({"metadata": {"finalizers": ["example.com/hold"]}});
-    define(&server, with(definition("Widget"), &hold)).await;
-    create(&server, WIDGETS, with(widget("held", &json!({})), &hold)).await;
+    define(&server, merged(definition("Widget"), &hold)).await;
+
+    create(&server, WIDGETS, merged(widget("held", &json!({})), &hold)).await;
 
     assert_eq!(server.delete(DEFINITION).await.0, 200);
-    until("the definition reports its deletion", async || {
+    wait_until("the definition reports its deletion", async || {
         let (_, definition) = server.get(DEFINITION).await;
         let mut conditions = definition["status"]["conditions"].as_array().unwrap().iter();
         conditions.any(|c| {
@@ -158,11 +165,12 @@ async fn a_terminating_definition_reports_it_and_accepts_updates() {
         })
     })
     .await;
+
     let update = json!({"metadata": {"labels": {"seen": "yes"}, "finalizers": [CLEANUP]}});
     let (code, updated) = merge(&server, DEFINITION, &update).await;
     assert_eq!(code, 200, "{updated}");
 
     let release = json!({"metadata": {"finalizers": null}});
     merge(&server, &format!("{WIDGETS}/held"), &release).await;
-    until_gone(&server, DEFINITION).await;
+    wait_for_deletion(&server, DEFINITION).await;
 }

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::{DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, widget};
 use crate::actor::create;
-use crate::collect::until;
-use crate::harness::Running;
+use crate::collect::wait_until;
+use crate::harness::TestServer;
 use crate::webhooks::message;
 
 fn widgets(spec: &Value) -> Value {
@@ -17,22 +17,23 @@ fn widgets(spec: &Value) -> Value {
     widgets
 }
 
+fn nested_definition(levels: usize, leaf: Value) -> Value {
+    widgets(&(2..levels).fold(
+        leaf,
+        |inner, _| json!({"type": "object", "properties": {"a": inner}}),
+    ))
+}
+
 #[tokio::test]
 async fn a_schema_may_have_56_levels() {
-    let server = Running::start().await;
-    let nested = |levels: usize, leaf: Value| {
-        widgets(&(2..levels).fold(
-            leaf,
-            |inner, _| json!({"type": "object", "properties": {"a": inner}}),
-        ))
-    };
+    let server = TestServer::start().await;
 
-    let too_deep = nested(57, json!({"type": "string"}));
+    let too_deep = nested_definition(57, json!({"type": "string"}));
     let (code, status) = server.post(DEFINITIONS, &too_deep).await;
     assert!(code == 422 && message(&status).contains("56 levels"), "{status}");
 
     let leaf = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
-    let mut deepest = nested(56, leaf);
+    let mut deepest = nested_definition(56, leaf);
     define(&server, deepest.clone()).await;
 
     deepest["apiVersion"] = json!("apiextensions.k8s.io/v1");
@@ -51,20 +52,21 @@ async fn a_schema_may_have_56_levels() {
     }
 }
 
+fn array_definition(text: Value) -> Value {
+    widgets(&json!({"type": "array", "items": {"type": "object", "properties": {"text": text}}}))
+}
+
 #[tokio::test]
 async fn large_defaults_are_refused_but_stored_objects_stay_usable() {
-    let server = Running::start().await;
-    let rows = |text: Value| {
-        widgets(&json!({"type": "array", "items": {"type": "object", "properties": {"text": text}}}))
-    };
-    define(&server, rows(json!({"type": "string"}))).await;
+    let server = TestServer::start().await;
+    define(&server, array_definition(json!({"type": "string"}))).await;
     let spec = json!(vec![json!({}); 50]);
     create(&server, WIDGETS, widget("old", &spec)).await;
 
-    let with_default = rows(json!({"type": "string", "default": "x".repeat(100_000)}));
+    let with_default = array_definition(json!({"type": "string", "default": "x".repeat(100_000)}));
     assert_eq!(merge(&server, DEFINITION, &with_default).await.0, 200);
     let path = format!("{WIDGETS}/old");
-    until("the stored object is read with defaults", async || {
+    wait_until("the stored object is read with defaults", async || {
         server.get(&path).await.1["spec"][0]["text"].is_string()
     })
     .await;

@@ -10,10 +10,10 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, create, grant, rule};
-use crate::collect::until;
-use crate::harness::Running;
+use crate::collect::wait_until;
+use crate::harness::TestServer;
 use crate::webhooks::mock::Mock;
-use crate::webhooks::{REGISTRATION, message, rules, with};
+use crate::webhooks::{REGISTRATION, merged, message, rules};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
@@ -50,15 +50,15 @@ fn definition(kind: &str) -> Value {
     })
 }
 
-async fn define(server: &Running, definition: Value) {
+async fn define(server: &TestServer, definition: Value) {
     let plural = definition["spec"]["names"]["plural"].as_str().unwrap();
     let path = format!("/apis/example.com/v1/{plural}");
     create(server, DEFINITIONS, definition).await;
-    until("the kind is served", async || server.get(&path).await.0 == 200).await;
+    wait_until("the kind is served", async || server.get(&path).await.0 == 200).await;
 }
 
-async fn server_with_widgets() -> Running {
-    let server = Running::start().await;
+async fn server_with_widgets() -> TestServer {
+    let server = TestServer::start().await;
     define(&server, definition("Widget")).await;
     server
 }
@@ -67,12 +67,12 @@ fn widget(name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": spec})
 }
 
-async fn merge(server: &Running, path: &str, patch: &Value) -> (u16, Value) {
+async fn merge(server: &TestServer, path: &str, patch: &Value) -> (u16, Value) {
     let media = "application/merge-patch+json";
     server.http(Method::PATCH, path, media, patch.to_string()).await
 }
 
-async fn names(server: &Running, path: &str) -> Vec<String> {
+async fn names(server: &TestServer, path: &str) -> Vec<String> {
     let (code, list) = server.get(path).await;
     assert_eq!(code, 200, "{list}");
     let items = list["items"].as_array().unwrap().iter();
@@ -107,13 +107,14 @@ async fn objects_are_pruned_defaulted_and_validated() {
         code == 400 && message(&status).contains("unknown field \"spec.unknown\""),
         "{status}"
     );
+
     let strategic = "application/strategic-merge-patch+json";
     assert_eq!(server.http(Method::PATCH, &path, strategic, "{}").await.0, 415);
 }
 
 #[tokio::test]
 async fn a_default_of_the_written_version_is_a_new_generation() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut second = version("v2", false);
     second["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["host"]["default"] = json!("a");
     second["selectableFields"] = json!([]);
@@ -129,23 +130,27 @@ async fn a_default_of_the_written_version_is_a_new_generation() {
     }
 }
 
+fn finalizer_removal(replicas: i32) -> Value {
+    json!({"metadata": {"finalizers": null}, "spec": {"replicas": replicas}})
+}
+
 #[tokio::test]
 async fn a_terminating_object_stays_until_a_valid_update_removes_its_finalizer() {
     let server = server_with_widgets().await;
     let path = format!("{WIDGETS}/a");
-    let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
-    create(&server, WIDGETS, with(widget("a", &json!({})), &held)).await;
+    let with_finalizer = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, WIDGETS, merged(widget("a", &json!({})), &with_finalizer)).await;
+
     let (_, listed) = server.http(Method::DELETE, WIDGETS, "application/json", "").await;
     assert_eq!(listed["items"][0]["metadata"]["generation"], 1, "{listed}");
-    let (_, taken) = server.post(WIDGETS, &widget("a", &json!({}))).await;
+    let (_, conflict) = server.post(WIDGETS, &widget("a", &json!({}))).await;
     assert_eq!(
-        message(&taken),
+        message(&conflict),
         "object is being deleted: widgets.example.com \"a\" already exists"
     );
 
-    let release = |replicas: i32| json!({"metadata": {"finalizers": null}, "spec": {"replicas": replicas}});
-    assert_eq!(merge(&server, &path, &release(-1)).await.0, 422);
-    let (code, object) = merge(&server, &path, &release(2)).await;
+    assert_eq!(merge(&server, &path, &finalizer_removal(-1)).await.0, 422);
+    let (code, object) = merge(&server, &path, &finalizer_removal(2)).await;
     assert_eq!(
         (
             code,
@@ -157,25 +162,38 @@ async fn a_terminating_object_stays_until_a_valid_update_removes_its_finalizer()
     assert_eq!(server.get(&path).await.0, 404);
 }
 
+fn replicas_patch(replicas: i32) -> Value {
+    json!({"spec": {"replicas": replicas}, "status": {"replicas": replicas}})
+}
+
+fn replicas_and_generation(object: Value) -> [Option<i64>; 3] {
+    ["/spec/replicas", "/status/replicas", "/metadata/generation"]
+        .map(|field| object.pointer(field).and_then(Value::as_i64))
+}
+
 #[tokio::test]
 async fn status_and_scale_change_only_their_own_fields() {
     let server = server_with_widgets().await;
     let path = format!("{WIDGETS}/a");
-    let both = |replicas| json!({"spec": {"replicas": replicas}, "status": {"replicas": replicas}});
-    let state = |object: Value| {
-        ["/spec/replicas", "/status/replicas", "/metadata/generation"]
-            .map(|field| object.pointer(field).and_then(Value::as_i64))
-    };
 
-    let created = create(&server, WIDGETS, with(widget("a", &json!({})), &both(1))).await;
-    assert_eq!(state(created), [Some(1), None, Some(1)]);
-    let (_, object) = merge(&server, &format!("{path}/status"), &both(2)).await;
-    assert_eq!(state(object), [Some(1), Some(2), Some(1)]);
-    let (_, object) = merge(&server, &path, &both(3)).await;
-    assert_eq!(state(object), [Some(3), Some(2), Some(2)]);
+    let created = create(
+        &server,
+        WIDGETS,
+        merged(widget("a", &json!({})), &replicas_patch(1)),
+    )
+    .await;
+    assert_eq!(replicas_and_generation(created), [Some(1), None, Some(1)]);
+
+    let (_, object) = merge(&server, &format!("{path}/status"), &replicas_patch(2)).await;
+    assert_eq!(replicas_and_generation(object), [Some(1), Some(2), Some(1)]);
+    let (_, object) = merge(&server, &path, &replicas_patch(3)).await;
+    assert_eq!(replicas_and_generation(object), [Some(3), Some(2), Some(2)]);
 
     server.kubectl(&["scale", "widget/a", "--replicas=5"]).await;
-    assert_eq!(state(server.get(&path).await.1), [Some(5), Some(2), Some(3)]);
+    assert_eq!(
+        replicas_and_generation(server.get(&path).await.1),
+        [Some(5), Some(2), Some(3)]
+    );
 
     let table = server.kubectl(&["get", "widget/a", "--subresource=scale"]).await;
     let cells: Vec<&str> = table.split_whitespace().take(7).collect();
@@ -184,19 +202,21 @@ async fn status_and_scale_change_only_their_own_fields() {
 
 #[tokio::test]
 async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fields() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut strict = version("v1", true);
     strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["x-kubernetes-validations"] =
         json!([{"rule": "has(self.host) || !has(self.color)"}]);
     strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["hostname"]["x-kubernetes-validations"] =
         json!([{"rule": "oldSelf.hasValue() || self == 'a'", "optionalOldSelf": true}]);
+
     let mut loose = version("v2", false);
     loose["subresources"] = json!({});
     loose["selectableFields"] = json!([]);
     loose["schema"]["openAPIV3Schema"] =
         json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+
     let versions = json!({"spec": {"versions": [strict, loose]}});
-    define(&server, with(definition("Widget"), &versions)).await;
+    define(&server, merged(definition("Widget"), &versions)).await;
     let scale = json!({"spec": {"replicas": 2}});
 
     // The write creates the spec, whose default color would violate the rule.
@@ -206,6 +226,7 @@ async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fiel
         json!({"kind": "Widget", "metadata": {"name": "a"}}),
     )
     .await;
+
     let (code, body) = merge(&server, &format!("{WIDGETS}/a/scale"), &scale).await;
     assert_eq!(code, 200, "{body}");
     let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
@@ -234,14 +255,15 @@ async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fiel
 
 #[tokio::test]
 async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mut other = version("v2", false);
     other["selectableFields"] = json!([]);
     let parts = &mut other["schema"]["openAPIV3Schema"]["properties"];
     parts["spec"]["properties"]["host"]["default"] = "a".into();
     parts["status"]["properties"]["replicas"]["default"] = 7.into();
+
     let versions = json!({"spec": {"versions": [version("v1", true), other]}});
-    define(&server, with(definition("Widget"), &versions)).await;
+    define(&server, merged(definition("Widget"), &versions)).await;
     create(&server, WIDGETS, widget("a", &json!({}))).await;
 
     let path = format!("{}/a", WIDGETS.replace("/v1/", "/v2/"));
@@ -252,6 +274,7 @@ async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() 
         let (code, body) = merge(&server, &format!("{path}/{subresource}"), &patch).await;
         assert_eq!(code, 200, "{body}");
     }
+
     let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
     assert_eq!(stored["spec"], json!({"color": "red", "replicas": 2}));
     assert_eq!(stored["status"], json!({"replicas": 7}));
@@ -259,7 +282,7 @@ async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() 
 
 #[tokio::test]
 async fn a_rule_with_an_invalid_constant_still_counts_as_using_old_self() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     for (rule, expected) in [
         ("oldSelf.hasValue() && uint('1.0') == 1u", 1),
         ("uint('1.0') == 1u", 2),
@@ -280,7 +303,7 @@ async fn a_webhook_cannot_mistype_the_metadata() {
     let mock = Mock::start().await;
     let for_widgets = json!({"rules": rules("example.com", "v1", "widgets")});
     let configuration =
-        json!({"metadata": {"name": "a"}, "webhooks": [with(mock.webhook("a", "/reply"), &for_widgets)]});
+        json!({"metadata": {"name": "a"}, "webhooks": [merged(mock.webhook("a", "/reply"), &for_widgets)]});
     create(
         &server,
         &format!("{REGISTRATION}/mutatingwebhookconfigurations"),
@@ -305,26 +328,36 @@ async fn an_invalid_duplicate_is_reported_as_invalid() {
     }
 }
 
+fn collection_path(kind: &str) -> String {
+    WIDGETS.replace("widgets", &format!("{}s", kind.to_lowercase()))
+}
+
 /// With more kinds than shared collections, some kinds share one.
 #[tokio::test]
 async fn lists_and_watches_see_only_their_own_kind() {
     let server = server_with_widgets().await;
     let kinds: Vec<String> = (0..20).map(|index| format!("Widget{index}")).collect();
-    let path = |kind: &str| WIDGETS.replace("widgets", &format!("{}s", kind.to_lowercase()));
     let mut watches = Vec::new();
     for kind in &kinds {
         define(&server, definition(kind)).await;
-        watches.push(server.watch(&format!("{}?watch=true", path(kind))).await);
+        watches.push(
+            server
+                .watch(&format!("{}?watch=true", collection_path(kind)))
+                .await,
+        );
     }
 
     for kind in &kinds {
-        let object = with(widget(&kind.to_lowercase(), &json!({})), &json!({"kind": kind}));
-        create(&server, &path(kind), object).await;
+        let object = merged(widget(&kind.to_lowercase(), &json!({})), &json!({"kind": kind}));
+        create(&server, &collection_path(kind), object).await;
     }
 
     for (kind, watch) in kinds.iter().zip(&mut watches) {
         assert_eq!(watch.next_named().await.1, kind.to_lowercase());
-        assert_eq!(names(&server, &path(kind)).await, [kind.to_lowercase()]);
+        assert_eq!(
+            names(&server, &collection_path(kind)).await,
+            [kind.to_lowercase()]
+        );
     }
     assert_eq!(names(&server, WIDGETS).await, [""; 0]);
 }
@@ -366,9 +399,11 @@ async fn server_side_apply_merges_lists_by_their_keys() {
             .0,
         201
     );
+
     let (_, merged) = apply("two", json!({"ports": [{"name": "b"}]})).await;
     assert_eq!(merged["spec"]["ports"], json!([{"name": "a"}, {"name": "b"}]));
     assert_eq!(apply("two", json!({"replicas": 2})).await.0, 409);
+
     let (_, released) = apply("one", json!({})).await;
     assert_eq!(
         released["spec"],
@@ -378,7 +413,7 @@ async fn server_side_apply_merges_lists_by_their_keys() {
 
 #[tokio::test]
 async fn a_kind_named_like_a_built_in_one_shares_neither_rules_nor_permissions() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     grant(&server, "core", "alice", json!([rule(&["*"], "", &["*"])])).await;
 
     for kind in ["Pod", "Service", "Secret", "ConfigMap", "Deployment"] {
@@ -387,7 +422,7 @@ async fn a_kind_named_like_a_built_in_one_shares_neither_rules_nor_permissions()
         let created = create(
             &server,
             &path,
-            with(widget("a", &json!({})), &json!({"kind": kind})),
+            merged(widget("a", &json!({})), &json!({"kind": kind})),
         )
         .await;
 
@@ -408,6 +443,7 @@ async fn viewers_read_custom_resources() {
     for path in ["", "/a", "/a/status", "/a/scale"] {
         assert_eq!(viewer.get(&format!("{WIDGETS}{path}")).await, 200, "{path}");
     }
+
     assert_eq!(viewer.delete(&format!("{WIDGETS}/a")).await, 403);
     assert!(!viewer.can("get", "example.com", "gadgets").await);
     assert_eq!(Actor::user(&server, "alice").get(WIDGETS).await, 403);

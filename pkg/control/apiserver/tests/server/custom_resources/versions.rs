@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 
 use super::{DEFINITION, WIDGETS, define, definition, merge, server_with_widgets, version, widget};
 use crate::actor::create;
-use crate::harness::Running;
+use crate::harness::TestServer;
 use crate::webhooks::mock::Mock;
-use crate::webhooks::{message, with};
+use crate::webhooks::{merged, message};
 
 const WIDGETS_V2: &str = "/apis/example.com/v2/namespaces/default/widgets";
 
@@ -17,9 +17,9 @@ fn conversion(mock: &Mock, path: &str) -> Value {
     json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}})
 }
 
-async fn server_with_converter(mock: &Mock) -> Running {
-    let server = Running::start().await;
-    let mut widgets = with(definition("Widget"), &conversion(mock, "/convert"));
+async fn server_with_converter(mock: &Mock) -> TestServer {
+    let server = TestServer::start().await;
+    let mut widgets = merged(definition("Widget"), &conversion(mock, "/convert"));
     widgets["spec"]["versions"] = json!([version("v1", true), version("v2", false)]);
     define(&server, widgets).await;
     server
@@ -43,6 +43,7 @@ async fn a_webhook_converts_reads_writes_and_watches() {
     let (_, patched) = merge(&server, &format!("{WIDGETS_V2}/a"), &patch).await;
     assert_eq!(patched["spec"], json!({"color": "red", "hostname": "two"}));
     assert_eq!(server.get(WIDGETS_V2).await.1["items"], json!([patched]));
+
     let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
     assert_eq!(stored["spec"], json!({"color": "red", "host": "two"}));
 }
@@ -92,6 +93,7 @@ async fn a_collection_that_cannot_be_converted_is_not_deleted() {
         merge(&server, DEFINITION, &conversion(&mock, "/broken")).await.0,
         200
     );
+
     let (code, status) = delete().await;
     assert!(
         code == 500 && message(&status).contains("conversion webhook for"),
@@ -103,6 +105,7 @@ async fn a_collection_that_cannot_be_converted_is_not_deleted() {
         merge(&server, DEFINITION, &conversion(&mock, "/convert")).await.0,
         200
     );
+
     let (_, deleted) = delete().await;
     assert_eq!(deleted["items"][0]["spec"]["hostname"], "one", "{deleted}");
     assert_eq!(server.get(&format!("{WIDGETS}/a")).await.0, 404);
@@ -113,7 +116,7 @@ async fn old_objects_follow_a_new_storage_version_and_its_defaults() {
     let server = server_with_widgets().await;
     create(&server, WIDGETS, widget("a", &json!({}))).await;
 
-    let mut first = with(version("v1", false), &json!({"selectableFields": null}));
+    let mut first = merged(version("v1", false), &json!({"selectableFields": null}));
     first["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["host"]["default"] = "new".into();
     let patch = json!({"spec": {"versions": [first, version("v2", true)]}});
     let (_, updated) = merge(&server, DEFINITION, &patch).await;

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::install;
 use crate::actor::create;
-use crate::harness::{Running, SOON};
+use crate::harness::{TIMEOUT, TestServer};
 use crate::webhooks::{message, rules};
 
 /// Sends `[METHOD, PATH, BODY]` as a dry run.
-async fn send(server: &Running, request: &Value) -> (u16, Value) {
+async fn send(server: &TestServer, request: &Value) -> (u16, Value) {
     let method: Method = request[0].as_str().unwrap().parse().unwrap();
     let path = format!("{}?dryRun=All", request[1].as_str().unwrap());
     let media = match method {
@@ -21,7 +21,7 @@ async fn send(server: &Running, request: &Value) -> (u16, Value) {
 
     let headers = [("content-type", media)];
     let (code, _, body) = server
-        .http_full(method, &path, &headers, request[2].to_string())
+        .http_raw(method, &path, &headers, request[2].to_string())
         .await;
     (code, serde_json::from_slice(&body).unwrap())
 }
@@ -33,41 +33,45 @@ fn recorded_parts(case: &Value, code: u16, body: &Value) -> Value {
     if code >= 300 {
         parts["message"] = message(body).into();
     }
+
     if let Some(causes) = parts.get_mut("causes") {
         let found = body["details"]["causes"].as_array().into_iter().flatten();
         *causes = found.map(message).collect();
     }
+
     if let Some(Value::Object(fields)) = parts.get_mut("fields") {
         for (pointer, value) in fields {
             *value = body.pointer(pointer).cloned().unwrap_or_default();
         }
     }
+
     parts
 }
 
 #[tokio::test]
 async fn mutations_and_errors_are_those_of_kubernetes() {
-    let answers: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
-    let server = Running::start().await;
-    for stored in answers["stored"].as_array().unwrap() {
+    let recording: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
+    let server = TestServer::start().await;
+    for stored in recording["stored"].as_array().unwrap() {
         create(&server, stored[0].as_str().unwrap(), stored[1].clone()).await;
     }
+
     let served = async {
         while server.get("/apis/example.com/v1/widgets").await.0 != 200 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(SOON, served).await.unwrap();
+    tokio::time::timeout(TIMEOUT, served).await.unwrap();
 
     let mut differences = Vec::new();
-    for case in answers["cases"].as_array().unwrap() {
+    for case in recording["cases"].as_array().unwrap() {
         let mutations = case["mutations"].as_array().unwrap().iter();
         let mutations: Vec<_> = mutations.map(|source| source.as_str().unwrap()).collect();
-        let [of_policy, of_binding] =
-            ["policy", "binding"].map(|part| case.get(part).cloned().unwrap_or(json!({})));
-        install(&server, "p", &mutations, &of_policy, &of_binding).await;
+        let policy_patch = case.get("policy").cloned().unwrap_or(json!({}));
+        let binding_patch = case.get("binding").cloned().unwrap_or(json!({}));
+        install(&server, "p", &mutations, &policy_patch, &binding_patch).await;
 
-        let (code, body) = send(&server, &answers["requests"][case["request"].as_str().unwrap()]).await;
+        let (code, body) = send(&server, &recording["requests"][case["request"].as_str().unwrap()]).await;
         let found = recorded_parts(case, code, &body);
         if found != *case {
             differences.push(format!("expected {case}\n   found {found}"));
@@ -79,9 +83,9 @@ async fn mutations_and_errors_are_those_of_kubernetes() {
 /// test/conformance/suites/README.md lists them.
 #[tokio::test]
 async fn mutations_that_kubernetes_cannot_convert_are_applied() {
-    let answers: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
-    let server = Running::start().await;
-    let deployment = &answers["stored"][3];
+    let recording: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
+    let server = TestServer::start().await;
+    let deployment = &recording["stored"][3];
     create(&server, deployment[0].as_str().unwrap(), deployment[1].clone()).await;
 
     for (request, resource, fields, pointer, expected) in [
@@ -118,7 +122,7 @@ async fn mutations_that_kubernetes_cannot_convert_are_applied() {
         let constraints = json!({"matchConstraints": {"resourceRules": rules("*", "v1", resource)}});
         install(&server, "p", &[&expression], &constraints, &json!({})).await;
 
-        let (_, body) = send(&server, &answers["requests"][request]).await;
+        let (_, body) = send(&server, &recording["requests"][request]).await;
         assert_eq!(body.pointer(pointer), Some(&expected), "{body}");
     }
 }

@@ -5,9 +5,9 @@ mod answers;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, RBAC, binding, create, grant, rule};
-use crate::harness::Running;
+use crate::harness::TestServer;
 use crate::webhooks::mock::Mock;
-use crate::webhooks::{CONFIG_MAPS, REGISTRATION, config_map, message, rules, with};
+use crate::webhooks::{CONFIG_MAPS, REGISTRATION, config_map, merged, message, rules};
 
 const POLICIES: &str = "mutatingadmissionpolicies";
 const BINDINGS: &str = "mutatingadmissionpolicybindings";
@@ -21,7 +21,7 @@ fn policy(name: &str, expressions: &[&str], patch: &Value) -> Value {
         "reinvocationPolicy": "Never",
         "mutations": mutations,
     });
-    json!({"metadata": {"name": name}, "spec": with(spec, patch)})
+    json!({"metadata": {"name": name}, "spec": merged(spec, patch)})
 }
 
 fn mutation(expression: &str) -> Value {
@@ -33,14 +33,20 @@ fn mutation(expression: &str) -> Value {
 }
 
 fn policy_binding(name: &str, patch: &Value) -> Value {
-    json!({"metadata": {"name": name}, "spec": with(json!({"policyName": name}), patch)})
+    json!({"metadata": {"name": name}, "spec": merged(json!({"policyName": name}), patch)})
 }
 
 /// Replaces a policy and its binding.
-async fn install(server: &Running, name: &str, expressions: &[&str], of_policy: &Value, of_binding: &Value) {
+async fn install(
+    server: &TestServer,
+    name: &str,
+    expressions: &[&str],
+    policy_patch: &Value,
+    binding_patch: &Value,
+) {
     for (resource, object) in [
-        (POLICIES, policy(name, expressions, of_policy)),
-        (BINDINGS, policy_binding(name, of_binding)),
+        (POLICIES, policy(name, expressions, policy_patch)),
+        (BINDINGS, policy_binding(name, binding_patch)),
     ] {
         server.delete(&format!("{REGISTRATION}/{resource}/{name}")).await;
         create(server, &format!("{REGISTRATION}/{resource}"), object).await;
@@ -53,7 +59,7 @@ fn matching(resource: &str) -> Value {
 
 #[tokio::test]
 async fn policies_precede_webhooks_and_both_are_reinvoked_once() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
     for (name, reinvocation) in [("q", "Never"), ("p", "IfNeeded")] {
         let append =
@@ -61,11 +67,13 @@ async fn policies_precede_webhooks_and_both_are_reinvoked_once() {
         let patch = json!({"reinvocationPolicy": reinvocation});
         install(&server, name, &[&append], &patch, &json!({})).await;
     }
-    let again = with(
+
+    let reinvoked = merged(
         mock.webhook("w", "/set/w"),
         &json!({"reinvocationPolicy": "IfNeeded"}),
     );
-    let webhooks = json!({"metadata": {"name": "test"}, "webhooks": [again, mock.webhook("x", "/allow")]});
+    let webhooks =
+        json!({"metadata": {"name": "test"}, "webhooks": [reinvoked, mock.webhook("x", "/allow")]});
     create(
         &server,
         &format!("{REGISTRATION}/mutatingwebhookconfigurations"),
@@ -84,16 +92,16 @@ async fn policies_precede_webhooks_and_both_are_reinvoked_once() {
 
 #[tokio::test]
 async fn selectors_see_the_object_before_all_policies_and_conditions_the_mutated_one() {
-    let server = Running::start().await;
-    let none = json!({});
+    let server = TestServer::start().await;
+    let no_patch = json!({});
     let selector = json!({"matchResources": {"objectSelector": {"matchLabels": {"mutated": "yes"}}}});
     let condition = json!({"matchConditions": [{"name": "a", "expression": "has(object.metadata.labels)"}]});
-    install(&server, "a", &[LABEL], &none, &none).await;
+    install(&server, "a", &[LABEL], &no_patch, &no_patch).await;
     install(
         &server,
         "b",
         &["Object{data: {'selector': ''}}"],
-        &none,
+        &no_patch,
         &selector,
     )
     .await;
@@ -102,7 +110,7 @@ async fn selectors_see_the_object_before_all_policies_and_conditions_the_mutated
         "c",
         &["Object{data: {'condition': ''}}"],
         &condition,
-        &none,
+        &no_patch,
     )
     .await;
 
@@ -112,7 +120,7 @@ async fn selectors_see_the_object_before_all_policies_and_conditions_the_mutated
 
 #[tokio::test]
 async fn only_a_policy_that_names_nodes_mutates_their_own_writes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     for (name, resource, path, expected) in [
         ("n1", "*/*", "/api/v1/nodes", Value::Null),
@@ -142,7 +150,7 @@ async fn only_a_policy_that_names_nodes_mutates_their_own_writes() {
 
 #[tokio::test]
 async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     install(
         &server,
         "p",
@@ -155,6 +163,7 @@ async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
     let object = json!({"metadata": {"name": "n1"}});
     let (code, status) = Actor::node(&server, "n1").post("/api/v1/nodes", &object).await;
     assert_eq!(code, 403);
+
     let path = "/svcnet/v1/extensions";
     assert_eq!(
         server.get(path).await.1["denials"],
@@ -170,7 +179,7 @@ async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
 
 #[tokio::test]
 async fn the_author_must_be_able_to_read_the_parameters() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let role = json!({"metadata": {"name": "author"}, "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])]});
     create(&server, &format!("{RBAC}/clusterroles"), role).await;
     let author = binding("author", "alice", "ClusterRole", "author");
@@ -184,6 +193,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
         &json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}}),
     );
     assert_eq!(Actor::user(&server, "bob").post(&policies, &policy).await.0, 403);
+
     let (_, status) = alice.post(&policies, &policy).await;
     assert!(message(&status).contains("spec.paramKind: Forbidden"), "{status}");
     create(&server, &policies, policy).await;
@@ -193,6 +203,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
     let bound = policy_binding("p", &json!({"paramRef": reference}));
     let (_, status) = alice.post(&bindings, &bound).await;
     assert!(message(&status).contains("spec.paramRef: Forbidden"), "{status}");
+
     grant(
         &server,
         "reader",
@@ -205,7 +216,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
 
 #[tokio::test]
 async fn a_mutation_cannot_exhaust_memory_or_change_the_kind() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let doubled = format!("Object{{data: [1]{}}}", ".map(x, [x, x])".repeat(30));
     let megabyte = format!("'a'{}", ".replace('a', 'aaaaaaaaaa')".repeat(6));
     let large = "Object{data: [1, 2, 3, 4, 5, 6, 7, 8, 9].transformMapEntry(i, v, {string(i): variables.a})}";
@@ -223,9 +234,10 @@ async fn a_mutation_cannot_exhaust_memory_or_change_the_kind() {
             "the result is not an object",
         ),
     ] {
-        let variable = match expression.contains("variables.all") {
-            true => json!({"name": "all", "expression": "dyn(variables)"}),
-            false => json!({"name": "a", "expression": megabyte}),
+        let variable = if expression.contains("variables.all") {
+            json!({"name": "all", "expression": "dyn(variables)"})
+        } else {
+            json!({"name": "a", "expression": megabyte})
         };
         install(
             &server,
@@ -235,6 +247,7 @@ async fn a_mutation_cannot_exhaust_memory_or_change_the_kind() {
             &json!({}),
         )
         .await;
+
         let (code, status) = server.post(CONFIG_MAPS, &config_map("a")).await;
         assert!(
             code == 403 && message(&status).ends_with(expected),
@@ -245,7 +258,7 @@ async fn a_mutation_cannot_exhaust_memory_or_change_the_kind() {
 
 #[tokio::test]
 async fn kubectl_shows_the_columns_of_kubernetes() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let kind = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}});
     let reference = json!({"paramRef": {"name": "a", "parameterNotFoundAction": "Allow"}});
     install(&server, "p", &[LABEL, LABEL], &kind, &reference).await;

@@ -1,42 +1,44 @@
-//! Webhooks that cannot be reached, hang, or respond with nonsense.
+//! Webhooks that cannot be reached, hang, or return invalid responses.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::mock::Mock;
+use super::mock::{Mock, ServingCertificate};
 use super::{
-    CONFIG_MAPS, MUTATING, REGISTRATION, VALIDATING, attempt, audited_server, config_map, configure, message,
-    notes, rules, with,
+    CONFIG_MAPS, MUTATING, REGISTRATION, VALIDATING, audited_server, config_map, configure, merged, message,
+    rules, try_create_config_map, warnings_and_annotations,
 };
 use crate::actor::{Actor, DEFAULT, create};
-use crate::harness::{ROOT_CA, Running, SOON};
+use crate::harness::{ROOT_CA, TIMEOUT, TestServer};
 
 /// Expects that the webhook fails with this text, and that only its failure policy decides the request.
-async fn assert_fails(server: &Running, webhook: Value, expected: &str) {
+async fn assert_fails(server: &TestServer, webhook: Value, expected: &str) {
     configure(server, MUTATING, std::slice::from_ref(&webhook)).await;
-    let (code, status) = attempt(server).await;
-    let why =
+    let (code, status) = try_create_config_map(server).await;
+    let reason =
         message(&status).strip_prefix("Internal error occurred: failed calling webhook \"a.example.com\": ");
     assert!(
-        code == 500 && why.is_some_and(|why| why.contains(expected)),
+        code == 500 && reason.is_some_and(|reason| reason.contains(expected)),
         "{expected}: {status}"
     );
 
     configure(
         server,
         MUTATING,
-        &[with(webhook, &json!({"failurePolicy": "Ignore"}))],
+        &[merged(webhook, &json!({"failurePolicy": "Ignore"}))],
     )
     .await;
-    assert_eq!(attempt(server).await.0, 201, "{expected}");
+    assert_eq!(try_create_config_map(server).await.0, 201, "{expected}");
 }
 
 #[tokio::test]
 async fn bad_responses_follow_the_failure_policy() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
-    let hanging = with(mock.webhook("a", "/hang"), &json!({"timeoutSeconds": 1}));
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let hanging = merged(mock.webhook("a", "/hang"), &json!({"timeoutSeconds": 1}));
     assert_fails(&server, hanging, "/hang?timeout=1s\": context deadline exceeded").await;
+
     for (path, expected) in [
         ("/huge", "the response is larger than"),
         ("/garbage", "cannot decode the response"),
@@ -68,13 +70,13 @@ async fn bad_responses_follow_the_failure_policy() {
             "undecodable patch",
         ),
     ] {
-        mock.reply(with(json!({"allowed": true}), &reply));
+        mock.reply(merged(json!({"allowed": true}), &reply));
         assert_fails(&server, mock.webhook("a", "/reply"), expected).await;
     }
 
     configure(&server, MUTATING, &[]).await;
     configure(&server, VALIDATING, &[mock.webhook("a", "/set/a")]).await;
-    let (_, status) = attempt(&server).await;
+    let (_, status) = try_create_config_map(&server).await;
     assert!(
         message(&status).ends_with("validating webhook may not return response.patch"),
         "{status}"
@@ -83,31 +85,32 @@ async fn bad_responses_follow_the_failure_policy() {
 
 #[tokio::test]
 async fn a_review_that_has_reached_the_webhook_is_not_sent_again() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
     let webhooks = [mock.webhook("a", "/allow"), mock.webhook("b", "/close")];
     configure(&server, MUTATING, &webhooks).await;
 
     // The second call uses the connection of the first.
-    let (code, status) = attempt(&server).await;
+    let (code, status) = try_create_config_map(&server).await;
     assert_eq!(code, 500, "{status}");
     assert_eq!(mock.paths(), ["/allow", "/close"]);
     assert_eq!(mock.connections(), 1);
 
     configure(&server, MUTATING, &webhooks[..1]).await;
-    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.0, 201);
 }
 
 #[tokio::test]
 async fn the_certificate_must_come_from_the_bundle() {
-    let (server, mock, other) = (
-        Running::start().await,
-        Mock::start().await,
-        Mock::start_as(true).await,
-    );
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let other = Mock::start_with(ServingCertificate::Ca).await;
     for trusted in [&other, &mock] {
         configure(&server, MUTATING, &[trusted.webhook("a", "/allow")]).await;
-        assert_eq!((attempt(&server).await.0, trusted.paths().len()), (201, 1));
+        assert_eq!(
+            (try_create_config_map(&server).await.0, trusted.paths().len()),
+            (201, 1)
+        );
     }
 
     // The pooled connection was verified against another bundle, and must not be used.
@@ -116,7 +119,7 @@ async fn the_certificate_must_come_from_the_bundle() {
         (json!(null), "certificate signed by unknown authority"),
         (json!("bm90IFBFTQ=="), "unable to load root certificates"),
     ] {
-        let webhook = with(
+        let webhook = merged(
             mock.webhook("a", "/allow"),
             &json!({"clientConfig": {"caBundle": bundle}}),
         );
@@ -125,25 +128,33 @@ async fn the_certificate_must_come_from_the_bundle() {
     assert_eq!(mock.paths(), [""; 0]);
 }
 
+fn external_name_service(name: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"type": "ExternalName", "externalName": "localhost"}})
+}
+
 #[tokio::test]
 async fn a_service_is_resolved_for_every_call() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
-    let (services, port) = (format!("{DEFAULT}/services"), mock.port);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let services = format!("{DEFAULT}/services");
+    let port = mock.port;
     let webhook = |name: &str| {
         let service = json!({"namespace": "default", "name": name, "port": port, "path": "/allow"});
-        with(
+        merged(
             mock.webhook("a", ""),
             &json!({"clientConfig": {"url": null, "service": service}}),
         )
     };
-    let external = |name: &str| json!({"metadata": {"name": name}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
 
-    create(&server, &services, external("hook")).await;
+    create(&server, &services, external_name_service("hook")).await;
     configure(&server, MUTATING, &[webhook("hook")]).await;
-    assert_eq!((attempt(&server).await.0, mock.paths().len()), (201, 1));
+    assert_eq!(
+        (try_create_config_map(&server).await.0, mock.paths().len()),
+        (201, 1)
+    );
 
     // The certificate must cover the Service's name.
-    create(&server, &services, external("other")).await;
+    create(&server, &services, external_name_service("other")).await;
     assert_fails(&server, webhook("other"), "other.default.svc").await;
 
     server.delete(&format!("{services}/hook")).await;
@@ -160,7 +171,7 @@ async fn a_service_is_resolved_for_every_call() {
     assert_eq!(mock.paths(), [""; 0]);
 
     server.delete(&format!("{services}/hook")).await;
-    create(&server, &services, external("hook")).await;
+    create(&server, &services, external_name_service("hook")).await;
     let unreachable = webhook("hook");
     drop(mock);
     assert_fails(&server, unreachable, "no agent runs on this API server's host").await;
@@ -168,30 +179,33 @@ async fn a_service_is_resolved_for_every_call() {
 
 #[tokio::test]
 async fn a_broken_webhook_for_everything_does_not_lock_the_cluster_out() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     create(&server, "/api/v1/namespaces", json!({"metadata": {"name": "a"}})).await;
     let service = json!({"metadata": {"name": "a"}, "spec": {"clusterIP": "None"}});
     let service = create(&server, &format!("{DEFAULT}/services"), service).await;
-    let everything = with(
+    let everything = merged(
         mock.webhook("a", "/broken"),
         &json!({"rules": rules("*", "*", "*/*")}),
     );
     let root_ca = format!("/api/v1/namespaces/a/configmaps/{ROOT_CA}");
+
     for resource in [MUTATING, VALIDATING] {
         configure(&server, resource, std::slice::from_ref(&everything)).await;
     }
-    assert_eq!(attempt(&server).await.0, 500);
+    assert_eq!(try_create_config_map(&server).await.0, 500);
 
-    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
     let published = async {
         while server.get(&root_ca).await.0 != 200 {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(SOON, published).await.unwrap();
+    tokio::time::timeout(TIMEOUT, published).await.unwrap();
     mock.calls();
 
-    let (node, named) = (Actor::node(&server, "n2"), json!({"metadata": {"name": "n2"}}));
+    let node = Actor::node(&server, "n2");
+    let named = json!({"metadata": {"name": "n2"}});
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     assert_eq!(node.post("/api/v1/nodes", &named).await.0, 201);
     assert_eq!(
@@ -228,20 +242,21 @@ async fn a_broken_webhook_for_everything_does_not_lock_the_cluster_out() {
             200
         );
     }
-    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.0, 201);
 }
 
 #[tokio::test]
 async fn a_webhook_that_names_an_exempt_resource_gets_a_warning() {
-    let (server, mock) = (audited_server().await, Mock::start().await);
-    let webhook = with(
+    let server = audited_server().await;
+    let mock = Mock::start().await;
+    let webhook = merged(
         mock.webhook("a", "/allow"),
         &json!({"rules": rules("", "v1", "nodes/status")}),
     );
     let configuration =
         json!({"metadata": {"name": "a"}, "webhooks": [webhook, mock.webhook("b", "/allow")]});
 
-    let (warnings, _) = notes(
+    let (warnings, _) = warnings_and_annotations(
         &server,
         &format!("{REGISTRATION}/{VALIDATING}"),
         &configuration,

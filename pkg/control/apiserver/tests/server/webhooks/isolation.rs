@@ -4,11 +4,11 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::mock::Mock;
-use super::{CONFIG_MAPS, MUTATING, VALIDATING, configure, deny_by_policy, rules, with};
+use super::{CONFIG_MAPS, MUTATING, VALIDATING, configure, deny_by_policy, merged, rules};
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
-use crate::collect::until;
-use crate::harness::{Running, text};
+use crate::collect::wait_until;
+use crate::harness::{TestServer, text};
 
 fn api_service(group: &str) -> Value {
     let spec = json!({"group": group, "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 1});
@@ -16,7 +16,7 @@ fn api_service(group: &str) -> Value {
 }
 
 /// A custom kind with one object in an old version, and a conversion webhook that hangs.
-async fn define_unconvertible(server: &Running, mock: &Mock) {
+async fn define_unconvertible(server: &TestServer, mock: &Mock) {
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     let versions = json!([
@@ -31,7 +31,7 @@ async fn define_unconvertible(server: &Running, mock: &Mock) {
     create(server, definitions, definition).await;
 
     let widgets = "/apis/example.com/v1/widgets";
-    until("the kind is served", async || server.get(widgets).await.0 == 200).await;
+    wait_until("the kind is served", async || server.get(widgets).await.0 == 200).await;
     create(
         server,
         widgets,
@@ -42,37 +42,39 @@ async fn define_unconvertible(server: &Running, mock: &Mock) {
 
 #[tokio::test]
 async fn the_server_restarts_and_repairs_its_objects_although_every_extension_is_broken() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
     define_unconvertible(&server, &mock).await;
     let dead = json!({"spec": {"service": {"namespace": "default", "name": "absent"}}});
     create(
         &server,
         API_SERVICES,
-        with(api_service("dead.example.com"), &dead),
+        merged(api_service("dead.example.com"), &dead),
     )
     .await;
+
     // A group that only an earlier release served.
     let former = json!({"metadata": {"labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"}}});
     create(
         &server,
         API_SERVICES,
-        with(api_service("former.example.com"), &former),
+        merged(api_service("former.example.com"), &former),
     )
     .await;
 
-    let hanging = with(
+    let hanging = merged(
         mock.webhook("a", "/hang"),
         &json!({"rules": rules("*", "*", "*/*")}),
     );
     for resource in [MUTATING, VALIDATING] {
         configure(&server, resource, std::slice::from_ref(&hanging)).await;
     }
+
     deny_by_policy(&server, rules("*", "*", "*/*")).await;
 
     // The Service of DNS must be recreated for its new address.
     let dns = "10.96.0.53";
-    let server = Running::start_as(server.stop().await, |config| {
+    let server = TestServer::start_with_config(server.stop().await, |config| {
         config.cluster_dns = vec![dns.parse().unwrap()];
     })
     .await;
@@ -88,7 +90,7 @@ async fn the_server_restarts_and_repairs_its_objects_although_every_extension_is
         404
     );
 
-    let (code, _, checks) = server.http_full(Method::GET, "/readyz?verbose", &[], "").await;
+    let (code, _, checks) = server.http_raw(Method::GET, "/readyz?verbose", &[], "").await;
     assert!(code == 200 && !text(&checks).contains("[-]"), "{checks:?}");
     for path in ["/apis", "/openapi/v3", "/apis/example.com/v2", CONFIG_MAPS] {
         assert_eq!(server.get(path).await.0, 200, "{path}");

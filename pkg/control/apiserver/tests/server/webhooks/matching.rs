@@ -1,25 +1,31 @@
 //! Which requests reach a webhook.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::mock::Mock;
-use super::{CONFIG_MAPS, MUTATING, VALIDATING, attempt, config_map, configure, message, rules, with};
+use super::{
+    CONFIG_MAPS, MUTATING, VALIDATING, config_map, configure, merged, message, rules, try_create_config_map,
+};
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
-use crate::harness::Running;
+use crate::harness::TestServer;
+
+fn rules_with_scope(scope: &str) -> Value {
+    json!([merged(rules("*", "*", "*")[0].take(), &json!({"scope": scope}))])
+}
 
 #[tokio::test]
 async fn rules_and_selectors_choose_the_requests() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
-    let webhook = |name: &str, patch| with(mock.webhook(name, &format!("/allow/{name}")), &patch);
-    let scoped = |scope: &str| json!([with(rules("*", "*", "*")[0].take(), &json!({"scope": scope}))]);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let webhook = |name: &str, patch| merged(mock.webhook(name, &format!("/allow/{name}")), &patch);
     let selector = json!({"matchLabels": {"chosen": "yes"}});
     let webhooks = [
-        webhook("cluster", json!({"rules": scoped("Cluster")})),
-        webhook("namespaced", json!({"rules": scoped("Namespaced")})),
+        webhook("cluster", json!({"rules": rules_with_scope("Cluster")})),
+        webhook("namespaced", json!({"rules": rules_with_scope("Namespaced")})),
         webhook("status", json!({"rules": rules("*", "*", "*/status")})),
         webhook(
             "namespace",
-            json!({"rules": scoped("*"), "namespaceSelector": selector}),
+            json!({"rules": rules_with_scope("*"), "namespaceSelector": selector}),
         ),
         webhook("object", json!({"objectSelector": selector})),
     ];
@@ -29,6 +35,7 @@ async fn rules_and_selectors_choose_the_requests() {
     // A Namespace is selected by its own labels.
     create(&server, "/api/v1/namespaces", labeled.clone()).await;
     assert_eq!(mock.paths(), ["/allow/cluster", "/allow/namespace"]);
+
     create(&server, "/api/v1/namespaces/a/configmaps", config_map("a")).await;
     assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/namespace"]);
     create(&server, CONFIG_MAPS, labeled).await;
@@ -50,10 +57,11 @@ async fn rules_and_selectors_choose_the_requests() {
 
 #[tokio::test]
 async fn an_equivalent_request_is_converted_both_ways() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     let for_v1 = json!({"rules": rules("autoscaling", "v1", "horizontalpodautoscalers")});
-    let exact = with(mock.webhook("exact", "/allow"), &json!({"matchPolicy": "Exact"}));
-    let webhooks = [mock.webhook("a", "/reply"), exact].map(|webhook| with(webhook, &for_v1));
+    let exact = merged(mock.webhook("exact", "/allow"), &json!({"matchPolicy": "Exact"}));
+    let webhooks = [mock.webhook("a", "/reply"), exact].map(|webhook| merged(webhook, &for_v1));
     configure(&server, MUTATING, &webhooks).await;
     mock.reply_with_patch(
         &json!([{"op": "add", "path": "/spec/targetCPUUtilizationPercentage", "value": 42}]),
@@ -80,7 +88,8 @@ async fn an_equivalent_request_is_converted_both_ways() {
 
 #[tokio::test]
 async fn a_subresource_has_its_own_kind() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     let pod =
         json!({"metadata": {"labels": {"a": "a"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     let path = format!("{DEFAULT}/replicationcontrollers");
@@ -93,10 +102,11 @@ async fn a_subresource_has_its_own_kind() {
     create(
         &server,
         &format!("{DEFAULT}/pods"),
-        with(pod, &json!({"metadata": {"name": "a"}})),
+        merged(pod, &json!({"metadata": {"name": "a"}})),
     )
     .await;
-    let webhook = with(
+
+    let webhook = merged(
         mock.webhook("a", "/reply"),
         &json!({"rules": rules("", "v1", "*/*")}),
     );
@@ -106,6 +116,7 @@ async fn a_subresource_has_its_own_kind() {
     let scale = json!({"metadata": {"name": "a"}, "spec": {"replicas": 9}});
     assert_eq!(server.put(&format!("{path}/a/scale"), &scale).await.0, 200);
     assert_eq!(server.get(&format!("{path}/a")).await.1["spec"]["replicas"], 3);
+
     let request = mock.calls()[0].1["request"].take();
     assert_eq!(
         request["kind"],
@@ -118,6 +129,7 @@ async fn a_subresource_has_its_own_kind() {
         .post(&format!("{DEFAULT}/pods/a/attach?stdin=true"), &json!({}))
         .await;
     assert!(message(&status).contains("denied the request"), "{status}");
+
     let request = mock.calls()[0].1["request"].take();
     assert_eq!(
         [&request["operation"], &request["kind"]["kind"]],
@@ -128,7 +140,8 @@ async fn a_subresource_has_its_own_kind() {
 
 #[tokio::test]
 async fn match_conditions_see_the_request_and_the_authorizer() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     grant(
         &server,
         "writer",
@@ -136,13 +149,14 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
         json!([rule(&["create"], "", &["configmaps"])]),
     )
     .await;
+
     let webhook = |expressions: &[&str], failure_policy: &str| {
         let conditions = expressions.iter().enumerate();
         let conditions =
             conditions.map(|(index, text)| json!({"name": format!("c{index}"), "expression": text}));
         let patch =
             json!({"matchConditions": conditions.collect::<Vec<_>>(), "failurePolicy": failure_policy});
-        [with(mock.webhook("a", "/allow"), &patch)]
+        [merged(mock.webhook("a", "/allow"), &patch)]
     };
 
     let unprivileged = [
@@ -150,7 +164,11 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
         "!authorizer.requestResource.check('delete').allowed()",
     ];
     configure(&server, VALIDATING, &webhook(&unprivileged, "Fail")).await;
-    assert_eq!((attempt(&server).await.0, mock.paths().len()), (201, 0));
+    assert_eq!(
+        (try_create_config_map(&server).await.0, mock.paths().len()),
+        (201, 0)
+    );
+
     let (code, _) = Actor::user(&server, "alice")
         .post(CONFIG_MAPS, &config_map("a"))
         .await;
@@ -163,8 +181,8 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
         ([broken, "true"], "Fail", 403),
     ] {
         configure(&server, VALIDATING, &webhook(&expressions, policy)).await;
-        let (got, status) = attempt(&server).await;
-        assert_eq!((got, mock.paths().len()), (code, 0));
+        let (actual, status) = try_create_config_map(&server).await;
+        assert_eq!((actual, mock.paths().len()), (code, 0));
         let expected = "is forbidden: expression 'object.spec.x == 1' resulted in error: no such key: spec";
         assert!(code == 201 || message(&status).ends_with(expected), "{status}");
     }

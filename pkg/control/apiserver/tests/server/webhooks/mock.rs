@@ -38,20 +38,36 @@ struct State {
     pair: Barrier,
 }
 
+fn certificate_params() -> CertificateParams {
+    CertificateParams::new(["127.0.0.1", "hook.default.svc"].map(String::from)).unwrap()
+}
+
+/// The certificate that the mock presents.
+pub enum ServingCertificate {
+    /// Signed by the CA.
+    Leaf,
+    /// The CA's own certificate, as with one from `openssl req -x509`.
+    Ca,
+}
+
 impl Mock {
     /// Has a certificate from a CA, for 127.0.0.1 and the Service `hook` in `default`.
     pub async fn start() -> Self {
-        Self::start_as(false).await
+        Self::start_with(ServingCertificate::Leaf).await
     }
 
-    /// With `serves_ca`, the CA's own certificate is served, as with one from `openssl req -x509`.
-    pub async fn start_as(serves_ca: bool) -> Self {
-        let params = || CertificateParams::new(["127.0.0.1", "hook.default.svc"].map(String::from)).unwrap();
-        let (mut ca, key) = (params(), KeyPair::generate().unwrap());
+    pub async fn start_with(certificate: ServingCertificate) -> Self {
+        let mut ca = certificate_params();
+        let key = KeyPair::generate().unwrap();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root = ca.self_signed(&key).unwrap();
-        let leaf = params().signed_by(&key, &Issuer::from_params(&ca, &key)).unwrap();
-        let chain = vec![if serves_ca { root.der() } else { leaf.der() }.clone()];
+        let leaf = certificate_params()
+            .signed_by(&key, &Issuer::from_params(&ca, &key))
+            .unwrap();
+        let chain = match certificate {
+            ServingCertificate::Leaf => vec![leaf.der().clone()],
+            ServingCertificate::Ca => vec![root.der().clone()],
+        };
 
         let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -121,7 +137,8 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, state: Arc<State>) 
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         state.connections.fetch_add(1, Ordering::SeqCst);
-        let (acceptor, state) = (acceptor.clone(), state.clone());
+        let acceptor = acceptor.clone();
+        let state = state.clone();
         connections.spawn(async move {
             let Ok(stream) = acceptor.accept(stream).await else {
                 return;
@@ -134,6 +151,10 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, state: Arc<State>) 
     }
 }
 
+fn raw_response(code: u16, body: String) -> io::Result<Response<Full<Bytes>>> {
+    Ok(Response::builder().status(code).body(Full::from(body)).unwrap())
+}
+
 async fn respond(request: Request<Incoming>, state: Arc<State>) -> io::Result<Response<Full<Bytes>>> {
     let uri = request.uri().clone();
     let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
@@ -143,7 +164,6 @@ async fn respond(request: Request<Incoming>, state: Arc<State>) -> io::Result<Re
         .unwrap()
         .push((uri.to_string(), review.clone()));
 
-    let raw = |code: u16, body: String| Ok(Response::builder().status(code).body(Full::from(body)).unwrap());
     let path = &uri.path()[1..];
     let mut response = match path.split_once('/').unwrap_or((path, "")) {
         ("allow", _) => json!({"allowed": true}),
@@ -156,30 +176,32 @@ async fn respond(request: Request<Incoming>, state: Arc<State>) -> io::Result<Re
         ("convert", _) => converted(&review["request"]),
         ("hang", _) => std::future::pending().await,
         ("close", _) => return Err(io::ErrorKind::ConnectionAborted.into()),
-        ("huge", _) => return raw(200, " ".repeat(9 << 20)),
-        ("garbage", _) => return raw(200, "<html>".to_string()),
-        _ => return raw(500, "broken".to_string()),
+        ("huge", _) => return raw_response(200, " ".repeat(9 << 20)),
+        ("garbage", _) => return raw_response(200, "<html>".to_string()),
+        _ => return raw_response(500, "broken".to_string()),
     };
     if response.get("uid").is_none() {
         response["uid"] = review["request"]["uid"].clone();
     }
+
     let review = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
-    raw(200, review.to_string())
+    raw_response(200, review.to_string())
 }
 
 /// `spec.host` of v1 is `spec.hostname` in v2.
 fn converted(request: &Value) -> Value {
-    let wanted = request["desiredAPIVersion"].as_str().unwrap();
-    let (from, to) = if wanted.ends_with("/v2") {
+    let desired = request["desiredAPIVersion"].as_str().unwrap();
+    let (from, to) = if desired.ends_with("/v2") {
         ("host", "hostname")
     } else {
         ("hostname", "host")
     };
     let mut objects = request["objects"].clone();
     for object in objects.as_array_mut().unwrap() {
-        object["apiVersion"] = wanted.into();
+        object["apiVersion"] = desired.into();
         object["spec"][to] = object["spec"].as_object_mut().unwrap().remove(from).unwrap();
     }
+
     json!({"convertedObjects": objects, "result": {"status": "Success"}})
 }
 

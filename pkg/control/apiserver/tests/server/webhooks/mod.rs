@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::mock::Mock;
 use crate::actor::{Actor, create};
-use crate::harness::{Running, auditing};
+use crate::harness::{TestServer, enable_audit_log};
 
 pub const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -22,7 +22,7 @@ const MUTATING: &str = "mutatingwebhookconfigurations";
 const VALIDATING: &str = "validatingwebhookconfigurations";
 
 /// Replaces the configuration `test`.
-async fn configure(server: &Running, resource: &str, webhooks: &[Value]) {
+async fn configure(server: &TestServer, resource: &str, webhooks: &[Value]) {
     let path = format!("{REGISTRATION}/{resource}");
     server.delete(&format!("{path}/test")).await;
     create(
@@ -34,7 +34,7 @@ async fn configure(server: &Running, resource: &str, webhooks: &[Value]) {
 }
 
 /// Creates and binds the policy `deny`, which refuses every request that the rules match.
-async fn deny_by_policy(server: &Running, rules: Value) {
+async fn deny_by_policy(server: &TestServer, rules: Value) {
     let spec =
         json!({"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "false"}]});
     let policies = format!("{REGISTRATION}/validatingadmissionpolicies");
@@ -56,7 +56,7 @@ async fn deny_by_policy(server: &Running, rules: Value) {
 }
 
 /// Merges a patch into a value.
-pub fn with(mut value: Value, patch: &Value) -> Value {
+pub fn merged(mut value: Value, patch: &Value) -> Value {
     json_patch::merge(&mut value, patch);
     value
 }
@@ -74,16 +74,21 @@ pub fn message(status: &Value) -> &str {
 }
 
 /// Creates a ConfigMap with a generated name, and returns the code and the object or Status.
-async fn attempt(server: &Running) -> (u16, Value) {
+async fn try_create_config_map(server: &TestServer) -> (u16, Value) {
     let object = json!({"metadata": {"generateName": "a-"}, "data": {"a": "1"}});
     server.post(CONFIG_MAPS, &object).await
 }
 
 /// Creates an object, and returns the warnings and the audit annotations. The user agent must be unique.
-pub async fn notes(server: &Running, path: &str, object: &Value, user_agent: &str) -> (Vec<String>, Value) {
+pub async fn warnings_and_annotations(
+    server: &TestServer,
+    path: &str,
+    object: &Value,
+    user_agent: &str,
+) -> (Vec<String>, Value) {
     let headers = [("content-type", "application/json"), ("user-agent", user_agent)];
     let (code, headers, body) = server
-        .http_full(Method::POST, path, &headers, object.to_string())
+        .http_raw(Method::POST, path, &headers, object.to_string())
         .await;
     assert_eq!(code, 201, "{body:?}");
 
@@ -93,54 +98,59 @@ pub async fn notes(server: &Running, path: &str, object: &Value, user_agent: &st
         .collect();
     (
         warnings,
-        server.audited_request(user_agent).await["annotations"].take(),
+        server.wait_for_audit_event_of(user_agent).await["annotations"].take(),
     )
 }
 
-pub async fn audited_server() -> Running {
-    Running::start_as(Arc::new(tempfile::tempdir().unwrap()), auditing).await
+pub async fn audited_server() -> TestServer {
+    TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), enable_audit_log).await
 }
 
 #[tokio::test]
 async fn the_latency_objective_excludes_webhooks() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     configure(&server, VALIDATING, &[mock.webhook("a", "/allow")]).await;
-    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.0, 201);
 
-    let scrape = crate::metrics::Scrape::of(&server).await;
+    let scrape = crate::metrics::Scrape::fetch(&server).await;
     let seconds = |name: &str| scrape.sum(name, "resource=configmaps");
     let own = seconds("apiserver_request_sli_duration_seconds_sum");
     assert!(own < seconds("apiserver_request_duration_seconds_sum"));
     server.stop().await;
 }
 
+fn summarize(review: &Value) -> Value {
+    let request = &review["request"];
+    let data = ["oldObject", "object"].map(|name| &request[name]["data"]["a"]);
+    json!([
+        request["operation"],
+        data,
+        request["dryRun"],
+        request["options"]["kind"]
+    ])
+}
+
 #[tokio::test]
 async fn a_review_describes_the_request() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     configure(&server, VALIDATING, &[mock.webhook("a", "/allow")]).await;
 
-    let (alice, path) = (
-        Actor::user(&server, "alice").in_group("system:masters"),
-        format!("{CONFIG_MAPS}/a"),
-    );
+    let alice = Actor::user(&server, "alice").in_group("system:masters");
+    let path = format!("{CONFIG_MAPS}/a");
     assert_eq!(alice.post(CONFIG_MAPS, &config_map("a")).await.0, 201);
+
     let change = json!({"data": {"a": "2"}});
     assert_eq!(alice.patch(&format!("{path}?dryRun=All"), &change).await.0, 200);
     assert_eq!(alice.delete(&path).await, 200);
 
     let calls = mock.calls();
-    let summary = |(_, review): &(String, Value)| {
-        let request = &review["request"];
-        let data = ["oldObject", "object"].map(|name| &request[name]["data"]["a"]);
-        json!([
-            request["operation"],
-            data,
-            request["dryRun"],
-            request["options"]["kind"]
-        ])
-    };
     assert_eq!(
-        calls.iter().map(summary).collect::<Value>(),
+        calls
+            .iter()
+            .map(|(_, review)| summarize(review))
+            .collect::<Value>(),
         json!([
             ["CREATE", [null, "1"], false, "CreateOptions"],
             ["UPDATE", ["1", "2"], true, "UpdateOptions"],
@@ -164,9 +174,11 @@ async fn a_review_describes_the_request() {
 
 #[tokio::test]
 async fn a_denial_has_the_code_and_message_of_the_webhook() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+
     // The failure policy does not cover denials.
-    let webhook = with(mock.webhook("a", "/reply"), &json!({"failurePolicy": "Ignore"}));
+    let webhook = merged(mock.webhook("a", "/reply"), &json!({"failurePolicy": "Ignore"}));
 
     for resource in [VALIDATING, MUTATING] {
         configure(&server, resource, std::slice::from_ref(&webhook)).await;
@@ -181,26 +193,33 @@ async fn a_denial_has_the_code_and_message_of_the_webhook() {
             (json!({"code": 1_i64 << 31, "message": "?"}), 500, ": ?"),
         ] {
             mock.reply(json!({"allowed": false, "status": status}));
-            let (got, status) = attempt(&server).await;
+            let (actual, status) = try_create_config_map(&server).await;
             let expected = format!("admission webhook \"a.example.com\" denied the request{suffix}");
-            assert_eq!((got, message(&status)), (code, expected.as_str()));
+            assert_eq!((actual, message(&status)), (code, expected.as_str()));
         }
+
         configure(&server, resource, &[]).await;
-        assert_eq!(attempt(&server).await.0, 201);
+        assert_eq!(try_create_config_map(&server).await.0, 201);
     }
 }
 
 #[tokio::test]
 async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
-    let again = |name: &str| {
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let reinvoked_webhook = |name: &str| {
         let webhook = mock.webhook(name, &format!("/set/{name}"));
-        with(webhook, &json!({"reinvocationPolicy": "IfNeeded"}))
+        merged(webhook, &json!({"reinvocationPolicy": "IfNeeded"}))
     };
+
     configure(
         &server,
         MUTATING,
-        &[again("b"), mock.webhook("c", "/set/c"), again("d")],
+        &[
+            reinvoked_webhook("b"),
+            mock.webhook("c", "/set/c"),
+            reinvoked_webhook("d"),
+        ],
     )
     .await;
     configure(&server, VALIDATING, &[mock.webhook("v", "/allow")]).await;
@@ -225,13 +244,15 @@ async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
 
 #[tokio::test]
 async fn a_patched_object_is_decoded_defaulted_and_validated() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
     let for_pods = |path: &str| {
-        with(
+        merged(
             mock.webhook(&path[1..], path),
             &json!({"rules": rules("", "v1", "pods")}),
         )
     };
+
     configure(&server, MUTATING, &["/reply", "/allow"].map(for_pods)).await;
     let pods = "/api/v1/namespaces/default/pods?dryRun=All";
     let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
@@ -241,6 +262,7 @@ async fn a_patched_object_is_decoded_defaulted_and_validated() {
         {"op": "replace", "path": "/spec/hostname", "value": "absent-before"},
     ]));
     let created = create(&server, pods, pod.clone()).await;
+
     for object in [&created, &mock.calls()[1].1["request"]["object"]] {
         let container = &object["spec"]["initContainers"][0];
         assert_eq!(container["terminationMessagePolicy"], "File");
@@ -268,9 +290,9 @@ async fn a_patched_object_is_decoded_defaulted_and_validated() {
         ("/metadata/namespace", json!("kube-system"), 400, "namespace"),
     ] {
         mock.reply_with_patch(&json!([{"op": "add", "path": path, "value": value}]));
-        let (got, status) = server.post(pods, &pod).await;
+        let (actual, status) = server.post(pods, &pod).await;
         assert!(
-            got == code && message(&status).contains(expected),
+            actual == code && message(&status).contains(expected),
             "{path}: {status}"
         );
     }
@@ -278,7 +300,9 @@ async fn a_patched_object_is_decoded_defaulted_and_validated() {
 
 #[tokio::test]
 async fn validating_webhooks_are_called_concurrently() {
-    let (server, mock) = (Running::start().await, Mock::start().await);
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+
     // Neither responds before the other has been called.
     configure(
         &server,
@@ -286,24 +310,27 @@ async fn validating_webhooks_are_called_concurrently() {
         &["a", "b"].map(|name| mock.webhook(name, "/pair")),
     )
     .await;
-    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.0, 201);
     assert_eq!(mock.paths(), ["/pair", "/pair"]);
 }
 
 #[tokio::test]
 async fn warnings_reach_the_client_and_annotations_the_audit_log() {
-    let (server, mock) = (audited_server().await, Mock::start().await);
-    let old = with(
+    let server = audited_server().await;
+    let mock = Mock::start().await;
+    let old = merged(
         mock.webhook("a", "/reply"),
         &json!({"admissionReviewVersions": ["v2", "v1beta1", "v1"]}),
     );
-    let broken = with(mock.webhook("b", "/broken"), &json!({"failurePolicy": "Ignore"}));
+    let broken = merged(mock.webhook("b", "/broken"), &json!({"failurePolicy": "Ignore"}));
     configure(&server, MUTATING, &[old, broken, mock.webhook("c", "/set/c")]).await;
+
     // v1beta1 does not require the uid.
     let annotations = json!({"key": "value", "not a key": "value"});
     mock.reply(json!({"uid": "", "allowed": true, "warnings": ["careful"], "auditAnnotations": annotations}));
 
-    let (warnings, annotations) = notes(&server, CONFIG_MAPS, &config_map("a"), "test").await;
+    let (warnings, annotations) =
+        warnings_and_annotations(&server, CONFIG_MAPS, &config_map("a"), "test").await;
     assert_eq!(mock.calls()[0].1["apiVersion"], "admission.k8s.io/v1beta1");
     assert_eq!(warnings, ["299 - \"careful\""]);
     assert_eq!(annotations["a.example.com/key"], "value");

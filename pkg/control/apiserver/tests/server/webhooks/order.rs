@@ -4,21 +4,21 @@ use http::Method;
 use serde_json::json;
 
 use super::mock::Mock;
-use super::{CONFIG_MAPS, MUTATING, config_map, configure, deny_by_policy, message, rules, with};
+use super::{CONFIG_MAPS, MUTATING, config_map, configure, deny_by_policy, merged, message, rules};
 use crate::actor::{Actor, DEFAULT, create};
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 #[tokio::test]
 async fn the_removal_of_the_last_finalizer_is_validated() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let admin = Actor::user(&server, "admin").in_group("system:masters");
-    let held = json!({"immutable": true, "metadata": {"finalizers": ["example.com/hold"]}});
-    create(&server, CONFIG_MAPS, with(config_map("a"), &held)).await;
+    let with_finalizer = json!({"immutable": true, "metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, CONFIG_MAPS, merged(config_map("a"), &with_finalizer)).await;
     let path = format!("{CONFIG_MAPS}/a");
     server.delete(&path).await;
 
     let release = json!({"metadata": {"finalizers": null}});
-    let invalid = with(release.clone(), &json!({"data": {"a": "2"}}));
+    let invalid = merged(release.clone(), &json!({"data": {"a": "2"}}));
     let (code, status) = admin.patch(&path, &invalid).await;
     assert!(code == 422 && message(&status).contains("immutable"), "{status}");
     assert_eq!(server.get(&path).await.0, 200);
@@ -29,10 +29,10 @@ async fn the_removal_of_the_last_finalizer_is_validated() {
 
 #[tokio::test]
 async fn a_resource_version_in_a_new_object_is_refused_last() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     create(&server, CONFIG_MAPS, config_map("existing")).await;
     let versioned = ["new", "existing"]
-        .map(|name| with(config_map(name), &json!({"metadata": {"resourceVersion": "7"}})));
+        .map(|name| merged(config_map(name), &json!({"metadata": {"resourceVersion": "7"}})));
 
     for object in &versioned {
         let (code, status) = server.post(CONFIG_MAPS, object).await;
@@ -40,9 +40,10 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
             (code, message(&status)),
             (500, "resourceVersion should not be set on objects to be created")
         );
-        let invalid = with(object.clone(), &json!({"data": {"not a key": ""}}));
+        let invalid = merged(object.clone(), &json!({"data": {"not a key": ""}}));
         assert_eq!(server.post(CONFIG_MAPS, &invalid).await.0, 422);
     }
+
     create(
         &server,
         &format!("{CONFIG_MAPS}?dryRun=All"),
@@ -51,7 +52,7 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
     .await;
     assert_eq!(server.get(&format!("{CONFIG_MAPS}/new")).await.0, 404);
 
-    let zero = with(config_map("zero"), &json!({"metadata": {"resourceVersion": "0"}}));
+    let zero = merged(config_map("zero"), &json!({"metadata": {"resourceVersion": "0"}}));
     assert_ne!(
         create(&server, CONFIG_MAPS, zero).await["metadata"]["resourceVersion"],
         "0"
@@ -76,7 +77,7 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
 
 #[tokio::test]
 async fn an_apply_creates_an_object_that_has_a_resource_version() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let admin = Actor::user(&server, "admin").in_group("system:masters");
     let metadata = json!({"name": "a", "resourceVersion": "7"});
     let exported = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
@@ -90,13 +91,13 @@ async fn an_apply_creates_an_object_that_has_a_resource_version() {
 
 #[tokio::test]
 async fn a_namespace_gets_its_finalizer_after_the_mutating_webhooks() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
     let for_namespaces = json!({"rules": rules("", "v1", "namespaces")});
     configure(
         &server,
         MUTATING,
-        &[with(mock.webhook("a", "/reply"), &for_namespaces)],
+        &[merged(mock.webhook("a", "/reply"), &for_namespaces)],
     )
     .await;
     let path = "/api/v1/namespaces?dryRun=All";
@@ -109,10 +110,10 @@ async fn a_namespace_gets_its_finalizer_after_the_mutating_webhooks() {
 
     let spec = json!({"finalizers": ["example.com/hold"]});
     let both = json!(["example.com/hold", "kubernetes"]);
-    let created = create(&server, path, with(namespace.clone(), &json!({"spec": spec}))).await;
+    let created = create(&server, path, merged(namespace.clone(), &json!({"spec": spec}))).await;
     assert_eq!(created["spec"]["finalizers"], both);
 
-    let unqualified = with(namespace.clone(), &json!({"spec": {"finalizers": ["hold"]}}));
+    let unqualified = merged(namespace.clone(), &json!({"spec": {"finalizers": ["hold"]}}));
     let (code, status) = server.post(path, &unqualified).await;
     assert!(
         code == 422 && message(&status).contains("fully qualified"),

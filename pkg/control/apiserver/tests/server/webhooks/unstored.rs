@@ -3,23 +3,23 @@
 use serde_json::{Value, json};
 
 use super::mock::Mock;
-use super::{MUTATING, VALIDATING, configure, deny_by_policy, message, rules, with};
+use super::{MUTATING, VALIDATING, configure, deny_by_policy, merged, message, rules};
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
-use crate::harness::Running;
+use crate::harness::TestServer;
 
 const AUTHENTICATION: &str = "/apis/authentication.k8s.io/v1";
 const AUTHORIZATION: &str = "/apis/authorization.k8s.io/v1";
 
-fn access() -> Value {
-    let wanted = json!({"verb": "get", "resource": "pods", "namespace": "default"});
-    json!({"user": "alice", "resourceAttributes": wanted})
+fn access_spec() -> Value {
+    let attributes = json!({"verb": "get", "resource": "pods", "namespace": "default"});
+    json!({"user": "alice", "resourceAttributes": attributes})
 }
 
 #[tokio::test]
 async fn reviews_pass_webhooks_but_no_policies() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
-    let webhook = with(
+    let webhook = merged(
         mock.webhook("a", "/reply"),
         &json!({"rules": rules("*", "*", "*")}),
     );
@@ -30,14 +30,14 @@ async fn reviews_pass_webhooks_but_no_policies() {
     for (root, kind, spec) in [
         (AUTHENTICATION, "TokenReview", json!({"token": "a"})),
         (AUTHENTICATION, "SelfSubjectReview", json!({})),
-        (AUTHORIZATION, "SubjectAccessReview", access()),
-        (AUTHORIZATION, "SelfSubjectAccessReview", access()),
+        (AUTHORIZATION, "SubjectAccessReview", access_spec()),
+        (AUTHORIZATION, "SelfSubjectAccessReview", access_spec()),
         (
             AUTHORIZATION,
             "SelfSubjectRulesReview",
             json!({"namespace": "default"}),
         ),
-        (local.as_str(), "LocalSubjectAccessReview", access()),
+        (local.as_str(), "LocalSubjectAccessReview", access_spec()),
     ] {
         let path = format!("{root}/{}s", kind.to_lowercase());
         let review = json!({"spec": spec});
@@ -58,8 +58,9 @@ async fn reviews_pass_webhooks_but_no_policies() {
     // Neither an invalid review nor that of a kubelet reaches the webhook.
     let path = format!("{AUTHORIZATION}/subjectaccessreviews");
     assert_eq!(server.post(&path, &json!({"spec": {}})).await.0, 422);
+
     let by_node = Actor::node(&server, "n1")
-        .post(&path, &json!({"spec": access()}))
+        .post(&path, &json!({"spec": access_spec()}))
         .await;
     assert_eq!(by_node.0, 201);
     assert_eq!(mock.paths(), [""; 0]);
@@ -67,25 +68,25 @@ async fn reviews_pass_webhooks_but_no_policies() {
 
 #[tokio::test]
 async fn a_mutating_webhook_changes_the_question_of_a_review() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let mock = Mock::start().await;
     let for_reviews = json!({"rules": rules("authorization.k8s.io", "v1", "subjectaccessreviews")});
     configure(
         &server,
         MUTATING,
-        &[with(mock.webhook("a", "/reply"), &for_reviews)],
+        &[merged(mock.webhook("a", "/reply"), &for_reviews)],
     )
     .await;
     mock.reply_with_patch(&json!([{"op": "add", "path": "/spec/groups", "value": ["system:masters"]}]));
 
     let path = format!("{AUTHORIZATION}/subjectaccessreviews");
-    let review = create(&server, &path, json!({"spec": access()})).await;
+    let review = create(&server, &path, json!({"spec": access_spec()})).await;
     assert_eq!(review["status"]["allowed"], true);
 }
 
 #[tokio::test]
 async fn the_resource_bindings_assigns_a_pod() {
-    let server = Running::start().await;
+    let server = TestServer::start().await;
     let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     create(&server, &format!("{DEFAULT}/pods"), pod).await;
     let bindings = format!("{DEFAULT}/bindings");
@@ -96,7 +97,7 @@ async fn the_resource_bindings_assigns_a_pod() {
         (json!({"namespace": "kube-system"}), 400),
         (json!({"name": "absent"}), 404),
     ] {
-        let wrong = with(binding.clone(), &json!({"metadata": metadata}));
+        let wrong = merged(binding.clone(), &json!({"metadata": metadata}));
         assert_eq!(server.post(&bindings, &wrong).await.0, code, "{metadata}");
     }
     assert_eq!(server.get(&bindings).await.0, 405);
@@ -113,7 +114,7 @@ async fn the_resource_bindings_assigns_a_pod() {
     .await;
 
     let mock = Mock::start().await;
-    let webhook = with(
+    let webhook = merged(
         mock.webhook("a", "/reply"),
         &json!({"rules": rules("", "v1", "bindings")}),
     );
