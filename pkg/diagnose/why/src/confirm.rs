@@ -20,9 +20,7 @@ use crate::check::{Check, Evidence, Stage};
 use crate::cluster::Cluster;
 use crate::evidence::{PathEvidence, RoundTrip};
 use crate::explain::{BrokenEndpoint, Endpoint, Explanation, Outcome};
-use crate::observations::{
-    AgentState, DnsAnswer, FrontendState, Hop, Observations, Path, ProbeResult, Route,
-};
+use crate::observations::{AgentState, DnsAnswer, FrontendState, Observations, ProbeResult};
 use crate::reason::{Reason, ReasonKind, count, list, reason};
 use crate::report::Report;
 use crate::trace::{ConnectionPath, DnsExpected, Origin, Plan, PlanFacts, Trace, TraceResult};
@@ -529,12 +527,5 @@ fn not_programmed(
             "the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows \
                 all differences",
         ),
-    }
-}
-
-fn hop_of(path: &Path) -> Option<&Hop> {
-    match &path.route {
-        Route::Along(hop) => Some(hop),
-        _ => None,
     }
 }

@@ -12,6 +12,9 @@ use svcnet_overlay::wireguard::PeerStatus;
 use svcnet_proxy::Mode;
 use svcnet_readiness::Fault;
 
+use crate::reason::{Reason, reason};
+use crate::walk::{Loss, OverlayFault};
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observations {
     pub node: String,
@@ -178,6 +181,18 @@ pub struct LinkState {
     pub carrier: bool,
 }
 
+impl LinkState {
+    pub(crate) fn loss(&self) -> Option<Loss> {
+        if self.up && self.carrier {
+            return None;
+        }
+        Some(Loss::LinkDown {
+            link: self.name.clone(),
+            no_carrier: self.up,
+        })
+    }
+}
+
 /// What the kernel does with a packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Route {
@@ -191,6 +206,48 @@ pub enum Route {
     Unknown(String),
 }
 
+impl Route {
+    /// Converts the route to `to` into the result of the simulation, if it drops packets.
+    pub(crate) fn loss(&self, to: IpAddr) -> Option<Loss> {
+        let hop = match self {
+            Self::Here | Self::Unknown(_) => return None,
+            Self::NoRoute => return Some(Loss::NoRoute { to }),
+            Self::Refused => {
+                return Some(Loss::Rejected {
+                    to,
+                    by: None,
+                    remedy: None,
+                });
+            }
+            Self::Along(hop) => hop,
+        };
+        if let Some(loss) = hop.link.loss() {
+            return Some(loss);
+        }
+
+        let link = hop.link.name.clone();
+        let address = hop.next;
+        match (&hop.tunnel, hop.resolution) {
+            (None, Some(Resolution::Failed)) => Some(Loss::NoNeighbour { address, link }),
+            (None, _) => None,
+            (Some(tunnel), Some(Resolution::Permanent(mac) | Resolution::Found(mac))) => {
+                match tunnel.destination {
+                    Some(remote) => tunnel.below.loss(remote),
+                    None => Some(Loss::Overlay(OverlayFault::NoForwardingEntry { link, mac })),
+                }
+            }
+            (Some(_), _) => Some(Loss::Overlay(OverlayFault::NoNeighbourEntry { link, address })),
+        }
+    }
+
+    pub(crate) fn hop(&self) -> Option<&Hop> {
+        match self {
+            Self::Along(hop) => Some(hop),
+            _ => None,
+        }
+    }
+}
+
 /// The routes of a connection from outside the cluster, in both directions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplyRoute {
@@ -199,6 +256,30 @@ pub struct ReplyRoute {
     pub leaves_through: String,
     /// `None` if the client is on that link.
     pub gateway: Option<IpAddr>,
+}
+
+impl ReplyRoute {
+    /// Reports replies that leave through another link than requests arrive on. `missing` is what that link
+    /// needs.
+    pub(crate) fn asymmetry(&self, node: &str, client: IpAddr, to: IpAddr, missing: &str) -> Reason {
+        let arrives = &self.arrives_on;
+        let leaves = &self.leaves_through;
+        let how = match self.gateway {
+            Some(gateway) => format!("gateway {gateway}"),
+            None => "without a gateway".to_string(),
+        };
+
+        reason!(
+            ReplyLeavesElsewhere,
+            {client, to, node, arrives, leaves, gateway: self.gateway},
+            "requests for {to} arrive on {arrives}, but {node} sends the replies to {client} through \
+             {leaves} ({how}), where routers may drop them"
+        )
+        .hint(format!(
+            "add {missing} for {arrives} on {node}, which svcnet uses for such replies: ip route add \
+             default via ROUTER dev {arrives} metric 1000"
+        ))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -176,42 +176,6 @@ impl Reason {
         let family = if v6 { "IPv6" } else { "IPv4" };
         reason!(NoEndpointOfFamily, {service, family}, "has no {family} endpoint")
     }
-
-    /// `no_carrier` means that the link is administratively up but has no carrier.
-    pub(crate) fn link_down(node: &str, link: &str, no_carrier: bool) -> Self {
-        let (state, hint) = if no_carrier {
-            ("has no carrier", "check the cable".to_string())
-        } else {
-            ("is down", format!("ip link set {link} up"))
-        };
-        let details = json!({"node": node, "link": link, "noCarrier": no_carrier});
-
-        Self::new(
-            ReasonKind::LinkDown,
-            format!("the link {link} of {node} {state}"),
-            details,
-        )
-        .hint(hint)
-    }
-
-    /// `link` is where svcnet should route the packet.
-    pub(crate) fn route_missing(node: &str, to: IpAddr, link: Option<&str>) -> Self {
-        let expected = link
-            .map(|link| format!(" (expected one through {link})"))
-            .unwrap_or_default();
-        let mut reason = reason!(RouteMissing, {node, to, link}, "{node} has no route to {to}{expected}");
-        reason.hint = link.map(|_| OVERLAY_HINT.to_string());
-        reason
-    }
-
-    pub(crate) fn route_refuses(node: &str, to: IpAddr) -> Self {
-        reason!(
-            RouteRefuses,
-            {node, to},
-            "a route on {node} rejects packets to {to}"
-        )
-        .hint("ip rule; ip route show table all")
-    }
 }
 
 /// The hint for state that the overlay programs.

@@ -20,6 +20,7 @@ mod machine;
 mod routing;
 #[cfg(test)]
 mod tests;
+mod vxlan;
 mod xtables;
 
 use std::collections::BTreeMap;
@@ -37,7 +38,8 @@ use svcnet_netlink::netns::NetNs;
 
 pub(crate) use self::host::unspecified;
 use self::host::{Exit, Host};
-pub(crate) use self::loss::{Detour, Loss};
+pub(crate) use self::loss::{Detour, ExpectedRoute, Loss, OverlayFault, Site};
+pub(crate) use self::vxlan::VxlanPeer;
 pub use crate::compat::walk::*;
 
 /// The path of the agent's handler for [`HopQuery::walk`].

@@ -8,7 +8,7 @@ use serde_json::json;
 use svcnet_proxy::Protocol;
 use svcnet_sort::CompactSort as _;
 
-use super::{Evaluator, hop_of, not_programmed};
+use super::{Evaluator, not_programmed};
 use crate::check::{Check, Stage};
 use crate::cluster::key_of;
 use crate::explain::Outcome;
@@ -207,7 +207,7 @@ impl Evaluator<'_> {
                 ClientAddress::Node => {
                     let hop = observed
                         .and_then(|observed| observed.paths.get(index))
-                        .and_then(hop_of);
+                        .and_then(|path| path.route.hop());
                     if let Some(source) = hop.and_then(|hop| hop.source) {
                         translated.push(source);
                     }
@@ -337,25 +337,15 @@ pub(super) fn reply_lost(
 ) -> Option<Reason> {
     let client = origin?.address(connection.to.is_ipv6())?;
     let reply = observed.reply.as_ref()?;
-    let gateway = reply.gateway?;
-    let arrives = &reply.arrives_on;
-    let leaves = &reply.leaves_through;
-    if arrives == leaves {
+    if reply.gateway.is_none() || reply.arrives_on == reply.leaves_through {
         return None;
     }
-
-    let node = &observed.node;
-    let to = connection.to.ip();
-    let reason = reason!(
-        ReplyLeavesElsewhere,
-        {client, to, node, arrives, leaves, gateway},
-        "requests for {to} arrive on {arrives}, but {node} sends the replies to {client} through {leaves} \
-            (gateway {gateway}), where routers may drop them"
-    );
-    Some(reason.hint(format!(
-        "add a separate default route for {arrives} on {node}, which svcnet uses for such replies: ip \
-         route add default via ROUTER dev {arrives} metric 1000"
-    )))
+    Some(reply.asymmetry(
+        &observed.node,
+        client,
+        connection.to.ip(),
+        "a separate default route",
+    ))
 }
 
 /// The `namespace/name` of the Service, from a frontend name of the form `namespace/name:port`.

@@ -1,9 +1,10 @@
-//! Evaluates the route from the forwarding node to each endpoint: route, link, neighbour and tunnel.
+//! Compares the route from the forwarding node to each endpoint with the one that svcnet should have
+//! programmed.
 //!
-//! [`crate::walk`] finds where a packet goes. This module compares the node's routes with those that svcnet
-//! should have programmed, so it can report a missing link or a wrong forwarding entry. It also covers what is
-//! not simulated: [`super::confirm`] without agents, agents that cannot simulate, and the endpoints beyond the
-//! simulation's limit.
+//! [`crate::walk`] finds where a packet goes, but does not know the desired state. Only this comparison can
+//! report a missing link or a wrong forwarding entry. A route that drops packets is converted to the
+//! simulation's [`Loss`], which also covers what is not simulated: [`super::confirm`] without agents, agents
+//! that cannot simulate, and the endpoints beyond the simulation's limit.
 
 use std::net::IpAddr;
 
@@ -15,9 +16,10 @@ use svcnet_netlink::neigh::Resolution;
 use super::{Evaluator, is_broken, not_programmed, wireguard};
 use crate::check::{Check, Stage};
 use crate::explain::{BrokenEndpoint, Endpoint};
-use crate::observations::{Hop, Observations, Path, Route};
+use crate::observations::{ExpectedLink, Hop, Observations, Path, Route};
 use crate::reason::{OVERLAY_HINT, Reason, ReasonKind, reason};
 use crate::trace::ConnectionPath;
+use crate::walk::{ExpectedRoute, Loss, Site};
 
 /// The maximum number of routes to list individually.
 const ROUTES_MAX: usize = 4;
@@ -113,150 +115,106 @@ impl Evaluator<'_> {
     }
 
     fn path(&self, endpoint: &Endpoint, path: &Path, observed: &Observations) -> Result<Check, Reason> {
-        let to = endpoint.at.ip();
         wireguard::check(endpoint, observed)?;
 
         // A direct route to the endpoint's node needs no svcnet link (overlay modes direct and auto).
-        let is_direct = matches!(&path.route, Route::Along(hop) if self.is_node_of(endpoint, hop.next));
-        // If a link is missing or down, its routes are missing too. The link is the cause.
-        if !is_direct && let Some(wanted) = &path.wanted {
-            match &wanted.link {
-                None => {
-                    let text = format!("the link {} does not exist on {}", wanted.name, self.node);
-                    let reason = not_programmed(
-                        ReasonKind::LinkMissing,
-                        text,
-                        json!({"link": wanted.name}),
-                        observed,
-                    );
-                    return Err(if observed.agent.silence().is_some() {
-                        reason
-                    } else {
-                        reason.hint(OVERLAY_HINT)
-                    });
-                }
-                Some(link) if !link.up || !link.carrier => {
-                    return Err(Reason::link_down(self.node, &wanted.name, link.up));
-                }
-                Some(_) => {}
-            }
+        let hop = path.route.hop();
+        let is_direct = hop.is_some_and(|hop| self.is_node_of(endpoint, hop.next));
+        if !is_direct && let Some(expected) = &path.wanted {
+            self.check_link(endpoint, path, expected, observed)?;
+        }
+        if let Some(hop) = hop {
+            self.check_remote(endpoint, hop)?;
+        }
+        if let Some(loss) = path.route.loss(endpoint.at.ip()) {
+            return Err(self.reason(&loss, endpoint, path));
         }
 
-        let wanted = path.wanted.as_ref().map(|wanted| wanted.name.clone());
-        match &path.route {
-            Route::Here => Ok(Check::ok(
-                Stage::Route,
-                format!("{endpoint} is {} itself", self.node),
-            )),
-            Route::NoRoute => Err(Reason::route_missing(self.node, to, wanted.as_deref())),
-            Route::Refused => Err(Reason::route_refuses(self.node, to)),
-            Route::Unknown(why) => Ok(Check::not_checked(
-                Stage::Route,
-                format!("to {endpoint}: unknown: {why}"),
-            )),
-            Route::Along(hop) => {
-                if !is_direct
-                    && let Some(link) = wanted
-                    && link != hop.link.name
-                {
-                    let route = route_text(to, hop);
-                    return Err(reason!(
-                        RouteAstray,
-                        {to, route, link},
-                        "the route of {} to {to} uses the wrong interface: {route}, not {link}", self.node
-                    )
-                    .hint(OVERLAY_HINT));
-                }
-                let how = match wireguard::describe(endpoint, hop, observed) {
-                    Some(how) => how,
-                    None => self.hop(endpoint, hop)?,
-                };
-                let mut text = format!("to {endpoint}: {}{how}", route_text(to, hop));
-                if let Some(mtu) = endpoint
-                    .node
-                    .as_ref()
-                    .and_then(|node| observed.path_mtus.get(node))
-                {
-                    text += &format!("; the path MTU is only {mtu}, and the route is limited accordingly");
-                }
-                Ok(Check::ok(Stage::Route, text))
-            }
-        }
+        Ok(match &path.route {
+            Route::Along(hop) => Check::ok(Stage::Route, describe(endpoint, hop, observed)),
+            Route::Unknown(why) => Check::not_checked(Stage::Route, format!("to {endpoint}: unknown: {why}")),
+            _ => Check::ok(Stage::Route, format!("{endpoint} is {} itself", self.node)),
+        })
     }
 
-    /// Checks the next hop, and describes it.
-    fn hop(&self, endpoint: &Endpoint, hop: &Hop) -> Result<String, Reason> {
-        if !hop.link.up || !hop.link.carrier {
-            return Err(Reason::link_down(self.node, &hop.link.name, hop.link.up));
+    /// Checks that svcnet's link works, and that the route uses it. If the link is missing or down, so are
+    /// its routes, and the link is the cause.
+    fn check_link(
+        &self,
+        endpoint: &Endpoint,
+        path: &Path,
+        expected: &ExpectedLink,
+        observed: &Observations,
+    ) -> Result<(), Reason> {
+        let link = &expected.name;
+        let Some(state) = &expected.link else {
+            let text = format!("the link {link} does not exist on {}", self.node);
+            let reason = not_programmed(ReasonKind::LinkMissing, text, json!({"link": link}), observed);
+            return Err(if observed.agent.silence().is_some() {
+                reason
+            } else {
+                reason.hint(OVERLAY_HINT)
+            });
+        };
+        if let Some(loss) = state.loss() {
+            return Err(self.reason(&loss, endpoint, path));
         }
 
-        let Some(tunnel) = &hop.tunnel else {
-            let neighbour = match &endpoint.pod {
-                Some(pod) if hop.next == endpoint.at.ip() => format!("the pod {pod}"),
-                _ => format!("the next hop {}", hop.next),
-            };
-            return check_neighbour(hop, &neighbour);
+        let Some(hop) = path.route.hop().filter(|hop| hop.link.name != *link) else {
+            return Ok(());
         };
+        let to = endpoint.at.ip();
+        let route = route_text(to, hop);
+        Err(reason!(
+            RouteAstray,
+            {to, route, link},
+            "the route of {} to {to} uses the wrong interface: {route}, not {link}", self.node
+        )
+        .hint(OVERLAY_HINT))
+    }
 
-        let node = endpoint.node.clone().unwrap_or_else(|| "its node".to_string());
-        let link = &hop.link.name;
-        let Some(Resolution::Permanent(mac) | Resolution::Found(mac)) = hop.resolution else {
-            let address = hop.next;
-            return Err(reason!(
-                NeighbourMissing,
-                {address, link},
-                "{link} has no neighbour entry for {address}, and the kernel does not resolve addresses \
-                    on this link"
-            )
-            .hint(OVERLAY_HINT));
-        };
-
-        let Some(destination) = tunnel.destination else {
-            let mac = mac_text(mac).to_string();
-            return Err(reason!(
-                ForwardingMissing,
-                {node, mac, link},
-                "{link} has no forwarding entry for {mac} of the node {node}"
-            )
-            .hint(OVERLAY_HINT));
-        };
-
-        if let Some(wanted) = self.address_of(&node, destination.is_ipv6())
-            && !self.is_node_of(endpoint, destination)
+    /// Checks that the tunnel ends at the endpoint's node.
+    fn check_remote(&self, endpoint: &Endpoint, hop: &Hop) -> Result<(), Reason> {
+        if let Some(remote) = hop.tunnel.as_ref().and_then(|tunnel| tunnel.destination)
+            && let Some(node) = &endpoint.node
+            && let Some(wanted) = self.address_of(node, remote.is_ipv6())
+            && !self.is_node_of(endpoint, remote)
         {
             return Err(reason!(
                 ForwardingAstray,
-                {node, sends: destination, wanted},
-                "packets for {node} are sent to {destination}, but its address is {wanted}"
+                {node, sends: remote, wanted},
+                "packets for {node} are sent to {remote}, but its address is {wanted}"
             )
             .hint(OVERLAY_HINT));
         }
-
-        match &tunnel.below {
-            Route::Along(underlay) => {
-                let how = self.underlay_hop(&node, underlay)?;
-                Ok(format!(
-                    "; in VXLAN to {destination} dev {}{how}",
-                    underlay.link.name
-                ))
-            }
-            Route::NoRoute => Err(Reason::route_missing(self.node, destination, None)),
-            Route::Refused => Err(Reason::route_refuses(self.node, destination)),
-            Route::Here | Route::Unknown(_) => Ok(format!("; in VXLAN to {destination}")),
-        }
+        Ok(())
     }
 
-    /// Checks the next hop of the encapsulated packet, and describes it.
-    fn underlay_hop(&self, node: &str, hop: &Hop) -> Result<String, Reason> {
-        if !hop.link.up || !hop.link.carrier {
-            return Err(Reason::link_down(self.node, &hop.link.name, hop.link.up));
-        }
-        let neighbour = if hop.gateway.is_none() {
-            format!("the node {node}")
-        } else {
-            format!("the gateway towards {node}")
+    fn reason(&self, loss: &Loss, endpoint: &Endpoint, path: &Path) -> Reason {
+        let peer = endpoint.node.as_deref().unwrap_or("its node");
+        let hop = path.route.hop();
+        let underlay = hop.and_then(|hop| hop.tunnel.as_ref()?.below.hop());
+        let next = hop.map_or(endpoint.at.ip(), |hop| hop.next);
+        let neighbour = match (underlay, &endpoint.pod) {
+            (Some(Hop { gateway: None, .. }), _) => format!("the node {peer}"),
+            (Some(_), _) => format!("the gateway towards {peer}"),
+            (None, Some(pod)) if next == endpoint.at.ip() => format!("the pod {pod}"),
+            (None, _) => format!("the next hop {next}"),
         };
-        check_neighbour(hop, &neighbour)
+
+        // If the route to the endpoint exists, a missing one belongs to the underlay.
+        let link = match (hop, &path.wanted) {
+            (None, Some(expected)) => Some(expected.name.as_str()),
+            _ => None,
+        };
+        loss.reason(&Site {
+            expected: Some(ExpectedRoute {
+                link,
+                peer,
+                neighbour,
+            }),
+            ..Site::on_node(self.node, endpoint.at)
+        })
     }
 
     fn address_of(&self, node: &str, v6: bool) -> Option<IpAddr> {
@@ -270,23 +228,38 @@ impl Evaluator<'_> {
     }
 }
 
-/// Checks whether the next hop has a link-layer address.
-fn check_neighbour(hop: &Hop, neighbour: &str) -> Result<String, Reason> {
-    match hop.resolution {
-        Some(Resolution::Failed) => {
-            let address = hop.next;
-            let link = &hop.link.name;
-            Err(reason!(
-                NeighbourFailed,
-                {address, who: neighbour, link},
-                "{neighbour} is not responding: no host has {address} on {link}"
-            )
-            .hint(format!("check that {neighbour} is up and connected")))
+/// Describes a working route.
+fn describe(endpoint: &Endpoint, hop: &Hop, observed: &Observations) -> String {
+    let mut text = format!("to {endpoint}: {}", route_text(endpoint.at.ip(), hop));
+    if let Some(how) = wireguard::describe(endpoint, hop, observed) {
+        text += &how;
+    } else if let Some(tunnel) = &hop.tunnel
+        && let Some(remote) = tunnel.destination
+    {
+        text += &format!("; in VXLAN to {remote}");
+        if let Some(underlay) = tunnel.below.hop() {
+            text += &format!(" dev {}{}", underlay.link.name, neighbour_text(underlay));
         }
-        Some(Resolution::Permanent(mac) | Resolution::Found(mac)) => Ok(format!(" ({})", mac_text(mac))),
-        Some(Resolution::Asking) => Ok(" (being resolved)".to_string()),
-        // The kernel has not resolved the address yet, because there was no traffic.
-        Some(Resolution::NotNeeded) | None => Ok(String::new()),
+    } else {
+        text += &neighbour_text(hop);
+    }
+
+    if let Some(mtu) = endpoint
+        .node
+        .as_ref()
+        .and_then(|node| observed.path_mtus.get(node))
+    {
+        text += &format!("; the path MTU is only {mtu}, and the route is limited accordingly");
+    }
+    text
+}
+
+fn neighbour_text(hop: &Hop) -> String {
+    match hop.resolution {
+        Some(Resolution::Permanent(mac) | Resolution::Found(mac)) => format!(" ({})", mac_text(mac)),
+        Some(Resolution::Asking) => " (being resolved)".to_string(),
+        // The kernel resolves the address only when there is traffic.
+        _ => String::new(),
     }
 }
 

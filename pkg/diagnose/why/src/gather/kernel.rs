@@ -19,6 +19,7 @@ use crate::observations::{
     AgentState, ExpectedLink, FrontendState, Hop, LinkState, Observations, Path, ReplyRoute, Route, Tunnel,
 };
 use crate::trace::Origin;
+use crate::walk::VxlanPeer;
 
 /// The delay between checks of an unresolved neighbour, and their number. The kernel tries for three seconds.
 const NEIGHBOUR_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -198,19 +199,19 @@ fn link_state(link: &Link) -> LinkState {
 }
 
 fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Error> {
-    let route = match rtnl.way_of(packet)? {
+    let found = match rtnl.way_of(packet)? {
         RouteLookup::Here => return Ok(Route::Here),
         RouteLookup::NoRoute => return Ok(Route::NoRoute),
         RouteLookup::Refused => return Ok(Route::Refused),
         RouteLookup::Along(route) => route,
     };
-    let Some(link) = rtnl.link_at(route.link)? else {
+    let Some(link) = rtnl.link_at(found.link)? else {
         return Ok(Route::NoRoute);
     };
 
-    let next = route.gateway.unwrap_or(packet.destination);
+    let next = found.gateway.unwrap_or(packet.destination);
     let resolution = resolution(rtnl, &link, next)?;
-    let source = match (route.source, packet.in_link) {
+    let source = match (found.source, packet.in_link) {
         // For forwarded packets, the kernel does not return its own source address.
         (None, Some(_)) => match rtnl.way_of(Packet::to(packet.destination))? {
             RouteLookup::Along(own) => own.source,
@@ -219,37 +220,28 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
         (source, _) => source,
     };
 
-    let tunnel = match (&link.kind, resolution) {
-        (Kind::Vxlan(_), Some(Resolution::Permanent(mac) | Resolution::Found(mac))) if depth < DEPTH_MAX => {
-            let entries = rtnl.fdb(link.index)?;
-            let destination = entries
-                .iter()
-                .find(|entry| entry.mac == mac)
-                .map(|entry| entry.destination);
-            Some(Tunnel {
-                destination,
-                below: underlay_route(rtnl, destination, depth)?,
-            })
-        }
-        (Kind::Vxlan(_), _) => Some(Tunnel {
-            destination: None,
-            below: Route::NoRoute,
+    let tunnel = match link.kind {
+        Kind::Vxlan(_) => Some(match VxlanPeer::resolve(rtnl, &link, next, resolution)? {
+            Ok(VxlanPeer { remote, .. }) if depth < DEPTH_MAX => Tunnel {
+                destination: Some(remote),
+                below: route(rtnl, Packet::to(remote), depth + 1)?,
+            },
+            _ => Tunnel {
+                destination: None,
+                below: Route::NoRoute,
+            },
         }),
         _ => None,
     };
 
     Ok(Route::Along(Box::new(Hop {
-        gateway: route.gateway,
+        gateway: found.gateway,
         link: link_state(&link),
         source,
         next,
         resolution,
         tunnel,
     })))
-}
-
-fn underlay_route(rtnl: &mut Rtnl, destination: Option<IpAddr>, depth: usize) -> Result<Route, rt::Error> {
-    destination.map_or(Ok(Route::NoRoute), |to| route(rtnl, Packet::to(to), depth + 1))
 }
 
 /// Waits for a neighbour that is being resolved.
@@ -372,4 +364,56 @@ fn connections(
         .iter()
         .map(|entry| (entry.original.source, entry.reply.source))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use svcnet_netlink::netns::NetNs;
+
+    use super::*;
+    use crate::walk::{Loss, OverlayFault};
+
+    const NODE: &str = "
+        ip link add eth0 up type veth peer name lan; ip link set lan up
+        ip link add svcnet.1 up type vxlan id 1 dstport 8472; ip address add 10.244.1.0/32 dev svcnet.1
+        ip route add 10.244.2.0/24 via 10.244.2.0 dev svcnet.1 onlink";
+
+    /// Runs a script, and converts the route to a pod of another node.
+    fn loss_after(script: &str) -> Option<Loss> {
+        let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+
+        let pod = IpAddr::from([10, 244, 2, 2]);
+        let observed = route(&mut Rtnl::open().unwrap(), Packet::to(pod), 0).unwrap();
+        observed.loss(pod)
+    }
+
+    #[test]
+    fn each_missing_part_of_a_vxlan_route_is_a_loss() {
+        let netns = NetNs::unnamed().unwrap();
+        let scripts = [
+            NODE,
+            "ip neighbour add 10.244.2.0 lladdr 02:00:00:00:00:02 dev svcnet.1",
+            "bridge fdb add 02:00:00:00:00:02 dev svcnet.1 dst 172.30.0.12",
+            "ip address add 172.30.0.11/24 dev eth0",
+        ];
+        let losses = netns.run(|| scripts.map(loss_after)).unwrap();
+
+        let link = VXLAN_NAME.to_string();
+        let no_neighbour = OverlayFault::NoNeighbourEntry {
+            link: link.clone(),
+            address: [10, 244, 2, 0].into(),
+        };
+        let mac = [2, 0, 0, 0, 0, 2];
+        let to = [172, 30, 0, 12].into();
+        let expected = [
+            Some(Loss::Overlay(no_neighbour)),
+            Some(Loss::Overlay(OverlayFault::NoForwardingEntry { link, mac })),
+            Some(Loss::NoRoute { to }),
+            None,
+        ];
+        assert_eq!(losses, expected);
+    }
 }

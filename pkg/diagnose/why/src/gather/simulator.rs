@@ -12,9 +12,10 @@ use svcnet_runtime::task::spawn_blocking;
 use super::collector::{Collector, not_queried};
 use crate::cluster::{Cluster, key_of, name_of};
 use crate::evidence::{PacketPath, PathEnd, RoundTrip, SourceAddress};
+use crate::observations::ReplyRoute;
 use crate::reason::{PROBE_HINT, Reason, ReasonKind, list, reason};
 use crate::walk::{
-    Arrival, Departure, End, HopQuery, HopResult, Loss, Memory, Notes, Options, Packet, Start, WALK,
+    Arrival, Departure, End, HopQuery, HopResult, Loss, Memory, Notes, Options, Packet, Site, Start, WALK,
 };
 
 /// The maximum number of hosts in one direction.
@@ -229,7 +230,11 @@ impl Simulator<'_> {
                 }
                 End::Lost { pod, loss } => {
                     let inside = pod.map_or_else(|| host.clone(), |pod| format!("the pod {pod}"));
-                    let mut end = self.lost(loss.reason(&host, &inside, self.query.packet.to));
+                    let site = Site {
+                        host: &inside,
+                        ..Site::on_node(&host, self.query.packet.to)
+                    };
+                    let mut end = self.lost(loss.reason(&site));
                     if let Loss::Dropped { packet, .. } = loss {
                         end.packet = Some(packet);
                     }
@@ -257,7 +262,7 @@ impl Simulator<'_> {
         }
 
         let host = self.host(&location, None);
-        Err(self.lost(Loss::Loop { packet }.reason(&host, &host, packet.to)))
+        Err(self.lost(Loss::Loop { packet }.reason(&Site::on_node(&host, packet.to))))
     }
 
     async fn walk(&self, location: &Location, start: Start, packet: Packet) -> Simulated<HopResult> {
@@ -499,22 +504,12 @@ impl Simulator<'_> {
             return Ok(());
         }
 
-        let leaves = &departure.link;
-        let gateway = departure.gateway;
-        let how = gateway.map_or_else(
-            || "without a gateway".to_string(),
-            |gateway| format!("gateway {gateway}"),
-        );
-        let reason = reason!(
-            ReplyLeavesElsewhere,
-            {client, to, node, arrives, leaves, gateway},
-            "requests for {to} arrive on {arrives}, but {node} sends the replies to {client} through \
-             {leaves} ({how})"
-        )
-        .hint(format!(
-            "add an address and a separate default route for {arrives} on {node}, which svcnet uses for \
-             such replies: ip route add default via ROUTER dev {arrives} metric 1000"
-        ));
+        let route = ReplyRoute {
+            arrives_on: arrives,
+            leaves_through: departure.link.clone(),
+            gateway: departure.gateway,
+        };
+        let reason = route.asymmetry(&node, client, to, "an address and a separate default route");
 
         // Another router may deliver the reply. The far end of a VPN drops or translates it.
         Err(self.dropped(reason.suspected_if(!departure.is_tunnel)))

@@ -12,7 +12,7 @@ use svcnet_netlink::neigh::Resolution;
 
 use super::hooks::{Hook, Netfilter, Skb};
 use super::routing::Routing;
-use super::{Arrival, CLIENT_PORT, Departure, Loss, Memory, Notes, Options, Packet};
+use super::{Arrival, CLIENT_PORT, Departure, Loss, Memory, Notes, Options, Packet, VxlanPeer};
 
 /// The timeout for neighbour resolution, long enough for the kernel's first retransmission.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(1800);
@@ -120,7 +120,7 @@ impl<'a> Host<'a> {
         let port = self.routing.link(port)?;
         let Some(bridge) = port.master else {
             let text = format!("the pod's link {} is not a port of the bridge", port.name);
-            return Ok(Exit::Lost(Loss::Overlay(text)));
+            return Ok(Exit::Lost(Loss::Overlay(text.into())));
         };
         let bridge = self.routing.link(bridge)?;
         finish(self.input(packet, &bridge, None))
@@ -290,23 +290,15 @@ impl<'a> Host<'a> {
             return Err(anyhow::anyhow!("{name} is not a VXLAN link").into());
         };
 
-        let Some(Resolution::Permanent(mac) | Resolution::Found(mac)) =
-            self.routing.rtnl.resolution(link.index, next)?
-        else {
-            let text = format!("{name} has no neighbour entry for {next}");
-            return Err(Stop::Lost(Loss::Overlay(text)));
-        };
+        let rtnl = &mut self.routing.rtnl;
+        let resolution = rtnl.resolution(link.index, next)?;
+        let VxlanPeer { mac, remote } = VxlanPeer::resolve(rtnl, link, next, resolution)?
+            .map_err(|fault| Stop::Lost(Loss::Overlay(fault)))?;
 
-        let entries = self.routing.rtnl.fdb(link.index)?;
-        let Some(entry) = entries.iter().find(|entry| entry.mac == mac) else {
-            let text = format!("{name} has no forwarding entry for {}", mac_text(mac));
-            return Err(Stop::Lost(Loss::Overlay(text)));
-        };
-
-        let source = vxlan.local.unwrap_or_else(|| unspecified(entry.destination));
+        let source = vxlan.local.unwrap_or_else(|| unspecified(remote));
         let mut outer = Skb::new(Packet {
             from: SocketAddr::new(source, CLIENT_PORT),
-            to: SocketAddr::new(entry.destination, vxlan.port),
+            to: SocketAddr::new(remote, vxlan.port),
             protocol: UDP,
             is_reply: false,
         });
@@ -322,7 +314,7 @@ impl<'a> Host<'a> {
         });
         let Some(link) = link.cloned() else {
             let text = format!("no VXLAN link with port {port} has the address {}", mac_text(mac));
-            return Err(Stop::Lost(Loss::Overlay(text)));
+            return Err(Stop::Lost(Loss::Overlay(text.into())));
         };
         self.input(inner, &link, None)
     }

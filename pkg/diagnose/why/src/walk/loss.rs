@@ -1,9 +1,13 @@
 //! The reasons for which a host drops a packet, and their descriptions.
+//!
+//! Simulated packets and observed routes both result in a [`Loss`]. Agents send it to commands of other
+//! releases, so it cannot get new variants.
 
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use svcnet_firewall::{Obstacle, Owner};
+use svcnet_netlink::link::{Mac, mac_text};
 
 use super::Packet;
 use crate::reason::{OVERLAY_HINT, Reason, list, reason};
@@ -17,11 +21,11 @@ pub(crate) enum Loss {
     NoRoute {
         to: IpAddr,
     },
-    /// Rejected by a blackhole, unreachable or prohibit route or rule.
+    /// Rejected by a blackhole, unreachable or prohibit route or rule. Only the simulation identifies it.
     Rejected {
         to: IpAddr,
-        by: String,
-        remedy: String,
+        by: Option<String>,
+        remedy: Option<String>,
     },
     ForwardingDisabled {
         packet: Packet,
@@ -42,8 +46,7 @@ pub(crate) enum Loss {
         link: String,
         no_carrier: bool,
     },
-    /// State of the pod network is missing or wrong, as the text describes.
-    Overlay(String),
+    Overlay(OverlayFault),
     NoNeighbour {
         address: IpAddr,
         link: String,
@@ -59,6 +62,41 @@ pub(crate) enum Loss {
     },
 }
 
+/// Missing or wrong state of the pod network. Agents send it as text.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum OverlayFault {
+    #[error(
+        "{link} has no neighbour entry for {address}, and the kernel does not resolve addresses on this link"
+    )]
+    NoNeighbourEntry { link: String, address: IpAddr },
+    #[error("{link} has no forwarding entry for {}", mac_text(*mac))]
+    NoForwardingEntry { link: String, mac: Mac },
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Where a packet is dropped.
+pub(crate) struct Site<'a> {
+    pub(crate) node: &'a str,
+    /// The node, or the pod on it.
+    pub(crate) host: &'a str,
+    /// What the client connects to.
+    pub(crate) target: SocketAddr,
+    /// Known only for the route from the forwarding node to an endpoint.
+    pub(crate) expected: Option<ExpectedRoute<'a>>,
+}
+
+/// The route that the packet should take.
+pub(crate) struct ExpectedRoute<'a> {
+    /// The link of svcnet's own route, if it has one to the dropped packet's destination.
+    pub(crate) link: Option<&'a str>,
+    /// The endpoint's node.
+    pub(crate) peer: &'a str,
+    /// Describes the next hop.
+    pub(crate) neighbour: String,
+}
+
 /// A route of another program that overrides a connected network or a route of svcnet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Detour {
@@ -67,6 +105,29 @@ pub(crate) struct Detour {
     /// The link of the overridden route.
     pub(crate) expected: String,
     pub(crate) remedy: String,
+}
+
+impl From<String> for OverlayFault {
+    fn from(text: String) -> Self {
+        Self::Other(text)
+    }
+}
+
+impl From<OverlayFault> for String {
+    fn from(fault: OverlayFault) -> Self {
+        fault.to_string()
+    }
+}
+
+impl<'a> Site<'a> {
+    pub(crate) fn on_node(node: &'a str, target: SocketAddr) -> Self {
+        Self {
+            node,
+            host: node,
+            target,
+            expected: None,
+        }
+    }
 }
 
 impl Detour {
@@ -82,14 +143,27 @@ impl Detour {
 }
 
 impl Loss {
-    /// `host` is the node, or the pod on it, that drops the packet. `target` is what the client connects to.
-    pub(crate) fn reason(&self, node: &str, host: &str, target: SocketAddr) -> Reason {
+    pub(crate) fn reason(&self, site: &Site<'_>) -> Reason {
+        let Site {
+            node, host, target, ..
+        } = *site;
+        let expected = site.expected.as_ref();
+
         match self {
             Self::Dropped { packet, obstacle } => dropped(node, host, target, packet, obstacle),
-            Self::NoRoute { to } => reason!(RouteMissing, {node, to}, "{host} has no route to {to}")
-                .hint(format!("on {host}: ip route get {to}; ip route show table all")),
+            Self::NoRoute { to } => {
+                let link = expected.and_then(|route| route.link);
+                let mut reason = reason!(RouteMissing, {node, to, link}, "{host} has no route to {to}");
+                let Some(link) = link else {
+                    return reason.hint(format!("on {host}: ip route get {to}; ip route show table all"));
+                };
+                reason.text += &format!(" (expected one through {link})");
+                reason.hint(OVERLAY_HINT)
+            }
             Self::Rejected { to, by, remedy } => {
-                reason!(RouteRefuses, {node, to, by}, "a route on {host} rejects packets to {to}: {by}")
+                let cause = by.as_ref().map(|by| format!(": {by}")).unwrap_or_default();
+                let remedy = remedy.as_deref().unwrap_or("ip rule; ip route show table all");
+                reason!(RouteRefuses, {node, to, by}, "a route on {host} rejects packets to {to}{cause}")
                     .hint(format!("on {host}: {remedy}"))
             }
             Self::ForwardingDisabled { packet, sysctl } => reason!(
@@ -123,17 +197,27 @@ impl Loss {
                 "on {host}: ip address show to {from}; ip route show table local"
             )),
             Self::LinkDown { link, no_carrier } => {
-                Reason::link_down(host, link, *no_carrier).with_detail("node", node.into())
+                let (state, hint) = if *no_carrier {
+                    ("has no carrier", "check the cable".to_string())
+                } else {
+                    ("is down", format!("ip link set {link} up"))
+                };
+                reason!(LinkDown, {node, link, noCarrier: no_carrier}, "the link {link} of {host} {state}")
+                    .hint(hint)
             }
-            Self::Overlay(what) => {
-                reason!(OverlayBroken, {node, what}, "on {host}, {what}").hint(OVERLAY_HINT)
+            Self::Overlay(fault) => fault.reason(site).hint(OVERLAY_HINT),
+            Self::NoNeighbour { address, link } => {
+                let who = match expected {
+                    Some(route) => route.neighbour.clone(),
+                    None => format!("the next hop of {host}"),
+                };
+                reason!(
+                    NeighbourFailed,
+                    {node, address, who, link},
+                    "{who} is not responding: no host has {address} on {link}"
+                )
+                .hint(format!("check that {who} is up and connected"))
             }
-            Self::NoNeighbour { address, link } => reason!(
-                NeighbourFailed,
-                {node, address, link},
-                "{host} cannot resolve the neighbour {address} on {link}"
-            )
-            .hint(format!("check that the host with {address} is up and connected")),
             Self::PortClosed { at, protocol, bound } => {
                 let port = at.port();
                 let others = list(bound);
@@ -148,6 +232,21 @@ impl Loss {
                 reason!(RoutingLoop, { node }, "packets from {packet} loop through {host}")
                     .hint("ip rule; ip route show table all")
             }
+        }
+    }
+}
+
+impl OverlayFault {
+    fn reason(&self, site: &Site<'_>) -> Reason {
+        match (self, &site.expected) {
+            (Self::NoNeighbourEntry { link, address }, Some(_)) => {
+                reason!(NeighbourMissing, {address, link}, "{self}")
+            }
+            (Self::NoForwardingEntry { link, mac }, Some(ExpectedRoute { peer, .. })) => {
+                let mac = mac_text(*mac).to_string();
+                reason!(ForwardingMissing, {node: peer, mac, link}, "{self} of the node {peer}")
+            }
+            _ => reason!(OverlayBroken, {node: site.node, what: self}, "on {}, {self}", site.host),
         }
     }
 }

@@ -219,7 +219,11 @@ impl Routing {
         };
 
         if decision.rejects() {
-            return Ok(Loss::Rejected { to, by, remedy });
+            return Ok(Loss::Rejected {
+                to,
+                by: Some(by),
+                remedy: Some(remedy),
+            });
         }
 
         let Some((link, from)) = skb.in_link.as_ref().zip(flow.source) else {

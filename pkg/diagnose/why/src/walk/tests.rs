@@ -4,6 +4,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
+use serde_json::json;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::VethEnd;
 
@@ -98,7 +99,7 @@ impl Network {
                     (next.unwrap(), Start::Wire(arrival), departure.packet)
                 }
                 End::Lost { loss, .. } => {
-                    let reason = loss.reason("host", "host", packet.to);
+                    let reason = loss.reason(&Site::on_node("host", packet.to));
                     let detours = walked.notes.detours.iter().map(|detour| &*detour.by);
                     return Err(format!(
                         "{}: {reason} {}",
@@ -266,4 +267,26 @@ fn a_rule_that_cannot_be_evaluated_is_a_doubt() {
             .unwrap_err()
             .starts_with("Unknown: a rule of inet other may change the packet")
     );
+}
+
+#[test]
+fn losses_keep_the_json_of_the_last_release() {
+    let rejected = json!({"Rejected": {"to": "10.2.0.2", "by": "the route", "remedy": "delete it"}});
+    let loss: Loss = serde_json::from_value(rejected.clone()).unwrap();
+    assert_eq!(json!(loss), rejected);
+
+    let loss = Loss::Overlay(OverlayFault::NoForwardingEntry {
+        link: "svcnet.1".to_string(),
+        mac: [2, 0, 0, 0, 0, 1],
+    });
+    let sent = json!(loss);
+    assert_eq!(
+        sent,
+        json!({"Overlay": "svcnet.1 has no forwarding entry for 02:00:00:00:00:01"})
+    );
+
+    let site = Site::on_node("n2", SERVER.parse().unwrap());
+    let received: Loss = serde_json::from_value(sent).unwrap();
+    assert_eq!(received.reason(&site), loss.reason(&site));
+    assert_eq!(loss.reason(&site).kind, "OverlayBroken");
 }
