@@ -34,7 +34,9 @@ pub use compat::*;
 pub use config::{Config, NO_LOAD_BALANCER, Options};
 pub use controllers::Controllers;
 pub use leader::{Companion, LEASE, lead, lead_with};
-pub use loadbalancer::{AddressObjects, MissingAddress, Note, missing_addresses, notes};
+pub use loadbalancer::{
+    AddressObjects, MissingAddress, Note, ObjectNote, missing_addresses, notes, object_notes,
+};
 pub use nodes::{NetworkTooSmall, PodNetworkAdmission};
 pub use selection::{OwnServer, Selection};
 pub use svcnet_runtime::leader::Timing;

@@ -1,21 +1,19 @@
 //! Parses the parts of an agent's report that are plain text. The agent may be of an older release, so their
 //! format cannot change.
 
-use crate::finding::ObjectRef;
+use crate::finding::Remedy;
 use crate::missing_resources::DISK_PREFIX;
+
+/// Programs whose invocation at the end of a remedy is offered for copying.
+const PROGRAMS: [&str; 4] = ["kubectl ", "svcnet ", "ip ", "sysctl "];
+/// Phrases that occur in sentences, but not in commands.
+const PROSE: [&str; 6] = [", or ", ", and ", "; ", ". ", " shows ", " says "];
 
 /// A line of `NodeReport::missing_resources`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MissingResource {
     Disk,
     PodNetwork,
-}
-
-/// An entry of the ingress's `certificateProblems`, from `status/certificate_status.rs` in `svcnet-ingress`.
-pub(crate) struct CertificateProblem<'a> {
-    pub(crate) object: ObjectRef,
-    pub(crate) cause: &'a str,
-    pub(crate) remedy: Option<String>,
 }
 
 impl MissingResource {
@@ -28,24 +26,35 @@ impl MissingResource {
     }
 }
 
-impl<'a> CertificateProblem<'a> {
-    pub(crate) fn parse(text: &'a str) -> Self {
-        let (cause, remedy) = match text.split_once(". To create") {
-            Some((cause, rest)) => (cause, Some(format!("to create{rest}"))),
-            None => (text, None),
-        };
-
+impl Remedy {
+    /// Parses the remedy of a released type that has no field for a command: an optional feature's `Problem`,
+    /// or a `MissingAddress`. A command ends the text, alone or after a colon.
+    pub(crate) fn parse(text: &str) -> Self {
         Self {
-            object: ObjectRef::leading(text),
-            cause,
-            remedy,
+            text: text.to_string(),
+            command: trailing_command(text).map(str::to_string),
         }
     }
 }
 
-/// Why a WireGuard peer is unreachable, from `wireguard/report.rs` in `svcnet-overlay`, without its reference to
-/// another node's status.
-pub(crate) fn wireguard_cause(text: &str) -> &str {
-    text.split_once(": see svcnet status")
-        .map_or(text, |(cause, _)| cause)
+fn trailing_command(remedy: &str) -> Option<&str> {
+    let after_colons = remedy.match_indices(": ").map(|(at, _)| &remedy[at + 2..]);
+    std::iter::once(remedy).chain(after_colons).find(|rest| {
+        PROGRAMS.iter().any(|program| rest.starts_with(program))
+            && !PROSE.iter().any(|phrase| rest.contains(phrase))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_command_is_offered_for_copying() {
+        let scale = "kubectl -n default scale deployment/web --replicas=1";
+        assert_eq!(trailing_command(scale), Some(scale));
+        assert_eq!(trailing_command(&format!("start it: {scale}")), Some(scale));
+        assert_eq!(trailing_command("kubectl logs web shows why"), None);
+        assert_eq!(trailing_command("run a pod, or correct spec.selector"), None);
+    }
 }

@@ -132,9 +132,9 @@ impl ClusterFindings {
         let mut problems: Vec<_> = self
             .section(Section::Service)
             .filter(|finding| finding.is_error())
-            .map(|Finding { object, text, .. }| ServiceProblem {
-                service: &object.name,
-                reason: text.strip_prefix(&object.name).unwrap_or(text).trim_start(),
+            .map(|finding| ServiceProblem {
+                service: &finding.object.name,
+                reason: finding.predicate(),
             })
             .collect();
 

@@ -4,11 +4,9 @@ use std::fmt;
 
 use serde::Serialize;
 use svcnet_sort::CompactSort as _;
+use svcnet_why::findings::Diagnosis;
 
 use crate::catalogue::{FindingId, Severity};
-
-/// Programs whose invocation at the end of a remedy is offered for copying.
-const PROGRAMS: [&str; 4] = ["kubectl ", "svcnet ", "ip ", "sysctl "];
 
 /// The object that a finding is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -46,6 +44,47 @@ pub struct Finding {
     pub target: Option<String>,
     /// Cause and remedy in one line, as `svcnet status` prints it.
     pub text: String,
+    /// The length of the Service's name and the space after it, if `text` starts with them.
+    #[serde(skip)]
+    pub(crate) subject_len: usize,
+}
+
+/// A remedy that is specific to one finding.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Remedy {
+    /// The complete remedy, including `command`.
+    pub(crate) text: String,
+    pub(crate) command: Option<String>,
+}
+
+impl Remedy {
+    /// A remedy of the form `advice: command`.
+    pub(crate) fn with_command(advice: &str, command: impl Into<String>) -> Self {
+        let command = command.into();
+        Self {
+            text: format!("{advice}: {command}"),
+            command: Some(command),
+        }
+    }
+
+    pub(crate) fn of(diagnosis: &Diagnosis) -> Option<Self> {
+        Some(Self {
+            text: diagnosis.reason.hint.clone()?,
+            command: diagnosis.command.clone(),
+        })
+    }
+}
+
+impl From<String> for Remedy {
+    fn from(text: String) -> Self {
+        Self { text, command: None }
+    }
+}
+
+impl From<&str> for Remedy {
+    fn from(text: &str) -> Self {
+        text.to_string().into()
+    }
 }
 
 impl ObjectRef {
@@ -65,15 +104,6 @@ impl ObjectRef {
             Some(self.name.clone())
         } else {
             None
-        }
-    }
-
-    /// The object that a message starts with, as in `Ingress default/shop: …`.
-    pub(crate) fn leading(message: &str) -> Self {
-        let subject = message.split_once(": ").map_or("", |(subject, _)| subject);
-        match subject.split(' ').collect::<Vec<_>>()[..] {
-            [kind, name] if kind.starts_with(char::is_uppercase) => Self::new(kind, name.trim_matches('"')),
-            _ => Self::cluster(),
         }
     }
 }
@@ -102,6 +132,7 @@ impl Finding {
             service: object.name_if_kind("Service"),
             target: None,
             text: cause.clone(),
+            subject_len: 0,
             cause,
             object,
         }
@@ -116,19 +147,29 @@ impl Finding {
 
     /// `predicate` continues a sentence whose subject is the Service.
     pub(crate) fn of_service(id: FindingId, service: impl fmt::Display, predicate: &str) -> Self {
+        let service = service.to_string();
         let cause = format!("{service} {predicate}");
-        Self::new(id, ObjectRef::new("Service", service), cause)
+        Self {
+            subject_len: service.len() + 1,
+            ..Self::new(id, ObjectRef::new("Service", service), cause)
+        }
     }
 
-    /// Sets a specific remedy. A command that ends it, alone or after a colon, becomes [`Self::command`].
-    pub(crate) fn remedy(mut self, remedy: impl Into<String>) -> Self {
-        self.remedy = remedy.into();
-        self.text = format!("{}; {}", self.text, self.remedy);
-        self.command = trailing_command(&self.remedy).map(str::to_string);
+    /// The text without the Service that it starts with.
+    pub(crate) fn predicate(&self) -> &str {
+        &self.text[self.subject_len..]
+    }
+
+    /// Replaces the catalogue's general remedy.
+    pub(crate) fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
+        let Remedy { text, command } = remedy.into();
+        self.text = format!("{}; {text}", self.text);
+        self.remedy = text;
+        self.command = command;
         self
     }
 
-    pub(crate) fn maybe_remedy(self, remedy: Option<impl Into<String>>) -> Self {
+    pub(crate) fn maybe_remedy(self, remedy: Option<impl Into<Remedy>>) -> Self {
         match remedy {
             Some(remedy) => self.remedy(remedy),
             None => self,
@@ -157,32 +198,4 @@ pub(crate) fn sort(findings: &mut Vec<Finding>) {
         (a.severity, a.id, &a.object, &a.text).cmp(&(b.severity, b.id, &b.object, &b.text))
     });
     findings.dedup();
-}
-
-fn trailing_command(remedy: &str) -> Option<&str> {
-    let after_colons = remedy.match_indices(": ").map(|(at, _)| &remedy[at + 2..]);
-    std::iter::once(remedy)
-        .chain(after_colons)
-        .find(|rest| is_command(rest))
-}
-
-fn is_command(text: &str) -> bool {
-    let has_prose = [", or ", ", and ", "; ", ". ", " shows ", " says "]
-        .iter()
-        .any(|word| text.contains(word));
-    PROGRAMS.iter().any(|program| text.starts_with(program)) && !has_prose
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_complete_command_is_offered_for_copying() {
-        let scale = "kubectl -n default scale deployment/web --replicas=1";
-        assert_eq!(trailing_command(scale), Some(scale));
-        assert_eq!(trailing_command(&format!("start it: {scale}")), Some(scale));
-        assert_eq!(trailing_command("kubectl logs web shows why"), None);
-        assert_eq!(trailing_command("run a pod, or correct spec.selector"), None);
-    }
 }

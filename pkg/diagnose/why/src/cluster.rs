@@ -18,6 +18,7 @@ use svcnet_model::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, REA
 use svcnet_proxy::inspect::OnNode;
 use svcnet_readiness::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 
+use crate::kubernetes_messages::AffectedPeers;
 use crate::workload::{Controller, Workload, bare_kind, group_of, qualified_kind};
 
 /// The grace period added to a Lease's duration, to allow for clock skew.
@@ -277,17 +278,8 @@ impl Cluster {
     /// Why a node cannot reach another one, according to its condition.
     pub fn cut_off_from(&self, name: &str, other: &str) -> Option<String> {
         let why = self.pod_network_fault(name)?;
-        let words: Vec<&str> = why
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.')
-            .collect();
-
-        // A message that mentions no node applies to all nodes.
-        let mentions_a_peer = self
-            .nodes
-            .iter()
-            .map(|node| name_of(&node.metadata))
-            .any(|peer| peer != name && words.contains(&peer));
-        if mentions_a_peer && !words.contains(&other) {
+        let nodes = self.nodes.iter().map(|node| name_of(&node.metadata));
+        if !AffectedPeers::parse(&why, nodes.filter(|peer| *peer != name)).contains(other) {
             return None;
         }
 

@@ -15,8 +15,8 @@ use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::missing_pods::missing_pods;
-use crate::pod_problem::pod_problem;
-use crate::reason::{PodProblem, Reason, ReasonKind, labels_text, list, reason};
+use crate::pod_problem::diagnose_pod;
+use crate::reason::{Diagnosis, PodProblem, Reason, ReasonKind, labels_text, list, reason};
 use crate::workload::display_kind;
 
 /// The maximum number of suggested pods.
@@ -30,11 +30,11 @@ pub(crate) fn no_endpoints(
     service: &Service,
     port: Option<ServicePort<'_>>,
     v6: bool,
-) -> Reason {
+) -> Diagnosis {
     let service_key = key_of(&service.metadata);
     let selector = selector(service);
     if selector.is_empty() {
-        return manual_endpoints(cluster, service, port, v6).unwrap_or_else(|| {
+        let reason = manual_endpoints(cluster, service, port, v6).unwrap_or_else(|| {
             reason!(
                 NoEndpointsWritten,
                 {service: service_key},
@@ -42,13 +42,14 @@ pub(crate) fn no_endpoints(
             )
             .hint("set spec.selector, or create an EndpointSlice or Endpoints for it")
         });
+        return reason.into();
     }
 
     let matching = matching(cluster, service);
     if matching.iter().all(|pod| is_terminating_or_finished(pod))
-        && let Some(reason) = missing_pods(cluster, service, &selector, matching.is_empty())
+        && let Some(diagnosis) = missing_pods(cluster, service, &selector, matching.is_empty())
     {
-        return reason;
+        return diagnosis;
     }
 
     if matching.is_empty() {
@@ -65,7 +66,8 @@ pub(crate) fn no_endpoints(
             {service: service_key, selector: labels, near},
             "has no endpoints: no pod in its namespace has the labels {labels}"
         )
-        .hint(hint);
+        .hint(hint)
+        .into();
     }
 
     let ready: Vec<&Pod> = matching
@@ -84,14 +86,14 @@ pub(crate) fn no_endpoints(
     }
 
     if let Some(reason) = port.and_then(|port| wrong_target_port(&service_key, port, &ready)) {
-        return reason;
+        return reason.into();
     }
 
     if ready
         .iter()
         .all(|pod| !pod::addresses(pod).iter().any(|ip| ip.is_ipv6() == v6))
     {
-        return Reason::no_endpoint_of_family(&service_key, v6);
+        return Reason::no_endpoint_of_family(&service_key, v6).into();
     }
 
     let pods: Vec<String> = ready.iter().map(|pod| key_of(&pod.metadata)).collect();
@@ -103,6 +105,7 @@ pub(crate) fn no_endpoints(
         list(&pods)
     )
     .hint("check that svcnet server (or svcnet controller) is running, and read its log")
+    .into()
 }
 
 fn is_terminating_or_finished(pod: &Pod) -> bool {
@@ -111,15 +114,15 @@ fn is_terminating_or_finished(pod: &Pod) -> bool {
 
 /// Why none of these pods accepts connections. The pods of a Deployment usually share a cause, which is
 /// reported once.
-fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
-    let mut causes: Vec<Reason> = Vec::new();
+fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Diagnosis {
+    let mut causes: Vec<Diagnosis> = Vec::new();
     for pod in pods {
         let subject = match cluster.creator(pod) {
             Some(creator) => format!("its {} {}", display_kind(&creator.kind), creator.name),
             None => format!("its pod {}", name_of(&pod.metadata)),
         };
         if let Some(cause) = problem_of(cluster, service, pod, &subject)
-            && causes.iter().all(|known| known.text != cause.text)
+            && causes.iter().all(|known| known.reason.text != cause.reason.text)
         {
             causes.push(cause);
         }
@@ -128,7 +131,7 @@ fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
     let texts = causes
         .iter()
         .take(CAUSES_MAX)
-        .map(ToString::to_string)
+        .map(|cause| cause.reason.text.as_str())
         .collect::<Vec<_>>()
         .join(", and ");
     let service_key = key_of(&service.metadata);
@@ -136,11 +139,15 @@ fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
     let first = causes.into_iter().next();
     let mut reason = reason!(
         NoReadyPod,
-        {service: service_key, pods, cause: first.as_ref().map(|cause| cause.kind)},
+        {service: service_key, pods, cause: first.as_ref().map(|cause| cause.reason.kind)},
         "has no ready endpoint: {texts}"
     );
-    reason.hint = first.and_then(|cause| cause.hint);
-    reason
+
+    let Some(first) = first else {
+        return reason.into();
+    };
+    reason.hint = first.reason.hint;
+    Diagnosis { reason, ..first }
 }
 
 /// Why manually managed endpoints do not serve a port. Returns `None` if there are none.
@@ -231,21 +238,21 @@ pub(crate) fn pod_problems(cluster: &Cluster, service: &Service) -> Vec<PodProbl
         .filter_map(|pod| {
             Some(PodProblem {
                 pod: key_of(&pod.metadata),
-                why: problem_of(cluster, service, pod, "it")?.text,
+                why: problem_of(cluster, service, pod, "it")?.reason.text,
             })
         })
         .collect()
 }
 
 /// Why a pod is not an endpoint of a Service. `subject` is the subject of the text.
-fn problem_of(cluster: &Cluster, service: &Service, pod: &Pod, subject: &str) -> Option<Reason> {
+fn problem_of(cluster: &Cluster, service: &Service, pod: &Pod, subject: &str) -> Option<Diagnosis> {
     let is_published = service::publishes_not_ready(service)
         && !pod::addresses(pod).is_empty()
         && pod.metadata.deletion_timestamp.is_none();
     if is_published {
         return None;
     }
-    pod_problem(cluster, pod, subject)
+    diagnose_pod(cluster, pod, subject)
 }
 
 fn selector(service: &Service) -> BTreeMap<String, String> {

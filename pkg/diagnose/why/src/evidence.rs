@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_announcer::inspect::{BGP_ADVERTISED, State};
+use svcnet_announcer::inspect::State;
 
 use crate::reason::{Reason, ReasonKind};
 use crate::walk::Packet;
@@ -93,11 +93,7 @@ impl Announcers {
     pub(crate) fn advertisers(&self, address: IpAddr) -> impl Iterator<Item = (&String, Vec<IpAddr>)> {
         self.states.iter().filter_map(move |(node, state)| {
             let cause = state.addresses.get(&address)?.not_announced.as_ref()?;
-            if cause.name != BGP_ADVERTISED {
-                return None;
-            }
-            let routers = cause.text.split(", ").filter_map(|router| router.parse().ok());
-            Some((node, routers.collect()))
+            Some((node, cause.bgp_routers()?))
         })
     }
 }

@@ -6,7 +6,8 @@ mod node_addresses;
 mod nodes;
 mod settings;
 
-pub use endpoints::{no_endpoints, undeclared_ports};
+pub use crate::reason::Diagnosis;
+pub use endpoints::{diagnose_no_endpoints, no_endpoints, undeclared_ports};
 pub use node_addresses::node_address_remedy;
-pub use nodes::former_nodes;
+pub use nodes::{diagnose_former_nodes, former_nodes};
 pub use settings::without_effect;

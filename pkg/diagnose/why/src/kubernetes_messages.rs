@@ -1,4 +1,5 @@
-//! Parses the messages in the statuses and Events of pods and workloads. Kubernetes has no codes for their causes.
+//! Parses the messages in the statuses and Events of nodes, pods and workloads. Kubernetes has no fields for
+//! their details.
 
 /// The message of the condition `PodScheduled`, from kube-scheduler (`FitError`) or from svcnet's scheduler.
 pub(crate) struct SchedulingFailure<'a> {
@@ -34,6 +35,35 @@ pub(crate) struct ProbeFailure<'a> {
 pub(crate) enum PodRejection<'a> {
     Quota(&'a str),
     Other(&'a str),
+}
+
+/// The nodes that the condition `PodNetworkReady` reports as unreachable.
+pub(crate) enum AffectedPeers<'a> {
+    All,
+    Only(Vec<&'a str>),
+}
+
+impl<'a> AffectedPeers<'a> {
+    /// A message that mentions none of the `peers` applies to all nodes.
+    pub(crate) fn parse(message: &str, peers: impl Iterator<Item = &'a str>) -> Self {
+        let words: Vec<&str> = message
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.')
+            .collect();
+
+        let mentioned: Vec<&str> = peers.filter(|peer| words.contains(peer)).collect();
+        if mentioned.is_empty() {
+            Self::All
+        } else {
+            Self::Only(mentioned)
+        }
+    }
+
+    pub(crate) fn contains(&self, node: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(peers) => peers.contains(&node),
+        }
+    }
 }
 
 impl<'a> SchedulingFailure<'a> {

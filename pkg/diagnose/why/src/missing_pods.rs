@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::kubernetes_messages::PodRejection;
-use crate::reason::{Reason, labels_text, reason};
+use crate::reason::{Diagnosis, Reason, labels_text, reason};
 use crate::workload::{Controller, NoPodsReason, Workload, display_kind, is_built_in};
 
 type Labels = BTreeMap<String, String>;
@@ -32,7 +32,7 @@ pub(crate) fn missing_pods(
     service: &Service,
     selector: &Labels,
     has_no_pods: bool,
-) -> Option<Reason> {
+) -> Option<Diagnosis> {
     let namespace = namespace_of(&service.metadata);
     let workloads: Vec<&Workload> = cluster
         .workloads
@@ -48,8 +48,8 @@ pub(crate) fn missing_pods(
         Some(workload) => {
             let workload = scaled_owner(cluster, workload).unwrap_or(workload);
             match no_pods_of(cluster, service, selector, workload) {
-                None if has_no_pods => Some(no_pods_yet(service, selector, workload)),
-                reason => reason,
+                None if has_no_pods => Some(no_pods_yet(service, selector, workload).into()),
+                diagnosis => diagnosis,
             }
         }
         None if has_no_pods => other_labels(service, selector, &workloads),
@@ -96,7 +96,7 @@ fn no_pods_of(
     service: &Service,
     selector: &Labels,
     workload: &Workload,
-) -> Option<Reason> {
+) -> Option<Diagnosis> {
     let kind = display_kind(workload.kind);
     let name = &workload.name;
     let namespace = &workload.namespace;
@@ -112,25 +112,31 @@ fn no_pods_of(
         NoPodsReason::Finished => (Cause::Finished, "has finished"),
         NoPodsReason::SelectsNoNode => (Cause::SelectsNoNode, "cannot run on any node"),
     };
-    let hint = match (custom_owner(cluster, workload), idle) {
-        (Some(owner), _) => format!(
-            "change its owner, the {} {}: kubectl -n {namespace} edit {}",
-            display_kind(&owner.kind),
-            owner.name,
-            owner.resource()
-        ),
-        (None, NoPodsReason::ScaledToZero) => format!("kubectl -n {namespace} scale {resource} --replicas=1"),
-        (None, NoPodsReason::Suspended) => {
-            format!("kubectl -n {namespace} patch {resource} -p '{{\"spec\":{{\"suspend\":false}}}}'")
-        }
-        (None, NoPodsReason::Finished) => {
-            "a Service needs pods that keep running, such as those of a Deployment".to_string()
-        }
-        (None, NoPodsReason::SelectsNoNode) => "check its nodeSelector, affinity and tolerations".to_string(),
-    };
-
     let why = format!("its {kind} {name} {state}");
-    Some(no_endpoints(service, selector, workload, cause, &why).hint(hint))
+    let reason = no_endpoints(service, selector, workload, cause, &why);
+
+    Some(match (custom_owner(cluster, workload), idle) {
+        (Some(owner), _) => reason.hint_with_command(
+            &format!(
+                "change its owner, the {} {}",
+                display_kind(&owner.kind),
+                owner.name
+            ),
+            format!("kubectl -n {namespace} edit {}", owner.resource()),
+        ),
+        (None, NoPodsReason::ScaledToZero) => {
+            reason.command(format!("kubectl -n {namespace} scale {resource} --replicas=1"))
+        }
+        (None, NoPodsReason::Suspended) => reason.command(format!(
+            "kubectl -n {namespace} patch {resource} -p '{{\"spec\":{{\"suspend\":false}}}}'"
+        )),
+        (None, NoPodsReason::Finished) => reason
+            .hint("a Service needs pods that keep running, such as those of a Deployment")
+            .into(),
+        (None, NoPodsReason::SelectsNoNode) => reason
+            .hint("check its nodeSelector, affinity and tolerations")
+            .into(),
+    })
 }
 
 /// Reports that the API server rejects the pods of a workload, if it does.
@@ -139,26 +145,26 @@ fn rejected_pods(
     service: &Service,
     selector: &Labels,
     workload: &Workload,
-) -> Option<Reason> {
+) -> Option<Diagnosis> {
     let namespace = &workload.namespace;
-    let (message, hint) = match refusal(cluster, workload)? {
+    let (message, advice, command) = match refusal(cluster, workload)? {
         PodRejection::Quota(message) => {
-            let hint =
-                format!("raise the quota, or delete other pods: kubectl -n {namespace} describe quota");
-            (message, hint)
+            let command = format!("kubectl -n {namespace} describe quota");
+            (message, "raise the quota, or delete other pods", command)
         }
         PodRejection::Other(message) => {
             let resource =
                 custom_owner(cluster, workload).map_or_else(|| workload.resource(), |owner| owner.resource());
-            let hint = format!("correct the pod template: kubectl -n {namespace} edit {resource}");
-            (message, hint)
+            let command = format!("kubectl -n {namespace} edit {resource}");
+            (message, "correct the pod template", command)
         }
     };
 
     let kind = display_kind(workload.kind);
     let name = &workload.name;
     let why = format!("the API server rejects the pods of its {kind} {name}: {message}");
-    Some(no_endpoints(service, selector, workload, Cause::PodsRefused, &why).hint(hint))
+    let reason = no_endpoints(service, selector, workload, Cause::PodsRefused, &why);
+    Some(reason.hint_with_command(advice, command))
 }
 
 fn no_pods_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
@@ -227,7 +233,7 @@ fn refusal_of_owned<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a st
 }
 
 /// The workload that a Service is probably meant to select, if its pods have other labels.
-fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -> Option<Reason> {
+fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -> Option<Diagnosis> {
     let meant = workloads
         .iter()
         .filter(|workload| similarity(service, selector, workload) > Similarity::default())
@@ -259,7 +265,7 @@ fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -
         &meant.selector
     };
 
-    Some(reason.hint(format!(
+    Some(reason.command(format!(
         "kubectl -n {} set selector service/{} {}",
         namespace_of(&service.metadata),
         name_of(&service.metadata),

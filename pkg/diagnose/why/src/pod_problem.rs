@@ -10,21 +10,28 @@ use crate::kubernetes_messages::{
     ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, is_about_image, is_failure,
     is_pull_failure, missing_object, pull_error, start_error,
 };
-use crate::reason::{Reason, reason};
+use crate::reason::{Diagnosis, Reason, reason};
 use crate::workload::is_built_in;
 
 /// Why a Service should not send connections to a pod. `subject` starts the text, as in `its Deployment web`.
 pub(crate) fn pod_problem(cluster: &Cluster, pod: &Pod, subject: &str) -> Option<Reason> {
+    Some(diagnose_pod(cluster, pod, subject)?.reason)
+}
+
+/// Like [`pod_problem`], with the command of the hint.
+pub(crate) fn diagnose_pod(cluster: &Cluster, pod: &Pod, subject: &str) -> Option<Diagnosis> {
     let check = PodCheck {
         cluster,
         pod,
         subject,
     };
-    let mut reason = check.problem()?;
-    reason
-        .hint
-        .get_or_insert_with(|| format!("kubectl -n {} describe pod {}", check.namespace(), check.name()));
-    Some(reason)
+    let diagnosis = check.problem()?;
+    if diagnosis.reason.hint.is_some() {
+        return Some(diagnosis);
+    }
+
+    let describe = format!("kubectl -n {} describe pod {}", check.namespace(), check.name());
+    Some(diagnosis.reason.command(describe))
 }
 
 struct PodCheck<'a> {
@@ -50,13 +57,13 @@ impl<'a> PodCheck<'a> {
         self.cluster.events("Pod", self.namespace(), self.name())
     }
 
-    fn problem(&self) -> Option<Reason> {
+    fn problem(&self) -> Option<Diagnosis> {
         let Self { pod, subject, .. } = *self;
         if pod.metadata.deletion_timestamp.is_some() {
-            return Some(reason!(Deleted, {pod: self.key()}, "{subject} is being deleted"));
+            return Some(reason!(Deleted, {pod: self.key()}, "{subject} is being deleted").into());
         }
         if pod::has_finished(pod) {
-            return Some(self.finished());
+            return Some(self.finished().into());
         }
         if pod::is_ready(pod) && !pod::addresses(pod).is_empty() {
             return None;
@@ -71,14 +78,14 @@ impl<'a> PodCheck<'a> {
                 {pod: self.key(), node, why},
                 "{subject} is on the node {node}, which is down: {why}"
             );
-            return Some(reason.hint(format!("check the host {node} and its agent")));
+            return Some(reason.hint(format!("check the host {node} and its agent")).into());
         }
 
-        let reason = pod::containers(pod)
+        let diagnosis = pod::containers(pod)
             .find_map(|container| self.stopped(container))
-            .or_else(|| self.not_started(node))
+            .or_else(|| self.not_started(node).map(Diagnosis::from))
             .unwrap_or_else(|| self.not_ready());
-        Some(reason)
+        Some(diagnosis)
     }
 
     fn finished(&self) -> Reason {
@@ -95,7 +102,7 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why no node runs the pod.
-    fn unscheduled(&self) -> Reason {
+    fn unscheduled(&self) -> Diagnosis {
         let subject = self.subject;
         let full_message = pod::condition(self.pod, "PodScheduled")
             .and_then(|condition| condition.message.as_deref())
@@ -104,7 +111,7 @@ impl<'a> PodCheck<'a> {
         if failure.concerns_claim
             && let Some(reason) = self.claim()
         {
-            return reason;
+            return reason.into();
         }
 
         if !self.cluster.nodes.iter().any(node::has_kubelet) {
@@ -113,21 +120,23 @@ impl<'a> PodCheck<'a> {
                 {pod: self.key()},
                 "no node can run {subject}, because no node has a kubelet to start containers"
             )
-            .hint(
-                "join a host with install.sh agent --with-kubelet, or run a process as a pod: svcnet pod run",
+            .hint_with_command(
+                "join a host with install.sh agent --with-kubelet, or run a process as a pod",
+                "svcnet pod run",
             );
         }
 
         let why = failure.summary;
         if why.is_empty() {
             return reason!(NotScheduled, {pod: self.key()}, "{subject} is not scheduled yet")
-                .hint("check that a scheduler is running: svcnet server, or kube-scheduler");
+                .hint("check that a scheduler is running: svcnet server, or kube-scheduler")
+                .into();
         }
 
         let reason = reason!(Unschedulable, {pod: self.key(), why}, "no node can run {subject}: {why}");
         match failure.obstacle {
-            Some(obstacle) => reason.hint(scheduling_remedy(obstacle)),
-            None => reason,
+            Some(obstacle) => with_scheduling_remedy(reason, obstacle),
+            None => reason.into(),
         }
     }
 
@@ -181,15 +190,16 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why a container is not running.
-    fn stopped(&self, container: &ContainerStatus) -> Option<Reason> {
+    fn stopped(&self, container: &ContainerStatus) -> Option<Diagnosis> {
         let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
         let why = waiting.and_then(|waiting| waiting.reason.as_deref());
         match why {
             Some("ContainerCreating" | "PodInitializing") => None,
             Some(why) if is_about_image(why) => Some(self.image(container, waiting?)),
-            Some(why) if why != "CrashLoopBackOff" => {
-                Some(self.cannot_start(waiting?.message.as_deref().unwrap_or(why)))
-            }
+            Some(why) if why != "CrashLoopBackOff" => Some(
+                self.cannot_start(waiting?.message.as_deref().unwrap_or(why))
+                    .into(),
+            ),
             Some(_) => Some(self.exits(container)),
             None => {
                 // A running container and a completed init container are not problems.
@@ -203,7 +213,7 @@ impl<'a> PodCheck<'a> {
         }
     }
 
-    fn image(&self, container: &ContainerStatus, waiting: &Waiting) -> Reason {
+    fn image(&self, container: &ContainerStatus, waiting: &Waiting) -> Diagnosis {
         let subject = self.subject;
         let namespace = self.namespace();
         let image = container.image.as_deref().unwrap_or("of its container");
@@ -223,30 +233,33 @@ impl<'a> PodCheck<'a> {
             Some(creator) => format!("set image {} {}=IMAGE", creator.resource(), container.name),
             None => format!("set image pod/{} {}=IMAGE", self.name(), container.name),
         };
-        let hint = if waiting.reason.as_deref() == Some("ErrImageNeverPull") {
-            format!("load it on {node}, or change imagePullPolicy: Never")
-        } else {
-            let correction = format!("correct its name: kubectl -n {namespace} {correction}");
-            match PullFailure::parse(full_message) {
-                PullFailure::UnknownImage => correction,
-                PullFailure::UnknownOrPrivateImage => {
-                    format!("{correction}; a private image needs imagePullSecrets")
-                }
-                PullFailure::Other => format!("check that {node} reaches the registry"),
-            }
-        };
+        let command = format!("kubectl -n {namespace} {correction}");
 
         let colon = if why.is_empty() { "" } else { ": " };
-        reason!(
+        let reason = reason!(
             ImagePull,
             {pod: self.key(), container: container.name, image, why},
             "{subject} cannot pull the image {image}{colon}{why}"
-        )
-        .hint(hint)
+        );
+        if waiting.reason.as_deref() == Some("ErrImageNeverPull") {
+            let hint = format!("load it on {node}, or change imagePullPolicy: Never");
+            return reason.hint(hint).into();
+        }
+
+        match PullFailure::parse(full_message) {
+            PullFailure::UnknownImage => reason.hint_with_command("correct its name", command),
+            PullFailure::UnknownOrPrivateImage => {
+                let hint = format!("correct its name: {command}; a private image needs imagePullSecrets");
+                reason.hint(hint).into()
+            }
+            PullFailure::Other => reason
+                .hint(format!("check that {node} reaches the registry"))
+                .into(),
+        }
     }
 
     /// Explains a container that exited and is restarted after a back-off.
-    fn exits(&self, container: &ContainerStatus) -> Reason {
+    fn exits(&self, container: &ContainerStatus) -> Diagnosis {
         let subject = self.subject;
         let container_name = &container.name;
         let Some(Termination {
@@ -254,7 +267,9 @@ impl<'a> PodCheck<'a> {
             is_current,
         }) = last_termination(container)
         else {
-            return self.cannot_start("its containers exit soon after each start");
+            return self
+                .cannot_start("its containers exit soon after each start")
+                .into();
         };
 
         let previous = if is_current { "" } else { " --previous" };
@@ -271,21 +286,22 @@ impl<'a> PodCheck<'a> {
                 {pod: self.key(), container: container_name},
                 "{subject} exceeds its memory limit, so its container {container_name} is OOM-killed"
             )
-            .hint("raise resources.limits.memory"),
-            Some("StartError" | "ContainerCannotRun") => {
-                self.cannot_start(terminated.message.as_deref().unwrap_or("its command fails"))
-            }
+            .hint("raise resources.limits.memory")
+            .into(),
+            Some("StartError" | "ContainerCannotRun") => self
+                .cannot_start(terminated.message.as_deref().unwrap_or("its command fails"))
+                .into(),
             _ => {
-                let hint = match code {
-                    0 => format!("give it a command that keeps running; its log: {log}"),
-                    _ => format!("check its log for the cause: {log}"),
+                let advice = match code {
+                    0 => "give it a command that keeps running; its log",
+                    _ => "check its log for the cause",
                 };
                 reason!(
                     Exits,
                     {pod: self.key(), container: container_name, exitCode: code},
                     "{subject} keeps exiting with code {code} (container {container_name})"
                 )
-                .hint(hint)
+                .hint_with_command(advice, log)
             }
         }
     }
@@ -350,7 +366,7 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why a running pod is not ready.
-    fn not_ready(&self) -> Reason {
+    fn not_ready(&self) -> Diagnosis {
         let subject = self.subject;
         let failed = self
             .events()
@@ -362,11 +378,10 @@ impl<'a> PodCheck<'a> {
                 {pod: self.key(), probe, why},
                 "{subject} fails its {probe} probe: {why}"
             )
-            .hint(format!(
-                "correct the probe, or check why the process does not respond: kubectl -n {} logs {}",
-                self.namespace(),
-                self.name()
-            ));
+            .hint_with_command(
+                "correct the probe, or check why the process does not respond",
+                format!("kubectl -n {} logs {}", self.namespace(), self.name()),
+            );
         }
 
         let condition = ["Initialized", "Ready"]
@@ -375,20 +390,23 @@ impl<'a> PodCheck<'a> {
         let why = condition
             .and_then(|condition| non_empty(&condition.message).or(non_empty(&condition.reason)))
             .unwrap_or("its kubelet has not reported its state");
-        reason!(NotReady, {pod: self.key(), why}, "{subject} is not ready: {why}")
+        reason!(NotReady, {pod: self.key(), why}, "{subject} is not ready: {why}").into()
     }
 }
 
-fn scheduling_remedy(obstacle: SchedulingObstacle) -> &'static str {
-    match obstacle {
+fn with_scheduling_remedy(reason: Reason, obstacle: SchedulingObstacle) -> Diagnosis {
+    let hint = match obstacle {
         SchedulingObstacle::Resources => "lower the requests of its containers, or add a node",
-        SchedulingObstacle::Taint => "tolerate the taint, or remove it: kubectl taint nodes",
+        SchedulingObstacle::Taint => {
+            return reason.hint_with_command("tolerate the taint, or remove it", "kubectl taint nodes");
+        }
         SchedulingObstacle::Cordon => "kubectl uncordon a node",
         SchedulingObstacle::Affinity => {
             "label a node as the pod's nodeSelector and affinity require, or change these"
         }
         SchedulingObstacle::HostPort => "remove hostPort, or add a node",
-    }
+    };
+    reason.hint(hint).into()
 }
 
 fn non_empty(text: &Option<String>) -> Option<&str> {

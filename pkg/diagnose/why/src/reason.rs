@@ -40,6 +40,24 @@ pub struct Reason {
     pub details: Value,
 }
 
+/// A [`Reason`], with the command in its hint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    pub reason: Reason,
+    /// The shell command that ends the hint.
+    pub command: Option<String>,
+}
+
+impl From<Reason> for Diagnosis {
+    fn from(reason: Reason) -> Self {
+        Self {
+            reason,
+            command: None,
+        }
+    }
+}
+
 impl Reason {
     pub(crate) fn new(kind: ReasonKind, text: impl Into<String>, details: Value) -> Self {
         Self {
@@ -87,6 +105,23 @@ impl Reason {
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Sets a hint that is a command.
+    pub(crate) fn command(self, command: String) -> Diagnosis {
+        Diagnosis {
+            reason: self.hint(&command),
+            command: Some(command),
+        }
+    }
+
+    /// Sets a hint of the form `advice: command`.
+    pub(crate) fn hint_with_command(self, advice: &str, command: impl Into<String>) -> Diagnosis {
+        let command = command.into();
+        Diagnosis {
+            reason: self.hint(format!("{advice}: {command}")),
+            command: Some(command),
+        }
     }
 
     /// Marks a fault that is likely, but that the evidence does not prove.

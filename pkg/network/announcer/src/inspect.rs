@@ -28,6 +28,8 @@ pub const STATE: &str = "/inspect/announcer";
 pub const BGP_ADVERTISED: &str = "bgp_advertised";
 /// The name of a [`Cause`] whose text says why the node does not advertise the address.
 pub const BGP_NOT_ADVERTISED: &str = "bgp_not_advertised";
+/// Separates the routers in the text of [`BGP_ADVERTISED`].
+const ROUTER_SEPARATOR: &str = ", ";
 
 /// How long replies to the probes may take.
 const REPLY_WAIT: Duration = Duration::from_millis(150);
@@ -76,6 +78,22 @@ pub struct Cause {
     /// One of [`NotAnnounced::NAMES`], [`BGP_ADVERTISED`] or [`BGP_NOT_ADVERTISED`].
     pub name: String,
     pub text: String,
+}
+
+impl Cause {
+    /// Whether this is one of `reasons`. Their fields are ignored, because agents report only the name.
+    pub fn is_one_of(&self, reasons: &[NotAnnounced]) -> bool {
+        reasons.iter().any(|reason| reason.name() == self.name)
+    }
+
+    /// The routers to which the node advertises the address. `None` for any other cause.
+    pub fn bgp_routers(&self) -> Option<Vec<IpAddr>> {
+        if self.name != BGP_ADVERTISED {
+            return None;
+        }
+        let routers = self.text.split(ROUTER_SEPARATOR);
+        Some(routers.filter_map(|router| router.parse().ok()).collect())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +153,7 @@ impl Inspector {
             let (name, text) = match routers {
                 Ok(routers) => {
                     let routers: Vec<String> = routers.iter().map(IpAddr::to_string).collect();
-                    (BGP_ADVERTISED, routers.join(", "))
+                    (BGP_ADVERTISED, routers.join(ROUTER_SEPARATOR))
                 }
                 Err(reason) if is_unselected => (BGP_NOT_ADVERTISED, reason.clone()),
                 Err(_) => continue,

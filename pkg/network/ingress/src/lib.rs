@@ -39,6 +39,7 @@ use std::path::{Path, PathBuf};
 pub use compat::*;
 pub use role::restart::Restart;
 pub use role::{Config, IngressRole};
+pub use status::certificate_problem::CertificateProblem;
 pub use status::publisher::Publisher;
 
 // Aliases that are part of the public API.

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use svcnet_model::wireguard::PublicKey;
 use svcnet_wireguard::Implementation;
 
+/// Starts the last part of a [`PeerStatus::cause`] that refers to another node. Other releases parse it.
+pub(crate) const SEE_STATUS_ON: &str = ": see svcnet status on ";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WireguardStatus {
@@ -113,6 +116,12 @@ impl fmt::Display for PeerStatus {
 }
 
 impl PeerStatus {
+    /// The cause, without its reference to the status of another node.
+    pub fn cause_without_reference(&self) -> Option<&str> {
+        let text = self.cause.as_deref()?;
+        Some(text.split_once(SEE_STATUS_ON).map_or(text, |(cause, _)| cause))
+    }
+
     /// Whether the node is up but unreachable.
     pub fn is_broken(&self) -> bool {
         self.path == Path::None && self.is_alive

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use svcnet_model::metallb::IPAddressPool;
+use svcnet_model::metallb::{CONFIG_MAP_NAME, IPAddressPool};
 use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Change;
 
 use super::Event;
 use super::configuration::Configuration;
-use super::pools::{ReportedObject, WarningReason};
+use super::pools::{ReportedObject, Warning, WarningReason};
 use super::service::LbService;
 
 /// A warning about a pool, the legacy ConfigMap, or a Service's address.
@@ -21,12 +22,32 @@ pub struct Note {
     pub is_fault: bool,
 }
 
+/// A [`Note`], with the object that it is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ObjectNote {
+    pub kind: &'static str,
+    pub key: ObjectKey,
+    pub note: Note,
+}
+
+/// Like [`object_notes`], without the objects.
 pub fn notes<'a>(
     pools: &[IPAddressPool],
     config_map: Option<&ConfigMap>,
     nodes: &[Node],
     services: impl IntoIterator<Item = &'a Service>,
 ) -> Vec<Note> {
+    let found = object_notes(pools, config_map, nodes, services);
+    found.into_iter().map(|found| found.note).collect()
+}
+
+pub fn object_notes<'a>(
+    pools: &[IPAddressPool],
+    config_map: Option<&ConfigMap>,
+    nodes: &[Node],
+    services: impl IntoIterator<Item = &'a Service>,
+) -> Vec<ObjectNote> {
     let mut configuration = Configuration::default();
     configuration.observe(Event::Pool(reset(pools)));
     configuration.observe(Event::ConfigMap(reset(config_map)));
@@ -41,13 +62,24 @@ pub fn notes<'a>(
         .iter()
         .cloned()
         .chain(of_services)
-        .map(|warning| Note {
-            text: format!("{}: {}", warning.object, warning.message),
-            // A pool that contains a node's address works, without that address.
-            is_fault: warning.reason == WarningReason::InvalidConfig
-                || matches!(warning.object, ReportedObject::Service(_)),
-        })
+        .map(object_note)
         .collect()
+}
+
+fn object_note(warning: Warning) -> ObjectNote {
+    let note = Note {
+        text: format!("{}: {}", warning.object, warning.message),
+        // A pool that contains a node's address works, without that address.
+        is_fault: warning.reason == WarningReason::InvalidConfig
+            || matches!(warning.object, ReportedObject::Service(_)),
+    };
+
+    let (kind, key) = match warning.object {
+        ReportedObject::Pool(key) => ("IPAddressPool", key),
+        ReportedObject::ConfigMap => ("ConfigMap", ObjectKey::new(NAMESPACE_METALLB, CONFIG_MAP_NAME)),
+        ReportedObject::Service(key) => ("Service", key),
+    };
+    ObjectNote { kind, key, note }
 }
 
 pub(super) fn reset<'a, K: Clone + 'a>(objects: impl IntoIterator<Item = &'a K>) -> Change<K> {

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
-use svcnet_announcer::inspect::{AddressState, BGP_ADVERTISED};
-use svcnet_controller::MissingAddress;
+use svcnet_announcer::NotAnnounced;
+use svcnet_announcer::inspect::AddressState;
+use svcnet_controller::{MissingAddress, ObjectNote};
 use svcnet_model::ingress_names::{self, LABEL_GATEWAY};
 use svcnet_model::metallb::{NamespaceEffect, refusal};
 use svcnet_model::node_addresses;
@@ -23,10 +24,19 @@ use super::ServiceIndex;
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 
-/// Announcer reasons that are transient, or that mean that BGP or another implementation handles the address.
-const NO_FAULT: [&str; 4] = ["settling", "probing", "other_class", BGP_ADVERTISED];
+/// Announcer reasons that are transient, or that mean that another implementation handles the address.
+const NO_FAULT: &[NotAnnounced] = &[
+    NotAnnounced::Settling,
+    NotAnnounced::Probing,
+    NotAnnounced::OtherClass,
+];
+/// Announcer reasons of the nodes that are not elected.
+const NOT_ELECTED: &[NotAnnounced] = &[
+    NotAnnounced::LostElection { owner: String::new() },
+    NotAnnounced::NodeSelector,
+];
 
 /// The component of an agent that has BGP sessions, or problems with their configuration.
 const BGP_COMPONENT: &str = "bgp";
@@ -68,7 +78,8 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
         }) = missing
         {
             let predicate = format!("has no {family} LoadBalancer address: {cause}");
-            found.push(Finding::of_service(Id::AddressFamilyPending, &key, &predicate).remedy(remedy));
+            let finding = Finding::of_service(Id::AddressFamilyPending, &key, &predicate);
+            found.push(finding.remedy(Remedy::parse(remedy)));
         }
 
         if let Some((address, why)) = omissions.get(&key.to_string())
@@ -160,9 +171,9 @@ fn pending(
     };
 
     let remedy = if node_addresses::is_in_use(service) {
-        Some(node_address_remedy(cluster, service))
+        Some(node_address_remedy(cluster, service).into())
     } else {
-        missing.map(|missing| missing.remedy.as_str())
+        missing.map(|missing| Remedy::parse(&missing.remedy))
     };
     Finding::of_service(id, key, &predicate).maybe_remedy(remedy)
 }
@@ -237,14 +248,14 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
         .collect();
     let is_harmless = reasons
         .iter()
-        .any(|(_, why)| NO_FAULT.contains(&why.name.as_str()));
+        .any(|(_, why)| why.is_one_of(NO_FAULT) || why.bgp_routers().is_some());
     let nodes = &view.objects.cluster.nodes;
     if reasons.is_empty() || is_harmless || nodes.iter().any(|node| may_be_holder(view, node, &states)) {
         return None;
     }
 
     // The elected node's reason comes first.
-    reasons.compact_sort_by_key(|(_, why)| ["LostElection", "NodeSelector"].contains(&why.name.as_str()));
+    reasons.compact_sort_by_key(|(_, why)| why.is_one_of(NOT_ELECTED));
     let reasons = abbreviated_list(reasons.iter().map(|(node, why)| format!("{node} ({})", why.text)));
     let predicate = format!("has the address {address}, but no node announces it: {reasons}");
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
@@ -267,7 +278,7 @@ fn has_bgp_route(view: &ClusterView, address: IpAddr) -> bool {
         .values()
         .filter_map(|evidence| evidence.announcer.as_ref())
         .filter_map(|state| state.addresses.get(&address)?.not_announced.as_ref())
-        .any(|cause| cause.name == BGP_ADVERTISED)
+        .any(|cause| cause.bgp_routers().is_some())
 }
 
 fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
@@ -320,10 +331,8 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
                 "IPAddressPool {key}: {first}-{last} is in no node's network: {}",
                 networks.text(first)
             );
-            let remedy = format!(
-                "correct spec.addresses: kubectl -n {} edit ipaddresspool {}",
-                key.namespace, key.name
-            );
+            let edit = format!("kubectl -n {} edit ipaddresspool {}", key.namespace, key.name);
+            let remedy = Remedy::with_command("correct spec.addresses", edit);
             let object = ObjectRef::new("IPAddressPool", key);
             found.push(Finding::new(Id::PoolOutsideNodeNetworks, object, cause).remedy(remedy));
         }
@@ -336,7 +345,7 @@ fn of_configuration(view: &ClusterView) -> Vec<Finding> {
         cluster, balancing, ..
     } = &view.objects;
     let services = cluster.services.iter().map(AsRef::as_ref);
-    let notes = svcnet_controller::notes(
+    let notes = svcnet_controller::object_notes(
         &balancing.pools,
         balancing.config_map.as_ref(),
         &cluster.nodes,
@@ -344,13 +353,13 @@ fn of_configuration(view: &ClusterView) -> Vec<Finding> {
     );
 
     let mut found = Vec::new();
-    for note in notes {
+    for ObjectNote { kind, key, note, .. } in notes {
         let id = if note.is_fault {
             Id::PoolInvalid
         } else {
             Id::PoolMisconfigured
         };
-        found.push(Finding::new(id, ObjectRef::leading(&note.text), note.text));
+        found.push(Finding::new(id, ObjectRef::new(kind, key), note.text));
     }
 
     for advertisement in balancing.layer2_advertisements() {

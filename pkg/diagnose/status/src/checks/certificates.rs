@@ -11,7 +11,7 @@ use svcnet_model::types::ObjectKey;
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 
 /// The annotations that request a certificate from cert-manager. They take precedence over
 /// [`ANNOTATION_REQUEST`].
@@ -103,15 +103,14 @@ fn with_issuer(
     let remedy = match requester.issuer? {
         Issuer::CertManager(annotation) if lacks_cert_manager(view) => {
             cause = format!("{cause}; {}", ignored_annotation(annotation));
-            INSTALL_REMEDY.to_string()
+            INSTALL_REMEDY.into()
         }
-        Issuer::CertManager(_) => {
-            format!(
-                "find out why cert-manager has not issued it: kubectl -n {namespace} describe certificates"
-            )
-        }
+        Issuer::CertManager(_) => Remedy::with_command(
+            "find out why cert-manager has not issued it",
+            format!("kubectl -n {namespace} describe certificates"),
+        ),
         Issuer::Acme if requester.has_finding(all, Id::AcmeOrderFailed) => {
-            "its order fails: see the finding AcmeOrderFailed".to_string()
+            "its order fails: see the finding AcmeOrderFailed".into()
         }
         Issuer::Acme if requester.has_finding(all, Id::AcmeSkipped) => return None,
         Issuer::Acme
@@ -119,11 +118,12 @@ fn with_issuer(
                 .answered()
                 .any(|(_, report)| report.roles.contains_key(ACME_COMPONENT)) =>
         {
-            format!("wait for svcnet's order: {events}")
+            Remedy::with_command("wait for svcnet's order", events)
         }
         // A server without an agent sends no report.
         Issuer::Acme => {
-            format!("{ANNOTATION_REQUEST} needs a server with --acme-email. If it has one: {events}")
+            let advice = format!("{ANNOTATION_REQUEST} needs a server with --acme-email. If it has one");
+            Remedy::with_command(&advice, events)
         }
     };
 

@@ -8,7 +8,7 @@ use svcnet_why::Cluster;
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::extensions::{Definition, Extensions};
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 
 /// The time after which a deletion is reported as stuck.
 const TIMEOUT_SECONDS: i64 = 30;
@@ -23,7 +23,7 @@ const FINALIZER_COLUMNS: &str = "-o custom-columns=KIND:.kind,NAMESPACE:.metadat
 /// Why a deletion does not finish, and how to resolve that.
 struct Blocker {
     cause: String,
-    remedy: String,
+    remedy: Remedy,
 }
 
 pub(super) fn check(cluster: &Cluster, extensions: &Extensions) -> Vec<Finding> {
@@ -58,16 +58,21 @@ fn failure(namespace: &Namespace, name: &str) -> Option<Blocker> {
     let discovery = message(namespace, "NamespaceDeletionDiscoveryFailure")
         .or_else(|| message(namespace, "NamespaceDeletionGroupVersionParsingFailure"));
     if let Some(cause) = discovery {
-        let remedy = "repair or delete the APIService that is not available: kubectl get apiservices";
+        let remedy = Remedy::with_command(
+            "repair or delete the APIService that is not available",
+            "kubectl get apiservices",
+        );
         return Some(Blocker {
             cause: cause.to_string(),
-            remedy: remedy.to_string(),
+            remedy,
         });
     }
 
     let cause = message(namespace, "NamespaceDeletionContentFailure")?;
-    let remedy =
-        format!("repair what rejects the deletion, such as a webhook: kubectl describe namespace {name}");
+    let remedy = Remedy::with_command(
+        "repair what rejects the deletion, such as a webhook",
+        format!("kubectl describe namespace {name}"),
+    );
     Some(Blocker {
         cause: cause.to_string(),
         remedy,
@@ -81,14 +86,15 @@ fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
         .filter_map(|type_| message(namespace, type_))
         .collect();
     if !remaining.is_empty() {
-        let remedy = format!(
-            "repair the controllers of the remaining objects, or remove their finalizers. To list them: \
-             kubectl -n {name} get \"$(kubectl api-resources --namespaced --verbs=delete,list -o name | paste -sd,)\" \
+        let advice =
+            "repair the controllers of the remaining objects, or remove their finalizers. To list them";
+        let command = format!(
+            "kubectl -n {name} get \"$(kubectl api-resources --namespaced --verbs=delete,list -o name | paste -sd,)\" \
              {FINALIZER_COLUMNS}"
         );
         return Blocker {
             cause: remaining.join(". "),
-            remedy,
+            remedy: Remedy::with_command(advice, command),
         };
     }
 
@@ -99,9 +105,9 @@ fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
         .filter(|finalizer| *finalizer != CONTENTS_FINALIZER)
         .collect();
     if !foreign.is_empty() {
-        let remedy = format!(
-            "repair its controller, or remove it from spec.finalizers: \
-             kubectl replace --raw /api/v1/namespaces/{name}/finalize -f FILE"
+        let remedy = Remedy::with_command(
+            "repair its controller, or remove it from spec.finalizers",
+            format!("kubectl replace --raw /api/v1/namespaces/{name}/finalize -f FILE"),
         );
         return Blocker {
             cause: waits_for(foreign),
@@ -113,11 +119,14 @@ fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
         None | Some([]) => Blocker {
             cause: "no controller reports progress".to_string(),
             remedy: "check that svcnet server (or kube-controller-manager) is running, and read its log"
-                .to_string(),
+                .into(),
         },
         Some(finalizers) => Blocker {
             cause: waits_for(finalizers),
-            remedy: format!("repair its controller, or remove it: kubectl edit namespace {name}"),
+            remedy: Remedy::with_command(
+                "repair its controller, or remove it",
+                format!("kubectl edit namespace {name}"),
+            ),
         },
     }
 }
@@ -161,15 +170,18 @@ fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
         let detail = failure.map(|message| format!(": {message}"));
         Blocker {
             cause: format!("some of its objects remain{}", detail.unwrap_or_default()),
-            remedy: format!(
-                "repair their operator, or remove their finalizers. To list them: kubectl get {name} -A \
-                 {FINALIZER_COLUMNS}"
+            remedy: Remedy::with_command(
+                "repair their operator, or remove their finalizers. To list them",
+                format!("kubectl get {name} -A {FINALIZER_COLUMNS}"),
             ),
         }
     } else {
         Blocker {
             cause: waits_for(finalizers),
-            remedy: format!("repair its controller, or remove it: kubectl edit crd {name}"),
+            remedy: Remedy::with_command(
+                "repair its controller, or remove it",
+                format!("kubectl edit crd {name}"),
+            ),
         }
     };
 

@@ -10,7 +10,7 @@ use super::ServiceIndex;
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::extensions::{Conversion, Denial, Extensions, UnavailableApi, Webhook};
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 
 /// Why a webhook is considered down.
 enum Outage {
@@ -109,10 +109,9 @@ fn of_webhook(webhook: &Webhook, outage: Outage) -> Finding {
         ..
     } = webhook;
     let cause = format!("webhook {name}: {cause}. Matching writes of {resources} {effect}");
-    Finding::new(id, ObjectRef::new(kind, configuration), cause).remedy(format!(
-        "repair the webhook, or remove it: kubectl delete {} {configuration}",
-        kind.to_lowercase()
-    ))
+    let delete = format!("kubectl delete {} {configuration}", kind.to_lowercase());
+    Finding::new(id, ObjectRef::new(kind, configuration), cause)
+        .remedy(Remedy::with_command("repair the webhook, or remove it", delete))
 }
 
 fn of_conversion(conversion: &Conversion, outage: Outage) -> Finding {
@@ -137,8 +136,9 @@ fn of_api(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
         ObjectRef::new("APIService", name),
         cause,
     )
-    .remedy(format!(
-        "repair its server, or remove it: kubectl delete apiservice {name}"
+    .remedy(Remedy::with_command(
+        "repair its server, or remove it",
+        format!("kubectl delete apiservice {name}"),
     ))
 }
 

@@ -4,7 +4,7 @@
 use svcnet_runtime::feature::{Feature, ProblemId};
 
 use crate::catalogue::FindingId as Id;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 
 pub(super) fn check(features: &[Feature]) -> Vec<Finding> {
     features
@@ -12,7 +12,8 @@ pub(super) fn check(features: &[Feature]) -> Vec<Finding> {
         .flat_map(|feature| &feature.problems)
         .map(|problem| {
             let object = ObjectRef::new(&problem.kind, &problem.name);
-            Finding::new(id(problem.id), object, problem.cause.as_str()).remedy(problem.remedy.as_str())
+            Finding::new(id(problem.id), object, problem.cause.as_str())
+                .remedy(Remedy::parse(&problem.remedy))
         })
         .collect()
 }

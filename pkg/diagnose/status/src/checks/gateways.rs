@@ -14,7 +14,7 @@ use svcnet_model::types::ObjectKey;
 use super::ServiceIndex;
 use super::routes::{RouteBackend, Scheme, label, url};
 use crate::catalogue::FindingId as Id;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 use crate::routing_objects::RoutingObjects;
 
 /// Checks the Gateways and the status of their routes. `of_backends` are the findings about the routes'
@@ -114,10 +114,11 @@ fn of_gateway(gateway: &DynamicObject) -> Vec<Finding> {
         });
 
         if let Some(invalid) = certificate {
-            let remedy = format!(
-                "to create a Secret: kubectl -n {} create secret tls NAME --cert FILE --key FILE",
+            let create = format!(
+                "kubectl -n {} create secret tls NAME --cert FILE --key FILE",
                 key.namespace
             );
+            let remedy = Remedy::with_command("to create a Secret", create);
             let why = format!("listener {name}: {}", invalid.message());
             found.push(gateway_finding(Id::CertificateUnusable, &key, &why).remedy(remedy));
         } else if let Some(why) = why_not_programmed(listener.conditions()) {

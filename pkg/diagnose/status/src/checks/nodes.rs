@@ -11,7 +11,7 @@ use svcnet_why::{Cluster, findings};
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 use crate::host::{self, HostStatus};
 use crate::{abbreviated_list, count};
 
@@ -52,15 +52,19 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
 
     found.extend(cluster.nodes.iter().flat_map(|node| of_conditions(view, node)));
 
-    for reason in findings::former_nodes(&cluster.nodes) {
+    for diagnosis in findings::diagnose_former_nodes(&cluster.nodes) {
+        let reason = &diagnosis.reason;
         let object = ObjectRef::new("Node", reason.details.text("old"));
-        found.push(Finding::new(Id::FormerNode, object, reason.text).maybe_remedy(reason.hint));
+        found.push(Finding::new(Id::FormerNode, object, &reason.text).maybe_remedy(Remedy::of(&diagnosis)));
     }
 
     if !view.inventory.with_server_token.is_empty() {
         let nodes = view.inventory.with_server_token.join(", ");
         let cause = format!("joined with the server's own token, which admits any node: {nodes}");
-        let remedy = "remove it from their settings, then replace it (the nodes stay members): svcnet token revoke server";
+        let remedy = Remedy::with_command(
+            "remove it from their settings, then replace it (the nodes stay members)",
+            "svcnet token revoke server",
+        );
         found.push(Finding::new(Id::JoinedWithServerToken, ObjectRef::cluster(), cause).remedy(remedy));
     }
     found

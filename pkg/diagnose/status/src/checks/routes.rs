@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use svcnet_ingress::NAMESPACE;
 use svcnet_ingress::desired::desired;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::responses::{self, Origin, RouteResponses};
 use svcnet_ingress::table::{Backend, Endpoints, Name, Route, Unavailable};
 use svcnet_ingress::template::Template;
 use svcnet_ingress::view::{self, CONTROLLERS, ClassName, Ingress, View};
+use svcnet_ingress::{CertificateProblem, NAMESPACE};
 use svcnet_model::read::{node, service};
 use svcnet_model::types::ObjectKey;
 use svcnet_policy::model::Direction;
@@ -17,10 +17,9 @@ use svcnet_policy::model::Direction;
 use super::policies::Policies;
 use super::{ServiceIndex, gateways};
 use crate::abbreviated_list;
-use crate::agent_messages::CertificateProblem;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 use crate::routing_objects::RoutingObjects;
 
 /// The IngressClass that a svcnet server creates.
@@ -93,8 +92,15 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
 /// `text` is a problem that the ingress reports, possibly followed by a remedy.
 fn of_certificate(text: &str) -> Finding {
     let problem = CertificateProblem::parse(text);
-    let mut finding =
-        Finding::new(Id::CertificateUnusable, problem.object, problem.cause).maybe_remedy(problem.remedy);
+    let object = match problem.ingress {
+        Some(key) => ObjectRef::new("Ingress", key),
+        None => ObjectRef::cluster(),
+    };
+    let remedy = problem
+        .command
+        .map(|command| Remedy::with_command("to create it", command));
+
+    let mut finding = Finding::new(Id::CertificateUnusable, object, problem.cause).maybe_remedy(remedy);
     finding.text = text.to_string();
     finding
 }
@@ -110,7 +116,7 @@ pub(crate) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
 struct Defect {
     id: Id,
     why: String,
-    remedy: String,
+    remedy: Remedy,
 }
 
 impl Defect {
@@ -146,12 +152,12 @@ fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
         Err(Unavailable::NoService) => Defect {
             id: Id::RouteBackendMissing,
             why: format!("the Service {service} does not exist"),
-            remedy: format!("create it, or correct the backend: {edit}"),
+            remedy: Remedy::with_command("create it, or correct the backend", edit),
         },
         Err(Unavailable::NoPort) => Defect {
             id: Id::RouteBackendMissing,
             why: format!("the Service {service} has no port {port}"),
-            remedy: format!("correct the backend: {edit}"),
+            remedy: Remedy::with_command("correct the backend", edit),
         },
         Err(Unavailable::NoEndpoint) => {
             let target = match &backend.url {
@@ -161,13 +167,13 @@ fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
             Defect {
                 id: Id::RouteNoEndpoints,
                 why: format!("the Service {service} has no ready endpoint"),
-                remedy: format!("find the cause: svcnet why outside {target}"),
+                remedy: Remedy::with_command("find the cause", format!("svcnet why outside {target}")),
             }
         }
         Err(other) => Defect {
             id: Id::RouteInvalid,
             why: other.to_string(),
-            remedy: format!("correct the backend: {edit}"),
+            remedy: Remedy::with_command("correct the backend", edit),
         },
         Ok(endpoints) if backend.is_proxied => denial(endpoints, policies)?,
         Ok(_) => return None,
@@ -203,7 +209,11 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<Defect> {
         }
         Direction::Egress => format!("add an egress rule for the backend in the namespace {NAMESPACE}"),
     };
-    Some(Defect { id, why, remedy })
+    Some(Defect {
+        id,
+        why,
+        remedy: remedy.into(),
+    })
 }
 
 /// The input of the ingress's own computation, with only the Services that Ingresses refer to.
@@ -414,7 +424,11 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
     let cause = format!("Ingress {key} is not served: {why}");
     let finding = Finding::new(Id::IngressClassMissing, ObjectRef::new("Ingress", key), cause);
 
-    Some(finding.remedy("set spec.ingressClassName to one of: kubectl get ingressclasses"))
+    let remedy = Remedy::with_command(
+        "set spec.ingressClassName to one of",
+        "kubectl get ingressclasses",
+    );
+    Some(finding.remedy(remedy))
 }
 
 /// Routes for which a node's ingress has recently generated only errors, although their objects look correct.
@@ -460,7 +474,7 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
             abbreviated_list(nodes)
         );
 
-        let remedy = format!("trace a request: svcnet why outside {url}");
+        let remedy = Remedy::with_command("trace a request", format!("svcnet why outside {url}"));
         found.push(Finding {
             service: id.service.clone(),
             target: Some(url),

@@ -14,7 +14,7 @@ use super::{Endpoint, ServiceIndex, nodes};
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Remedy};
 use crate::host_inspection::PodState;
 
 pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
@@ -105,8 +105,9 @@ fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Findi
         return Finding::of_service(Id::ServiceNoEndpoints, key, predicate);
     }
 
-    let reason = findings::no_endpoints(&view.objects.cluster, service);
-    Finding::of_service(Id::ServiceNoEndpoints, key, &reason.text).maybe_remedy(reason.hint)
+    let diagnosis = findings::diagnose_no_endpoints(&view.objects.cluster, service);
+    Finding::of_service(Id::ServiceNoEndpoints, key, &diagnosis.reason.text)
+        .maybe_remedy(Remedy::of(&diagnosis))
 }
 
 fn unresolved(key: &ObjectKey, port: ServicePort<'_>) -> Finding {
@@ -214,7 +215,8 @@ fn pods_with_link_down(view: &ClusterView) -> Vec<Finding> {
             };
 
             let cause = format!("the interface {link} of the pod {pod} is down");
-            let remedy = format!("restart the pod: kubectl -n {namespace} delete pod {name}");
+            let delete = format!("kubectl -n {namespace} delete pod {name}");
+            let remedy = Remedy::with_command("restart the pod", delete);
             found.push(Finding::of_node(Id::PodLinkDown, node, cause).remedy(remedy));
         }
     }

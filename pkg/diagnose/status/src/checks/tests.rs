@@ -84,7 +84,7 @@ impl World {
             world[node] = json!({
                 "roles": {"announcer": {"ready": true}, "probe": {"ready": true}},
                 "host": {"networks": ["172.30.0.0/24"], "pods": {"default/web": {"tcp": [80]}}},
-                "announcer": {"addresses": {ADDRESS: {"notAnnounced": {"name": "LostElection", "text": "n1 is elected"}}}},
+                "announcer": {"addresses": {ADDRESS: {"notAnnounced": {"name": "lost_election", "text": "n1 is elected"}}}},
             });
         }
         Self(world).with(
@@ -408,6 +408,26 @@ fn addresses_that_clients_cannot_reach_are_errors() {
         &[AddressNotAdvertised],
         "no L2Advertisement or BGPAdvertisement selects its pool",
     );
+}
+
+#[test]
+fn the_reason_of_the_elected_node_comes_first() {
+    let lost = json!({"notAnnounced": {"name": "lost_election", "text": "n3 is elected"}});
+    let elected = json!({"notAnnounced": {"name": "no_link", "text": "no link"}});
+
+    World::working()
+        .with(&format!("/n1/announcer/addresses/{ADDRESS}"), lost)
+        .with(&format!("/n3/announcer/addresses/{ADDRESS}"), elected)
+        .has(&[AddressUnanswered], "no node announces it: n3 (no link), n1 (");
+}
+
+#[test]
+fn a_warning_about_a_pool_has_the_pool_as_its_object() {
+    let pool = json!({"metadata": named("metallb-system", "bad"), "spec": {"addresses": ["nonsense"]}});
+    let found = World::working()
+        .with("/pools/-", pool)
+        .has(&[PoolInvalid], "IPAddressPool metallb-system/bad: ");
+    assert_eq!(found[0].object.to_string(), "IPAddressPool/metallb-system/bad");
 }
 
 #[test]

@@ -4,10 +4,10 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::{Cause, Fault, ProbeTarget};
 
 use crate::abbreviated_list;
-use crate::agent_messages::{MissingResource, wireguard_cause};
+use crate::agent_messages::MissingResource;
 use crate::catalogue::FindingId as Id;
 use crate::count;
-use crate::finding::Finding;
+use crate::finding::{Finding, Remedy};
 use crate::host::HostStatus;
 use crate::node_report::NodeReport;
 
@@ -70,7 +70,8 @@ pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
     if let Some(Ok(operations @ 1..)) = report.missing_operations {
         let cause = format!("the kernel differs by {}", count(operations, "operation"));
         let finding = Finding::of_node(Id::ProxyOutOfSync, node, cause);
-        found.push(finding.remedy(format!("list them: svcnet proxy diff --node {node}")));
+        let diff = format!("svcnet proxy diff --node {node}");
+        found.push(finding.remedy(Remedy::with_command("list them", diff)));
     }
 
     for line in &report.missing_resources {
@@ -144,7 +145,7 @@ fn of_overlay(node: &str, overlay: &OverlayStatus) -> Vec<Finding> {
     let peers = overlay.wireguard.iter().flat_map(|wireguard| &wireguard.peers);
     for (name, peer) in peers.filter(|(_, peer)| peer.is_broken()) {
         // The other nodes' findings are in the same list.
-        let why = peer.cause.as_deref().map_or("no handshake", wireguard_cause);
+        let why = peer.cause_without_reference().unwrap_or("no handshake");
         let cause = format!("no WireGuard path to {name}: {why}");
         found.push(Finding::of_node(Id::WireguardNoPath, node, cause));
     }

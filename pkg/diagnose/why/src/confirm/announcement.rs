@@ -86,10 +86,7 @@ impl<'a> Evaluator<'a> {
         let causes: Vec<(&String, &Cause)> = states(address, announcers)
             .filter_map(|(node, state)| Some((node, state.not_announced.as_ref()?)))
             .collect();
-        if causes
-            .iter()
-            .all(|(_, cause)| is_one_of(cause, HANDLED_ELSEWHERE))
-        {
+        if causes.iter().all(|(_, cause)| cause.is_one_of(HANDLED_ELSEWHERE)) {
             return None;
         }
 
@@ -108,7 +105,7 @@ impl<'a> Evaluator<'a> {
             .map(|(node, cause)| format!("{node}: {}", cause.text))
             .collect::<Vec<_>>()
             .join("; ");
-        let is_transient = causes.iter().any(|(_, cause)| is_one_of(cause, TRANSIENT));
+        let is_transient = causes.iter().any(|(_, cause)| cause.is_one_of(TRANSIENT));
         let reason = reason!(
             NotAnnounced,
             {service, address, why},
@@ -145,11 +142,6 @@ fn announcement_check(address: IpAddr, announcers: &Announcers) -> Check {
         }
     };
     Check::ok(Stage::Announce, text)
-}
-
-/// Whether `cause` is in `causes`. They are compared by name, because agents report only the name.
-fn is_one_of(cause: &Cause, causes: &[NotAnnounced]) -> bool {
-    causes.iter().any(|known| known.name() == cause.name)
 }
 
 fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&String, &AddressState)> {

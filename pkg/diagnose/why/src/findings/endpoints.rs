@@ -8,10 +8,15 @@ use svcnet_model::types::{Family, Pod, Protocol};
 
 use crate::cluster::{Cluster, name_of, namespace_of};
 use crate::diagnose;
-use crate::reason::{Reason, list, reason};
+use crate::reason::{Diagnosis, Reason, list, reason};
 
 /// Why a Service has no ready endpoint, as the rest of a sentence that begins with the Service.
 pub fn no_endpoints(cluster: &Cluster, service: &Service) -> Reason {
+    diagnose_no_endpoints(cluster, service).reason
+}
+
+/// Like [`no_endpoints`], with the command of the hint.
+pub fn diagnose_no_endpoints(cluster: &Cluster, service: &Service) -> Diagnosis {
     let v6 = service::families(service).first() == Some(&Family::V6);
     diagnose::no_endpoints(cluster, service, service::ports(service).next(), v6)
 }

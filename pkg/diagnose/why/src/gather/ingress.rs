@@ -363,7 +363,7 @@ fn describe_backend(cluster: &Cluster, resolution: &Resolution, reason: &mut Rea
             PortRef::Name(name) => candidate.name == name,
             PortRef::Number(number) => i32::from(candidate.number) == *number,
         });
-        let cause = diagnose::no_endpoints(cluster, service, port, false);
+        let cause = diagnose::no_endpoints(cluster, service, port, false).reason;
         reason.text += &format!(": it {cause}");
         reason.adopt_cause(&cause);
     }

@@ -275,7 +275,7 @@ impl Tracer<'_> {
             }
             Action::Reject => {
                 let v6 = frontend.key.family() == Family::Ip6;
-                let reason = diagnose::no_endpoints(self.cluster, service, Some(port), v6);
+                let reason = diagnose::no_endpoints(self.cluster, service, Some(port), v6).reason;
                 let subject = format!("the Service {}", key_of(&service.metadata));
                 Err((Stage::Endpoint, reason.about(&subject)))
             }
@@ -428,7 +428,7 @@ impl Tracer<'_> {
 
         let Some(first) = addresses.first() else {
             let port = port_of(service, target).ok();
-            let reason = diagnose::no_endpoints(self.cluster, service, port, false);
+            let reason = diagnose::no_endpoints(self.cluster, service, port, false).reason;
             return Err((
                 Stage::Endpoint,
                 reason.about(&format!("the Service {service_key}")),

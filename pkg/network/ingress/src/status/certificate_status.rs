@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use svcnet_model::types::ObjectKey;
 
+use super::certificate_problem::unusable_secret;
 use crate::desired::Desired;
 use crate::desired::problem::Problem;
 use crate::view::assumed_secrets::hosts;
@@ -46,10 +47,7 @@ pub(crate) fn certificate_problems(desired: &Desired, watches: &Watches) -> Vec<
             if let Problem::Certificate { secret, .. } | Problem::ClosingSecret { secret, .. } = problem
                 && !unavailable.contains(&ObjectKey::new(&key.namespace, secret))
             {
-                texts.push(format!(
-                    "Ingress {key}: {problem}. To create it: kubectl -n {} create secret tls {secret} --cert FILE --key FILE",
-                    key.namespace
-                ));
+                texts.push(unusable_secret(key, problem, secret));
             }
         }
     }

@@ -2,6 +2,7 @@
 //! Pods.
 
 pub(crate) mod built_in;
+pub(crate) mod certificate_problem;
 pub(crate) mod certificate_status;
 pub(crate) mod node_condition;
 pub(crate) mod plan;

@@ -11,6 +11,7 @@ use super::desired::channel_mtu;
 use super::peer_state::{ChannelState, Health, PeerState, Transport};
 use super::view::{Cluster, Member};
 use super::{Path, PeerStatus};
+use crate::wireguard_status::SEE_STATUS_ON;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Cause {
@@ -82,13 +83,10 @@ impl fmt::Display for Cause {
             ),
             Self::RelayUnresponsive(relay) => write!(
                 f,
-                "no answer directly or through the relay {relay}: see svcnet status on {relay}"
+                "no answer directly or through the relay {relay}{SEE_STATUS_ON}{relay}"
             ),
             Self::RelayHasNoPath { relay, node } => {
-                write!(
-                    f,
-                    "the relay {relay} has no path to {node}: see svcnet status on {node}"
-                )
+                write!(f, "the relay {relay} has no path to {node}{SEE_STATUS_ON}{node}")
             }
             Self::Nat { tried, .. } | Self::PortBlocked { tried } if tried.is_empty() => f.write_str(
                 "it has no usable endpoint: its addresses are in another address family, or are this \
