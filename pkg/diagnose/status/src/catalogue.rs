@@ -161,7 +161,7 @@ catalogue! {
     CertificateUnusable: Error, Certificate, "Certificate is missing or invalid", "create or renew the Secret";
     RouteDegraded: Warning, Route, "Route is partly broken", "correct the backend or the policy";
     RouteUnclaimed: Warning, Route, "No controller serves the route", "check the Gateway's class and its controller";
-    RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with permission to list them";
+    RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with valid credentials that may list them";
 
     ClaimSplit: Error, Claim, "Volume claim has data on several nodes", "merge the directories, and remove the copies";
 

@@ -10,7 +10,7 @@ use svcnet_agent_api::{Agents, AskError, ask_local};
 use svcnet_join::AccessRefused;
 use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR};
 use svcnet_proxy::inspect::Facts;
-use svcnet_runtime::{connect, reported};
+use svcnet_runtime::{connect, reason, reported};
 use svcnet_why::Cluster;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
 
@@ -118,7 +118,7 @@ impl ClusterStatus {
             Err(error) => vec![Finding::new(
                 FindingId::ApiUnreachable,
                 ObjectRef::cluster(),
-                format!("{error:#}"),
+                api_error_text(error),
             )],
         };
 
@@ -239,6 +239,14 @@ async fn read(host: &HostStatus, own: Option<&str>, kubeconfig: &Path) -> anyhow
     Ok(view)
 }
 
+/// What failed and why, without the layers of the HTTP client, which repeat each other.
+pub(crate) fn api_error_text(error: &anyhow::Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {}", reason(cause)),
+        None => error.to_string(),
+    }
+}
+
 impl HostSection {
     fn of_node(node: &str, answer: Option<&Result<NodeReport, AskError>>) -> Self {
         let roles = match answer {
@@ -307,7 +315,7 @@ impl ClusterStatus {
         });
         write_lines(f, not_yet_shown)?;
 
-        writeln!(f, "\nAPI: {error:#}")?;
+        writeln!(f, "\nAPI: {}", api_error_text(error))?;
         if !error.is::<AccessRefused>() && self.has_joined {
             writeln!(
                 f,
@@ -354,5 +362,45 @@ impl fmt::Display for ProxyStatus {
             Some(note) => writeln!(f, "  {note}"),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[test]
+    fn an_unreachable_api_is_reported_without_repetition() {
+        // The socket reserves the port, but does not listen.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let server = format!("https://{}", socket.local_addr().unwrap());
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
+        let kubeconfig = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "clusters": [{"name": "test", "cluster": {"server": server, "insecure-skip-tls-verify": true}}],
+            "users": [{"name": "test", "user": {"token": "test"}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        });
+        std::fs::write(&path, kubeconfig.to_string()).unwrap();
+
+        let host = HostStatus::of_node("n1", Err("not running".to_string()));
+        let status = ClusterStatus::read(&host, |_| path.clone());
+
+        let expected = format!(
+            "query the API server of {}: cannot connect: Connection refused (os error 111)",
+            path.display()
+        );
+        let text = status.to_string();
+        assert!(text.contains(&format!("\nAPI: {expected}\n")), "{text}");
+
+        let json: Value = serde_json::from_str(&crate::json(&host, &status).unwrap()).unwrap();
+        assert_eq!(json["apiError"], expected);
+        assert_eq!(json["findings"][0]["cause"], expected);
     }
 }

@@ -8,7 +8,7 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::refusals::Refused;
 use svcnet_runtime::undecodable::Undecodable;
 
-use crate::cluster::ClusterStatus;
+use crate::cluster::{ClusterStatus, api_error_text};
 use crate::cluster_findings::{ClusterFindings, Sections};
 use crate::finding::Finding;
 use crate::host::HostStatus;
@@ -90,7 +90,7 @@ pub fn json(host: &HostStatus, cluster: &ClusterStatus) -> serde_json::Result<St
         findings: cluster.findings(),
         host: host.map(|host| of_host(host, cluster)),
         cluster: cluster.cluster.as_ref().ok().map(ClusterFindings::sections),
-        api_error: cluster.cluster.as_ref().err().map(|error| format!("{error:#}")),
+        api_error: cluster.cluster.as_ref().err().map(api_error_text),
     };
     serde_json::to_string_pretty(&report)
 }

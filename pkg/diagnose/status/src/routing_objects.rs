@@ -12,6 +12,9 @@ use svcnet_runtime::ResourceName;
 use svcnet_why::gather::kinds::{INGRESS_CLASSES, INGRESSES};
 use svcnet_why::gather::loader::{Failure, Kind, Listings, Resource};
 
+const CREDENTIALS_REJECTED: &str = "the API server rejected the credentials, which were revoked or have \
+    expired; copy the server's kubeconfig again, or create another there: svcnet token create -o kubeconfig";
+
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct RoutingObjects {
@@ -69,7 +72,9 @@ impl RoutingObjects {
     }
 
     fn note_failure(&mut self, what: &str, error: &kube::Error) {
+        let is_unauthorized = matches!(error, kube::Error::Api(status) if status.code == 401);
         let why = match Failure::of(error) {
+            Failure::Refused(_) if is_unauthorized => CREDENTIALS_REJECTED.to_string(),
             Failure::Refused(_) => format!("this user may not list {what}"),
             _ => format!("cannot list {what}: {}", svcnet_runtime::reason(error)),
         };
@@ -92,4 +97,38 @@ fn take_if_served(listings: &mut Listings, name: ResourceName) -> Result<Vec<Dyn
 /// Queries the ingress of a node for its recent responses.
 pub(crate) async fn recent_responses(agents: &Agents, node: &str) -> Result<RecentResponses, AskError> {
     agents.get(node, RESPONSES).await
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::http::StatusCode;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Why the objects are unread if the API server responds to every request with `code`.
+    async fn unread(code: StatusCode) -> String {
+        let body = json!({"status": "Failure", "code": code.as_u16()}).to_string();
+        let server: Router = Router::new().fallback((code, body));
+
+        let objects = RoutingObjects::read(&kube::Client::new(server, "default")).await;
+        objects.unread.unwrap()
+    }
+
+    #[tokio::test]
+    async fn rejected_credentials_differ_from_a_missing_permission() {
+        let rejected = unread(StatusCode::UNAUTHORIZED).await;
+        assert!(
+            rejected.starts_with("the API server rejected the credentials"),
+            "{rejected}"
+        );
+        assert!(
+            rejected.ends_with("svcnet token create -o kubeconfig"),
+            "{rejected}"
+        );
+
+        let forbidden = unread(StatusCode::FORBIDDEN).await;
+        assert_eq!(forbidden, "this user may not list Ingresses");
+    }
 }
