@@ -278,6 +278,7 @@ mod tests {
             .collect();
 
         assert!(!names.is_empty());
+
         for name in names {
             assert!(FindingId::ALL.iter().any(|id| id.as_str() == name), "{name}");
         }

@@ -238,6 +238,7 @@ mod tests {
             .filter(|line| line.starts_with("svcnet_findings{"))
             .collect();
         assert_eq!(series.len(), OBJECTS_MAX + 2);
+
         for line in [
             r#"svcnet_findings{id="ServiceNoEndpoints",severity="error",object="Service/default/web0"} 1"#,
             r#"svcnet_findings{id="ServiceNoEndpoints",severity="error",object="other"} 980"#,
@@ -249,13 +250,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn scrapes_share_a_computation_and_outlast_one_that_hangs() {
-        let (gauge, runs) = (FindingsGauge::default(), Arc::new(AtomicUsize::new(0)));
+        let gauge = FindingsGauge::default();
+        let runs = Arc::new(AtomicUsize::new(0));
         let counter = runs.clone();
         let source = move || match counter.fetch_add(1, Ordering::Relaxed) {
             0 => async { vec![Finding::of_node(FindingId::AgentDown, "n2", "")] }.boxed(),
             _ => std::future::pending().boxed(),
         };
         assert!(gauge.0.source.set(Box::new(source)).is_ok());
+
         tokio::time::sleep(STALE_TTL).await;
         assert_eq!(runs.load(Ordering::Relaxed), 0);
 
@@ -269,6 +272,7 @@ mod tests {
 
         tokio::time::sleep(CACHE_TTL).await;
         assert_eq!(gauge.scrape().await, first);
+
         tokio::time::sleep(STALE_TTL).await;
         assert_eq!(gauge.scrape().await.0, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(runs.load(Ordering::Relaxed), 2);

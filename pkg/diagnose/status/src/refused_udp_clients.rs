@@ -30,10 +30,12 @@ fn note(metrics: &str) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn metrics(number: u64) -> String {
+        format!("# TYPE {REFUSED} counter\n{REFUSED} {number}\n\nsvcnet_other 9\n")
+    }
+
     #[test]
     fn refused_clients_are_counted() {
-        let metrics =
-            |number: u64| format!("# TYPE {REFUSED} counter\n{REFUSED} {number}\n\nsvcnet_other 9\n");
         assert_eq!(note(&metrics(0)), None);
         assert_eq!(note("svcnet_other 9\n"), None);
         assert!(

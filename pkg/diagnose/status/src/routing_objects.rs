@@ -123,6 +123,7 @@ mod tests {
             rejected.starts_with("the API server rejected the credentials"),
             "{rejected}"
         );
+
         assert!(
             rejected.ends_with("svcnet token create -o kubeconfig"),
             "{rejected}"

@@ -173,6 +173,17 @@ mod tests {
         Volume::of(&volume.metadata, &volume.fields)
     }
 
+    fn pod(node: &str, phase: &str) -> Value {
+        let spec = json!({"nodeName": node, "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        json!({"metadata": {"namespace": "shop"}, "spec": spec, "status": {"phase": phase}})
+    }
+
+    fn remedy(node: &str) -> String {
+        format!(
+            "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on n1, then remove it"
+        )
+    }
+
     #[test]
     fn each_directory_of_a_split_claim_is_reported() {
         let dir = tempfile::tempdir().unwrap();
@@ -181,19 +192,9 @@ mod tests {
         let roles = from_value(json!({"cni": {"ready": true}})).unwrap();
         let report = NodeReport::read(&Default::default(), roles, dir.path(), None, &String::new);
         let reported = reported_directories(&Reports::from([("n2".to_string(), Ok(report))]));
-        let pod = |node: &str, phase: &str| {
-            let spec =
-                json!({"nodeName": node, "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
-            json!({"metadata": {"namespace": "shop"}, "spec": spec, "status": {"phase": phase}})
-        };
 
         let found = find(&cluster(json!([pod("n3", "Running")])), &[volume()], &reported);
         let texts: Vec<String> = found[0].findings().map(|finding| finding.text).collect();
-        let remedy = |node: &str| {
-            format!(
-                "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on n1, then remove it"
-            )
-        };
         assert_eq!(
             texts,
             [
@@ -206,6 +207,7 @@ mod tests {
         let healthy = cluster(json!([pod("n1", "Running"), pod("n3", "Pending")]));
         let at_home = ("n1".to_string(), copy);
         assert_eq!(find(&healthy, &[volume()], std::slice::from_ref(&at_home)), []);
+
         let without_volume = find(&healthy, &[], &[at_home, reported[0].clone()]);
         assert_eq!(without_volume[0].findings().count(), 2);
     }

@@ -278,23 +278,34 @@ mod tests {
             let target: TargetArg = text.parse().unwrap();
             assert_eq!(target.to_string(), text);
         }
+
         let target: TargetArg = "shop/tcp".parse().unwrap();
         assert_eq!(target.protocol, None);
     }
 
+    fn target_error(text: &str) -> String {
+        text.parse::<TargetArg>().unwrap_err().to_string()
+    }
+
     #[test]
     fn unsupported_targets_are_refused_with_the_supported_ones() {
-        let wrong = |text: &str| text.parse::<TargetArg>().unwrap_err().to_string();
-        assert!(wrong(":80").contains("NAME:PORT"), "{}", wrong(":80"));
-        assert!(wrong("web:0").contains("1 to 65535"));
-        assert!(wrong("web:70000").contains("\"70000\""));
-        assert!(wrong("web:a b").contains("port name"));
+        assert!(
+            target_error(":80").contains("NAME:PORT"),
+            "{}",
+            target_error(":80")
+        );
+        assert!(target_error("web:0").contains("1 to 65535"));
+        assert!(target_error("web:70000").contains("\"70000\""));
+        assert!(target_error("web:a b").contains("port name"));
         assert!("".parse::<SourceArg>().is_err());
+    }
+
+    fn is_url(text: &str) -> bool {
+        matches!(text.parse(), Ok(Destination::Url(_)))
     }
 
     #[test]
     fn hosts_with_a_path_are_urls() {
-        let is_url = |text: &str| matches!(text.parse(), Ok(Destination::Url(_)));
         for text in [
             "http://web",
             "https://shop.test/",
@@ -303,6 +314,7 @@ mod tests {
         ] {
             assert!(is_url(text), "{text}");
         }
+
         for text in [
             "shop.test",
             "shop/web:80",
@@ -321,6 +333,7 @@ mod tests {
             "10.244.1.2".parse(),
             Ok(SourceArg::Address([10, 244, 1, 2].into()))
         );
+
         for text in ["web1", "shop/web1"] {
             assert_eq!(text.parse::<SourceArg>().unwrap().to_string(), text);
         }

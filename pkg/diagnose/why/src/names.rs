@@ -156,6 +156,7 @@ mod tests {
             service: "web".into(),
             endpoint: None,
         };
+
         for text in [
             "web.shop",
             "web.shop.svc",
@@ -164,21 +165,26 @@ mod tests {
         ] {
             assert_eq!(parsed(text), Ok(Some(web.clone())), "{text}");
         }
+
         let first = parsed("web-0.web.shop.svc.cluster.local").unwrap().unwrap();
         assert_eq!(first.endpoint.as_deref(), Some("web-0"));
         assert_eq!(parsed("web"), Ok(None));
     }
 
-    #[test]
-    fn a_wrong_name_gets_a_suggestion() {
-        let meant = |text: &str| match parsed(text) {
+    fn meant(text: &str) -> Option<String> {
+        match parsed(text) {
             Err(reason) if reason.kind == "NotInZone" => reason.details["meant"].as_str().map(str::to_string),
             other => panic!("{other:?}"),
-        };
+        }
+    }
+
+    #[test]
+    fn a_wrong_name_gets_a_suggestion() {
         assert_eq!(
             meant("web.shop.cluster.local").as_deref(),
             Some("web.shop.svc.cluster.local")
         );
+
         assert_eq!(
             meant("web.shop.svc.cluster.locl").as_deref(),
             Some("web.shop.svc.cluster.local")

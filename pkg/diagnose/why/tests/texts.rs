@@ -120,27 +120,30 @@ fn a_service_without_selector_or_endpoints() {
     );
 }
 
+/// The reason and the hint for a Service whose only EndpointSlice has this port.
+fn with_written_port(port: &str) -> String {
+    let mut world = World::new().service_without_selector("db");
+    let slice = format!(
+        "{{metadata: {{name: by-hand, namespace: default, labels: {{kubernetes.io/service-name: db}}}}, \
+             addressType: IPv4, ports: [{port}], endpoints: [{{addresses: [10.244.0.2], conditions: {{ready: false}}}}]}}"
+    );
+    let slice: serde_json::Value = serde_saphyr::from_str(&slice).unwrap();
+    let slice = serde_json::from_value(slice).unwrap();
+    world.cluster.slices.push(std::sync::Arc::new(slice));
+    end(&world.why("visitor", "db:80")).to_string()
+}
+
 #[test]
 fn ports_of_written_endpoints_are_matched_by_name() {
-    let written = |port: &str| {
-        let mut world = World::new().service_without_selector("db");
-        let slice = format!(
-            "{{metadata: {{name: by-hand, namespace: default, labels: {{kubernetes.io/service-name: db}}}}, \
-             addressType: IPv4, ports: [{port}], endpoints: [{{addresses: [10.244.0.2], conditions: {{ready: false}}}}]}}"
-        );
-        let slice: serde_json::Value = serde_saphyr::from_str(&slice).unwrap();
-        let slice = serde_json::from_value(slice).unwrap();
-        world.cluster.slices.push(std::sync::Arc::new(slice));
-        end(&world.why("visitor", "db:80")).to_string()
-    };
     assert_eq!(
-        written("{name: mongodb, port: 27017}"),
+        with_written_port("{name: mongodb, port: 27017}"),
         "the Service default/db has no endpoints for its TCP port without a name: ports are matched by \
          name, and its EndpointSlices have mongodb (27017/TCP)\n\
          hint: remove the port name in the EndpointSlice or Endpoints\n"
     );
+
     assert_eq!(
-        written("{port: 27017}"),
+        with_written_port("{port: 27017}"),
         "the Service default/db has no ready endpoint: 10.244.0.2 (its EndpointSlice marks it as not ready)\n"
     );
 }
@@ -167,6 +170,7 @@ fn policy_local_and_endpoints_elsewhere() {
         "dropped on n1: externalTrafficPolicy of the Service default/web is Local, and its endpoints are on n2, n3\n\
          hint: connect to n2, n3, run a pod on n1, or set externalTrafficPolicy to Cluster\n"
     );
+
     let inside = World::new()
         .service("web", "internalTrafficPolicy: Local,")
         .pods();
@@ -183,6 +187,7 @@ fn a_source_range_excludes_clients() {
         "the Service default/web allows only clients in 192.0.2.0/24, not 172.30.0.100\n\
          hint: add 172.30.0.100 to spec.loadBalancerSourceRanges\n"
     );
+
     let let_in = world.why("192.0.2.9", "172.30.0.200:80");
     assert!(
         let_in.contains("allowed by loadBalancerSourceRanges 192.0.2.0/24"),
@@ -200,6 +205,7 @@ fn an_external_name_leads_outside_or_to_another_service() {
         ),
         "{text}"
     );
+
     let inside = World::new()
         .external_name("alias", "web.default.svc.cluster.local")
         .service("web", "")
@@ -215,10 +221,12 @@ fn a_headless_service_is_its_pods() {
         text.contains("ok  name      the Service default/web is headless: web.default.svc.cluster.local is its 2 endpoints"),
         "{text}"
     );
+
     assert!(
         text.ends_with("\nreaches web1 on n2 or web2 on n3 (one of 2)\n"),
         "{text}"
     );
+
     assert_eq!(
         end(&world.why("visitor", "web:80")),
         "the Service default/web has no port 80; it has 8080/tcp (the pods' own port, without translation)\n"
@@ -233,29 +241,35 @@ fn unknown_names() {
         "there is no Service \"wbe\" in the namespace default, and no node or pod with that name\n\
          hint: did you mean web?\n"
     );
+
     assert_eq!(
         end(&world.why("visitor", "web.default.cluster.local:80")),
         "web.default.cluster.local is not a name in this cluster: cluster names end in svc.cluster.local\n\
          hint: did you mean web.default.svc.cluster.local?\n"
     );
+
     assert_eq!(
         end(&world.why("vistor", "web:80")),
         "there is no pod or node \"vistor\"\nhint: did you mean visitor?\n"
     );
+
     assert!(
         world
             .why("visitor", "example.com:80")
             .contains("\nroutes to example.com, outside the cluster")
     );
+
     assert_eq!(
         end(&world.why("visitor", "wbe.default:80")),
         "there is no Service \"wbe\" in the namespace default, and no node or pod with that name\n\
          hint: did you mean web?\n"
     );
+
     assert_eq!(
         end(&world.why("visitor", "web:81")),
         "the Service default/web has no port 81; it has 80/tcp (http)\n"
     );
+
     assert_eq!(
         end(&world.why("visitor", "10.96.9.9:80")),
         "no Service has the address 10.96.9.9\n\
@@ -268,6 +282,7 @@ fn unknown_names() {
         end(&world.why("outside", "n1:31000")),
         "no Service has the node port 31000\nhint: node ports in use: none\n"
     );
+
     assert_eq!(
         end(&world.why("outside", "web:80")),
         "10.96.0.80 of the Service default/web is reachable only from inside the cluster\n\
@@ -289,6 +304,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
         "the Service default/web has no LoadBalancer address yet: no available IPs\n\
          hint: kubectl describe svc shows the allocator's Events\n"
     );
+
     let mut world = World::new().load_balancer("web", "", "172.30.0.240").pods();
     let why = (
         "172.30.0.240".parse().unwrap(),
@@ -304,6 +320,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
              kubectl -n metallb-system get l2advertisements,bgpadvertisements -o yaml\n"
         );
     }
+
     assert!(
         world.why("visitor", "web:80").contains("reaches web1"),
         "pods need no announcement"
@@ -335,8 +352,10 @@ fn the_kernel_lacks_the_frontend() {
         "the kernel of n3 lacks the nftables tables of svcnet\n\
          hint: the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows all differences\n"
     );
+
     world.seen.frontend = Some(FrontendState::Missing("the link kube-ipvs0".into()));
     assert!(end(&world.why("visitor", "web:80")).starts_with("the kernel of n3 lacks the link kube-ipvs0\n"));
+
     world.seen.frontend = Some(FrontendState::Impossible(
         Mode::Userspace,
         "it relays none".into(),
@@ -346,6 +365,7 @@ fn the_kernel_lacks_the_frontend() {
         "the proxy on n3 runs in mode userspace, which does not serve 10.96.0.80:80 tcp: it relays none\n\
          hint: use nftables mode (--proxy-mode)\n"
     );
+
     world.seen.frontend = Some(FrontendState::Held(Some(
         "IPVS sends it by rr to 10.244.1.2:80 (weight 1)".into(),
     )));
@@ -354,6 +374,7 @@ fn the_kernel_lacks_the_frontend() {
             .why("visitor", "web:80")
             .contains("n3 has the frontend and 2 endpoints: IPVS sends it by rr to 10.244.1.2:80 (weight 1)")
     );
+
     world.seen.frontend = Some(FrontendState::Differs(vec!["+ services".into()]));
     world.silence();
     assert_eq!(
@@ -364,43 +385,51 @@ fn the_kernel_lacks_the_frontend() {
     );
 }
 
+/// Why web1 is not reached after a change.
+fn broken(change: &dyn Fn(&mut World)) -> String {
+    let mut world = World::new().service("web", "").pods();
+    change(&mut world);
+    let text = world.why("visitor", "web:80");
+    let (_, end) = text.split_once("but not web1 on n2: ").unwrap_or(("", &text));
+    end.to_string()
+}
+
 #[test]
 fn the_way_to_the_node_is_broken() {
-    let broken = |change: &dyn Fn(&mut World)| {
-        let mut world = World::new().service("web", "").pods();
-        change(&mut world);
-        let text = world.why("visitor", "web:80");
-        let (_, end) = text.split_once("but not web1 on n2: ").unwrap_or(("", &text));
-        end.to_string()
-    };
     assert_eq!(
         broken(&|w| w.seen.paths[0].route = Route::NoRoute),
         "n3 has no route to 10.244.1.2 (expected one through svcnet.1)\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
+
     assert_eq!(
         broken(&|w| w.seen.paths[0].wanted = Some(wanted("svcnet.1", false))),
         "the link svcnet.1 of n3 is down\nhint: ip link set svcnet.1 up\n"
     );
+
     assert_eq!(
         broken(&|w| w.seen.paths[0].wanted.as_mut().unwrap().link = None),
         "the link svcnet.1 does not exist on n3\nhint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
+
     assert_eq!(
         broken(&|w| w.hop().resolution = None),
         "svcnet.1 has no neighbour entry for 10.244.1.0, and the kernel does not resolve addresses on this link\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
+
     assert_eq!(
         broken(&|w| w.hop().tunnel.as_mut().unwrap().destination = None),
         "svcnet.1 has no forwarding entry for 0a:00:00:00:01:00 of the node n2\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
+
     assert_eq!(
         broken(&|w| w.hop().tunnel.as_mut().unwrap().destination = Some([172, 30, 0, 99].into())),
         "packets for n2 are sent to 172.30.0.99, but its address is 172.30.0.12\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
+
     assert_eq!(
         broken(&|w| {
             let failed = hop(
@@ -415,6 +444,7 @@ fn the_way_to_the_node_is_broken() {
         "the node n2 is not responding: no host has 172.30.0.12 on eth0\n\
          hint: check that the node n2 is up and connected\n"
     );
+
     assert_eq!(
         broken(&|w| {
             let astray = hop(
@@ -439,6 +469,7 @@ fn a_link_without_a_carrier_is_a_cause_of_its_own() {
         up: true,
         carrier: false,
     });
+
     assert!(
         world
             .why("visitor", "web:80")
@@ -455,6 +486,7 @@ fn a_probe_overrides_the_analysis() {
             "all checks passed, but a connection to 10.96.0.80:80 failed: connection refused\nhint: check that the process"
         )
     );
+
     world.seen.probe = Some(ProbeResult::Connected {
         took_us: 420,
         endpoint: Some("10.244.2.2:8080".parse().unwrap()),
@@ -466,15 +498,18 @@ fn a_probe_overrides_the_analysis() {
     );
 }
 
-#[test]
-fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
-    let mut world = World::new().service("web", "").pods();
-    let fault = |subject| Fault {
+fn fault(subject: ProbeTarget) -> Fault {
+    Fault {
         node: "n3".into(),
         subjects: vec![subject],
         how: "no answer".into(),
         cause: None,
-    };
+    }
+}
+
+#[test]
+fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
+    let mut world = World::new().service("web", "").pods();
     let address = "10.96.0.1:443".parse().unwrap();
     world.seen.faults = vec![fault(ProbeTarget::Service { address })];
     let text = world.why("visitor", "web:80");
@@ -482,6 +517,7 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
         end(&text),
         "pods on n3 cannot reach Services (10.96.0.1:443): no answer\n"
     );
+
     world.seen.probe = Some(ProbeResult::Connected {
         took_us: 420,
         endpoint: None,
@@ -491,16 +527,19 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
             .why("visitor", "web:80")
             .contains("\nreaches web1 on n2 or web2 on n3")
     );
+
     // The endpoints on another silent node are excluded, too.
     world.seen.faults = vec![fault(ProbeTarget::Peer { node: "n2".into() })];
     world.seen.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
     assert!(end(&world.why("visitor", "web:80")).starts_with("n2 does not answer pings"));
+
     // Only the other endpoint can have refused it.
     world.seen.probe = Some(ProbeResult::Refused);
     assert!(
         end(&world.why("visitor", "web:80"))
             .starts_with("a connection to 10.96.0.80:80 failed: connection refused\n")
     );
+
     world.seen.probe = None;
     let text = world.why("visitor", "web:80");
     assert!(
@@ -523,6 +562,7 @@ fn the_rule_that_drops_a_connection_is_named() {
         remedy: "iptables -I FORWARD -j ACCEPT".into(),
         keep: None,
     });
+
     assert_eq!(
         end(&world.why("visitor", "web:80")),
         "on n3, packets for 10.96.0.80:80 are dropped by ip filter FORWARD: policy drop; remedy: iptables -I FORWARD -j ACCEPT\n"
@@ -541,10 +581,12 @@ fn from_another_node_it_names_what_it_cannot_check() {
         text.contains("--  kernel    the kernel of n3 was not checked: only that of n1 was read\n"),
         "{text}"
     );
+
     assert!(
         text.contains("--  probe     skipped: the client is on n3, and this is n1\n"),
         "{text}"
     );
+
     assert!(
         text.ends_with("\nreaches web1 on n2 or web2 on n3 (one of 2)\n"),
         "{text}"
@@ -562,18 +604,20 @@ fn a_proxy_lags_behind_the_api() {
     assert!(end(&world.why("visitor", "web:80")).starts_with(cause));
 }
 
+/// Whether all is well after a probe has connected to this endpoint.
+fn reached(world: &mut World, endpoint: &str) -> bool {
+    world.seen.probe = Some(ProbeResult::Connected {
+        took_us: 420,
+        endpoint: endpoint.parse().ok(),
+    });
+    world.explain("visitor", "web:80").outcome.is_well()
+}
+
 #[test]
 fn a_connection_that_works_disproves_a_fault_in_a_pod() {
     let mut world = World::new().service("web", "").pods();
     let at = "127.0.0.1:8080".parse().unwrap();
     world.seen.pod_faults = vec![("default/web1".into(), PodFault::LoopbackOnly { at })];
-    let reached = |world: &mut World, endpoint: &str| {
-        world.seen.probe = Some(ProbeResult::Connected {
-            took_us: 420,
-            endpoint: endpoint.parse().ok(),
-        });
-        world.explain("visitor", "web:80").outcome.is_well()
-    };
     assert!(!reached(&mut world, "10.244.2.2:8080"));
     assert!(reached(&mut world, "10.244.1.2:8080"));
 }
@@ -587,6 +631,7 @@ fn nodes_that_do_not_answer_are_named() {
         text.contains("--  endpoint  the pods on n2 were not checked: no answer\n"),
         "{text}"
     );
+
     world.seen.unasked.insert("n3".into(), "no right".into());
     let text = world.why("visitor", "web:80");
     assert!(
@@ -617,6 +662,7 @@ fn json_has_the_same_reason() {
         (reason.kind, &reason.details["selector"]),
         ("NoPodMatches", &"app=nginx".into())
     );
+
     let json = serde_json::to_value(&explanation).unwrap();
     assert_eq!(json["reached"], false);
     assert_eq!(json["reason"]["kind"], "NoPodMatches");
@@ -624,16 +670,19 @@ fn json_has_the_same_reason() {
     assert_eq!(json["steps"][3]["mark"], "no");
 }
 
+fn policy(spec: &str) -> String {
+    format!("{{metadata: {{namespace: default, name: only-till}}, spec: {{{spec}}}}}")
+}
+
 #[test]
 fn a_network_policy_denies() {
-    let policy =
-        |spec: &str| format!("{{metadata: {{namespace: default, name: only-till}}, spec: {{{spec}}}}}");
     let ingress = "podSelector: {matchLabels: {app: nginx}}, policyTypes: [Ingress], ingress: [{from: [{podSelector: \
                    {matchLabels: {app: till}}}]}]";
     let world = World::new()
         .service("web", "")
         .pods()
         .network_policy(&policy(ingress));
+
     assert_eq!(
         world.why("visitor", "web:80"),
         "\
@@ -650,6 +699,7 @@ not reached: denied by NetworkPolicy default/only-till, which isolates default/w
 hint: kubectl -n default describe networkpolicy only-till; policies are additive
 "
     );
+
     let egress = "podSelector: {matchLabels: {app: visitor}}, policyTypes: [Egress], egress: [{to: [{ipBlock: \
                   {cidr: 10.244.2.0/24}}]}]";
     let world = World::new()
@@ -661,6 +711,7 @@ hint: kubectl -n default describe networkpolicy only-till; policies are additive
         text.contains("  ok  policy    NetworkPolicies allow it to 1 of 2 endpoints\n"),
         "{text}"
     );
+
     assert!(
         text.contains("denied by NetworkPolicy default/only-till, which isolates default/visitor for egress"),
         "{text}"

@@ -166,27 +166,29 @@ fn of_policy(denials: &[Denial]) -> Option<Finding> {
 mod tests {
     use std::sync::Arc;
 
+    use k8s_openapi::api::core::v1::Service;
     use serde_json::{Value, json};
     use svcnet_why::Cluster;
 
     use super::*;
     use crate::extensions::Failure;
 
+    fn service(name: &str, annotations: &Value) -> Arc<Service> {
+        let metadata = json!({"namespace": "ops", "name": name, "annotations": annotations});
+        Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
+    }
+
     /// Checks against the Services `up`, `down` and `replaced`.
     fn findings(extensions: &Extensions) -> Vec<Finding> {
-        let service = |name: &str, annotations: Value| {
-            let metadata = json!({"namespace": "ops", "name": name, "annotations": annotations});
-            Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
-        };
         let slice = json!({
             "metadata": {"namespace": "ops", "labels": {"kubernetes.io/service-name": "up"}},
             "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.0.2"]}],
         });
         let cluster = Cluster {
             services: vec![
-                service("up", json!({})),
-                service("down", json!({})),
-                service("replaced", json!({"svcnet.io/replaced-by": "ingress"})),
+                service("up", &json!({})),
+                service("down", &json!({})),
+                service("replaced", &json!({"svcnet.io/replaced-by": "ingress"})),
             ],
             slices: vec![Arc::new(serde_json::from_value(slice).unwrap())],
             ..Cluster::default()
@@ -253,18 +255,22 @@ mod tests {
         }
     }
 
-    #[test]
-    fn conversion_webhooks_and_api_services_are_reported() {
-        let api = |status: &str| {
-            let conditions = json!([{"type": "Available", "status": status, "message": "no endpoints"}]);
-            UnavailableApi::of(
-                &json!({"metadata": {"name": "v1.shop.test"}, "status": {"conditions": conditions}}),
-            )
-        };
-        let conversion = |service| Conversion {
+    fn api(status: &str) -> Option<UnavailableApi> {
+        let conditions = json!([{"type": "Available", "status": status, "message": "no endpoints"}]);
+        UnavailableApi::of(
+            &json!({"metadata": {"name": "v1.shop.test"}, "status": {"conditions": conditions}}),
+        )
+    }
+
+    fn conversion(service: &str) -> Conversion {
+        Conversion {
             definition: "carts.shop.test".to_string(),
             service: Some(ObjectKey::new("ops", service)),
-        };
+        }
+    }
+
+    #[test]
+    fn conversion_webhooks_and_api_services_are_reported() {
         let found = findings(&Extensions {
             conversions: vec![conversion("up"), conversion("down")],
             unavailable_apis: [api("True"), api("False")].into_iter().flatten().collect(),

@@ -146,6 +146,7 @@ impl World {
         fn shared<T: DeserializeOwned>(value: &Value) -> Vec<Arc<T>> {
             parse::<Vec<T>>(value).into_iter().map(Arc::new).collect()
         }
+
         let world = &self.0;
         let lists = Lists {
             services: shared(&world["services"]),
@@ -166,6 +167,7 @@ impl World {
             proxy: svcnet_proxy::Config::default(),
             domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
         };
+
         let routes = parse::<Vec<_>>(&world["routes"]).into_iter();
         let routing = RoutingObjects {
             ingresses: shared(&world["ingresses"]),
@@ -175,7 +177,8 @@ impl World {
             unread: None,
         };
 
-        let (mut reports, mut evidence) = (Reports::new(), std::collections::BTreeMap::new());
+        let mut reports = Reports::new();
+        let mut evidence = std::collections::BTreeMap::new();
         for node in NODES.map(str::to_string) {
             let agent = &world[&node];
             let report = match agent.as_str() {
@@ -187,22 +190,19 @@ impl World {
                 Some(_) => Err(AskError::NoAgent { node: node.clone() }),
                 None => Ok(parse(&json!({"roles": agent["roles"], "missingResources": []}))),
             };
-            let (host, announcer, responses) = (
-                parse(&agent["host"]),
-                parse(&agent["announcer"]),
-                parse(&agent["responses"]),
-            );
+
             evidence.insert(
                 node.clone(),
                 Evidence {
-                    host,
-                    announcer,
-                    responses,
+                    host: parse(&agent["host"]),
+                    announcer: parse(&agent["announcer"]),
+                    responses: parse(&agent["responses"]),
                     ports: parse(&agent["ports"]),
                 },
             );
             reports.insert(node, report);
         }
+
         let mut view = ClusterView::new(Objects::of(lists, settings), routing);
         view.inventory.extensions.definitions = parse(&world["definitions"]);
         view.inventory.extensions.webhooks =
@@ -238,25 +238,38 @@ fn a_working_cluster_has_no_findings() {
         .has(&[], "");
 }
 
+fn with_pending_service(namespace: &str, name: &str) -> World {
+    let service = json!({"metadata": named(namespace, name), "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
+    let world = World::working()
+        .with("/services/0/spec/type", json!("ClusterIP"))
+        .with("/services/0/status", json!({}));
+    world.with("/pools", json!([])).with("/services/-", service)
+}
+
 #[test]
 fn an_ingress_without_a_pool_works_at_the_nodes() {
-    let pending = |namespace, name| {
-        let service = json!({"metadata": named(namespace, name), "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
-        let world = World::working()
-            .with("/services/0/spec/type", json!("ClusterIP"))
-            .with("/services/0/status", json!({}));
-        world.with("/pools", json!([])).with("/services/-", service)
-    };
-    let found = pending("ingress-nginx", "ingress-nginx-controller")
+    let found = with_pending_service("ingress-nginx", "ingress-nginx-controller")
         .has(&[IngressOnNodeAddresses], "the nodes' own addresses");
     assert!(!found[0].is_error());
-    pending("default", "other").has(&[AddressPending], "default/other has no LoadBalancer address");
+    with_pending_service("default", "other")
+        .has(&[AddressPending], "default/other has no LoadBalancer address");
+}
+
+/// The Ingress refers to a Service that does not exist.
+fn with_typo() -> World {
+    World::working().with(&format!("{BACKEND}/name"), json!("wbe"))
+}
+
+fn with_typo_and_annotation(name: &str, value: &str) -> World {
+    with_typo().with(
+        "/ingresses/0/metadata/annotations",
+        json!({format!("nginx.ingress.kubernetes.io/{name}"): value}),
+    )
 }
 
 #[test]
 fn dead_ingresses_are_errors() {
-    let typo = || World::working().with(&format!("{BACKEND}/name"), json!("wbe"));
-    let found = typo().has(
+    let found = with_typo().has(
         &[RouteBackendMissing],
         "cannot serve shop.test/: the Service default/wbe does not exist",
     );
@@ -266,38 +279,46 @@ fn dead_ingresses_are_errors() {
     );
     assert_eq!(found[0].target.as_deref(), Some("http://shop.test/"));
 
-    let world = World::working;
-    world()
+    World::working()
         .with(&format!("{BACKEND}/port/number"), json!(81))
         .has(&[RouteBackendMissing], "has no port 81");
-    world().with("/slices", json!([])).has(
+    World::working().with("/slices", json!([])).has(
         &[ServiceNoEndpoints, RouteNoEndpoints],
         "default/web has no endpoints",
     );
-    world()
+    World::working()
         .with("/classes", json!([]))
         .has(&[IngressClassMissing], "IngressClass nginx does not exist");
 
-    let annotated = |name: &str, value| {
-        typo().with(
-            "/ingresses/0/metadata/annotations",
-            json!({format!("nginx.ingress.kubernetes.io/{name}"): value}),
-        )
-    };
-    annotated("permanent-redirect", "https://new.test").has(&[], "");
-    annotated("default-backend", "web").has(&[RouteDegraded], "default/wbe does not exist");
-    typo()
+    with_typo_and_annotation("permanent-redirect", "https://new.test").has(&[], "");
+    with_typo_and_annotation("default-backend", "web").has(&[RouteDegraded], "default/wbe does not exist");
+    with_typo()
         .with("/classes/0/spec/controller", json!("other"))
         .has(&[RouteDegraded], "default/wbe");
 }
 
+fn web() -> Value {
+    json!({"name": "web", "port": 80})
+}
+
+fn failed(type_: &str, message: &str) -> Value {
+    json!([{"type": type_, "status": "False", "message": message}])
+}
+
+fn route(backend: Value, conditions: Value) -> World {
+    World::working().with_route(backend, conditions)
+}
+
+fn unresolved() -> Value {
+    failed("ResolvedRefs", "no reference")
+}
+
+fn with_gateway_status(status: Value) -> World {
+    route(web(), json!([])).with("/gateways/0/status", status)
+}
+
 #[test]
 fn dead_gateway_routes_are_errors() {
-    let web = || json!({"name": "web", "port": 80});
-    let failed = |type_, message| json!([{"type": type_, "status": "False", "message": message}]);
-    let route = |backend, conditions| World::working().with_route(backend, conditions);
-
-    let unresolved = || failed("ResolvedRefs", "no reference");
     route(json!({"name": "wbe", "port": 80}), unresolved()).has(
         &[RouteBackendMissing],
         "HTTPRoute default/api cannot serve api.test/",
@@ -310,21 +331,33 @@ fn dead_gateway_routes_are_errors() {
         .with("/gateways", json!([]))
         .has(&[RouteNotAccepted], "default/edge does not exist");
 
-    let with_status = |status| route(web(), json!([])).with("/gateways/0/status", status);
-    with_status(json!({"conditions": failed("Programmed", "no address")}))
+    with_gateway_status(json!({"conditions": failed("Programmed", "no address")}))
         .has(&[GatewayNotProgrammed], "no address");
+
     let invalid = json!({"type": "ResolvedRefs", "status": "False", "reason": "InvalidCertificateRef", "message": "no Secret a"});
-    with_status(json!({"listeners": [{"name": "https", "conditions": [invalid]}]})).has(
+    with_gateway_status(json!({"listeners": [{"name": "https", "conditions": [invalid]}]})).has(
         &[CertificateUnusable],
         "Gateway default/edge: listener https: no Secret a",
     );
 }
 
+fn allowing(peer: Value) -> World {
+    World::working().with_policy(json!([{"from": [peer]}]))
+}
+
+/// A policy allows only a port that the Service does not use.
+fn shut() -> World {
+    World::working()
+        .with_policy(json!([{"ports": [{"port": 81}]}]))
+        .with("/ingresses", json!([]))
+}
+
 #[test]
 fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
-    let from = |peer| World::working().with_policy(json!([{"from": [peer]}]));
-    from(json!({"namespaceSelector": {"matchLabels": {"edge": "yes"}}})).has(&[], "");
-    let closed = from(json!({"podSelector": {}})).with_route(json!({"name": "web", "port": 80}), json!([]));
+    allowing(json!({"namespaceSelector": {"matchLabels": {"edge": "yes"}}})).has(&[], "");
+
+    let closed =
+        allowing(json!({"podSelector": {}})).with_route(json!({"name": "web", "port": 80}), json!([]));
     closed.has(
         &[RouteDenied, RouteDenied],
         "NetworkPolicy default/shut denies connections from the ingress to all endpoints",
@@ -338,33 +371,33 @@ fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
         audit.denied(&before, &after)[1],
         "shop.test/ (Ingress default/shop) -> default/web:80, 1 of 1 endpoints: ingress of default/shut"
     );
+
     assert_eq!(audit.denied(&after, &after), [""; 0]);
 
-    let shut = || {
-        World::working()
-            .with_policy(json!([{"ports": [{"port": 81}]}]))
-            .with("/ingresses", json!([]))
-    };
     shut().has(&[ExposedServiceDenied], "default/shut");
     shut()
         .with("/services/0/spec/type", json!("ClusterIP"))
         .has(&[ServiceDenied], "default/shut");
 }
 
+fn responses(outcomes: Value) -> World {
+    let row = json!({"kind": "Ingress", "namespace": "default", "name": "shop", "host": "shop.test", "path": "/", "outcomes": outcomes});
+    World::working().with("/n1/responses", json!({"routes": [row]}))
+}
+
+fn outcome(status: u16, origin: &str, age_ms: u64) -> Value {
+    json!({"status": status, "origin": origin, "count": 5, "ageMs": age_ms, "error": "timed out"})
+}
+
+fn failing() -> World {
+    responses(json!([
+        outcome(200, "backend", 30_000),
+        outcome(504, "upstreamFailed", 100)
+    ]))
+}
+
 #[test]
 fn a_route_fails_while_the_ingress_only_generates_errors() {
-    let responses = |outcomes| {
-        let row = json!({"kind": "Ingress", "namespace": "default", "name": "shop", "host": "shop.test", "path": "/", "outcomes": outcomes});
-        World::working().with("/n1/responses", json!({"routes": [row]}))
-    };
-    let outcome = |status, origin, age| json!({"status": status, "origin": origin, "count": 5, "ageMs": age, "error": "timed out"});
-
-    let failing = || {
-        responses(json!([
-            outcome(200, "backend", 30_000),
-            outcome(504, "upstreamFailed", 100)
-        ]))
-    };
     failing().has(&[RouteFailing], "responds 504 to shop.test/ on n1: timed out");
     failing().with("/ingresses", json!([])).has(&[], "");
     responses(json!([
@@ -373,13 +406,17 @@ fn a_route_fails_while_the_ingress_only_generates_errors() {
     ]))
     .has(&[], "");
     responses(json!([outcome(500, "backend", 100)])).has(&[], "");
+
     // The objects show that this has been repaired.
     responses(json!([outcome(503, "policyDenied", 100)])).has(&[], "");
 }
 
+fn listening(ports: Value) -> World {
+    World::working().with("/n2/host/pods", json!({"default/web": {"tcp": ports}}))
+}
+
 #[test]
 fn wrong_target_ports_are_found() {
-    let listening = |ports| World::working().with("/n2/host/pods", json!({"default/web": {"tcp": ports}}));
     listening(json!([8080])).has(
         &[ServiceNotListening],
         "port 80/tcp of its pods, where no process listens; they listen on 8080",
@@ -392,18 +429,28 @@ fn wrong_target_ports_are_found() {
         .has(&[ServicePortUnresolved, RouteNoEndpoints], "\"htpt\"");
 }
 
+fn holder(state: Value) -> World {
+    World::working().with(&format!("/n1/announcer/addresses/{ADDRESS}"), state)
+}
+
+fn unannounced_because(name: &str) -> World {
+    holder(json!({"notAnnounced": {"name": name, "text": "no link"}}))
+}
+
 #[test]
 fn addresses_that_clients_cannot_reach_are_errors() {
-    let holder = |state| World::working().with(&format!("/n1/announcer/addresses/{ADDRESS}"), state);
     holder(json!({"foreign": {"mac": "02:00:00:00:00:07", "link": "eth0"}}))
         .has(&[AddressInUse], "02:00:00:00:00:07 on eth0");
 
-    let because = |name| holder(json!({"notAnnounced": {"name": name, "text": "no link"}}));
-    because("no_link").has(&[AddressUnanswered], "no node announces it: n1 (no link)");
+    unannounced_because("no_link").has(&[AddressUnanswered], "no node announces it: n1 (no link)");
+
     for harmless in ["settling", "probing", "other_class"] {
-        because(harmless).has(&[], "");
+        unannounced_because(harmless).has(&[], "");
     }
-    because("no_link").with("/n3/announcer", Value::Null).has(&[], "");
+
+    unannounced_because("no_link")
+        .with("/n3/announcer", Value::Null)
+        .has(&[], "");
     World::working().with("/advertisements", json!([])).has(
         &[AddressNotAdvertised],
         "no L2Advertisement or BGPAdvertisement selects its pool",
@@ -430,13 +477,17 @@ fn a_warning_about_a_pool_has_the_pool_as_its_object() {
     assert_eq!(found[0].object.to_string(), "IPAddressPool/metallb-system/bad");
 }
 
+fn elsewhere() -> World {
+    World::working().in_another_network()
+}
+
 #[test]
 fn a_pool_in_no_network_is_an_error_once_it_is_announced() {
-    let elsewhere = || World::working().in_another_network();
     elsewhere().has(
         &[AddressOutsideNodeNetworks, PoolOutsideNodeNetworks],
         "in no node's network: the nodes are in 192.0.2.0/24",
     );
+
     let requested = elsewhere().with(
         &format!("/n2/announcer/addresses/{ADDRESS}/isRequested"),
         json!(true),
@@ -481,21 +532,26 @@ fn an_address_with_a_bgp_route_may_be_announced_in_no_network() {
     }
 }
 
+/// No pings pass between n2 and the other nodes.
+fn cut() -> World {
+    World::working()
+        .with_silent("n1", &["n2"])
+        .with_silent("n3", &["n2"])
+        .with_silent("n2", &["n1", "n3"])
+}
+
+fn obstacle(certainty: &str) -> Value {
+    json!([{"kind": "Rule", "certainty": certainty, "cause": "the rule diverts traffic of", "addresses": ["172.30.0.11"], "command": "ip rule del pref 7"}])
+}
+
 #[test]
 fn a_broken_path_is_attributed_to_one_node() {
-    let cut = || {
-        World::working()
-            .with_silent("n1", &["n2"])
-            .with_silent("n3", &["n2"])
-            .with_silent("n2", &["n1", "n3"])
-    };
     let found = cut().has(
         &[NodePathBroken],
         "n2: pings between its pod network and that of n1, n3 are dropped",
     );
     assert!(!found[0].text.contains("svcnet status"));
 
-    let obstacle = |certainty| json!([{"kind": "Rule", "certainty": certainty, "cause": "the rule diverts traffic of", "addresses": ["172.30.0.11"], "command": "ip rule del pref 7"}]);
     let text = "n2: the rule diverts traffic of 172.30.0.11 (on n1); remedy: ip rule del pref 7";
     cut()
         .with("/n2/host/obstacles", obstacle("Suspected"))
@@ -508,6 +564,10 @@ fn a_broken_path_is_attributed_to_one_node() {
         .has(&[RoutingRuleConflict], text);
 }
 
+fn forbidden() -> World {
+    World::working().with("/n3", json!("forbidden"))
+}
+
 #[test]
 fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
     World::working()
@@ -515,8 +575,8 @@ fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
         .with_silent("n1", &["n3"])
         .has(&[AgentDown], "n3");
 
-    let forbidden = || World::working().with("/n3", json!("forbidden"));
     forbidden().has(&[AgentUnchecked], "n3 not inspected");
+
     let condition = json!({"type": CONDITION_POD_NETWORK, "status": "False", "message": "no packets pass"});
     forbidden()
         .with("/nodes/2/status/conditions/-", condition)
@@ -540,24 +600,41 @@ fn agents_behind_a_broken_webhook_are_unknown() {
     );
 }
 
+fn annotated(annotation: &str, value: &str) -> World {
+    World::working()
+        .with("/ingresses/0/metadata/annotations", json!({annotation: value}))
+        .with("/definitions", json!([]))
+}
+
+fn without_secret(world: World) -> World {
+    let text =
+        "Ingress default/shop: Secret shop: it does not exist. To create it: kubectl create secret tls";
+    world.with(
+        "/n1/roles/ingress",
+        json!({"ready": true, "facts": {"certificateProblems": [text]}}),
+    )
+}
+
+fn delegated() -> World {
+    annotated("cert-manager.io/cluster-issuer", "ca")
+}
+
+fn ordered() -> World {
+    without_secret(annotated("kubernetes.io/tls-acme", "true"))
+}
+
+fn with_acme_problem(id: &str) -> World {
+    let problem = json!({"id": id, "kind": "Ingress", "name": "default/shop", "cause": "", "remedy": ""});
+    ordered().with(
+        "/n1/roles/acme",
+        json!({"ready": true, "facts": {"feature": {"problems": [problem]}}}),
+    )
+}
+
 #[test]
 fn a_certificate_with_an_issuer_is_not_created_by_hand() {
-    let annotated = |annotation: &str, value: &str| {
-        World::working()
-            .with("/ingresses/0/metadata/annotations", json!({annotation: value}))
-            .with("/definitions", json!([]))
-    };
-    let without_secret = |world: World| {
-        let text =
-            "Ingress default/shop: Secret shop: it does not exist. To create it: kubectl create secret tls";
-        world.with(
-            "/n1/roles/ingress",
-            json!({"ready": true, "facts": {"certificateProblems": [text]}}),
-        )
-    };
     without_secret(World::working()).has(&[CertificateUnusable], "create secret tls");
 
-    let delegated = || annotated("cert-manager.io/cluster-issuer", "ca");
     let installed = json!({"metadata": {"name": "certificates.cert-manager.io"}});
     delegated().has(&[CertManagerMissing], "orders and renews nothing");
     delegated().with("/definitions", Value::Null).has(&[], "");
@@ -565,19 +642,12 @@ fn a_certificate_with_an_issuer_is_not_created_by_hand() {
     without_secret(delegated().with("/definitions/-", installed))
         .has(&[CertificateUnusable], "describe certificates");
 
-    let ordered = || without_secret(annotated("kubernetes.io/tls-acme", "true"));
-    let with_problem = |id: &str| {
-        let problem = json!({"id": id, "kind": "Ingress", "name": "default/shop", "cause": "", "remedy": ""});
-        ordered().with(
-            "/n1/roles/acme",
-            json!({"ready": true, "facts": {"feature": {"problems": [problem]}}}),
-        )
-    };
     ordered().has(&[CertificateUnusable], "needs a server with --acme-email");
+
     let found =
-        with_problem("AcmeOrderFailed").has(&[CertificateUnusable, AcmeOrderFailed], "its order fails");
+        with_acme_problem("AcmeOrderFailed").has(&[CertificateUnusable, AcmeOrderFailed], "its order fails");
     assert!(!found[0].text.contains("create secret"), "{found:?}");
-    with_problem("AcmeSkipped").has(&[CertificateUnusable, AcmeSkipped], "create secret tls");
+    with_acme_problem("AcmeSkipped").has(&[CertificateUnusable, AcmeSkipped], "create secret tls");
 }
 
 #[test]
@@ -602,6 +672,7 @@ n3     NotReady (Lost)   172.30.0.13   10.244.3.0/24
   [ServiceNoEndpoints] default/idle {reason}
 "
     );
+
     assert_eq!(findings.to_string(), text);
 
     let json = json!(findings.sections());
@@ -617,12 +688,13 @@ n3     NotReady (Lost)   172.30.0.13   10.244.3.0/24
     );
 }
 
+fn waiting(holder: Value, refusal: Value) -> Value {
+    let claim = json!({"holder": holder, "reach": "all", "ports": ["80/TCP"]});
+    json!({"waiting": [{"claim": claim, "refusal": refusal}]})
+}
+
 #[test]
 fn objects_that_wait_for_a_port_are_warnings() {
-    let waiting = |holder: Value, refusal: Value| {
-        let claim = json!({"holder": holder, "reach": "all", "ports": ["80/TCP"]});
-        json!({"waiting": [{"claim": claim, "refusal": refusal}]})
-    };
     let used = json!({"used": ["80/TCP", "nginx"]});
     for (holder, object) in [
         (json!({"nodePort": "default/web"}), "Service/default/web"),
@@ -655,24 +727,25 @@ fn objects_that_wait_for_a_port_are_warnings() {
     }
 }
 
+fn remedy_with_granted(ports: Value) -> String {
+    let grants = json!({"default/web": {"ports": ports, "refusal": "refused"}}).to_string();
+    let world = World::working()
+        .with("/services/0/spec/loadBalancerClass", json!("svcnet.io/node"))
+        .with("/services/0/spec/externalTrafficPolicy", json!("Local"))
+        .with("/services/0/status", json!({}))
+        .with(
+            "/nodes/0/metadata/annotations",
+            json!({"svcnet.io/load-balancer-ports": grants}),
+        );
+    let found = ClusterFindings::of(&world.view()).findings;
+    let pending = found.into_iter().find(|finding| finding.id == AddressPending);
+    pending.unwrap().remedy
+}
+
 #[test]
 fn a_service_that_has_its_ports_is_not_advised_to_free_them() {
-    let remedy = |ports: Value| {
-        let grants = json!({"default/web": {"ports": ports, "refusal": "refused"}}).to_string();
-        let world = World::working()
-            .with("/services/0/spec/loadBalancerClass", json!("svcnet.io/node"))
-            .with("/services/0/spec/externalTrafficPolicy", json!("Local"))
-            .with("/services/0/status", json!({}))
-            .with(
-                "/nodes/0/metadata/annotations",
-                json!({"svcnet.io/load-balancer-ports": grants}),
-            );
-        let found = ClusterFindings::of(&world.view()).findings;
-        let pending = found.into_iter().find(|finding| finding.id == AddressPending);
-        pending.unwrap().remedy
-    };
-    assert!(remedy(json!(["80/TCP"])).starts_with("run a ready pod"));
-    assert!(remedy(json!([])).starts_with("free the port"));
+    assert!(remedy_with_granted(json!(["80/TCP"])).starts_with("run a ready pod"));
+    assert!(remedy_with_granted(json!([])).starts_with("free the port"));
 }
 
 /// n1 is the server, and all nodes run the same build.
@@ -695,9 +768,12 @@ fn build(commit: &str, date: &str) -> Value {
     json!({"ready": true, "facts": crate::Build::new("0.2.0", Some(commit), Some(date))})
 }
 
+fn with_agent(build: Value) -> World {
+    with_builds().with("/n2/roles/build", build)
+}
+
 #[test]
 fn version_skew_is_reported_with_the_host_to_upgrade() {
-    let with_agent = |build| with_builds().with("/n2/roles/build", build);
     with_builds().has(&[], "");
     with_agent(build("aaaaaaaaaa", "2026-01-01T00:00:00Z")).has(
         &[VersionSkew],

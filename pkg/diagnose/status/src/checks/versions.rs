@@ -120,9 +120,12 @@ fn minor(version: &str) -> Option<u32> {
 mod tests {
     use super::*;
 
+    fn is_reported(version: &str) -> bool {
+        of_kubelet("n1", version, "1.36").is_some()
+    }
+
     #[test]
     fn kubelets_may_be_three_minor_versions_older() {
-        let is_reported = |version| of_kubelet("n1", version, "1.36").is_some();
         let versions = ["v1.32.9", "v1.33.0", "v1.36.3+k3s1", "v1.37.0-rc.1", "unknown"];
         assert_eq!(versions.map(is_reported), [true, false, false, true, false]);
     }

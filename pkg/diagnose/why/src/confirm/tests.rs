@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_announcer::inspect::State;
@@ -25,34 +27,37 @@ fn object<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
+fn node(number: u8) -> Node {
+    let vpn = json!([{"name": "anna", "key": format!("{}=", "A".repeat(43)), "addresses": [format!("10.244.255.{number}")]}]);
+    object(json!({
+        "metadata": {"name": format!("n{number}"), "annotations": {
+            "svcnet.io/vpn-clients": vpn.to_string(), "svcnet.io/ingress-ports": "80,5432/TCP=default/svcnet-gateway-db"}},
+        "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]},
+    }))
+}
+
+fn service(name: &str, address: &str, port: u16, status: Value) -> Arc<Service> {
+    Arc::new(object(json!({
+        "metadata": {"namespace": "default", "name": name},
+        "spec": {"type": "LoadBalancer", "clusterIP": address, "clusterIPs": [address], "ports": [{"port": port}]},
+        "status": {"loadBalancer": {"ingress": status}},
+    })))
+}
+
+fn slice(name: &str) -> Arc<EndpointSlice> {
+    Arc::new(object(json!({
+        "metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": name}},
+        "addressType": "IPv4", "ports": [{"name": "", "port": 80}], "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2"}],
+    })))
+}
+
 fn cluster() -> Cluster {
-    let node = |number: u8| {
-        let vpn = json!([{"name": "anna", "key": format!("{}=", "A".repeat(43)), "addresses": [format!("10.244.255.{number}")]}]);
-        object(json!({
-            "metadata": {"name": format!("n{number}"), "annotations": {
-                "svcnet.io/vpn-clients": vpn.to_string(), "svcnet.io/ingress-ports": "80,5432/TCP=default/svcnet-gateway-db"}},
-            "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]},
-        }))
-    };
     let pod = json!({
         "metadata": {"namespace": "default", "name": "web-5d-x", "labels": {"pod-template-hash": "5d"},
             "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d", "uid": "1", "controller": true}]},
         "spec": {"nodeName": "n2", "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 9100}]}]},
         "status": {"phase": "Running", "podIP": "10.244.2.2", "conditions": [{"type": "Ready", "status": "True"}]},
     });
-    let service = |name: &str, address: &str, port: u16, status: Value| {
-        Arc::new(object(json!({
-            "metadata": {"namespace": "default", "name": name},
-            "spec": {"type": "LoadBalancer", "clusterIP": address, "clusterIPs": [address], "ports": [{"port": port}]},
-            "status": {"loadBalancer": {"ingress": status}},
-        })))
-    };
-    let slice = |name: &str| {
-        Arc::new(object(json!({
-            "metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": name}},
-            "addressType": "IPv4", "ports": [{"name": "", "port": 80}], "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2"}],
-        })))
-    };
     Cluster {
         nodes: vec![node(1), node(2)],
         pods: vec![object(pod)],
@@ -124,17 +129,21 @@ fn result(report: &Report) -> (Verdict, &'static str, bool) {
     )
 }
 
+fn report_ending(end: Option<(&'static str, bool)>) -> Report {
+    report(&cluster(), "n1", "10.96.0.80:80", round_trip(end), None)
+}
+
 #[test]
 fn the_return_path_decides_too() {
-    let ask = |end| report(&cluster(), "n1", "10.96.0.80:80", round_trip(end), None);
-    assert_eq!(result(&ask(None)), (Verdict::Works, "", false));
+    assert_eq!(result(&report_ending(None)), (Verdict::Works, "", false));
     assert_eq!(
-        result(&ask(Some(("AgentSilent", false)))),
+        result(&report_ending(Some(("AgentSilent", false)))),
         (Verdict::Unverified, "AgentSilent", false)
     );
 
-    let lost = ask(Some(("RouteRefuses", true)));
+    let lost = report_ending(Some(("RouteRefuses", true)));
     assert_eq!(result(&lost), (Verdict::Fails, "RouteRefuses", true));
+
     let text = lost.to_string();
     let end = "  NO  reply     observed   RouteRefuses\n\nverdict: fails at the step reply\nnot reached: RouteRefuses\n";
     assert!(text.ends_with(end), "{text}");
@@ -164,6 +173,7 @@ fn json_keeps_its_fields_beside_the_verdict() {
                 .join(" ")
         })
         .collect();
+
     for step in [
         "balance policy inferred",
         "kernel kernel observed",
@@ -184,6 +194,7 @@ fn a_node_without_an_agent_may_still_forward() {
         ask(Some(("AgentSilent", false))),
         (Verdict::Unverified, "NodeDown", true)
     );
+
     assert_eq!(
         ask(Some(("NeighbourFailed", true))),
         (Verdict::Fails, "NodeDown", true)
@@ -200,82 +211,96 @@ fn a_fault_in_the_api_needs_an_agent_that_has_applied_it() {
     assert_eq!(ask(None), Verdict::Unverified);
 }
 
+fn with_announcer(network: &str, state: Value) -> (Verdict, &'static str, bool) {
+    let state = json!({"networks": [network], "addresses": {"192.0.2.240": state}});
+    result(&report(
+        &cluster(),
+        "192.0.2.100",
+        BALANCED,
+        round_trip(None),
+        Some(state),
+    ))
+}
+
 #[test]
 fn the_announcer_is_asked() {
-    let ask = |network: &str, state: Value| {
-        let state = json!({"networks": [network], "addresses": {"192.0.2.240": state}});
-        result(&report(
-            &cluster(),
-            "192.0.2.100",
-            BALANCED,
-            round_trip(None),
-            Some(state),
-        ))
-    };
-    let (lan, printer) = (
-        "192.0.2.0/24",
-        json!({"mac": "02:00:00:00:00:01", "link": "eth0"}),
-    );
-    assert_eq!(ask(lan, json!({"links": ["eth0"]})), (Verdict::Works, "", false));
+    let lan = "192.0.2.0/24";
+    let printer = json!({"mac": "02:00:00:00:00:01", "link": "eth0"});
+
     assert_eq!(
-        ask(lan, json!({"foreign": printer})),
+        with_announcer(lan, json!({"links": ["eth0"]})),
+        (Verdict::Works, "", false)
+    );
+
+    assert_eq!(
+        with_announcer(lan, json!({"foreign": printer})),
         (Verdict::Fails, "AddressInUse", true)
     );
+
     assert_eq!(
-        ask(lan, json!({"links": ["eth0"], "foreign": printer})),
+        with_announcer(lan, json!({"links": ["eth0"], "foreign": printer})),
         (Verdict::Unverified, "AddressInUse", true)
     );
+
     assert_eq!(
-        ask(lan, json!({"notAnnounced": {"name": "no_link", "text": ""}})),
+        with_announcer(lan, json!({"notAnnounced": {"name": "no_link", "text": ""}})),
         (Verdict::Fails, "NotAnnounced", true)
     );
+
     assert_eq!(
-        ask(lan, json!({"notAnnounced": {"name": "other_class", "text": ""}})),
+        with_announcer(lan, json!({"notAnnounced": {"name": "other_class", "text": ""}})),
         (Verdict::Unverified, "NotChecked", false)
     );
+
     assert_eq!(
-        ask("172.30.0.0/24", json!({"links": ["eth0"]})),
+        with_announcer("172.30.0.0/24", json!({"links": ["eth0"]})),
         (Verdict::Unverified, "AddressOutsideNetworks", false)
     );
 }
 
+/// The description of a source, or the kind of the reason why it is unknown.
+fn source_text(source: &str) -> String {
+    let trace = plan(&cluster(), &source.parse().unwrap(), &"web:80".parse().unwrap()).trace;
+    match trace.end {
+        TraceResult::Stop(reason) => reason.kind.to_string(),
+        _ => trace.from,
+    }
+}
+
 #[test]
 fn workloads_and_vpn_clients_are_sources() {
-    let from = |source: &str| {
-        let trace = plan(&cluster(), &source.parse().unwrap(), &"web:80".parse().unwrap()).trace;
-        match trace.end {
-            TraceResult::Stop(reason) => reason.kind.to_string(),
-            _ => trace.from,
-        }
-    };
     for source in [
         "deploy/web",
         "deployments/web",
         "default/deployment/web",
         "rs/web-5d",
     ] {
-        assert_eq!(from(source), "the pod default/web-5d-x (10.244.2.2) on n2");
+        assert_eq!(source_text(source), "the pod default/web-5d-x (10.244.2.2) on n2");
     }
+
     for source in ["deploy/we", "sts/web", "shop/deploy/web", "deploy/web-5d"] {
-        assert_eq!(from(source), "WorkloadWithoutPods");
+        assert_eq!(source_text(source), "WorkloadWithoutPods");
     }
+
     for source in ["vpn/anna", "anna", "10.244.255.1"] {
-        assert_eq!(from(source), "the VPN client anna (10.244.255.1) at n1");
+        assert_eq!(source_text(source), "the VPN client anna (10.244.255.1) at n1");
     }
-    assert_eq!(from("vpn/ben"), "UnknownSource");
+
+    assert_eq!(source_text("vpn/ben"), "UnknownSource");
+}
+
+fn server(target: &str) -> Option<SocketAddr> {
+    match plan(&cluster(), &"outside".parse().unwrap(), &target.parse().unwrap())
+        .trace
+        .end
+    {
+        TraceResult::Path(connection) => Some(connection.endpoints[0].at),
+        _ => None,
+    }
 }
 
 #[test]
 fn ports_of_nodes_and_gateways_are_targets() {
-    let server = |target: &str| -> Option<SocketAddr> {
-        match plan(&cluster(), &"outside".parse().unwrap(), &target.parse().unwrap())
-            .trace
-            .end
-        {
-            TraceResult::Path(connection) => Some(connection.endpoints[0].at),
-            _ => None,
-        }
-    };
     for target in [
         "192.0.2.2:9100",
         "n2:9100",
@@ -285,6 +310,7 @@ fn ports_of_nodes_and_gateways_are_targets() {
     ] {
         assert_eq!(server(target), ENDPOINT.parse().ok(), "{target}");
     }
+
     // The host's own programs.
     assert_eq!(server("n1:9100"), "192.0.2.1:9100".parse().ok());
     assert_eq!(server("n2:9100/udp"), "192.0.2.2:9100".parse().ok());
@@ -364,6 +390,12 @@ fn with_service(mut cluster: Cluster, spec: Value) -> Cluster {
     cluster
 }
 
+fn held_by(holder: Value) -> Report {
+    let refusal = json!({"held": ["9100/TCP", holder]});
+    let withheld = waiting(json!({"gateway": "a/edge"}), "9100/TCP", refusal);
+    with_ports(&cluster(), "192.0.2.2:9100", withheld, true)
+}
+
 #[test]
 fn a_url_fails_where_the_ingress_lacks_its_port() {
     let used = waiting(json!("ingress"), "80/TCP", json!({"used": ["80/TCP", "nginx"]}));
@@ -372,14 +404,10 @@ fn a_url_fails_where_the_ingress_lacks_its_port() {
         &report,
         "the ingress waits on n2: port 80/TCP is used by the program nginx",
     );
+
     // A plain connection reaches the program.
     assert!(!with_ports(&cluster(), "192.0.2.2:80", used, false).has_fault());
 
-    let held_by = |holder| {
-        let refusal = json!({"held": ["9100/TCP", holder]});
-        let withheld = waiting(json!({"gateway": "a/edge"}), "9100/TCP", refusal);
-        with_ports(&cluster(), "192.0.2.2:9100", withheld, true)
-    };
     assert_unavailable(
         &held_by(json!({"pod": "default/web-5d-x"})),
         "a host port of the pod",
@@ -419,6 +447,7 @@ fn a_load_balancer_may_omit_a_further_address() {
 
     let report = with_ports(&cluster, "100.64.0.1:80", program.clone(), false);
     assert_unavailable(&report, "used by the program nginx");
+
     let report = with_ports(&cluster, "100.64.0.1:80", confined.clone(), false);
     assert_unavailable(&report, "svcnet.io/all-node-addresses");
     assert!(!with_ports(&cluster, "100.64.0.2:80", program, false).has_fault());
@@ -429,14 +458,15 @@ fn a_load_balancer_may_omit_a_further_address() {
     assert_unavailable(&report, "--nodeport-addresses");
 }
 
+fn is_service(cluster: &Cluster, target: &str) -> bool {
+    let plan = plan(cluster, &"outside".parse().unwrap(), &target.parse().unwrap());
+    plan.facts.service.is_some()
+}
+
 #[test]
 fn an_external_ip_takes_only_the_served_ports_of_a_node() {
     let spec = json!({"clusterIP": "10.96.0.80", "externalIPs": ["192.0.2.1", "192.0.2.99"], "ports": [{"port": 9999}]});
     let mut cluster = with_service(cluster(), spec);
-    let is_service = |cluster: &Cluster, target: &str| {
-        let plan = plan(cluster, &"outside".parse().unwrap(), &target.parse().unwrap());
-        plan.facts.service.is_some()
-    };
     assert!(!is_service(&cluster, "192.0.2.1:6443"));
     assert!(!is_service(&cluster, "192.0.2.1:9999"));
     assert!(is_service(&cluster, "192.0.2.99:9999"));

@@ -373,12 +373,14 @@ fn describe_backend(cluster: &Cluster, resolution: &Resolution, reason: &mut Rea
 mod tests {
     use super::*;
 
+    fn is_provable_with_unchecked(stage: Stage) -> bool {
+        is_provable(&[Check::ok(Stage::Name, ""), Check::not_checked(stage, "")])
+    }
+
     #[test]
     fn a_request_proves_the_path_but_not_the_name_or_the_certificate() {
-        let with_unchecked =
-            |stage| is_provable(&[Check::ok(Stage::Name, ""), Check::not_checked(stage, "")]);
-        assert!(with_unchecked(Stage::Request));
-        assert!(!with_unchecked(Stage::Name));
-        assert!(!with_unchecked(Stage::Ingress));
+        assert!(is_provable_with_unchecked(Stage::Request));
+        assert!(!is_provable_with_unchecked(Stage::Name));
+        assert!(!is_provable_with_unchecked(Stage::Ingress));
     }
 }

@@ -250,6 +250,12 @@ fn resolver_text(node: &str) -> String {
 mod tests {
     use super::*;
 
+    fn too_old<T>() -> Result<T, AskError> {
+        Err(AskError::TooOld {
+            node: "n1".to_string(),
+        })
+    }
+
     #[test]
     fn a_lan_name_is_unchecked_if_no_node_answers() {
         let query = LanQuery {
@@ -257,11 +263,6 @@ mod tests {
         };
         let origin = Origin::Outside { address: None };
         let lookup = |answers| combine_lan_answers(&query, &origin, answers);
-        let too_old = || {
-            Err(AskError::TooOld {
-                node: "n1".to_string(),
-            })
-        };
         let address = IpAddr::from([192, 0, 2, 1]);
 
         assert!(lookup(vec![]).is_none());

@@ -23,15 +23,10 @@ struct Network {
 impl Network {
     fn new() -> Self {
         let hosts = [(); 3].map(|()| NetNs::unnamed().unwrap());
-        let end = |name, netns| VethEnd {
-            name,
-            mac: None,
-            master: None,
-            netns,
-        };
+
         let mut rtnl = Rtnl::open_in(&hosts[ROUTER]).unwrap();
         for (name, host, network) in [("west", &hosts[0], 1), ("east", &hosts[2], 2)] {
-            rtnl.add_veth(end(name, None), end("eth0", Some(host)), None)
+            rtnl.add_veth(veth_end(name, None), veth_end("eth0", Some(host)), None)
                 .unwrap();
             shell(
                 &hosts[ROUTER],
@@ -49,6 +44,7 @@ impl Network {
             &hosts[ROUTER],
             "ip link set lo up; cd /proc/sys/net/ipv4; echo 1 >ip_forward; for f in conf/*/rp_filter; do echo 0 >$f; done",
         );
+
         let server = hosts[2].run(|| TcpListener::bind(SERVER).unwrap()).unwrap();
         Self {
             hosts,
@@ -70,8 +66,11 @@ impl Network {
             protocol: 6,
             is_reply: false,
         };
-        let (mut host, mut start, mut doubts) = (CLIENT, Start::Host, Vec::new());
+        let mut host = CLIENT;
+        let mut start = Start::Host;
+        let mut doubts = Vec::new();
         let mut memories: [BTreeMap<String, Memory>; 3] = Default::default();
+
         loop {
             let query = HopQuery {
                 start,
@@ -82,6 +81,7 @@ impl Network {
             let walked = query.walk_in(&self.hosts[host]);
             memories[host] = walked.memory;
             doubts.extend(walked.notes.unchecked);
+
             (host, start, packet) = match walked.end {
                 End::Delivered { packet, .. } if packet.is_reply => {
                     assert_eq!((host, packet.from.to_string()), (CLIENT, to.to_string()));
@@ -110,6 +110,15 @@ impl Network {
                 End::Unknown(why) => return Err(format!("Unknown: {why}")),
             };
         }
+    }
+}
+
+fn veth_end<'a>(name: &'a str, netns: Option<&'a NetNs>) -> VethEnd<'a> {
+    VethEnd {
+        name,
+        mac: None,
+        master: None,
+        netns,
     }
 }
 
@@ -172,6 +181,7 @@ fn strict_reverse_path_filtering_is_named() {
     let network = Network::new();
     // The filter applies to ARP too, so the client needs the router's address beforehand.
     assert!(network.connects(SERVER));
+
     let script = "ip route add 10.1.0.2 dev east; echo 1 >/proc/sys/net/ipv4/conf/west/rp_filter";
     shell(&network.hosts[ROUTER], script);
 
@@ -209,6 +219,7 @@ fn firewall_rules_decide_as_in_the_kernel() {
 
     let dormant = "nft 'table inet other { flags dormant; chain c { type filter hook forward priority 0; policy drop; }; }'";
     compare(dormant, SERVER, "");
+
     let marked = chain(
         "filter hook prerouting priority 0",
         "tcp dport 80 meta mark set 7",

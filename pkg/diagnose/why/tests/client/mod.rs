@@ -37,6 +37,7 @@ fn session_affinity_to_an_endpoint_that_is_gone() {
         "session affinity of the Service default/web still sends 10.244.2.3 to 10.244.1.9:8080, which no longer belongs to a pod\n\
          hint: the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows all differences\n"
     );
+
     let mut world = world.pod("old", "n2", "10.244.1.9", "app: old", "");
     assert!(
         end(&world.why("visitor", "web:80")).starts_with(
@@ -44,6 +45,7 @@ fn session_affinity_to_an_endpoint_that_is_gone() {
              which is not an endpoint of default/web\n"
         )
     );
+
     world.silence();
     assert!(
         world.why("visitor", "web:80").ends_with(
@@ -77,6 +79,7 @@ fn an_open_connection_to_an_endpoint_that_is_gone() {
     ];
     let explanation = world.explain("visitor", "web:80");
     assert!(!explanation.outcome.is_well());
+
     let text = explanation.to_string();
     assert!(
         text.ends_with(
@@ -87,6 +90,7 @@ fn an_open_connection_to_an_endpoint_that_is_gone() {
         ),
         "{text}"
     );
+
     let json = serde_json::to_value(&explanation).unwrap();
     assert_eq!(json["staleConnections"][0]["reason"]["kind"], "StaleConnection");
 }
@@ -100,6 +104,7 @@ fn replies_leave_through_another_interface() {
         leaves_through: "eth0".to_string(),
         gateway: Some([172, 30, 0, 1].into()),
     });
+
     assert_eq!(
         end(&world.why("198.51.100.7", "web:80")),
         "requests for 203.0.113.240 arrive on eth1, but n3 sends the replies to 198.51.100.7 through eth0 (gateway \
@@ -107,6 +112,7 @@ fn replies_leave_through_another_interface() {
          hint: add a separate default route for eth1 on n3, which svcnet uses for such replies: ip route add default via ROUTER dev eth1 \
          metric 1000\n"
     );
+
     world.seen.reply.as_mut().unwrap().gateway = None;
     assert!(world.why("198.51.100.7", "web:80").contains("\nreaches web1"));
 }

@@ -27,6 +27,7 @@ fn a_node_that_is_left_behind_is_named() {
         node("pantry", "172.30.0.11", "True"),
         node("n2", "172.30.0.12", "Unknown"),
     ];
+
     assert_eq!(
         sentences(&former_nodes(&nodes)),
         [
@@ -36,21 +37,22 @@ fn a_node_that_is_left_behind_is_named() {
     );
 }
 
+fn ineffective_settings(kind: &str, annotations: &Value) -> Vec<String> {
+    let service: Service = serde_json::from_value(json!({
+        "metadata": {"namespace": "default", "name": "web", "annotations": annotations},
+        "spec": {"type": kind, "clusterIP": "10.96.0.80", "loadBalancerSourceRanges": ["10.0.0"]},
+    }))
+    .unwrap();
+    sentences(&without_effect(&service))
+}
+
 #[test]
 fn settings_without_effect_are_named() {
-    let of = |kind: &str, annotations: Value| {
-        let service: Service = serde_json::from_value(json!({
-            "metadata": {"namespace": "default", "name": "web", "annotations": annotations},
-            "spec": {"type": kind, "clusterIP": "10.96.0.80", "loadBalancerSourceRanges": ["10.0.0"]},
-        }))
-        .unwrap();
-        sentences(&without_effect(&service))
-    };
     let pool = json!({"metallb.io/address-pool": "a"});
     let range = "default/web: source range \"10.0.0\" is not a CIDR such as 192.0.2.0/24";
-    assert_eq!(of("LoadBalancer", pool.clone()), [range]);
+    assert_eq!(ineffective_settings("LoadBalancer", &pool), [range]);
     assert_eq!(
-        of("ClusterIP", pool),
+        ineffective_settings("ClusterIP", &pool),
         [
             range,
             "default/web: annotation metallb.io/address-pool needs type: LoadBalancer; set the type, or remove the annotation"
@@ -80,10 +82,12 @@ fn an_address_is_announced_by_a_node_that_is_down_or_cut_off() {
         {"type": "PodNetworkReady", "status": "False", "reason": "NodesUnreachable", "message": message},
     ]))
     .unwrap();
+
     assert_eq!(
         end(&world.why("outside", "web:80")),
         format!("the node n1 is not ready: {message}\nhint: svcnet status --node n1\n")
     );
+
     let node = world.cluster.nodes[0].status.as_mut().unwrap();
     node.conditions = serde_json::from_value(
         json!([{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}]),

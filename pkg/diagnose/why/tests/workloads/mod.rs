@@ -25,7 +25,9 @@ impl World {
         let metadata = json!({"namespace": "default", "name": name, "labels": {"app": "nginx"}, "ownerReferences": [owner]});
         let pod = json!({"metadata": metadata, "spec": spec, "status": status});
         self.cluster.pods.push(serde_json::from_value(pod).unwrap());
-        let (app, spec) = (json!({"app": "nginx"}), json!({"replicas": 1}));
+
+        let app = json!({"app": "nginx"});
+        let spec = json!({"replicas": 1});
         self.workload("Deployment", "web", None, &app, &spec, &json!({}))
             .workload(
                 "ReplicaSet",
@@ -50,12 +52,14 @@ impl World {
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name, "uid": "u", "controller": true})
         });
         let owners: Vec<Value> = owner.into_iter().collect();
+
         let mut spec = spec.clone();
         spec["selector"] = json!({"matchLabels": labels});
         spec["template"] = json!({"metadata": {"labels": labels}});
         let object = json!({
             "metadata": {"namespace": "default", "name": name, "ownerReferences": owners}, "spec": spec, "status": status,
         });
+
         let workload = Workload::of(kind, &serde_json::from_value(object).unwrap());
         self.cluster.workloads.push(workload);
         self
@@ -73,6 +77,7 @@ impl World {
     fn reason(&self) -> String {
         let service = self.cluster.service("default", "web").unwrap();
         let sentence = findings::no_endpoints(&self.cluster, service).sentence();
+
         // Both commands give the same answer.
         let text = self.why("visitor", "web:80");
         let (text, hint) = end(&text).split_once('\n').unwrap();
@@ -95,33 +100,36 @@ fn waiting(reason: &str, message: &str) -> Value {
     }]})
 }
 
+fn pull_failure(cause: &str) -> String {
+    let back_off = waiting("ImagePullBackOff", "Back-off pulling image \"ngnix:1\"");
+    let message = format!(
+        "Failed to pull image \"ngnix:1\": failed to pull and unpack image \"docker.io/library/ngnix:1\": failed to resolve \
+             reference \"docker.io/library/ngnix:1\": {cause}"
+    );
+    let world = world().replica("web-1-a", &on("n2"), &back_off);
+    let world = world.event("Pod", "web-1-a", "Failed", "Error: ImagePullBackOff");
+    world.event("Pod", "web-1-a", "Failed", &message).reason()
+}
+
 #[test]
 fn an_image_cannot_be_pulled() {
-    let back_off = waiting("ImagePullBackOff", "Back-off pulling image \"ngnix:1\"");
-    let failed = |cause: &str| {
-        let message = format!(
-            "Failed to pull image \"ngnix:1\": failed to pull and unpack image \"docker.io/library/ngnix:1\": failed to resolve \
-             reference \"docker.io/library/ngnix:1\": {cause}"
-        );
-        let world = world().replica("web-1-a", &on("n2"), &back_off);
-        let world = world.event("Pod", "web-1-a", "Failed", "Error: ImagePullBackOff");
-        world.event("Pod", "web-1-a", "Failed", &message).reason()
-    };
     assert_eq!(
-        failed("docker.io/library/ngnix:1: not found"),
+        pull_failure("docker.io/library/ngnix:1: not found"),
         "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: not found; correct its name: kubectl -n \
          default set image deployment/web app=IMAGE"
     );
+
     assert_eq!(
-        failed(
+        pull_failure(
             "pull access denied, repository does not exist or may require authorization: server message: insufficient_scope"
         ),
         "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: pull access denied, repository does not exist or \
          may require authorization; correct its name: kubectl -n default set image deployment/web app=IMAGE; a private image needs \
          imagePullSecrets"
     );
+
     assert_eq!(
-        failed(
+        pull_failure(
             "failed to do request: Head \"https://registry.test/v2/\": dial tcp 192.0.2.1:443: i/o timeout"
         ),
         "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: dial tcp 192.0.2.1:443: i/o timeout; check that n2 \
@@ -129,63 +137,70 @@ fn an_image_cannot_be_pulled() {
     );
 }
 
+fn crash_loop(reason: &str, code: i32, message: &str) -> String {
+    let status = json!({"phase": "Running", "podIP": "10.244.1.2", "containerStatuses": [{
+        "name": "app", "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}},
+        "lastState": {"terminated": {"reason": reason, "exitCode": code, "message": message}},
+    }]});
+    world().replica("web-1-a", &on("n2"), &status).reason()
+}
+
 #[test]
 fn a_container_keeps_ending() {
-    let ended = |reason: &str, code: i32, message: &str| {
-        let status = json!({"phase": "Running", "podIP": "10.244.1.2", "containerStatuses": [{
-            "name": "app", "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}},
-            "lastState": {"terminated": {"reason": reason, "exitCode": code, "message": message}},
-        }]});
-        world().replica("web-1-a", &on("n2"), &status).reason()
-    };
     assert_eq!(
-        ended("Error", 1, ""),
+        crash_loop("Error", 1, ""),
         "has no ready endpoint: its Deployment web keeps exiting with code 1 (container app); check its \
          log for the cause: kubectl -n \
          default logs web-1-a -c app --previous"
     );
+
     assert!(
-        ended("Completed", 0, "")
+        crash_loop("Completed", 0, "")
             .contains("exiting with code 0 (container app); give it a command that keeps running")
     );
+
     assert_eq!(
-        ended("OOMKilled", 137, ""),
+        crash_loop("OOMKilled", 137, ""),
         "has no ready endpoint: its Deployment web exceeds its memory limit, so its container app is \
          OOM-killed; raise \
          resources.limits.memory"
     );
+
     let start = "failed to create containerd task: OCI runtime create failed: unable to start container process: exec: \"serve\": \
                  executable file not found in $PATH: unknown";
-    assert!(ended("StartError", 128, start).contains(
+    assert!(crash_loop("StartError", 128, start).contains(
         "its Deployment web cannot start: exec: \"serve\": executable file not found in $PATH; kubectl -n default describe pod"
     ));
 }
 
+fn pending(message: &str) -> World {
+    let condition =
+        json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
+    let spec = json!({"containers": [{"name": "app"}], "volumes": [
+        {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+    ]});
+    world().replica(
+        "web-1-a",
+        &spec,
+        &json!({"phase": "Pending", "conditions": [condition]}),
+    )
+}
+
 #[test]
 fn no_node_can_run_the_pod() {
-    let pending = |message: &str| {
-        let condition =
-            json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
-        let spec = json!({"containers": [{"name": "app"}], "volumes": [
-            {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
-        ]});
-        world().replica(
-            "web-1-a",
-            &spec,
-            &json!({"phase": "Pending", "conditions": [condition]}),
-        )
-    };
     assert_eq!(
         pending("0/3 nodes are available: 3 Insufficient cpu. preemption: 0/3 nodes are available: 3 No preemption victims found.").reason(),
         "has no ready endpoint: no node can run its Deployment web: 0/3 nodes are available: 3 Insufficient cpu; lower the requests \
          of its containers, or add a node"
     );
+
     let unbound = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
     let mut world = pending(unbound);
     world.cluster.claims = Some([].into());
     assert!(world.reason().contains(
         "its Deployment web needs the PersistentVolumeClaim data, which does not exist; create it"
     ));
+
     let key = svcnet_model::types::ObjectKey::new("default", "data");
     world.cluster.claims = Some([(key, "Pending".to_string())].into());
     let why = "no persistent volumes available for this claim and no storage class is set";
@@ -193,6 +208,7 @@ fn no_node_can_run_the_pod() {
     assert!(world.reason().contains(&format!(
         "its Deployment web is waiting for the PersistentVolumeClaim data: {why}; set"
     )));
+
     for node in &mut world.cluster.nodes {
         node.status.as_mut().unwrap().node_info = None;
     }
@@ -217,6 +233,7 @@ fn a_running_pod_is_not_ready() {
             .reason()
             .contains("its Deployment web is not ready: containers with unready status: [app]")
     );
+
     let failed = "Readiness probe failed: HTTP probe failed with statuscode: 503";
     assert_eq!(
         world.event("Pod", "web-1-a", "Unhealthy", failed).reason(),
@@ -226,11 +243,14 @@ fn a_running_pod_is_not_ready() {
     );
 }
 
+fn with_replica(status: &Value) -> World {
+    world().replica("web-1-a", &on("n2"), status)
+}
+
 #[test]
 fn a_config_map_or_secret_is_missing() {
-    let world_with = |status: &Value| world().replica("web-1-a", &on("n2"), status);
     assert_eq!(
-        world_with(&waiting(
+        with_replica(&waiting(
             "CreateContainerConfigError",
             "configmap \"settings\" not found"
         ))
@@ -238,8 +258,9 @@ fn a_config_map_or_secret_is_missing() {
         "has no ready endpoint: its Deployment web needs the ConfigMap settings, which does not exist; create it in the namespace \
          default, or correct its name in the pod"
     );
+
     let mount = "MountVolume.SetUp failed for volume \"secret\" : secret \"web-secret\" not found";
-    let world = world_with(&waiting("ContainerCreating", "")).event("Pod", "web-1-a", "FailedMount", mount);
+    let world = with_replica(&waiting("ContainerCreating", "")).event("Pod", "web-1-a", "FailedMount", mount);
     assert!(
         world
             .reason()
@@ -247,52 +268,86 @@ fn a_config_map_or_secret_is_missing() {
     );
 }
 
+/// The workload `web`, whose pods the Service selects.
+fn single_workload(kind: &'static str, spec: &Value, status: &Value) -> World {
+    world().workload(kind, "web", None, &json!({"app": "nginx"}), spec, status)
+}
+
 #[test]
 fn a_workload_has_no_pods() {
-    let app = json!({"app": "nginx"});
-    let of = |kind, spec: Value, status: Value| world().workload(kind, "web", None, &app, &spec, &status);
-    let none = || json!({});
+    let none = json!({});
     assert_eq!(
-        of("Deployment", json!({"replicas": 0}), none()).reason(),
+        single_workload("Deployment", &json!({"replicas": 0}), &none).reason(),
         "has no endpoints: its Deployment web is scaled to 0; kubectl -n default scale deployment/web --replicas=1"
     );
+
     let quota = "pods \"web-1-a\" is forbidden: exceeded quota: small, requested: pods=1, used: pods=3, limited: pods=3";
     let refused = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": quota}]});
     assert_eq!(
-        of("Deployment", json!({"replicas": 1}), refused).reason(),
+        single_workload("Deployment", &json!({"replicas": 1}), &refused).reason(),
         "has no endpoints: the API server rejects the pods of its Deployment web: exceeded quota: small, \
          requested: pods=1, used: \
          pods=3, limited: pods=3; raise the quota, or delete other pods: kubectl -n default describe quota"
     );
+
     let error = format!("create Pod web-0 in StatefulSet web failed error: {quota}");
-    let set =
-        of("StatefulSet", json!({"replicas": 1}), none()).event("StatefulSet", "web", "FailedCreate", &error);
+    let set = single_workload("StatefulSet", &json!({"replicas": 1}), &none).event(
+        "StatefulSet",
+        "web",
+        "FailedCreate",
+        &error,
+    );
+
     assert!(
         set.reason()
             .contains("rejects the pods of its StatefulSet web: exceeded quota")
     );
+
     let complete = json!({"conditions": [{"type": "Complete", "status": "True"}]});
     assert!(
-        of("Job", none(), complete)
+        single_workload("Job", &none, &complete)
             .reason()
             .contains("its Job web has finished; a Service needs pods that keep running")
     );
+
     assert!(
-        of("Job", json!({"suspend": true}), none())
+        single_workload("Job", &json!({"suspend": true}), &none)
             .reason()
             .contains("its Job web is suspended")
     );
+
     let unscheduled = json!({"observedGeneration": 1, "desiredNumberScheduled": 0});
     assert!(
-        of("DaemonSet", none(), unscheduled)
+        single_workload("DaemonSet", &none, &unscheduled)
             .reason()
             .contains("its DaemonSet web cannot run on any node")
     );
+
     assert!(
-        of("Deployment", none(), none())
+        single_workload("Deployment", &none, &none)
             .reason()
             .contains("its Deployment web has created no pods yet")
     );
+}
+
+#[test]
+fn only_a_command_that_ends_the_hint_is_offered() {
+    fn command(world: &World) -> Option<String> {
+        let service = world.cluster.service("default", "web").unwrap();
+        findings::diagnose_no_endpoints(&world.cluster, service).command
+    }
+
+    let idle = single_workload("Deployment", &json!({"replicas": 0}), &json!({}));
+    let scale = "kubectl -n default scale deployment/web --replicas=1";
+    assert_eq!(command(&idle).as_deref(), Some(scale));
+
+    let misspelled = with_replica(&waiting("ErrImagePull", "not found"));
+    let set_image = "kubectl -n default set image deployment/web app=IMAGE";
+    assert_eq!(command(&misspelled).as_deref(), Some(set_image));
+
+    let cordoned = pending("0/1 nodes are available: 1 node(s) were unschedulable.");
+    assert!(cordoned.reason().ends_with("; kubectl uncordon a node"));
+    assert_eq!(command(&cordoned), None);
 }
 
 #[test]
@@ -306,6 +361,7 @@ fn the_pods_of_the_deployment_have_other_labels() {
         &json!({"replicas": 1}),
         &json!({}),
     );
+
     assert_eq!(
         world.reason(),
         "has no endpoints: it selects pods with app=nginx, but the pods of the Deployment web have \
@@ -322,6 +378,7 @@ fn pods_that_ended_explain_nothing_while_others_should_run() {
         &on("n2"),
         &waiting("ErrImagePull", ""),
     );
+
     assert!(
         world
             .reason()
@@ -333,6 +390,7 @@ fn pods_that_ended_explain_nothing_while_others_should_run() {
 fn ports_that_no_container_declares_are_named() {
     let mut world = World::new().service("web", "").pods();
     assert_eq!(findings::undeclared_ports(&world.cluster), []);
+
     for pod in &mut world.cluster.pods {
         pod.spec.as_mut().unwrap().containers[0].ports.as_mut().unwrap()[0].container_port = 80;
     }
@@ -345,6 +403,7 @@ fn ports_that_no_container_declares_are_named() {
              check spec.ports[].targetPort"
         ]
     );
+
     // Only the kernel shows what is open.
     world.seen.closed_ports = vec![("10.244.2.2:8080".parse().unwrap(), vec![80])];
     let text = world.why("visitor", "web:80");

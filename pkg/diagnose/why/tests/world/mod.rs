@@ -30,12 +30,11 @@ fn object<K: DeserializeOwned>(yaml: &str) -> K {
 
 impl World {
     pub(crate) fn new() -> Self {
-        let nets = |text: &str| vec![text.parse().unwrap()];
         let mut world = Self {
             cluster: Cluster {
                 proxy: svcnet_proxy::Config {
-                    cluster_cidrs: nets("10.244.0.0/16"),
-                    service_cidrs: nets("10.96.0.0/12"),
+                    cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+                    service_cidrs: vec!["10.96.0.0/12".parse().unwrap()],
                     ..svcnet_proxy::Config::default()
                 },
                 now: NOW.parse().unwrap(),
@@ -49,6 +48,7 @@ impl World {
                 },
             ),
         };
+
         for number in 1..=3 {
             world.cluster.nodes.push(object::<Node>(&format!(
                 "{{metadata: {{name: n{number}}}, status: {{conditions: [{{type: Ready, status: 'True'}}], \
@@ -56,6 +56,7 @@ impl World {
             )));
             world.lease(&format!("n{number}"), "2026-11-26T11:59:58Z");
         }
+
         world.seen.frontend = Some(FrontendState::Held(None));
         world.pod("visitor", "n3", "10.244.2.3", "app: visitor", "")
     }
@@ -163,12 +164,7 @@ impl World {
             "app: nginx",
             "",
         );
-        let endpoint = |pod: &str, node: &str, ip: &str| {
-            format!(
-                "{{addresses: [{ip}], nodeName: {node}, conditions: {{ready: true}}, \
-                 targetRef: {{kind: Pod, namespace: default, name: {pod}}}}}"
-            )
-        };
+
         let headless = world
             .cluster
             .services
@@ -185,6 +181,7 @@ impl World {
             endpoint("web1", "n2", "10.244.1.2"),
             endpoint("web2", "n3", "10.244.2.2"),
         ))));
+
         let far = Hop {
             tunnel: Some(Tunnel {
                 destination: Some([172, 30, 0, 12].into()),
@@ -214,6 +211,7 @@ impl World {
                 route: Route::Along(Box::new(hop(None, "10.244.2.2", "svcnet0", "10.244.2.1", None))),
             },
         ];
+
         let address = if headless {
             vec![[10, 244, 1, 2].into(), [10, 244, 2, 2].into()]
         } else {
@@ -245,6 +243,13 @@ impl World {
     }
 }
 
+fn endpoint(pod: &str, node: &str, ip: &str) -> String {
+    format!(
+        "{{addresses: [{ip}], nodeName: {node}, conditions: {{ready: true}}, \
+                 targetRef: {{kind: Pod, namespace: default, name: {pod}}}}}"
+    )
+}
+
 pub(crate) fn mac(last: u8) -> Resolution {
     Resolution::Found([10, 0, 0, 0, 0, last])
 }
@@ -264,6 +269,10 @@ fn link(name: &str, up: bool) -> LinkState {
     }
 }
 
+fn address(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
 pub(crate) fn hop(
     gateway: Option<&str>,
     to: &str,
@@ -271,7 +280,6 @@ pub(crate) fn hop(
     source: &str,
     resolution: Option<Resolution>,
 ) -> Hop {
-    let address = |text: &str| -> IpAddr { text.parse().unwrap() };
     Hop {
         gateway: gateway.map(address),
         link: link(dev, true),

@@ -28,7 +28,8 @@ fn inspect() -> Vec<Obstacle> {
         encapsulated: 1,
         ..OverlayStatus::default()
     };
-    let [pods, services] = ["10.244.0.0/16", "10.96.0.0/12"].map(|net| [net.parse().unwrap()]);
+    let pods = ["10.244.0.0/16".parse().unwrap()];
+    let services = ["10.96.0.0/12".parse().unwrap()];
     obstacles(&mut Rtnl::open().unwrap(), &overlay, &pods, &services).unwrap()
 }
 
@@ -61,6 +62,7 @@ fn each_obstacle_is_named_with_the_command_that_removes_it() {
         ("ip link set eth0 down", LinkDown, Certain, "eth0 is down"),
         ("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; ip route add 172.30.0.12 dev eth1", ReversePath, Suspected, "rp_filter is 1"),
     ];
+
     for (fault, kind, certainty, words) in cases {
         on_node(|| {
             shell(fault);

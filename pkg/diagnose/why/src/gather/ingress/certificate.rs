@@ -144,23 +144,30 @@ mod tests {
 
     use super::*;
 
+    fn result(host: &str, reported: Option<&Value>) -> Result<Mark, &'static str> {
+        let now = Timestamp::from_second(100).unwrap();
+        let checked = check_default(host, reported, now);
+        checked.map(|check| check.mark).map_err(|reason| reason.kind)
+    }
+
+    fn valid_until(expires: i64) -> Value {
+        json!({"names": ["*.shop.test"], "expires": expires})
+    }
+
     #[test]
     fn the_default_certificate_passes_only_if_it_is_valid_for_the_host() {
-        let result = |host: &str, reported: Option<Value>| {
-            let now = Timestamp::from_second(100).unwrap();
-            let checked = check_default(host, reported.as_ref(), now);
-            checked.map(|check| check.mark).map_err(|reason| reason.kind)
-        };
-        let valid_until = |expires: i64| Some(json!({"names": ["*.shop.test"], "expires": expires}));
-
-        assert_eq!(result("www.shop.test", valid_until(200)), Ok(Mark::Ok));
+        assert_eq!(result("www.shop.test", Some(&valid_until(200))), Ok(Mark::Ok));
         assert_eq!(
-            result("www.shop.test", valid_until(50)),
+            result("www.shop.test", Some(&valid_until(50))),
             Err("CertificateExpired")
         );
-        assert_eq!(result("shop.test", valid_until(200)), Err("CertificateMismatch"));
-        assert_eq!(result("192.0.2.1", valid_until(200)), Ok(Mark::Unseen));
-        assert_eq!(result("shop.test", Some(Value::Null)), Err("DefaultCertificate"));
+
+        assert_eq!(
+            result("shop.test", Some(&valid_until(200))),
+            Err("CertificateMismatch")
+        );
+        assert_eq!(result("192.0.2.1", Some(&valid_until(200))), Ok(Mark::Unseen));
+        assert_eq!(result("shop.test", Some(&Value::Null)), Err("DefaultCertificate"));
         assert_eq!(result("shop.test", None), Ok(Mark::Unseen));
     }
 }
