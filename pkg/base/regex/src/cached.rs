@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The memory that a set of [`Cached`] values may retain together.
 #[derive(Debug)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     free_bytes: AtomicUsize,
 }
 
 /// A value that can be computed again. Dropping it returns its memory to the allowance.
 #[derive(Debug)]
-pub struct Cached<T> {
+pub(crate) struct Cached<T> {
     value: OnceLock<(T, Reservation)>,
     allowance: &'static Allowance,
     bytes: usize,
@@ -27,7 +27,7 @@ struct Reservation {
 }
 
 impl Allowance {
-    pub const fn new(bytes: usize) -> Self {
+    pub(crate) const fn new(bytes: usize) -> Self {
         Self {
             free_bytes: AtomicUsize::new(bytes),
         }
@@ -54,7 +54,7 @@ impl Drop for Reservation {
 
 impl<T> Cached<T> {
     /// Caches a value. `bytes` is the size that is charged to the allowance.
-    pub fn new(value: T, bytes: usize, allowance: &'static Allowance) -> Self {
+    pub(crate) fn new(value: T, bytes: usize, allowance: &'static Allowance) -> Self {
         let cached = Self {
             value: OnceLock::new(),
             allowance,
@@ -64,12 +64,12 @@ impl<T> Cached<T> {
         cached
     }
 
-    pub fn is_kept(&self) -> bool {
+    pub(crate) fn is_kept(&self) -> bool {
         self.value.get().is_some()
     }
 
     /// Passes the value to `read`. Calls `compute` first if the value is not kept.
-    pub fn with<R>(&self, compute: impl FnOnce() -> Option<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
+    pub(crate) fn with<R>(&self, compute: impl FnOnce() -> Option<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
         if let Some((value, _)) = self.value.get() {
             return Some(read(value));
         }

@@ -10,7 +10,7 @@
 //! # Design
 //!
 //! `parse` builds a tree, `program` compiles it, and `search` runs a Pike VM, in linear time. [`Regex`] owns
-//! its program. [`Pattern`] keeps it only within an [`Allowance`] of the process.
+//! its program. [`Pattern`] keeps it only within a memory allowance of the process.
 
 mod byte_syntax;
 mod cached;
@@ -25,7 +25,6 @@ mod tests;
 mod tree;
 
 pub use byte_syntax::ByteSyntax;
-pub use cached::{Allowance, Cached};
 pub use pattern::Pattern;
 pub use regex::{Captures, Regex};
 pub use search::{OutOfSteps, Steps};

@@ -1,4 +1,5 @@
 use super::*;
+use crate::cached::Allowance;
 
 #[test]
 fn patterns_match_as_in_go() {
