@@ -25,13 +25,12 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Whether clients may use that endpoint.
+    /// Whether existing clients may keep using that endpoint.
     pub(crate) fn has_endpoint(&self, at: SocketAddr) -> bool {
         let outside = self.outside.iter().flatten();
-        self.inside
-            .iter()
-            .chain(outside)
-            .any(|endpoint| endpoint.at == at)
+        let mut active = self.inside.iter().chain(outside);
+
+        active.any(|endpoint| endpoint.at == at) || self.draining.contains(&at)
     }
 }
 

@@ -352,6 +352,24 @@ fn draining_endpoints_keep_their_udp_clients() {
     assert_eq!(request_udp(&inside, TIMEOUT).unwrap().name, "c");
 }
 
+#[test]
+fn draining_endpoints_keep_their_udp_clients_in_userspace() {
+    let mut world = World::userspace();
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[A]));
+
+    let client = connect_udp(&world.b, VIP);
+    assert_eq!(request_udp(&client, TIMEOUT).unwrap().name, "a");
+
+    world.apply_slice(slice_with("web", &[(A, terminating()), (C, json!({}))]));
+    let new_client = connect_udp(&world.b, VIP);
+    assert_eq!(request_udp(&new_client, TIMEOUT).unwrap().name, "c");
+    assert_eq!(request_udp(&client, TIMEOUT).unwrap().name, "a");
+
+    world.apply_slice(slice("web", &[C]));
+    assert_eq!(request_udp(&client, TIMEOUT).unwrap().name, "c");
+}
+
 fn named_slice(service: &str, name: &str, ips: &[String]) -> Value {
     let mut slice = slice(service, &ips.iter().map(String::as_str).collect::<Vec<_>>());
     slice["metadata"]["name"] = json!(format!("{service}-{name}"));
