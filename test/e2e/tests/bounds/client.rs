@@ -88,9 +88,9 @@ impl Client {
     /// The client of a kubeconfig with an embedded certificate.
     pub(crate) fn from_kubeconfig(path: &Path, address: SocketAddr) -> Result<Self> {
         let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
-        let authority = decode_base64(&config["clusters"][0]["cluster"]["certificate-authority-data"])?;
+        let ca_certificate = decode_base64(&config["clusters"][0]["cluster"]["certificate-authority-data"])?;
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(&authority)?)?;
+        roots.add(CertificateDer::from_pem_slice(&ca_certificate)?)?;
 
         let roots = Arc::new(roots);
         let anonymous = Self {
@@ -130,6 +130,7 @@ impl Client {
             Protocol::Http1 => vec![b"http/1.1".to_vec()],
             Protocol::Http2 => vec![b"h2".to_vec()],
         };
+
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
         let name = ServerName::from(self.address.ip());
@@ -212,8 +213,8 @@ impl Request {
 }
 
 impl Reply {
-    /// Reads a whole response, and keeps about `kept_max` bytes of its body.
-    pub(crate) async fn read(mut response: Response<Incoming>, kept_max: usize) -> Result<Self> {
+    /// Reads a whole response, and keeps about `body_bytes_max` bytes of its body.
+    pub(crate) async fn read(mut response: Response<Incoming>, body_bytes_max: usize) -> Result<Self> {
         let mut reply = Self {
             status: response.status().as_u16(),
             body: Vec::new(),
@@ -223,7 +224,7 @@ impl Reply {
             let frame = frame.with_context(|| format!("reading a response with {}", reply.status))?;
             let data = frame.into_data().unwrap_or_default();
             reply.length += data.len();
-            if reply.body.len() < kept_max {
+            if reply.body.len() < body_bytes_max {
                 reply.body.extend_from_slice(&data);
             }
         }
@@ -257,7 +258,11 @@ impl Connection {
     }
 
     /// Sends a request with `body` in place of its own, and waits for the head of the response.
-    pub(crate) async fn begin_with(&mut self, request: &Request, body: Body) -> Result<Response<Incoming>> {
+    pub(crate) async fn send_streaming_with(
+        &mut self,
+        request: &Request,
+        body: Body,
+    ) -> Result<Response<Incoming>> {
         let address = self.client.address;
         let mut head = http::Request::builder().method(&request.method);
         for (name, value) in &request.headers {
@@ -282,8 +287,9 @@ impl Connection {
         Ok(response)
     }
 
-    pub(crate) async fn begin(&mut self, request: &Request) -> Result<Response<Incoming>> {
-        self.begin_with(request, Body::from(request.body.clone())).await
+    pub(crate) async fn send_streaming(&mut self, request: &Request) -> Result<Response<Incoming>> {
+        self.send_streaming_with(request, Body::from(request.body.clone()))
+            .await
     }
 }
 
@@ -295,7 +301,7 @@ impl Api {
         }
     }
 
-    async fn begin(&self, request: &Request) -> Result<Response<Incoming>> {
+    async fn send_streaming(&self, request: &Request) -> Result<Response<Incoming>> {
         let mut current = self.connection.lock().await;
         let mut stream = match current.as_ref().and_then(Connection::share) {
             Some(stream) => stream,
@@ -306,16 +312,17 @@ impl Api {
             }
         };
         drop(current);
-        stream.begin(request).await
+
+        stream.send_streaming(request).await
     }
 
     /// Sends a request once.
     pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
-        Reply::read(self.begin(request).await?, usize::MAX).await
+        Reply::read(self.send_streaming(request).await?, usize::MAX).await
     }
 
     /// Repeats a request while the server is busy, as client-go does.
-    pub(crate) async fn send_until_served(&self, request: &Request) -> Result<Reply> {
+    pub(crate) async fn send_with_retries(&self, request: &Request) -> Result<Reply> {
         for _ in 0..ATTEMPTS_MAX {
             let reply = self.send(request).await;
             let reply = reply.with_context(|| format!("{} {}", request.method, request.path))?;
@@ -329,7 +336,7 @@ impl Api {
 
     /// The response to a request that must succeed.
     pub(crate) async fn call(&self, request: &Request) -> Result<Value> {
-        let reply = self.send_until_served(request).await?;
+        let reply = self.send_with_retries(request).await?;
         if !reply.is_success() {
             bail!("{} {}: {}", request.method, request.path, reply.summary());
         }
@@ -349,7 +356,7 @@ impl Api {
     }
 
     pub(crate) async fn watch(&self, path: &str) -> Result<Watch> {
-        let response = self.begin(&Request::get(path)).await?;
+        let response = self.send_streaming(&Request::get(path)).await?;
         if !response.status().is_success() {
             bail!(
                 "GET {path}: {}",

@@ -17,16 +17,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-/// How long a condition may take to become true. Generous: on a busy machine, slow is not wrong.
+/// How long a condition may take to become true. Generous, so that a busy machine does not fail a test.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A number from the environment, or `usual` for everyday runs.
-fn count(variable: &str, usual: usize) -> usize {
+/// A number from the environment, or `default` if it is not set.
+fn env_number(variable: &str, default: usize) -> usize {
     match std::env::var(variable) {
         Ok(text) => text
             .parse()
             .unwrap_or_else(|_| panic!("{variable}={text} is not a number")),
-        Err(_) => usual,
+        Err(_) => default,
     }
 }
 
@@ -38,16 +38,16 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Polls `probe` until it succeeds. After [`TIMEOUT`], returns its last error.
 async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match probe().await {
             Ok(found) => return Ok(found),
-            Err(error) if begun.elapsed() > TIMEOUT => {
+            Err(error) if started.elapsed() > TIMEOUT => {
                 return Err(error.context(format!("timed out, waiting until {what}")));
             }
             Err(_) => {}
         }
-        let pause = (begun.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_secs(2));
+        let pause = (started.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_secs(2));
         tokio::time::sleep(pause).await;
     }
 }

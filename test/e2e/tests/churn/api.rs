@@ -20,7 +20,7 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) fn of(lab: &Lab) -> Self {
+    pub(crate) fn connect(lab: &Lab) -> Self {
         let proxy = lab
             .exec_command("n1", &["kubectl", "proxy", "--port=8001"])
             .stdout(Stdio::null())
@@ -30,38 +30,40 @@ impl Api {
             proxy,
             server: NetNs::open(&lab.namespace("n1")).unwrap(),
         };
-        until("kubectl proxy answers", || api.try_ask("GET", "/api", "").ok());
+        until("kubectl proxy answers", || {
+            api.try_request("GET", "/api", "").ok()
+        });
         api
     }
 
     /// An object or a list.
     pub(crate) fn get(&self, path: &str) -> Value {
-        self.ask("GET", path, "")
+        self.request("GET", path, "")
     }
 
     /// Server-side apply: creates or replaces the object.
-    pub(crate) fn put(&self, collection: &str, object: &Value) {
+    pub(crate) fn apply(&self, collection: &str, object: &Value) {
         let name = object["metadata"]["name"].as_str().unwrap();
         let path = format!("{collection}/{name}?fieldManager=test&force=true");
-        self.ask("PATCH", &path, &object.to_string());
+        self.request("PATCH", &path, &object.to_string());
     }
 
     /// Deletes the object if it exists.
     pub(crate) fn delete(&self, collection: &str, name: &str) {
-        match self.try_ask("DELETE", &format!("{collection}/{name}"), "") {
+        match self.try_request("DELETE", &format!("{collection}/{name}"), "") {
             Ok(_) => {}
-            Err(answer) => assert!(answer.contains(" 404 "), "{answer}"),
+            Err(response) => assert!(response.contains(" 404 "), "{response}"),
         }
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str) -> Value {
-        self.try_ask(method, path, body)
-            .unwrap_or_else(|answer| panic!("{method} {path} {body}: {answer}"))
+    fn request(&self, method: &str, path: &str, body: &str) -> Value {
+        self.try_request(method, path, body)
+            .unwrap_or_else(|response| panic!("{method} {path} {body}: {response}"))
     }
 
     /// Sends JSON, or no body for null. A PATCH is a merge patch. Returns the status code and the body.
     pub(crate) fn send_json(&self, method: &str, path: &str, body: &Value) -> (u16, String) {
-        let type_ = if method == "PATCH" {
+        let media_subtype = if method == "PATCH" {
             "merge-patch+json"
         } else {
             "json"
@@ -71,40 +73,40 @@ impl Api {
         } else {
             body.to_string()
         };
-        let response = self.exchange(method, path, type_, &body).expect(path);
+        let response = self.exchange(method, path, media_subtype, &body).expect(path);
         let (head, body) = response.split_once("\r\n\r\n").expect(path);
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_string())
     }
 
     /// Returns the whole response. HTTP/1.0, so that the body is not chunked.
-    fn exchange(&self, method: &str, path: &str, type_: &str, body: &str) -> std::io::Result<String> {
+    fn exchange(&self, method: &str, path: &str, media_subtype: &str, body: &str) -> std::io::Result<String> {
         let exchange = || {
             let mut stream = TcpStream::connect(PROXY)?;
             stream.set_read_timeout(Some(Duration::from_secs(120)))?;
             write!(
                 stream,
-                "{method} {path} HTTP/1.0\r\nHost: {PROXY}\r\nContent-Type: application/{type_}\r\n\
+                "{method} {path} HTTP/1.0\r\nHost: {PROXY}\r\nContent-Type: application/{media_subtype}\r\n\
                  Content-Length: {}\r\n\r\n{body}",
                 body.len()
             )?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            Ok(answer)
+            let mut response = String::new();
+            stream.read_to_string(&mut response)?;
+            Ok(response)
         };
         self.server.run(exchange).unwrap()
     }
 
     /// Returns the response body, or the whole response on failure.
-    fn try_ask(&self, method: &str, path: &str, body: &str) -> Result<Value, String> {
-        let answer = self
+    fn try_request(&self, method: &str, path: &str, body: &str) -> Result<Value, String> {
+        let response = self
             .exchange(method, path, "apply-patch+yaml", body)
             .map_err(|error| error.to_string())?;
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
         let status = head.split(' ').nth(1).unwrap_or_default();
         if status.starts_with('2') {
-            serde_json::from_str(body).map_err(|error| format!("{error}: {answer}"))
+            serde_json::from_str(body).map_err(|error| format!("{error}: {response}"))
         } else {
-            Err(answer)
+            Err(response)
         }
     }
 }

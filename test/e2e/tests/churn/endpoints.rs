@@ -10,7 +10,7 @@ use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::api::{Api, SERVICES, SLICES};
-use crate::count;
+use crate::env_count;
 use crate::load::{Client, Endpoint};
 
 /// Nodes that load-balance the test clients' connections.
@@ -21,29 +21,29 @@ const NODE_PORT: u16 = 30_777;
 
 /// An endpoint that must get no new connections, and how many connections each client had completed when it
 /// left.
-struct Leaving {
+struct DrainedEndpoint {
     _endpoint: Endpoint,
-    ended: Vec<usize>,
+    connections_at_drain: Vec<usize>,
 }
 
-impl Leaving {
+impl DrainedEndpoint {
     fn new(endpoint: Endpoint, clients: &[Client]) -> Self {
         Self {
             _endpoint: endpoint,
-            ended: clients.iter().map(Client::connections).collect(),
+            connections_at_drain: clients.iter().map(Client::connections).collect(),
         }
     }
 
     /// Whether every client has completed the connection that it had in flight when the endpoint left: later
     /// ones must use another endpoint. Time alone would not tell, since a packet may be delayed arbitrarily
     /// on a busy machine.
-    fn may_go(&self, clients: &[Client]) -> bool {
-        let mut both = clients.iter().zip(&self.ended);
-        both.all(|(client, ended)| client.connections() > *ended)
+    fn can_close(&self, clients: &[Client]) -> bool {
+        let mut counts = clients.iter().zip(&self.connections_at_drain);
+        counts.all(|(client, connections_at_drain)| client.connections() > *connections_at_drain)
     }
 }
 
-struct Stage {
+struct Fixture {
     lab: Lab,
     api: Api,
 }
@@ -54,13 +54,13 @@ enum State {
     Draining,
 }
 
-impl Stage {
+impl Fixture {
     fn up() -> Self {
         let lab = Lab::up(&["--dual-stack"]);
         for (pod, node) in [("web2", "n2"), ("web3", "n3"), ("near", "n2")] {
             lab.pod_with(pod, node, "app=none", &[]);
         }
-        let api = Api::of(&lab);
+        let api = Api::connect(&lab);
         Self { lab, api }
     }
 
@@ -78,14 +78,14 @@ impl Stage {
     }
 
     /// Sets the slice's endpoint, or empties the slice.
-    fn slice(&self, name: &str, v6: bool, endpoint: Option<(SocketAddr, State)>) {
-        let port = endpoint.map_or(1, |(at, _)| at.port());
+    fn set_slice(&self, name: &str, v6: bool, endpoint: Option<(SocketAddr, State)>) {
+        let port = endpoint.map_or(1, |(address, _)| address.port());
         let endpoints: Vec<Value> = endpoint
             .iter()
-            .map(|(at, state)| {
+            .map(|(address, state)| {
                 let ready = matches!(state, State::Ready);
                 json!({
-                    "addresses": [at.ip()],
+                    "addresses": [address.ip()],
                     "conditions": { "ready": ready, "serving": true, "terminating": !ready },
                 })
             })
@@ -97,24 +97,29 @@ impl Stage {
             "ports": [{ "name": "", "port": port, "protocol": "TCP" }],
             "endpoints": endpoints,
         });
-        self.api.put(SLICES, &slice);
+        self.api.apply(SLICES, &slice);
     }
 
     /// Waits until all nodes' kernels send connections to an endpoint, or none does.
-    fn in_force(&self, at: SocketAddr, wanted: bool) {
-        let family = if at.is_ipv6() { "ip6" } else { "ip" };
-        let shown = format!(": {} . {}", at.ip(), at.port());
+    fn wait_for_rules(&self, address: SocketAddr, should_exist: bool) {
+        let family = if address.is_ipv6() { "ip6" } else { "ip" };
+        let element_suffix = format!(": {} . {}", address.ip(), address.port());
         for node in NODES {
             let netns = self.netns(node);
             until(
-                &format!("{node} {} {at}", if wanted { "knows" } else { "forgets" }),
+                &format!(
+                    "{node} {} {address}",
+                    if should_exist { "knows" } else { "forgets" }
+                ),
                 || {
-                    let list = || {
-                        Command::new("nft")
-                            .args(["list", "table", family, "svcnet"])
-                            .output()
-                    };
-                    let listed = netns.run(list).unwrap().unwrap();
+                    let listed = netns
+                        .run(|| {
+                            Command::new("nft")
+                                .args(["list", "table", family, "svcnet"])
+                                .output()
+                        })
+                        .unwrap()
+                        .unwrap();
                     // nft lists a table in several requests, and fails if a set is deleted between two of
                     // them.
                     if !listed.status.success() {
@@ -122,59 +127,70 @@ impl Stage {
                         return None;
                     }
                     let text = String::from_utf8_lossy(&listed.stdout);
-                    let known = text.lines().any(|line| {
+                    let exists = text.lines().any(|line| {
                         let mut elements = line.split(',').map(str::trim_end);
-                        elements.any(|element| element.trim_end_matches('}').trim_end().ends_with(&shown))
+                        elements.any(|element| {
+                            element
+                                .trim_end_matches('}')
+                                .trim_end()
+                                .ends_with(&element_suffix)
+                        })
                     });
-                    (known == wanted).then_some(())
+                    (exists == should_exist).then_some(())
                 },
             );
         }
     }
 
     /// Each node's conntrack entries for connections from a port.
-    fn tracked(&self, port: u16) -> String {
-        let of_port = format!("sport={port} ");
-        let list = |node: &str| self.lab.exec(node, &["conntrack", "-L", "-p", "tcp"]).out;
-        let lines = NODES.iter().flat_map(|node| {
-            let lines: Vec<String> = list(node)
-                .lines()
-                .map(|line| format!("{node}: {line}\n"))
-                .collect();
-            lines
-        });
-        lines.filter(|line| line.contains(&of_port)).collect()
+    fn conntrack_entries(&self, port: u16) -> String {
+        let port_filter = format!("sport={port} ");
+        let mut entries = String::new();
+        for node in NODES {
+            let listed = self.lab.exec(node, &["conntrack", "-L", "-p", "tcp"]).out;
+            for line in listed.lines().filter(|line| line.contains(&port_filter)) {
+                entries += &format!("{node}: {line}\n");
+            }
+        }
+        entries
     }
 
-    /// Takes endpoints through their life one by one: added, drained, removed, and refusing connections from
+    /// Takes endpoints through their lifecycle one by one: added, drained, removed, and refusing connections from
     /// then on.
-    fn cycle(&self, worker: usize, ports: std::ops::Range<u16>, clients: &[Client]) -> usize {
+    fn cycle_endpoints(&self, worker: usize, ports: std::ops::Range<u16>, clients: &[Client]) -> usize {
         let v6 = worker % 2 == 1;
         let pod = if worker < 2 { "web2" } else { "web3" };
-        let (name, ip) = (format!("web-{worker}"), self.address(pod, v6));
-        let failed = || clients.iter().any(Client::has_failed);
-        let (mut cycles, mut leaving) = (0, VecDeque::<Leaving>::new());
+        let name = format!("web-{worker}");
+        let ip = self.address(pod, v6);
+        let has_failed = || clients.iter().any(Client::has_failed);
+        let mut cycles = 0;
+        let mut drained = VecDeque::<DrainedEndpoint>::new();
+
         for port in ports {
-            if failed() {
+            if has_failed() {
                 break;
             }
-            let at = SocketAddr::new(ip, port);
-            let endpoint = Endpoint::open(self.netns(pod), at);
-            self.slice(&name, v6, Some((at, State::Ready)));
-            self.in_force(at, true);
-            self.slice(&name, v6, Some((at, State::Draining)));
-            self.in_force(at, false);
-            leaving.push_back(Leaving::new(endpoint, clients));
-            self.slice(&name, v6, None);
-            while leaving.front().is_some_and(|first| first.may_go(clients)) {
-                leaving.pop_front();
+
+            let address = SocketAddr::new(ip, port);
+            let endpoint = Endpoint::open(self.netns(pod), address);
+            self.set_slice(&name, v6, Some((address, State::Ready)));
+            self.wait_for_rules(address, true);
+
+            self.set_slice(&name, v6, Some((address, State::Draining)));
+            self.wait_for_rules(address, false);
+
+            drained.push_back(DrainedEndpoint::new(endpoint, clients));
+            self.set_slice(&name, v6, None);
+            while drained.front().is_some_and(|first| first.can_close(clients)) {
+                drained.pop_front();
             }
             cycles += 1;
         }
+
         // Close the remaining endpoints too, while other workers continue.
         until("the clients' connections end", || {
-            let may_go = leaving.iter().all(|last| last.may_go(clients));
-            (may_go || failed()).then_some(())
+            let can_close = drained.iter().all(|last| last.can_close(clients));
+            (can_close || has_failed()).then_some(())
         });
         cycles
     }
@@ -183,8 +199,9 @@ impl Stage {
 #[test]
 fn no_connection_fails_while_endpoints_come_drain_and_go() {
     const WORKERS: u16 = 4;
-    let cycles = u16::try_from(count("SVCNET_CHURN_ENDPOINTS", 50)).unwrap();
-    let stage = Stage::up();
+    let cycles = u16::try_from(env_count("SVCNET_CHURN_ENDPOINTS", 50)).unwrap();
+    let fixture = Fixture::up();
+
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" },
         "spec": {
@@ -192,29 +209,32 @@ fn no_connection_fails_while_endpoints_come_drain_and_go() {
             "ports": [{ "port": 80, "protocol": "TCP", "nodePort": NODE_PORT }],
         },
     });
-    stage.api.put(SERVICES, &service);
+    fixture.api.apply(SERVICES, &service);
+
     // One endpoint of each family stays throughout.
-    let mut always = Vec::new();
+    let mut permanent_endpoints = Vec::new();
     for v6 in [false, true] {
-        let at = SocketAddr::new(stage.address("web3", v6), 9000);
-        always.push(Endpoint::open(stage.netns("web3"), at));
-        stage.slice(
+        let address = SocketAddr::new(fixture.address("web3", v6), 9000);
+        permanent_endpoints.push(Endpoint::open(fixture.netns("web3"), address));
+        fixture.set_slice(
             &format!("always-{}", if v6 { 6 } else { 4 }),
             v6,
-            Some((at, State::Ready)),
+            Some((address, State::Ready)),
         );
-        stage.in_force(at, true);
+        fixture.wait_for_rules(address, true);
     }
-    let made = stage.api.get(&format!("{SERVICES}/web"));
-    let vips = made["spec"]["clusterIPs"].as_array().unwrap();
+
+    let created = fixture.api.get(&format!("{SERVICES}/web"));
+    let vips = created["spec"]["clusterIPs"].as_array().unwrap();
     let vips: Vec<IpAddr> = vips
         .iter()
         .map(|ip| ip.as_str().unwrap().parse().unwrap())
         .collect();
     let nodes: [IpAddr; 2] = ["172.30.0.11", "fd00:172:30::11"].map(|ip| ip.parse().unwrap());
+
     let mut clients = Vec::new();
     for member in ["near", "n1", "client"] {
-        let netns = stage.netns(member);
+        let netns = fixture.netns(member);
         for (vip, node) in vips.iter().zip(nodes) {
             let to = match member {
                 "client" => SocketAddr::new(node, NODE_PORT),
@@ -223,26 +243,32 @@ fn no_connection_fails_while_endpoints_come_drain_and_go() {
             clients.push(Client::start(member, &netns, to));
         }
     }
-    let share = cycles.div_ceil(WORKERS);
+
+    let cycles_per_worker = cycles.div_ceil(WORKERS);
     let done: usize = std::thread::scope(|scope| {
-        let (stage, clients) = (&stage, &clients[..]);
+        let fixture = &fixture;
+        let clients = &clients[..];
         let workers: Vec<_> = (0..WORKERS)
             .map(|worker| {
-                let first = FIRST_PORT + worker * share;
-                scope.spawn(move || stage.cycle(worker.into(), first..first + share, clients))
+                let first = FIRST_PORT + worker * cycles_per_worker;
+                scope.spawn(move || {
+                    fixture.cycle_endpoints(worker.into(), first..first + cycles_per_worker, clients)
+                })
             })
             .collect();
         workers.into_iter().map(|worker| worker.join().unwrap()).sum()
     });
+
     let connections: usize = clients.iter().map(Client::connections).sum();
     let mut slowest = Duration::ZERO;
     for client in clients {
         let slow = client.end().unwrap_or_else(|failure| {
-            let tracked = stage.tracked(failure.port);
+            let tracked = fixture.conntrack_entries(failure.port);
             panic!("after {done} endpoints: {}\n{tracked}", failure.why)
         });
         slowest = slowest.max(slow);
     }
+
     assert!(done >= usize::from(cycles));
     println!(
         "{done} endpoints came, drained and went under {connections} connections, the slowest took {slowest:?}"

@@ -12,32 +12,33 @@ use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::api::Api;
-use crate::count;
+use crate::env_count;
 
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 /// The node whose ingress the clients use. It has no server, whose memory depends on the number of objects.
-const NODE: (&str, &str) = ("n2", "172.30.0.12:80");
+const NODE: &str = "n2";
+const NODE_ADDRESS: &str = "172.30.0.12:80";
 const CLIENTS: usize = 4;
 /// Between two requests of a client.
-const PAUSE: Duration = Duration::from_millis(10);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every so many changes, a new pod replaces the oldest.
-const ROLLOUT: usize = 20;
+const CHANGES_PER_ROLLOUT: usize = 20;
 /// What the agent may grow by, in kB, from the second quarter of the changes to the last: the allocator keeps
 /// pages.
-const GROWTH_MAX: u64 = 4096;
+const GROWTH_KB_MAX: u64 = 4096;
 
-/// Sends requests on one connection until it is ended.
-fn client(netns: &NetNs, ended: Arc<AtomicBool>) -> JoinHandle<io::Result<usize>> {
+/// Sends requests on one connection until `stop` is set.
+fn client(netns: &NetNs, stop: Arc<AtomicBool>) -> JoinHandle<io::Result<usize>> {
     let requests = move || {
-        let stream = TcpStream::connect(NODE.1)?;
+        let stream = TcpStream::connect(NODE_ADDRESS)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = BufReader::new(stream);
         let mut done = 0;
-        while !ended.load(Ordering::SeqCst) {
+        while !stop.load(Ordering::SeqCst) {
             request(&mut stream)?;
             done += 1;
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(REQUEST_INTERVAL);
         }
         Ok(done)
     };
@@ -45,11 +46,19 @@ fn client(netns: &NetNs, ended: Arc<AtomicBool>) -> JoinHandle<io::Result<usize>
     netns.run(|| std::thread::spawn(requests)).unwrap()
 }
 
+fn request_once() -> io::Result<()> {
+    let stream = TcpStream::connect(NODE_ADDRESS)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    request(&mut BufReader::new(stream))
+}
+
 fn request(stream: &mut BufReader<TcpStream>) -> io::Result<()> {
     stream
         .get_mut()
         .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\n\r\n")?;
-    let (mut head, mut length) = (String::new(), 0);
+
+    let mut head = String::new();
+    let mut length = 0;
     while !head.ends_with("\r\n\r\n") {
         let start = head.len();
         if stream.read_line(&mut head)? == 0 {
@@ -59,6 +68,7 @@ fn request(stream: &mut BufReader<TcpStream>) -> io::Result<()> {
             length = value.trim().parse().map_err(io::Error::other)?;
         }
     }
+
     stream.read_exact(&mut vec![0; length])?;
     if head.starts_with("HTTP/1.1 200 ") {
         Ok(())
@@ -77,7 +87,7 @@ fn ingress(name: &str, host: &str, annotations: &Value) -> Value {
 }
 
 /// Resident memory of a node's agent, in kB.
-fn memory(lab: &Lab, node: &str) -> u64 {
+fn resident_kb(lab: &Lab, node: &str) -> u64 {
     let state = lab.state();
     let members = state["members"].as_array().unwrap();
     let member = members.iter().find(|member| member["name"] == node).unwrap();
@@ -98,11 +108,12 @@ fn median(samples: &[u64]) -> u64 {
 #[test]
 fn no_request_fails_while_ingresses_and_their_pods_change() {
     // `test/soak` makes 100 changes a minute.
-    let minutes = count("SVCNET_INGRESS_MINUTES", 0);
+    let minutes = env_count("SVCNET_INGRESS_MINUTES", 0);
     let (changes, interval) = match minutes {
-        0 => (2 * ROLLOUT, Duration::ZERO),
+        0 => (2 * CHANGES_PER_ROLLOUT, Duration::ZERO),
         minutes => (100 * minutes, Duration::from_millis(600)),
     };
+
     let lab = Lab::up(&[]);
     lab.pod("web0", "n2", "app=web");
     lab.pod("web1", "n3", "app=web");
@@ -110,59 +121,65 @@ fn no_request_fails_while_ingresses_and_their_pods_change() {
         lab.kubectl(&["create", "service", "clusterip", "web", "--tcp=80"])
             .ok
     );
-    let api = Api::of(&lab);
-    api.put(INGRESSES, &ingress("web", "w.test", &json!({})));
-    let netns = NetNs::open(&lab.namespace("client")).unwrap();
-    let try_once = || {
-        let stream = TcpStream::connect(NODE.1)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        request(&mut BufReader::new(stream))
-    };
-    until("the ingress answers", || netns.run(try_once).unwrap().ok());
 
-    let ended = Arc::<AtomicBool>::default();
-    let clients: Vec<_> = (0..CLIENTS).map(|_| client(&netns, ended.clone())).collect();
-    let (mut samples, begun) = (Vec::new(), Instant::now());
+    let api = Api::connect(&lab);
+    api.apply(INGRESSES, &ingress("web", "w.test", &json!({})));
+    let netns = NetNs::open(&lab.namespace("client")).unwrap();
+
+    until("the ingress answers", || netns.run(request_once).unwrap().ok());
+
+    let stop = Arc::<AtomicBool>::default();
+    let clients: Vec<_> = (0..CLIENTS).map(|_| client(&netns, stop.clone())).collect();
+
+    let mut samples = Vec::new();
+    let started = Instant::now();
     for change in 0..changes {
         let other = format!("other{}", change / 3 % 50);
         match change % 3 {
             0 => {
                 let timeout =
                     json!({"nginx.ingress.kubernetes.io/proxy-read-timeout": (60 + change).to_string()});
-                api.put(INGRESSES, &ingress("web", "w.test", &timeout));
+                api.apply(INGRESSES, &ingress("web", "w.test", &timeout));
             }
-            1 => api.put(INGRESSES, &ingress(&other, &format!("{other}.test"), &json!({}))),
+            1 => api.apply(INGRESSES, &ingress(&other, &format!("{other}.test"), &json!({}))),
             _ => api.delete(INGRESSES, &other),
         }
-        if change % ROLLOUT == ROLLOUT - 1 {
-            let turn = change / ROLLOUT;
-            lab.pod(&format!("web{}", turn + 2), ["n2", "n3"][turn % 2], "app=web");
-            let old = format!("web{turn}");
+
+        if change % CHANGES_PER_ROLLOUT == CHANGES_PER_ROLLOUT - 1 {
+            let generation = change / CHANGES_PER_ROLLOUT;
+            lab.pod(
+                &format!("web{}", generation + 2),
+                ["n2", "n3"][generation % 2],
+                "app=web",
+            );
+            let old = format!("web{generation}");
             assert!(lab.kubectl(&["delete", "pod", &old, "--wait=false"]).ok);
         }
-        samples.push(memory(&lab, NODE.0));
+
+        samples.push(resident_kb(&lab, NODE));
         if clients.iter().any(JoinHandle::is_finished) {
             break;
         }
-        let due = begun + interval * u32::try_from(change + 1).unwrap();
+
+        let due = started + interval * u32::try_from(change + 1).unwrap();
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
     }
-    ended.store(true, Ordering::SeqCst);
+
+    stop.store(true, Ordering::SeqCst);
     for client in clients {
         let requests = client.join().unwrap().expect("a request failed");
         assert!(requests > 0);
     }
+
     let quarter = samples.len() / 4;
-    let (early, late) = (
-        median(&samples[quarter..2 * quarter]),
-        median(&samples[3 * quarter..]),
-    );
+    let early = median(&samples[quarter..2 * quarter]);
+    let late = median(&samples[3 * quarter..]);
     println!(
         "{} changes; the agent had {early} kB, then {late} kB",
         samples.len()
     );
     assert!(
-        minutes == 0 || late < early + GROWTH_MAX,
+        minutes == 0 || late < early + GROWTH_KB_MAX,
         "{early} kB, then {late} kB"
     );
 }

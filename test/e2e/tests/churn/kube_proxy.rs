@@ -42,11 +42,12 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
     lab.pod("web", "n3", "app=web");
     lab.pod("client1", "n2", "app=client");
     let endpoint = format!("{}:8080", lab.pod_ip("web")).parse().unwrap();
-    let _open = Endpoint::open(NetNs::open(&lab.namespace("web")).unwrap(), endpoint);
+    let _server = Endpoint::open(NetNs::open(&lab.namespace("web")).unwrap(), endpoint);
     lab.apply(
         "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}",
     );
     let service = lab.cluster_ip("web");
+
     let mut node = Machine::of(&lab, "n2");
     node.run(HIDE_INIT);
     let svcnet = binary();
@@ -56,6 +57,7 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
         "cat >/run/kubeconfig <<'KUBECONFIG'\n{}\nKUBECONFIG",
         kubeconfig.text()
     ));
+
     let restore = format!(
         "iptables-restore --noflush <<'RULES'\n{}\nRULES",
         rules(&service, endpoint)
@@ -64,32 +66,38 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
 
     let netns = NetNs::open(&lab.namespace("client1")).unwrap();
     let client = Client::start("client1", &netns, SocketAddr::new(service.parse().unwrap(), 80));
-    let go_on = |what: &str| {
+
+    let wait_for_connections = |what: &str| {
         let before = client.connections();
         until(&format!("the client keeps connecting {what}"), || {
             (client.has_failed() || client.connections() >= before + CONNECTIONS).then_some(())
         });
     };
-    go_on("through kube-proxy");
+
+    wait_for_connections("through kube-proxy");
+
     node.run(&format!(
         "{svcnet} proxy --kubeconfig /run/kubeconfig --node-name n2 --run-dir /run/proxy --data-dir /run/data \
          --metrics-bind-address 127.0.0.1:10261 --healthz-bind-address '' >/run/log 2>&1 & echo $! >/run/pid
         for i in $(seq 600); do curl -sf 127.0.0.1:10261/readyz && break; sleep 0.1; done"
     ));
-    go_on("with both");
+    wait_for_connections("with both");
+
     let removed = node.run(&format!("{svcnet} cleanup --foreign kube-proxy"));
     assert!(
         removed.contains("delete chains of kube-proxy in nftables table ip nat"),
         "{removed}"
     );
     assert!(!node.run("iptables-save").contains("KUBE-"));
-    go_on("through svcnet");
+    wait_for_connections("through svcnet");
+
     node.run(&restore);
     node.run(&format!(
         "kill $(cat /run/pid); while kill -0 $(cat /run/pid); do sleep 0.1; done
         {svcnet} proxy --cleanup --run-dir /run/proxy"
     ));
-    go_on("through kube-proxy again");
+    wait_for_connections("through kube-proxy again");
+
     if let Err(failure) = client.end() {
         panic!("{}", failure.why);
     }

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Source ports, used in order: conntrack remembers each for two minutes.
 const PORTS: std::ops::Range<u16> = 1100..65_000;
 /// Pause between a client's connections, so that no port is reused within that time.
-const PAUSE: Duration = Duration::from_millis(1);
+const CONNECTION_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A connection that did not complete.
 pub(crate) struct Failure {
@@ -27,7 +27,7 @@ pub(crate) struct Failure {
 /// A client's progress.
 #[derive(Default)]
 struct Progress {
-    ended: AtomicBool,
+    stop: AtomicBool,
     /// Completed connections.
     connections: AtomicUsize,
 }
@@ -42,10 +42,10 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn start(name: &str, netns: &NetNs, to: SocketAddr) -> Self {
         let progress = Arc::<Progress>::default();
-        let told = progress.clone();
+        let thread_progress = progress.clone();
         // A thread stays in the network namespace it was created in.
         let thread = netns
-            .run(|| std::thread::spawn(move || connect_until_ended(&told, to)))
+            .run(|| std::thread::spawn(move || connect_until_stopped(&thread_progress, to)))
             .unwrap();
         Self {
             name: format!("{name} to {to}"),
@@ -65,42 +65,42 @@ impl Client {
 
     /// The duration of the slowest connection, or why the last one failed.
     pub(crate) fn end(self) -> Result<Duration, Failure> {
-        self.progress.ended.store(true, Ordering::SeqCst);
-        let ended = self.thread.join().unwrap();
-        ended.map_err(|failure| Failure {
+        self.progress.stop.store(true, Ordering::SeqCst);
+        let result = self.thread.join().unwrap();
+        result.map_err(|failure| Failure {
             why: format!("{}: {}", self.name, failure.why),
             ..failure
         })
     }
 }
 
-fn connect_until_ended(progress: &Progress, to: SocketAddr) -> Result<Duration, Failure> {
+fn connect_until_stopped(progress: &Progress, to: SocketAddr) -> Result<Duration, Failure> {
     let mut slowest = Duration::ZERO;
     for port in PORTS.cycle() {
-        if progress.ended.load(Ordering::SeqCst) {
+        if progress.stop.load(Ordering::SeqCst) {
             break;
         }
-        let begun = Instant::now();
-        match ask(port, to) {
+        let started = Instant::now();
+        match request_once(port, to) {
             Ok(()) => {
-                slowest = slowest.max(begun.elapsed());
+                slowest = slowest.max(started.elapsed());
                 progress.connections.fetch_add(1, Ordering::SeqCst);
             }
             // The port is taken by another process.
             Err(error) if error.kind() == ErrorKind::AddrInUse => {}
             Err(error) => {
                 let count = progress.connections.load(Ordering::SeqCst);
-                let took = begun.elapsed();
-                let why = format!("connection {count}, from port {port}, after {took:?}: {error}");
+                let elapsed = started.elapsed();
+                let why = format!("connection {count}, from port {port}, after {elapsed:?}: {error}");
                 return Err(Failure { why, port });
             }
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(CONNECTION_INTERVAL);
     }
     Ok(slowest)
 }
 
-fn ask(port: u16, to: SocketAddr) -> io::Result<()> {
+fn request_once(port: u16, to: SocketAddr) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
     let any: IpAddr = if to.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -110,12 +110,13 @@ fn ask(port: u16, to: SocketAddr) -> io::Result<()> {
     socket.bind(&SocketAddr::new(any, port).into())?;
     socket.connect_timeout(&to.into(), TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
+
     let mut stream = TcpStream::from(socket);
     stream.write_all(b"?")?;
     // The server closes first, so that the client's port is free again at once.
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    match &answer[..] {
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    match &response[..] {
         b"!" => Ok(()),
         other => Err(io::Error::other(format!("answered {other:?}"))),
     }
@@ -125,19 +126,19 @@ fn ask(port: u16, to: SocketAddr) -> io::Result<()> {
 pub(crate) struct Endpoint {
     pub(crate) at: SocketAddr,
     netns: NetNs,
-    ended: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Endpoint {
     pub(crate) fn open(netns: NetNs, at: SocketAddr) -> Self {
         let listener = netns.run(|| TcpListener::bind(at).unwrap()).unwrap();
-        let ended = Arc::new(AtomicBool::new(false));
-        let seen = ended.clone();
+        let stop = Arc::new(AtomicBool::new(false));
+        let thread_stop = stop.clone();
         let thread = std::thread::spawn(move || {
             while let Ok((stream, _)) = listener.accept() {
-                std::thread::spawn(move || answer(stream));
-                if seen.load(Ordering::SeqCst) {
+                std::thread::spawn(move || respond(stream));
+                if thread_stop.load(Ordering::SeqCst) {
                     break;
                 }
             }
@@ -145,31 +146,31 @@ impl Endpoint {
             if listener.set_nonblocking(true).is_ok() {
                 while let Ok((stream, _)) = listener.accept() {
                     let _ = stream.set_nonblocking(false);
-                    std::thread::spawn(move || answer(stream));
+                    std::thread::spawn(move || respond(stream));
                 }
             }
         });
         Self {
             at,
             netns,
-            ended,
+            stop,
             thread: Some(thread),
         }
     }
 }
 
 /// Errors are ignored here: the client reports its own.
-fn answer(mut stream: TcpStream) {
+fn respond(mut stream: TcpStream) {
     let _ = stream.set_read_timeout(Some(TIMEOUT));
-    let mut question = [0];
-    if stream.read_exact(&mut question).is_ok() {
+    let mut request = [0];
+    if stream.read_exact(&mut request).is_ok() {
         let _ = stream.write_all(b"!");
     }
 }
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::SeqCst);
+        self.stop.store(true, Ordering::SeqCst);
         // Wakes the thread that blocks in `accept`.
         let _ = self.netns.run(|| TcpStream::connect(self.at));
         let _ = self.thread.take().map(JoinHandle::join);

@@ -18,11 +18,12 @@ mod load;
 mod rollouts;
 mod upgrade;
 
-/// A repeat count from the environment, or `usual` for everyday runs.
-fn count(variable: &str, usual: usize) -> usize {
-    let given = std::env::var(variable).ok();
-    given.map_or(usual, |text| {
-        text.parse()
-            .unwrap_or_else(|_| panic!("{variable}={text} is not a number"))
-    })
+/// A repeat count from the environment, or `default` if it is not set.
+fn env_count(variable: &str, default: usize) -> usize {
+    match std::env::var(variable) {
+        Ok(text) => text
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable}={text} is not a number")),
+        Err(_) => default,
+    }
 }

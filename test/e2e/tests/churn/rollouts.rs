@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::count;
+use crate::env_count;
 
 /// Between two requests of a client.
-const PAUSE: Duration = Duration::from_millis(10);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a deleted pod still serves. All nodes must learn of its deletion meanwhile, also on a busy
 /// machine.
@@ -54,23 +54,23 @@ fn request(to: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// Requests each address in turn until `ended`. Returns the number of requests.
-fn request_until(ended: &AtomicBool, addresses: &[SocketAddr]) -> Result<usize, String> {
+/// Requests each address in turn until `stop`. Returns the number of requests.
+fn request_until(stop: &AtomicBool, addresses: &[SocketAddr]) -> Result<usize, String> {
     let mut done = 0;
-    while !ended.load(Ordering::SeqCst) {
+    while !stop.load(Ordering::SeqCst) {
         for address in addresses {
             request(*address).map_err(|error| format!("request {done}, to {address}: {error}"))?;
             done += 1;
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(REQUEST_INTERVAL);
         }
     }
     Ok(done)
 }
 
-/// Ends the clients, also if the test fails.
-struct End<'a>(&'a AtomicBool);
+/// Stops the clients, also if the test fails.
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -78,16 +78,19 @@ impl Drop for End<'_> {
 
 #[test]
 fn no_request_fails_while_deployments_roll_out() {
-    let (deployments, replicas) = (count("SVCNET_DEPLOYMENTS", 2), count("SVCNET_REPLICAS", 2));
+    let deployments = env_count("SVCNET_DEPLOYMENTS", 2);
+    let replicas = env_count("SVCNET_REPLICAS", 2);
     let nodes = (deployments * replicas).div_ceil(PODS_PER_NODE).max(2);
     let lab = Lab::up(&["--nodes", &nodes.to_string()]);
+
     let names: Vec<String> = (0..deployments).map(|n| format!("shop-{n}")).collect();
     let items: Vec<Value> = names
         .iter()
         .flat_map(|name| application(name, replicas))
         .collect();
     lab.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string());
-    let rolled_out = || {
+
+    let wait_for_rollout = || {
         let status = [
             "rollout",
             "status",
@@ -97,7 +100,7 @@ fn no_request_fails_while_deployments_roll_out() {
         ];
         lab.kubectl(&status).text();
     };
-    rolled_out();
+    wait_for_rollout();
 
     let addresses = |template: &str| -> Vec<SocketAddr> {
         let output = format!("--output=jsonpath={{range .items[*]}}{template} {{end}}");
@@ -112,31 +115,36 @@ fn no_request_fails_while_deployments_roll_out() {
     .map(|(member, addresses)| (NetNs::open(&lab.namespace(member)).unwrap(), addresses));
     for (netns, addresses) in &clients {
         assert_eq!(addresses.len(), deployments);
-        let answer = || addresses.iter().try_for_each(|address| request(*address));
-        until("all Services answer", || netns.run(answer).unwrap().ok());
+        let request_all = || addresses.iter().try_for_each(|address| request(*address));
+        until("all Services answer", || netns.run(request_all).unwrap().ok());
     }
+
     let pods = || lab.kubectl(&["get", "pods", "--output=name"]).text().to_string();
     let old = pods();
 
-    let (ended, begun) = (AtomicBool::new(false), Instant::now());
+    let stop = AtomicBool::new(false);
+    let started = Instant::now();
     let requests: usize = std::thread::scope(|scope| {
-        let end = End(&ended);
-        let clients = clients.each_ref().map(|(netns, addresses)| {
-            scope.spawn(|| netns.run(|| request_until(&ended, addresses)).unwrap())
-        });
+        let stop_guard = StopGuard(&stop);
+        let clients = clients
+            .each_ref()
+            .map(|(netns, addresses)| scope.spawn(|| netns.run(|| request_until(&stop, addresses)).unwrap()));
+
         lab.kubectl(&["rollout", "restart", "deployment", "--selector=shop"])
             .text();
-        rolled_out();
+        wait_for_rollout();
         until("the old pods are gone", || {
             let now = pods();
             let is_old = |pod: &str| old.lines().any(|old| old == pod);
             (!now.lines().any(is_old)).then_some(())
         });
-        drop(end);
+
+        drop(stop_guard);
         let counts = clients.map(|client| client.join().unwrap().unwrap());
         counts.iter().sum()
     });
+
     assert!(requests >= 2 * deployments);
     assert_eq!(pods().lines().count(), deployments * replicas);
-    println!("{requests} requests in {:.0?}", begun.elapsed());
+    println!("{requests} requests in {:.0?}", started.elapsed());
 }

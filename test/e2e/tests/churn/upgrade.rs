@@ -12,7 +12,7 @@ use crate::faults::cluster::{run_svcnet, wireguard_processes};
 use crate::faults::fault::{Fault, Kind};
 use crate::faults::release::Release;
 use crate::faults::topology::{Host, Topology};
-use crate::faults::trial::{Allowance, Trial};
+use crate::faults::trial::{Tolerance, Trial};
 use crate::faults::workload::pod_ip;
 use crate::faults::{backend, sandbox};
 
@@ -22,7 +22,7 @@ fn an_upgrade_to_this_version_on_wireguard_loses_nothing() {
     sandbox::run(test, &["wireguard"], |topology, logs| {
         // The server and relay, and a node behind a router with both direct and relayed paths.
         let hosts = ["n1", "n3"].map(|name| topology.host(name));
-        upgrade(topology, logs, &Release::THIS, &svcnet_e2e::binary(), &hosts);
+        upgrade(topology, logs, &Release::CURRENT, &svcnet_e2e::binary(), &hosts);
     });
 }
 
@@ -32,9 +32,9 @@ fn an_upgrade_node_by_node_loses_only_what_is_documented() {
     let (release, old) = match std::env::var("SVCNET_RELEASE") {
         Ok(commit) => {
             let old = std::env::var_os("SVCNET_RELEASE_BIN").expect("SVCNET_RELEASE_BIN");
-            (Release::of(&commit), PathBuf::from(old))
+            (Release::from_commit(&commit), PathBuf::from(old))
         }
-        Err(_) => (Release::THIS, svcnet_e2e::binary()),
+        Err(_) => (Release::CURRENT, svcnet_e2e::binary()),
     };
 
     let test = "upgrade::an_upgrade_node_by_node_loses_only_what_is_documented";
@@ -55,13 +55,13 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
         // The first releases leave nothing behind that sends heartbeats or renews the Lease, and their
         // announcers give up a peer after a fixed 0.7 s, which a busy machine can exceed at any time.
         let is_lossy = !release.hands_over_everything;
-        let allowance = Allowance {
-            interrupted: release.interrupts(target.name),
+        let tolerance = Tolerance {
+            interrupted: release.interrupted_components(target.name),
             addresses_may_move: is_lossy,
             lease_may_expire: is_lossy,
         };
         let devices = wireguard_processes(target.name);
-        trial.suffer(&planned(Kind::Upgrade, target), &allowance);
+        trial.run_fault(&planned_fault(Kind::Upgrade, target), &tolerance);
 
         trial.poll(|_| {
             match wireguard_processes(target.name)
@@ -85,7 +85,7 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
 
     // Now that all nodes run this version, nothing may be lost. This also judges the traffic since the last
     // upgrade.
-    trial.suffer(&planned(Kind::Restart, nodes[1]), &Allowance::default());
+    trial.run_fault(&planned_fault(Kind::Restart, nodes[1]), &Tolerance::default());
     for node in &nodes {
         trial.poll(|_| match run_svcnet(node.name, &["status"]) {
             status if status.ok => Ok(()),
@@ -98,7 +98,7 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
     trial.finish();
 }
 
-fn planned(kind: Kind, target: Host) -> Fault {
+fn planned_fault(kind: Kind, target: Host) -> Fault {
     Fault {
         kind,
         target,

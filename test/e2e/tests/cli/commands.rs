@@ -37,7 +37,7 @@ impl<'a> Shell<'a> {
 
     /// The output of a line that must succeed.
     #[track_caller]
-    fn shows(&self, line: &str) -> String {
+    fn output(&self, line: &str) -> String {
         let ran = self.run(line);
         assert!(ran.ok, "{line}: {}{}", ran.out, ran.err);
         ran.out
@@ -47,24 +47,25 @@ impl<'a> Shell<'a> {
     #[track_caller]
     fn until(&self, line: &str, text: &str) -> String {
         until(&format!("{line} shows {text}"), || {
-            Some(self.run(line).out).filter(|out| out.contains(text))
+            let output = self.run(line).out;
+            output.contains(text).then_some(output)
         })
     }
 
     /// The output of a line in a terminal, where these keys are pressed.
     fn in_terminal(&self, line: &str, keys: &str) -> String {
-        let typed = format!("printf '{keys}' | script -qec '{line}' /dev/null");
-        self.run(&typed).out
+        let script = format!("printf '{keys}' | script -qec '{line}' /dev/null");
+        self.run(&script).out
     }
 }
 
 /// The oldest and the newest kubectl of this machine: they speak different protocols.
-fn kubectls() -> Vec<PathBuf> {
+fn kubectl_versions() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut found = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
     let found = found.find(|file| file.is_file()).unwrap();
-    let beside = std::fs::read_dir(found.canonicalize().unwrap().parent().unwrap()).unwrap();
-    let mut versions: Vec<PathBuf> = beside
+    let siblings = std::fs::read_dir(found.canonicalize().unwrap().parent().unwrap()).unwrap();
+    let mut versions: Vec<PathBuf> = siblings
         .map(|entry| entry.unwrap().path())
         .filter(|file| {
             file.file_name()
@@ -83,26 +84,26 @@ fn kubectls() -> Vec<PathBuf> {
 #[test]
 fn a_first_day_with_kubernetes() {
     let lab = Lab::up(&["--nodes", "2"]);
-    for kubectl in kubectls() {
+    for kubectl in kubectl_versions() {
         let shell = Shell::new(&lab, &kubectl);
         deploy(&shell);
-        look_inside(&shell);
-        reach(&shell);
-        copy(&shell);
-        change(&shell);
-        try_out(&shell);
-        replace(&shell);
-        shell.shows("kubectl delete deployment/nginx service/nginx pod/crash pod/counter --grace-period=1");
+        exec_and_logs(&shell);
+        port_forward_and_proxy(&shell);
+        copy_files(&shell);
+        update_deployment(&shell);
+        run_and_debug_pods(&shell);
+        delete_and_evict_pods(&shell);
+        shell.output("kubectl delete deployment/nginx service/nginx pod/crash pod/counter --grace-period=1");
     }
 }
 
 fn deploy(shell: &Shell<'_>) {
-    let created = shell.shows(
+    let created = shell.output(
         "kubectl create deployment nginx --image=nginx --replicas=2 && kubectl get pods -o wide --show-labels",
     );
     assert!(created.contains("app=nginx,pod-template-hash="), "{created}");
-    shell.shows("kubectl rollout status deployment nginx");
-    shell.shows("kubectl expose deployment nginx --port=80 --type=NodePort");
+    shell.output("kubectl rollout status deployment nginx");
+    shell.output("kubectl expose deployment nginx --port=80 --type=NodePort");
     let port = "$(kubectl get service nginx -o jsonpath='{.spec.ports[0].nodePort}')";
     shell.until(
         &format!("curl -s --max-time 2 172.30.0.12:{port}"),
@@ -111,9 +112,9 @@ fn deploy(shell: &Shell<'_>) {
 }
 
 /// Shells, exit codes and logs.
-fn look_inside(shell: &Shell<'_>) {
+fn exec_and_logs(shell: &Shell<'_>) {
     let keys = r"curl -s localhost\nnslookup nginx\ncat /etc/resolv.conf\necho $((6*7))\nexit 3\n";
-    let seen = shell.in_terminal("kubectl exec -it deploy/nginx -- /bin/sh", keys);
+    let output = shell.in_terminal("kubectl exec -it deploy/nginx -- /bin/sh", keys);
     for text in [
         "Welcome to nginx!",
         "nginx.default.svc.cluster.local",
@@ -121,35 +122,37 @@ fn look_inside(shell: &Shell<'_>) {
         "42",
         "exit code 3",
     ] {
-        assert!(seen.contains(text), "{text}: {seen}");
+        assert!(output.contains(text), "{text}: {output}");
     }
+
     let ran = shell.run("echo hello | kubectl exec -i deploy/nginx -- sh -c 'cat; exit 4'; echo $?");
     assert_eq!(ran.out, "hello\n4\n", "{ran:?}");
+
     let write = "echo mine > /usr/share/nginx/html/index.html; curl -s localhost";
     assert_eq!(
-        shell.shows(&format!("kubectl exec deploy/nginx -- sh -c '{write}'")),
+        shell.output(&format!("kubectl exec deploy/nginx -- sh -c '{write}'")),
         "mine\n"
     );
     assert!(
         shell
-            .shows("kubectl logs deploy/nginx")
+            .output("kubectl logs deploy/nginx")
             .contains("GET / HTTP/1.1")
     );
-    shell.shows(
+    shell.output(
         "kubectl run counter --image=busybox --restart=Never -- sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'",
     );
     // It follows the container to its end.
     shell.until("kubectl logs -f counter", "line 1\nline 2\nline 3\n");
-    assert_eq!(shell.shows("kubectl logs --tail=1 counter"), "line 3\n");
+    assert_eq!(shell.output("kubectl logs --tail=1 counter"), "line 3\n");
 }
 
-/// The Service by way of the API server.
-fn reach(shell: &Shell<'_>) {
+/// Reaches the Service through the API server.
+fn port_forward_and_proxy(shell: &Shell<'_>) {
     let forward = "kubectl port-forward service/nginx 8080:80 >forward & \
                    until grep -q Forwarding forward; do sleep 0.1; done; curl -s localhost:8080; kill %1";
     let path = "/api/v1/namespaces/default/services/nginx:80/proxy/";
     for line in [forward, &format!("kubectl get --raw {path}")] {
-        let page = shell.shows(line);
+        let page = shell.output(line);
         assert!(
             page == "mine\n" || page.contains("Welcome to nginx!"),
             "{line}: {page}"
@@ -157,71 +160,77 @@ fn reach(shell: &Shell<'_>) {
     }
 }
 
-/// A file to a pod and back.
-fn copy(shell: &Shell<'_>) {
-    let copied = shell.shows(
+/// Copies a file to a pod and back.
+fn copy_files(shell: &Shell<'_>) {
+    let copied = shell.output(
         "pod=$(kubectl get pods -l app=nginx -o jsonpath='{.items[0].metadata.name}'); seq 100000 >there && \
          kubectl cp there $pod:/tmp/there && kubectl cp $pod:/tmp/there back && cmp there back && echo same",
     );
     assert!(copied.ends_with("same\n"), "{copied}");
 }
 
-fn change(shell: &Shell<'_>) {
+fn update_deployment(shell: &Shell<'_>) {
     for line in [
         "kubectl scale deployment nginx --replicas=3",
         "kubectl set image deployment/nginx nginx=nginx:1.29",
         "kubectl rollout undo deployment nginx",
         "kubectl rollout restart deployment nginx",
     ] {
-        shell.shows(&format!("{line} && kubectl rollout status deployment nginx"));
+        shell.output(&format!("{line} && kubectl rollout status deployment nginx"));
     }
-    let history = shell.shows("kubectl rollout history deployment nginx");
+    let history = shell.output("kubectl rollout history deployment nginx");
     assert!(history.contains("\n4 "), "{history}");
 }
 
 /// Pods that are deleted or evicted come back.
-fn replace(shell: &Shell<'_>) {
-    shell.shows("kubectl scale deployment nginx --replicas=1");
+fn delete_and_evict_pods(shell: &Shell<'_>) {
+    shell.output("kubectl scale deployment nginx --replicas=1");
     let pods =
         "kubectl get pods -l app=nginx -o jsonpath='{range .items[*]}{.status.podIP} {.spec.nodeName}{end}'";
-    let only_pod = |unless: &dyn Fn(&str, &str) -> bool| {
+    let wait_for_single_pod = |is_excluded: &dyn Fn(&str, &str) -> bool| {
         until("one other pod runs", || {
-            match shell.shows(pods).split(' ').collect::<Vec<_>>()[..] {
-                [address, node] if !address.is_empty() && !unless(address, node) => {
+            match shell.output(pods).split(' ').collect::<Vec<_>>()[..] {
+                [address, node] if !address.is_empty() && !is_excluded(address, node) => {
                     Some((address.to_string(), node.to_string()))
                 }
                 _ => None,
             }
         })
     };
-    let (first, _) = only_pod(&|_, _| false);
-    shell.shows("kubectl delete pod -l app=nginx");
-    let (_, node) = only_pod(&|address, _| address == first);
+
+    let (first, _) = wait_for_single_pod(&|_, _| false);
+    shell.output("kubectl delete pod -l app=nginx");
+    let (_, node) = wait_for_single_pod(&|address, _| address == first);
+
     let drain = format!("kubectl drain {node} --ignore-daemonsets --pod-selector app=nginx");
-    assert!(shell.shows(&drain).contains("drained"));
-    only_pod(&|_, other| other == node);
-    shell.shows(&format!("kubectl uncordon {node}"));
+    assert!(shell.output(&drain).contains("drained"));
+    wait_for_single_pod(&|_, other| other == node);
+    shell.output(&format!("kubectl uncordon {node}"));
 }
 
-/// Pods for one command, and a look at one that fails.
-fn try_out(shell: &Shell<'_>) {
+/// Runs one-off pods, attaches to them, and reads the logs of a crashed one.
+fn run_and_debug_pods(shell: &Shell<'_>) {
     let run = "kubectl run -it --rm shell --image=busybox --restart=Never -- sh";
-    let seen = shell.in_terminal(run, r"echo $((6*7))\nexit\n");
+    let output = shell.in_terminal(run, r"echo $((6*7))\nexit\n");
     assert!(
-        seen.contains("42") && seen.contains("pod \"shell\" deleted"),
-        "{seen}"
+        output.contains("42") && output.contains("pod \"shell\" deleted"),
+        "{output}"
     );
-    let echoed = shell.shows("echo a | kubectl run -i --rm echo --image=busybox --restart=Never -- cat");
+
+    let echoed = shell.output("echo a | kubectl run -i --rm echo --image=busybox --restart=Never -- cat");
     assert!(echoed.contains("a\n"), "{echoed}");
-    shell.shows("kubectl run reader --image=busybox --restart=Never --stdin --attach=false -- head -1");
-    shell.shows("kubectl wait --for=condition=Ready pod/reader --timeout=60s");
-    shell.shows("echo attached | kubectl attach -i reader");
+
+    shell.output("kubectl run reader --image=busybox --restart=Never --stdin --attach=false -- head -1");
+    shell.output("kubectl wait --for=condition=Ready pod/reader --timeout=60s");
+    shell.output("echo attached | kubectl attach -i reader");
     shell.until("kubectl logs reader", "attached\n");
-    shell.shows("kubectl delete pod reader");
-    let pod = shell.shows("kubectl get pods -l app=nginx -o name | head -1");
+    shell.output("kubectl delete pod reader");
+
+    let pod = shell.output("kubectl get pods -l app=nginx -o name | head -1");
     let debug = format!("kubectl debug -it {} --image=busybox -- sh", pod.trim());
-    let seen = shell.in_terminal(&debug, r"curl -s localhost\nexit\n");
-    assert!(seen.contains("Welcome to nginx!"), "{seen}");
-    shell.shows("kubectl run crash --image=busybox -- sh -c 'echo attempt; sleep 1; exit 1'");
+    let output = shell.in_terminal(&debug, r"curl -s localhost\nexit\n");
+    assert!(output.contains("Welcome to nginx!"), "{output}");
+
+    shell.output("kubectl run crash --image=busybox -- sh -c 'echo attempt; sleep 1; exit 1'");
     shell.until("kubectl logs --previous crash", "attempt\n");
 }

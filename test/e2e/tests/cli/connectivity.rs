@@ -15,7 +15,7 @@ const POOL: &str = "
 ";
 
 /// Runs on the machine outside the cluster.
-fn test(lab: &Lab, arguments: &[&str]) -> Ran {
+fn run_test(lab: &Lab, arguments: &[&str]) -> Ran {
     lab.exec(
         "client",
         &[&[&*binary().to_string_lossy(), "test"], arguments].concat(),
@@ -23,7 +23,7 @@ fn test(lab: &Lab, arguments: &[&str]) -> Ran {
 }
 
 #[track_caller]
-fn nothing_is_left(lab: &Lab) {
+fn assert_cleaned_up(lab: &Lab) {
     let objects = lab.kubectl(&[
         "get",
         "namespaces,pods,services,networkpolicies",
@@ -43,7 +43,8 @@ fn nothing_is_left(lab: &Lab) {
 fn every_connection_is_tried_and_a_firewall_is_named() {
     let lab = Lab::up(&["--dual-stack"]);
     lab.apply(POOL);
-    let ran = test(&lab, &["--throughput=1s", "--nodes=n1,n2", "-o", "json"]);
+
+    let ran = run_test(&lab, &["--throughput=1s", "--nodes=n1,n2", "-o", "json"]);
     let report: Value = serde_json::from_str(ran.text()).unwrap();
     let checks = report["checks"].as_array().unwrap();
     let passed: Vec<u64> = checks
@@ -56,17 +57,18 @@ fn every_connection_is_tried_and_a_firewall_is_named() {
         checks[5]["note"],
         "172.30.0.200 is also reachable from this machine"
     );
+
     let pairs = report["throughput"].as_array().unwrap();
     let measured = pairs
         .iter()
         .filter(|pair| pair["bitsPerSecond"].as_f64().unwrap() > 0.0);
     assert_eq!(measured.count(), 4);
-    nothing_is_left(&lab);
+    assert_cleaned_up(&lab);
 
     let rule = "add table ip other; add chain ip other guard { type filter hook forward priority 0; }; \
                 add rule ip other guard iifname svcnet.1 tcp dport 7000 reject with tcp reset";
     assert!(lab.exec("n3", &["nft", rule]).ok);
-    let ran = test(
+    let ran = run_test(
         &lab,
         &["--skip=node-to-pod,service,dns,node-port,load-balancer,policy"],
     );
@@ -83,20 +85,20 @@ fn every_connection_is_tried_and_a_firewall_is_named() {
         ran.out.contains("why: on n3, packets for") && ran.out.contains("dropped by ip other guard"),
         "{ran:?}"
     );
-    nothing_is_left(&lab);
+    assert_cleaned_up(&lab);
 }
 
 /// No kubelet runs Pods here: the agents start them.
 #[test]
 fn nodes_need_no_kubelet_and_an_interruption_leaves_nothing() {
     let lab = Lab::up(&["--agent-arg=--lab-pods="]);
-    let ran = test(&lab, &["--skip=load-balancer"]);
+    let ran = run_test(&lab, &["--skip=load-balancer"]);
     assert!(
         ran.text()
             .ends_with("51 connections as expected, 0 not, on 3 nodes"),
         "{ran:?}"
     );
-    nothing_is_left(&lab);
+    assert_cleaned_up(&lab);
 
     let mut command = lab.exec_command(
         "client",
@@ -107,12 +109,14 @@ fn nodes_need_no_kubelet_and_an_interruption_leaves_nothing() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     let mut progress = BufReader::new(child.stderr.take().unwrap())
         .lines()
         .map(Result::unwrap);
     assert!(progress.any(|line| line == "pod-to-pod: ok"));
+
     kill(Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGINT).unwrap();
     assert_eq!(progress.last().unwrap(), "svcnet: interrupted");
     assert!(!child.wait().unwrap().success());
-    nothing_is_left(&lab);
+    assert_cleaned_up(&lab);
 }

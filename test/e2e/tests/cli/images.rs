@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use svcnet_e2e::{Lab, binary, svcnet, until};
 
 /// Waits until a request from the node n1 to a Service is answered with this text.
-fn answers(lab: &Lab, service: &str, text: &str) {
+fn wait_for_response(lab: &Lab, service: &str, text: &str) {
     until(&format!("{service} answers with {text}"), || {
         let address = lab.value(&format!("service/{service}"), "{.spec.clusterIP}")?;
         let port = lab.value(&format!("service/{service}"), "{.spec.ports[0].port}")?;
@@ -25,8 +25,10 @@ fn answers(lab: &Lab, service: &str, text: &str) {
 }
 
 fn control_groups(pids: &[i64]) -> Vec<PathBuf> {
-    let text = |pid: &i64| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    let groups = pids.iter().map(text).collect::<String>();
+    let groups = pids
+        .iter()
+        .map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default())
+        .collect::<String>();
     let groups = groups.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
@@ -44,31 +46,35 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
         let words: Vec<&str> = line.split(' ').collect();
         lab.kubectl(&words).text().to_string()
     };
+
     kubectl("create deployment web --image=nginx:1.29 --replicas=2");
     kubectl("expose deployment web --port=80");
-    answers(&lab, "web", "Welcome to nginx!");
+    wait_for_response(&lab, "web", "Welcome to nginx!");
     kubectl("rollout status deployment/web");
     assert!(
         kubectl("describe pods")
             .contains("nginx:1.29 is a stand-in: svcnet serves /usr/share/nginx/html on port 80")
     );
+
     for pod in kubectl("get pods -o name").lines() {
         let write = "echo written >/usr/share/nginx/html/index.html";
         assert!(lab.kubectl(&["exec", pod, "--", "sh", "-c", write]).ok);
     }
-    answers(&lab, "web", "written");
+    wait_for_response(&lab, "web", "written");
     tasks_with_unknown_images_complete_with_a_warning(&lab);
 
     // An unknown image, until the lab gets a program for it.
     kubectl("create deployment api --image=shop/api:1.2 --port=8080");
     kubectl("expose deployment api");
-    answers(&lab, "api", "shop/api:1.2 in pod api-");
+    wait_for_response(&lab, "api", "shop/api:1.2 in pod api-");
+
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("api");
     std::fs::copy(binary(), &program).unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
     let program = program.display().to_string();
-    let own = [
+
+    let command = [
         &program,
         "pod",
         "respond",
@@ -79,13 +85,13 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     ];
     let added = lab.lab(
         &["image", "add"],
-        &[&["shop/api:1.2", "--"], own.as_slice()].concat(),
+        &[&["shop/api:1.2", "--"], command.as_slice()].concat(),
     );
     assert!(
         added.text().contains("replacing the pods that use it: api-"),
         "{added:?}"
     );
-    answers(&lab, "api", "mine api-");
+    wait_for_response(&lab, "api", "mine api-");
 
     let state = lab.state();
     let members = state["members"].as_array().unwrap();
@@ -107,10 +113,11 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
         lab.lab(&["node", "stop"], &["n2", "--signal", "KILL", "--keep-pods"])
             .ok
     );
+
     let down = svcnet(&["lab", "down", lab.name()]);
     assert!(down.ok, "{down:?}");
-    let left: Vec<_> = groups.iter().chain(&names).filter(|path| path.exists()).collect();
-    assert!(left.is_empty(), "{left:?}");
+    let remaining: Vec<_> = groups.iter().chain(&names).filter(|path| path.exists()).collect();
+    assert!(remaining.is_empty(), "{remaining:?}");
 }
 
 const TASKS: &str = "
@@ -142,6 +149,7 @@ fn tasks_with_unknown_images_complete_with_a_warning(lab: &Lab) {
     });
     let log = lab.kubectl(&["logs", "job/migrate", "-c", "main"]);
     assert!(log.text().contains("does none of the image's work"), "{log:?}");
+
     until("each skipped container has a warning", || {
         let events = lab.kubectl(&[
             "get",
@@ -152,6 +160,7 @@ fn tasks_with_unknown_images_complete_with_a_warning(lab: &Lab) {
             ["wait", "migrate", "test", "proxy"].map(|name| events.out.contains(&format!("shop/{name}")));
         (is_skipped == [true, true, true, false]).then_some(())
     });
+
     lab.kubectl(&["delete", "job/migrate", "pod/hook", "--cascade=foreground"])
         .text();
 }

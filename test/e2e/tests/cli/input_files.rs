@@ -13,6 +13,7 @@ fn other_files_in_a_directory_do_not_abort_the_ingress_report() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
     let report = || svcnet(&["ingress", "report", "-f", dir.path().to_str().unwrap()]);
+
     write("page.yaml", INGRESS);
     write("kustomization.yaml", "resources: [page.yaml]");
     write(".yamllint.yaml", "extends: default");
@@ -43,7 +44,9 @@ fn a_url_is_refused_as_a_name_for_the_certificate() {
             file.path().to_str().unwrap(),
         ])
     };
+
     assert!(check("[box.test, 192.0.2.1]").ok);
+
     let refused = check("https://box.test:6443");
     assert!(
         !refused.ok && refused.err.contains("tls-san") && refused.err.contains("use box.test"),

@@ -12,39 +12,44 @@ use nix::sys::signal::Signal;
 use svcnet_e2e::{Lab, LabGuard, binary, svcnet, until};
 
 /// Names under /run/netns and /etc/netns, and processes, that belong to a lab.
-fn traces(lab: &str) -> Vec<String> {
-    let mut traces = Vec::new();
+fn leftovers(lab: &str) -> Vec<String> {
+    let mut leftovers = Vec::new();
     for dir in ["/run/netns", "/etc/netns", "/run/svcnet/labs"] {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        traces.extend(entries.map(|entry| entry.path()).filter_map(|path| {
+        leftovers.extend(entries.map(|entry| entry.path()).filter_map(|path| {
             let name = path.file_name()?.to_string_lossy().into_owned();
             (name == lab || name.starts_with(&format!("{lab}-"))).then(|| path.display().to_string())
         }));
     }
+
     for process in std::fs::read_dir("/proc").unwrap().flatten() {
         let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
         if command.contains(&format!("/labs/{lab}/")) || command.contains(&format!("{lab}-")) {
-            traces.push(format!("{}: {command}", process.path().display()));
+            leftovers.push(format!("{}: {command}", process.path().display()));
         }
     }
+
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
-    traces.extend(
+    leftovers.extend(
         mounts
             .lines()
             .filter(|line| line.contains(&format!("/{lab}-")))
             .map(str::to_string),
     );
-    traces
+    leftovers
 }
 
 #[test]
 fn labs_live_side_by_side_and_leave_nothing() {
-    let (name, other_name);
+    let name;
+    let other_name;
     {
         let lab = Lab::up(&["--nodes", "2"]);
         let other = Lab::up(&["--nodes", "1"]);
-        (name, other_name) = (lab.name().to_string(), other.name().to_string());
+        name = lab.name().to_string();
+        other_name = other.name().to_string();
+
         lab.pod("web1", "n2", "app=nginx");
         other.pod("web1", "n1", "app=nginx");
         assert_eq!(
@@ -58,17 +63,21 @@ fn labs_live_side_by_side_and_leave_nothing() {
             lab.kubectl(&["get", "nodes", "-o", "name"]).text(),
             "node/n1\nnode/n2"
         );
+
         let again = svcnet(&["lab", "up", "--name", &name]);
         assert!(again.ok && again.out.contains("already"), "{again:?}");
+
         // A binary of that name installed on the host may be another version.
         let which = lab.exec("n2", &["sh", "-c", "readlink -f $(command -v svcnet)"]);
         assert_eq!(Path::new(which.text()), binary().canonicalize().unwrap());
         assert!(lab.exec("web1", &["svcnet", "--version"]).ok);
         assert!(Path::new("/run/netns").join(format!("{name}-n2")).exists());
-        assert!(!traces(&name).is_empty());
+        assert!(!leftovers(&name).is_empty());
     }
-    assert_eq!(traces(&name), [""; 0]);
-    assert_eq!(traces(&other_name), [""; 0]);
+
+    assert_eq!(leftovers(&name), [""; 0]);
+    assert_eq!(leftovers(&other_name), [""; 0]);
+
     let down_again = svcnet(&["lab", "down", "--name", &name]);
     assert!(
         down_again.ok,
@@ -81,6 +90,7 @@ fn labs_live_side_by_side_and_leave_nothing() {
 fn a_lab_whose_processes_were_all_killed_goes_down() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
+
     for member in lab.state()["members"].as_array().unwrap() {
         for pid in member["pids"]
             .as_array()
@@ -92,15 +102,16 @@ fn a_lab_whose_processes_were_all_killed_goes_down() {
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
         }
     }
+
     let name = lab.name().to_string();
     drop(lab);
-    assert_eq!(traces(&name), [""; 0]);
+    assert_eq!(leftovers(&name), [""; 0]);
 }
 
 #[test]
 fn a_killed_test_leaves_no_lab() {
-    const IS_VICTIM: &str = "SVCNET_E2E_VICTIM";
-    if std::env::var_os(IS_VICTIM).is_some() {
+    const IS_CHILD: &str = "SVCNET_E2E_VICTIM";
+    if std::env::var_os(IS_CHILD).is_some() {
         let lab = Lab::up(&["--nodes", "1"]);
         eprintln!("{}", lab.name());
         // Blocks until this process is killed, or its parent exits.
@@ -108,23 +119,23 @@ fn a_killed_test_leaves_no_lab() {
         return;
     }
 
-    let mut victim = Command::new(std::env::current_exe().unwrap())
+    let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "lab::a_killed_test_leaves_no_lab", "--nocapture"])
-        .env(IS_VICTIM, "1")
+        .env(IS_CHILD, "1")
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut lines = BufReader::new(victim.stderr.take().unwrap()).lines();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let name = lines.next().unwrap().unwrap();
-    assert!(!traces(&name).is_empty(), "{name:?} is not a lab");
+    assert!(!leftovers(&name).is_empty(), "{name:?} is not a lab");
 
-    let group = nix::unistd::Pid::from_raw(i32::try_from(victim.id()).unwrap());
+    let group = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::killpg(group, Signal::SIGKILL).unwrap();
-    victim.wait().unwrap();
-    until("the lab is gone", || traces(&name).is_empty().then_some(()));
+    child.wait().unwrap();
+    until("the lab is gone", || leftovers(&name).is_empty().then_some(()));
 }
 
 /// Scenario 28: pods on different nodes reach each other by address without translation, and large packets
@@ -133,13 +144,16 @@ fn a_killed_test_leaves_no_lab() {
 fn pods_reach_each_other_across_nodes() {
     let lab = Lab::up(&[]);
     lab.web();
-    let (web1, web2) = (lab.pod_ip("web1"), lab.pod_ip("web2"));
-    let seen = lab.curl("web1", &format!("http://{web2}/clientip"));
-    assert!(seen.text().starts_with(&web1), "{seen:?} is not {web1}");
+    let web1 = lab.pod_ip("web1");
+    let web2 = lab.pod_ip("web2");
+
+    let client_ip = lab.curl("web1", &format!("http://{web2}/clientip"));
+    assert!(client_ip.text().starts_with(&web1), "{client_ip:?} is not {web1}");
     assert_eq!(
         lab.curl("web2", &format!("http://{web1}/hostname")).text(),
         "web1"
     );
+
     let ping = lab.exec(
         "web1",
         &["ping", "-c", "3", "-W", "2", "-M", "do", "-s", "1422", &web2],
@@ -147,6 +161,7 @@ fn pods_reach_each_other_across_nodes() {
     assert!(ping.text().contains(" 0% packet loss"), "{ping:?}");
     let ping = lab.exec("n1", &["ping", "-c", "1", "-W", "2", &web2]);
     assert!(ping.ok, "{ping:?}");
+
     // Outside hosts see the node's address, since they have no route to pods.
     let bin = svcnet_e2e::binary();
     let respond = [
@@ -165,6 +180,7 @@ fn pods_reach_each_other_across_nodes() {
             .starts_with("172.30.0.12:")
             .then_some(())
     });
+
     outside.kill().unwrap();
     outside.wait().unwrap();
 }
@@ -176,6 +192,7 @@ fn a_dual_stack_lab_has_both_families_everywhere() {
     let refused = svcnet(&["lab", "up", "--name", single.name(), "--dual-stack"]);
     assert!(!refused.ok && refused.err.contains("without IPv6"), "{refused:?}");
     drop(single);
+
     let lab = Lab::up(&["--dual-stack"]);
     lab.web();
     lab.pod("neighbour", "n2", "app=other");
@@ -183,25 +200,32 @@ fn a_dual_stack_lab_has_both_families_everywhere() {
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
          spec: {ipFamilyPolicy: RequireDualStack, selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
-    let v6 = |pod: &str| {
+
+    let pod_ipv6 = |pod: &str| {
         lab.value(&format!("pod/{pod}"), "{.status.podIPs[1].ip}")
             .unwrap()
     };
     for (from, to) in [("web1", "web2"), ("web1", "neighbour"), ("n1", "web2")] {
         // Several times: a first packet may take another path than later ones.
         for _ in 0..5 {
-            let answer = lab.curl(from, &format!("http://[{}]/hostname", v6(to)));
-            assert_eq!(answer.text(), to, "from {from}");
+            let response = lab.curl(from, &format!("http://[{}]/hostname", pod_ipv6(to)));
+            assert_eq!(response.text(), to, "from {from}");
         }
     }
-    let seen = lab.curl("web1", &format!("http://[{}]/clientip", v6("web2")));
-    assert!(seen.text().starts_with(&format!("[{}]:", v6("web1"))), "{seen:?}");
+
+    let client_ip = lab.curl("web1", &format!("http://[{}]/clientip", pod_ipv6("web2")));
+    assert!(
+        client_ip.text().starts_with(&format!("[{}]:", pod_ipv6("web1"))),
+        "{client_ip:?}"
+    );
+
     let service = lab.value("svc/nginx", "{.spec.clusterIPs[1]}").unwrap();
     let name = "nginx.default.svc.cluster.local";
     assert_eq!(lab.dig("web2", &["AAAA", name]).concat(), service);
     let over_v6 = lab.exec("web2", &["dig", "@fd00:10:96::a", "+short", "AAAA", name]);
     assert_eq!(over_v6.text(), service);
     lab.reaches("neighbour", &format!("http://[{service}]/"), &["web1", "web2"]);
+
     let ping = lab.exec("web1", &["ping", "-c", "1", "-W", "5", "fd00:172:30::100"]);
     assert!(
         ping.ok,
@@ -215,11 +239,13 @@ fn a_cni_call_makes_a_pod() {
     let lab = Lab::up(&["--nodes", "2"]);
     let bin = svcnet_e2e::binary();
     let bin = bin.to_str().unwrap();
+
     let members = lab.state()["members"].as_array().unwrap().clone();
     let node = members.iter().find(|member| member["name"] == "n2").unwrap();
     let socket = format!("{}/cni.sock", node["runDir"].as_str().unwrap());
     let config =
         serde_json::json!({"cniVersion": "1.1.0", "name": "svcnet", "type": "svcnet", "socket": socket});
+
     let sandbox = svcnet_netlink::netns::OwnedNetNs::unique("cni").unwrap();
     let path = svcnet_netlink::netns::path_of(sandbox.name()).unwrap();
     let call_with = |command: &str, config: &serde_json::Value| {
@@ -231,6 +257,7 @@ fn a_cni_call_makes_a_pod() {
         lab.exec("n2", &["bash", "-c", &script])
     };
     let call = |command: &str| call_with(command, &config);
+
     let added = call("ADD");
     let result: serde_json::Value = serde_json::from_str(added.text()).unwrap();
     let address = result["ips"][0]["address"]
@@ -242,6 +269,7 @@ fn a_cni_call_makes_a_pod() {
         .to_string();
     assert!(address.starts_with("10.244."), "{result}");
     assert_eq!(result["dns"]["nameservers"][0], "10.96.0.10");
+
     until("the pod has its address", || {
         (lab.value("pod/made", "{.status.podIP}")? == address).then_some(())
     });
@@ -250,30 +278,34 @@ fn a_cni_call_makes_a_pod() {
         lab.exec("n1", &["ping", "-c", "1", "-W", "5", &address]).ok,
         "the pod answers from another node"
     );
+
     let mut checked = config.clone();
     checked["prevResult"] = result;
     let check = call_with("CHECK", &checked);
     assert!(check.ok, "{check:?}");
+
     let twice = call("ADD");
     assert!(!twice.ok && twice.out.contains("\"code\""), "{twice:?}");
+
     for _ in 0..2 {
         let deleted = call("DEL");
         assert!(deleted.ok, "{deleted:?}");
     }
     assert!(!lab.exec("n1", &["ping", "-c", "1", "-W", "1", &address]).ok);
+
     let version = call("VERSION");
     assert!(version.text().contains("1.1.0"), "{version:?}");
 }
 
 /// A lab for which the test runs `lab up` itself.
-struct Starting {
+struct StartingLab {
     name: String,
     up: std::process::Child,
     terminal: Option<OwnedFd>,
     _guard: LabGuard,
 }
 
-impl Starting {
+impl StartingLab {
     fn new(name: &str) -> Self {
         let name = format!("t{}{name}", std::process::id());
         let guard = LabGuard::new(&name);
@@ -281,6 +313,7 @@ impl Starting {
         // The child must not inherit this end, or it would stay open. Clones are closed on exec.
         let master = terminal.master.try_clone().unwrap();
         drop(terminal.master);
+
         // The test itself may run under `nohup`.
         let up = Command::new("env")
             .arg("--default-signal=HUP")
@@ -307,7 +340,7 @@ impl Starting {
     }
 }
 
-impl Drop for Starting {
+impl Drop for StartingLab {
     fn drop(&mut self) {
         _ = self.up.kill();
         _ = self.up.wait();
@@ -317,38 +350,41 @@ impl Drop for Starting {
 #[test]
 fn an_interrupted_up_leaves_nothing() {
     for (signal, status) in [(Signal::SIGINT, 130), (Signal::SIGHUP, 129)] {
-        let mut lab = Starting::new("int");
+        let mut lab = StartingLab::new("int");
         if signal == Signal::SIGHUP {
             // Its output fails from now on.
             lab.terminal = None;
         }
         lab.signal(signal);
         assert_eq!(lab.up.wait().unwrap().code(), Some(status));
-        assert_eq!(traces(&lab.name), [""; 0]);
+        assert_eq!(leftovers(&lab.name), [""; 0]);
     }
 }
 
 #[test]
 fn a_second_up_waits_for_a_lab_that_is_starting() {
-    let mut lab = Starting::new("two");
+    let mut lab = StartingLab::new("two");
     // Stopped half-way, so that it stays in the starting state while the test checks it.
     lab.signal(Signal::SIGSTOP);
     let listed = svcnet(&["lab", "list", &lab.name]);
     assert!(listed.text().contains("is starting (process "), "{listed:?}");
     let stopped = svcnet(&["lab", "node", "stop", "--lab", &lab.name, "n2"]);
     assert!(stopped.err.contains("is starting (process "), "{stopped:?}");
+
     let mut second = Command::new(binary())
         .args(["lab", "up", "--lab", &lab.name])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut told = String::new();
+
+    let mut first_line = String::new();
     BufReader::new(second.stderr.as_mut().unwrap())
-        .read_line(&mut told)
+        .read_line(&mut first_line)
         .unwrap();
     lab.signal(Signal::SIGCONT);
-    assert!(told.contains("waiting for it"), "{told}");
+    assert!(first_line.contains("waiting for it"), "{first_line}");
+
     let second = second.wait_with_output().unwrap();
     let out = String::from_utf8_lossy(&second.stdout).into_owned();
     assert!(second.status.success() && out.contains("is already up"), "{out}");
@@ -361,25 +397,28 @@ fn a_second_up_waits_for_a_lab_that_is_starting() {
 fn refusals_name_the_remedy() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
-    let refused = |args: &[&str], words: &str| {
+    let assert_refused = |args: &[&str], words: &str| {
         let ran = svcnet(&[&["lab", "--lab", lab.name()], args].concat());
         assert!(!ran.ok && ran.err.contains(words), "{args:?}: {ran:?}");
     };
+
     let run = ["pod", "run", "web2", "--node"];
-    refused(
+    assert_refused(
         &[&run[..], &["n7"]].concat(),
         "has no node n7: it has 2, n1 to n2",
     );
-    refused(
+    assert_refused(
         &[&run[..], &["n2", "--label", "app"]].concat(),
         "--label <KEY=VALUE>",
     );
-    refused(&["node", "cut", "web1"], "web1 has no cable");
-    refused(&["exec", "web9", "true"], "has no web9; `svcnet lab list`");
+    assert_refused(&["node", "cut", "web1"], "web1 has no cable");
+    assert_refused(&["exec", "web9", "true"], "has no web9; `svcnet lab list`");
+
     let start = format!("`svcnet lab node start --lab {} n2`", lab.name());
     assert!(lab.lab(&["node", "stop"], &["n2"]).ok);
-    refused(&["exec", "web1", "true"], &start);
-    refused(&[&run[..], &["n2"]].concat(), &start);
+    assert_refused(&["exec", "web1", "true"], &start);
+    assert_refused(&[&run[..], &["n2"]].concat(), &start);
+
     let missing = svcnet(&["lab", "exec", "--lab", "nolab", "n1", "true"]);
     assert!(
         missing
@@ -393,10 +432,10 @@ fn refusals_name_the_remedy() {
 #[test]
 fn creating_a_pod_without_a_kubelet_warns() {
     let lab = Lab::up(&["--nodes", "1", "--agent-arg=--lab-pods="]);
-    let made = lab.kubectl(&["run", "x", "--image=nginx"]);
+    let created = lab.kubectl(&["run", "x", "--image=nginx"]);
     assert!(
-        made.ok && made.err.contains("Warning: svcnet runs no containers"),
-        "{made:?}"
+        created.ok && created.err.contains("Warning: svcnet runs no containers"),
+        "{created:?}"
     );
     until("the Pod has an Event", || {
         let described = lab.kubectl(&["describe", "pod", "x"]);

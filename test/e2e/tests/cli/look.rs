@@ -29,13 +29,15 @@ fn a_fresh_cluster_looks_like_kubernetes() {
         ["kubernetes", "ClusterIP", "10.96.0.1", "<none>", "443/TCP"]
     );
     assert_eq!(lines[1][6], "<none>");
+
     let endpoints = lab.kubectl(&["get", "ep", "kubernetes"]);
     assert!(endpoints.text().contains("172.30.0.11:6443"), "{endpoints:?}");
-    let answer = lab.exec(
+
+    let response = lab.exec(
         "n3",
         &["curl", "-sSk", "--noproxy", "*", "https://10.96.0.1/version"],
     );
-    assert!(answer.text().contains("gitVersion"), "{answer:?}");
+    assert!(response.text().contains("gitVersion"), "{response:?}");
 
     let nodes = lab.kubectl(&["get", "nodes", "-o", "wide"]);
     for (node, address) in [
@@ -58,6 +60,7 @@ fn a_fresh_cluster_looks_like_kubernetes() {
 fn pods_and_services_are_shown_as_by_kubernetes() {
     let lab = Lab::up(&[]);
     lab.web();
+
     let pods = lab.kubectl(&["get", "pod", "-o", "wide", "--show-labels"]);
     let lines: Vec<&str> = pods.text().lines().collect();
     let headings = [
@@ -73,6 +76,7 @@ fn pods_and_services_are_shown_as_by_kubernetes() {
         "READINESS",
     ];
     assert_eq!(words(lines[0])[..10], headings);
+
     let web1 = words(lines.iter().find(|line| line.starts_with("web1")).unwrap());
     assert_eq!(web1[1..4], ["1/1", "Running", "0"]);
     assert_eq!(
@@ -84,10 +88,11 @@ fn pods_and_services_are_shown_as_by_kubernetes() {
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
          spec: {selector: {app: nginx}, ports: [{port: 80, targetPort: 80}]}\n",
     );
-    let both = [lab.pod_ip("web1"), lab.pod_ip("web2")].map(|ip| format!("{ip}:80"));
+    let endpoints = [lab.pod_ip("web1"), lab.pod_ip("web2")].map(|ip| format!("{ip}:80"));
     let described = until("describe shows both endpoints", || {
         let described = lab.kubectl(&["describe", "svc", "nginx"]);
-        both.iter()
+        endpoints
+            .iter()
             .all(|endpoint| described.out.contains(endpoint))
             .then_some(described.out)
     });
@@ -113,12 +118,14 @@ fn pods_and_services_are_shown_as_by_kubernetes() {
 fn kubectl_makes_services() {
     let lab = Lab::up(&["--nodes", "1"]);
     lab.pod_with("web1", "n1", "app=nginx", &["--container-port", "80=http"]);
-    let made = lab.kubectl(&["create", "service", "nodeport", "made", "--tcp=80:8080"]);
-    assert_eq!(made.text(), "service/made created");
+
+    let created = lab.kubectl(&["create", "service", "nodeport", "made", "--tcp=80:8080"]);
+    assert_eq!(created.text(), "service/made created");
     assert_eq!(
         lab.value("svc/made", "{.spec.ports[0].targetPort}").as_deref(),
         Some("8080")
     );
+
     let exposed = lab.kubectl(&["expose", "pod", "web1", "--name", "exposed", "--port", "80"]);
     assert_eq!(exposed.text(), "service/exposed exposed");
     assert_eq!(
@@ -127,7 +134,7 @@ fn kubectl_makes_services() {
     );
 }
 
-fn patches_merge_as_their_kind_says(lab: &Lab) {
+fn check_patch_types(lab: &Lab) {
     let patch = r#"[{"op":"replace","path":"/spec/ports/0/port","value":81}]"#;
     assert!(
         lab.kubectl(&["patch", "svc", "made", "--type=json", "-p", patch])
@@ -144,6 +151,7 @@ fn patches_merge_as_their_kind_says(lab: &Lab) {
         ])
         .ok
     );
+
     let strategic = r#"{"spec":{"ports":[{"port":81,"name":"web"},{"port":82,"name":"more"}]}}"#;
     assert!(lab.kubectl(&["patch", "svc", "made", "-p", strategic]).ok);
     assert_eq!(
@@ -160,16 +168,19 @@ fn patches_merge_as_their_kind_says(lab: &Lab) {
 #[test]
 fn kubectl_changes_objects() {
     let lab = Lab::up(&["--nodes", "1"]);
+
     for name in ["made", "exposed"] {
         assert!(
             lab.kubectl(&["create", "service", "clusterip", name, "--tcp=80:8080"])
                 .ok
         );
     }
+
     assert_eq!(
         lab.kubectl(&["label", "svc", "made", "tier=front"]).text(),
         "service/made labeled"
     );
+
     let selected = lab.kubectl(&["get", "svc", "-l", "tier=front", "-o", "name"]);
     assert_eq!(selected.text(), "service/made");
     let fields = lab.kubectl(&[
@@ -181,6 +192,7 @@ fn kubectl_changes_objects() {
         "name",
     ]);
     assert_eq!(fields.text(), "service/exposed");
+
     let edited = lab.exec(
         "n1",
         &[
@@ -197,14 +209,16 @@ fn kubectl_changes_objects() {
         lab.value("svc/made", "{.metadata.labels.tier}").as_deref(),
         Some("back")
     );
-    patches_merge_as_their_kind_says(&lab);
+
+    check_patch_types(&lab);
+
     assert_eq!(
         lab.kubectl(&["delete", "svc", "made"]).text(),
         "service \"made\" deleted"
     );
-    let gone = lab.kubectl(&["get", "svc", "made"]);
+    let not_found = lab.kubectl(&["get", "svc", "made"]);
     assert_eq!(
-        gone.err.trim(),
+        not_found.err.trim(),
         "Error from server (NotFound): services \"made\" not found"
     );
 }
@@ -218,20 +232,23 @@ fn a_watch_shows_changes() {
         &["timeout", "20", "kubectl", "get", "configmap", "-w", "-o", "name"],
     );
     let mut watch = watch.stdout(std::process::Stdio::piped()).spawn().unwrap();
+
     for name in ["first", "second"] {
         assert!(
             lab.kubectl(&["create", "configmap", name, "--from-literal=a=b"])
                 .ok
         );
     }
+
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(watch.stdout.take().unwrap()));
     for name in ["first", "second"] {
-        let wanted = format!("configmap/{name}");
+        let expected = format!("configmap/{name}");
         assert!(
-            lines.by_ref().map_while(Result::ok).any(|line| line == wanted),
-            "{wanted} was not shown"
+            lines.by_ref().map_while(Result::ok).any(|line| line == expected),
+            "{expected} was not shown"
         );
     }
+
     watch.kill().unwrap();
     watch.wait().unwrap();
 }
@@ -249,9 +266,14 @@ fn a_deleted_namespace_takes_its_contents_along() {
         lab.kubectl(&["-n", "shop", "create", "service", "clusterip", "till", "--tcp=80"])
             .ok
     );
+
     assert!(lab.kubectl(&["delete", "namespace", "shop"]).ok);
-    let gone = lab.kubectl(&["get", "namespace", "shop"]);
-    assert!(gone.err.contains("namespaces \"shop\" not found"), "{gone:?}");
+    let not_found = lab.kubectl(&["get", "namespace", "shop"]);
+    assert!(
+        not_found.err.contains("namespaces \"shop\" not found"),
+        "{not_found:?}"
+    );
+
     let missing = lab.kubectl(&["-n", "shop", "create", "configmap", "late", "--from-literal=a=b"]);
     assert!(
         missing.err.contains("namespaces \"shop\" not found"),

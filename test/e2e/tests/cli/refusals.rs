@@ -3,7 +3,7 @@
 use svcnet_e2e::{Lab, Ran, svcnet};
 
 #[track_caller]
-fn refused(ran: &Ran, words: &[&str]) {
+fn assert_refused(ran: &Ran, words: &[&str]) {
     assert!(!ran.ok, "accepted: {ran:?}");
     for word in words {
         assert!(ran.err.contains(word), "{word:?} is not in: {}", ran.err);
@@ -11,37 +11,41 @@ fn refused(ran: &Ran, words: &[&str]) {
     assert!(!ran.err.contains("panicked"), "{}", ran.err);
 }
 
+fn manifest(spec: &str) -> String {
+    format!("apiVersion: v1\nkind: Service\nmetadata: {{name: wrong}}\nspec: {spec}\n")
+}
+
 #[test]
 fn a_manifest_with_a_wrong_field_names_it() {
     let lab = Lab::up(&["--nodes", "1"]);
-    let manifest =
-        |spec: &str| format!("apiVersion: v1\nkind: Service\nmetadata: {{name: wrong}}\nspec: {spec}\n");
-    refused(
+
+    assert_refused(
         &lab.try_apply(&manifest("{prots: [{port: 80}]}")),
         &["unknown field \"spec.prots\""],
     );
-    refused(
+    assert_refused(
         &lab.try_apply(&manifest("{ports: [{port: 99999}]}")),
         &["spec.ports[0].port", "99999", "65535"],
     );
-    refused(&lab.try_apply(&manifest("{ports: [{port: eighty}]}")), &["port"]);
-    refused(
+    assert_refused(&lab.try_apply(&manifest("{ports: [{port: eighty}]}")), &["port"]);
+    assert_refused(
         &lab.try_apply(&manifest("{ports: [{port: 80}, {port: 81}]}")),
         &["spec.ports[0].name", "Required value"],
     );
-    refused(
+    assert_refused(
         &lab.try_apply(&manifest("{type: Nodeport, ports: [{port: 80}]}")),
         &["spec.type", "Nodeport", "NodePort"],
     );
-    refused(
+    assert_refused(
         &lab.try_apply(
             "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\nmetadata: {name: p, namespace: default}\n\
                         spec: {addresses: [172.30.0.250-172.30.0.240]}\n",
         ),
         &["spec.addresses[0]", "172.30.0.250-172.30.0.240"],
     );
-    let stale = lab.kubectl(&["create", "configmap", "c", "--from-literal=a=b"]);
-    assert!(stale.ok, "{stale:?}");
+
+    let created = lab.kubectl(&["create", "configmap", "c", "--from-literal=a=b"]);
+    assert!(created.ok, "{created:?}");
     let replaced = lab.exec(
         "n1",
         &[
@@ -51,7 +55,7 @@ fn a_manifest_with_a_wrong_field_names_it() {
                          | kubectl replace -f -",
         ],
     );
-    refused(
+    assert_refused(
         &replaced,
         &["the object has been modified; please apply your changes to the latest version"],
     );
@@ -59,19 +63,19 @@ fn a_manifest_with_a_wrong_field_names_it() {
 
 #[test]
 fn invalid_flags_are_explained() {
-    refused(
+    assert_refused(
         &svcnet(&["server", "--service-node-port-range", "33000-30000"]),
         &["33000-30000", "30000-32767"],
     );
-    refused(
+    assert_refused(
         &svcnet(&["server", "--service-cluster-ip-range", "10.96.0.0"]),
         &["--service-cluster-ip-range", "10.96.0.0"],
     );
-    refused(
+    assert_refused(
         &svcnet(&["server", "--service-cluster-ip-range", "10.96.0.1/12"]),
         &["10.96.0.0/12"],
     );
-    refused(
+    assert_refused(
         &svcnet(&[
             "server",
             "--service-cluster-ip-range",
@@ -81,7 +85,7 @@ fn invalid_flags_are_explained() {
         ]),
         &["--service-cluster-ip-range", "--cluster-cidr", "overlap"],
     );
-    refused(
+    assert_refused(
         &svcnet(&[
             "agent",
             "--server",
@@ -91,12 +95,14 @@ fn invalid_flags_are_explained() {
         ]),
         &["token", "K10"],
     );
-    refused(&svcnet(&["agent"]), &["--server", "--kubeconfig"]);
+
+    assert_refused(&svcnet(&["agent"]), &["--server", "--kubeconfig"]);
+
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("config.yaml");
     std::fs::write(&config, "cluster-cird: 10.244.0.0/16\n").unwrap();
     let path = config.to_str().unwrap();
-    refused(
+    assert_refused(
         &svcnet(&["server", "--config", path]),
         &[path, "cluster-cird", "cluster-cidr"],
     );
@@ -109,6 +115,7 @@ fn taken_addresses_and_ports_are_refused() {
     let lab = Lab::up(&["--nodes", "2"]);
     let bin = svcnet_e2e::binary();
     let bin = bin.to_str().unwrap();
+
     let state = lab.state();
     let member = |name: &str| {
         let members = state["members"].as_array().unwrap();
@@ -119,9 +126,13 @@ fn taken_addresses_and_ports_are_refused() {
             .clone()
     };
     let data = member("n1")["dataDir"].as_str().unwrap().to_string();
+
     let scratch = tempfile::tempdir().unwrap();
     let path = |name: &str| scratch.path().join(name).to_str().unwrap().to_string();
-    let (other, run, kubeconfig) = (path("other"), path("run"), path("kubeconfig"));
+    let other = path("other");
+    let run = path("run");
+    let kubeconfig = path("kubeconfig");
+
     let server = |data: &str, port: &str| {
         let args = [
             "timeout",
@@ -144,8 +155,9 @@ fn taken_addresses_and_ports_are_refused() {
             .concat(),
         )
     };
-    refused(&server(&data, "7443"), &[&data, "another"]);
-    refused(&server(&other, "6443"), &["6443", "in use"]);
+
+    assert_refused(&server(&data, "7443"), &[&data, "another"]);
+    assert_refused(&server(&other, "6443"), &["6443", "in use"]);
 
     let token = std::fs::read_to_string(format!("{data}/token")).unwrap();
     let (hash, _) = token.trim().split_once("::").unwrap();
@@ -166,9 +178,10 @@ fn taken_addresses_and_ports_are_refused() {
             &[&args[..], &dirs, &["--metrics-bind-address", "127.0.0.1:0"]].concat(),
         )
     };
-    refused(&join(&format!("{hash}::server:wrong")), &["token"]);
+
+    assert_refused(&join(&format!("{hash}::server:wrong")), &["token"]);
     let other_ca = format!("K10{}::server:wrong", "ab".repeat(32));
-    refused(&join(&other_ca), &["https://172.30.0.11:6443", "CA", "token"]);
+    assert_refused(&join(&other_ca), &["https://172.30.0.11:6443", "CA", "token"]);
     assert!(
         lab.kubectl(&["get", "node", "stranger"])
             .err

@@ -77,6 +77,7 @@ fn config_set_refuses_an_invalid_value_but_accepts_one_half_of_a_pair() {
         .ok
     );
     assert_eq!(fs::read_to_string(&file).unwrap(), data_dir);
+
     let half = svcnet(&[
         "config",
         "set",
@@ -118,6 +119,7 @@ fn check_reports_errors_in_the_files_that_the_configuration_names() {
         .env("SVCNET_CONFIG", write("config.yaml", &settings))
         .output()
         .unwrap();
+
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
     for error in [

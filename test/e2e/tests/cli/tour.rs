@@ -6,7 +6,19 @@ use std::process::Command;
 use svcnet_e2e::{LabGuard, Ran, binary, until};
 
 /// A command and the output that the page shows for it.
-type Step = (String, Vec<String>);
+struct Step {
+    command: String,
+    expected: Vec<String>,
+}
+
+impl Step {
+    fn new(command: String) -> Self {
+        Self {
+            command,
+            expected: Vec::new(),
+        }
+    }
+}
 
 fn page(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
@@ -21,19 +33,28 @@ fn steps(section: &str) -> Vec<Step> {
         match (&mut script, line.strip_prefix("    ")) {
             (None, _) if line == "```sh" => script = Some(String::new()),
             (Some(text), _) if line == "```" => {
-                steps.push((std::mem::take(text), Vec::new()));
+                steps.push(Step::new(std::mem::take(text)));
                 script = None;
             }
             (Some(text), _) => *text += &format!("{line}\n"),
             (None, Some(line)) => match (line.strip_prefix("$ "), steps.last_mut()) {
-                (Some(command), _) => steps.push((command.to_string(), Vec::new())),
-                (None, Some((_, output))) => output.push(line.to_string()),
+                (Some(command), _) => steps.push(Step::new(command.to_string())),
+                (None, Some(step)) => step.expected.push(line.to_string()),
                 (None, None) => panic!("output without a command: {line}"),
             },
             (None, None) => {}
         }
     }
     steps
+}
+
+fn normalize_spaces(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Lines that contain numbers vary between runs.
+fn is_constant(line: &str) -> bool {
+    !line.contains(|c: char| c.is_ascii_digit() || c == '…')
 }
 
 /// Runs the steps in a lab of their own.
@@ -43,6 +64,7 @@ fn run(steps: &[Step]) {
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
     let lab = format!("tour{}", std::process::id());
     let _guard = LabGuard::new(&lab);
+
     let run = |command: &str, node: Option<&str>| {
         let inside = node.map(|node| format!("svcnet lab exec {node} "));
         let script = format!("{}bash -c \"$0\"", inside.unwrap_or_default());
@@ -54,10 +76,11 @@ fn run(steps: &[Step]) {
             .env("PATH", &path);
         Ran::from(shell.output().unwrap())
     };
-    // Whose shell is open.
+
+    // The node on which the tour has opened a shell.
     let mut node = None;
-    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    for (command, expected) in steps {
+
+    for Step { command, expected } in steps {
         match command.strip_prefix("svcnet lab exec ") {
             Some(member) if !member.contains(' ') => {
                 node = Some(member);
@@ -69,25 +92,31 @@ fn run(steps: &[Step]) {
             }
             _ => {}
         }
-        // Lines that contain numbers vary between runs.
-        let is_fixed = |line: &&String| !line.contains(|c: char| c.is_ascii_digit() || c == '…');
-        let is_shown = |ran: &Ran| {
-            let shown = words(&ran.out);
-            let mut fixed = expected.iter().filter(is_fixed);
+
+        let has_expected_output = |ran: &Ran| {
+            let output = normalize_spaces(&ran.out);
+            let mut fixed = expected.iter().filter(|line| is_constant(line));
             // `svcnet why` fails if the connection would.
             let is_expected = ran.ok || command.starts_with("svcnet why ");
-            is_expected && fixed.all(|line| shown.contains(&words(line)))
+            is_expected && fixed.all(|line| output.contains(&normalize_spaces(line)))
         };
+
         // Changes take a moment to be programmed.
         let ran = if ["curl", "arping", "svcnet why"]
             .iter()
             .any(|program| command.contains(program))
         {
-            until(command, || Some(run(command, node)).filter(is_shown))
+            until(command, || {
+                let ran = run(command, node);
+                has_expected_output(&ran).then_some(ran)
+            })
         } else {
             run(command, node)
         };
-        assert!(is_shown(&ran), "{command}: {expected:?}, and not {ran:?}");
+        assert!(
+            has_expected_output(&ran),
+            "{command}: {expected:?}, and not {ran:?}"
+        );
     }
 }
 
@@ -97,7 +126,7 @@ fn the_tour_of_the_readme_works() {
     let commands = page.lines().filter_map(|line| line.strip_prefix("    "));
     let steps: Vec<Step> = commands
         .filter(|command| command.starts_with("svcnet lab "))
-        .map(|command| (command.to_string(), Vec::new()))
+        .map(|command| Step::new(command.to_string()))
         .collect();
     assert!(steps.len() > 3);
     run(&steps);

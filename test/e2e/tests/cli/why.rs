@@ -35,21 +35,21 @@ kind: L2Advertisement
 metadata: {name: all, namespace: metallb-system}
 ";
 
-fn on(lab: &Lab, node: &str, arguments: &[&str]) -> Ran {
+fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> Ran {
     let binary = binary().to_string_lossy().into_owned();
     lab.exec(node, &[&[binary.as_str()], arguments].concat())
 }
 
 fn why(lab: &Lab, node: &str, source: &str, target: &str) -> Ran {
-    on(lab, node, &["why", source, target])
+    svcnet_on(lab, node, &["why", source, target])
 }
 
 /// The last lines of the output, from the verdict on.
-fn end(ran: &Ran) -> &str {
+fn verdict(ran: &Ran) -> &str {
     ran.out
         .split_once("\n\n")
         .and_then(|(_, rest)| rest.split_once("\n\n"))
-        .map_or("", |(_, end)| end)
+        .map_or("", |(_, verdict)| verdict)
 }
 
 /// A lab with two web pods, on n2 and n3, and a client pod on n3.
@@ -71,11 +71,11 @@ fn cluster() -> Lab {
 
 /// Waits until the verdict is positive and ends with this text; prints each intermediate answer once.
 #[track_caller]
-fn reaches(lab: &Lab, node: &str, source: &str, target: &str, wanted: &str) -> String {
+fn expect_reachable(lab: &Lab, node: &str, source: &str, target: &str, expected: &str) -> String {
     let mut last = String::new();
-    until(&format!("{source} reaches {target}: {wanted}"), || {
+    until(&format!("{source} reaches {target}: {expected}"), || {
         let ran = why(lab, node, source, target);
-        if ran.ok && end(&ran) == format!("verdict: works\n{wanted}\n") {
+        if ran.ok && verdict(&ran) == format!("verdict: works\n{expected}\n") {
             return Some(ran.out);
         }
         if ran.out != last {
@@ -88,19 +88,21 @@ fn reaches(lab: &Lab, node: &str, source: &str, target: &str, wanted: &str) -> S
 
 /// Waits until the verdict is negative and the output contains this text.
 #[track_caller]
-fn fails(lab: &Lab, node: &str, source: &str, target: &str, wanted: &str) -> String {
-    until(&format!("{source} does not reach {target}: {wanted}"), || {
+fn expect_unreachable(lab: &Lab, node: &str, source: &str, target: &str, expected: &str) -> String {
+    until(&format!("{source} does not reach {target}: {expected}"), || {
         let ran = why(lab, node, source, target);
-        (!ran.ok && ran.out.contains(wanted)).then_some(ran.out)
+        (!ran.ok && ran.out.contains(expected)).then_some(ran.out)
     })
 }
 
-/// Every way in from every vantage; the source address that the pod sees is compared with the predicted one.
+/// Checks each kind of source and target, from several nodes; the source address that the pod sees is
+/// compared with the predicted one.
 #[test]
 fn a_working_connection_is_explained() {
     let lab = cluster();
     let both = "reaches web1 on n2 or web2 on n3 (one of 2)";
-    let text = reaches(&lab, "n3", "visitor", "web:80", both);
+
+    let text = expect_reachable(&lab, "n3", "visitor", "web:80", both);
     assert!(
         text.contains("ok  kernel    observed   n3 has the frontend and 2 endpoints\n"),
         "{text}"
@@ -110,6 +112,7 @@ fn a_working_connection_is_explained() {
         text.contains(" dev svcnet.1; in VXLAN to 172.30.0.12 dev "),
         "{text}"
     );
+
     for target in [
         "web:http",
         "default/web:80",
@@ -117,23 +120,24 @@ fn a_working_connection_is_explained() {
         &format!("{}:80", lab.cluster_ip("web")),
         "head:80",
     ] {
-        reaches(&lab, "n3", "visitor", target, both);
+        expect_reachable(&lab, "n3", "visitor", target, both);
     }
-    reaches(&lab, "n3", "n3", "web:80", both);
-    reaches(&lab, "n2", "outside", "n2:30080", both);
-    reaches(&lab, "n3", "visitor", "web1:80", "reaches web1 on n2");
-    reaches(&lab, "n1", "outside", "n2:30081", "reaches web1 on n2");
 
-    reaches(&lab, "n1", "client", "n3:30080", both);
+    expect_reachable(&lab, "n3", "n3", "web:80", both);
+    expect_reachable(&lab, "n2", "outside", "n2:30080", both);
+    expect_reachable(&lab, "n3", "visitor", "web1:80", "reaches web1 on n2");
+    expect_reachable(&lab, "n1", "outside", "n2:30081", "reaches web1 on n2");
+
+    expect_reachable(&lab, "n1", "client", "n3:30080", both);
     // A program on the host: the agent's health port.
-    reaches(
+    expect_reachable(
         &lab,
         "n1",
         "visitor",
         "n2:10256",
         "reaches 172.30.0.12:10256 on n2",
     );
-    fails(
+    expect_unreachable(
         &lab,
         "n1",
         "visitor",
@@ -141,21 +145,27 @@ fn a_working_connection_is_explained() {
         "no process on n2 listens on port 9100/tcp",
     );
 
-    let balanced = until("bal has an address", || {
+    let load_balancer_ip = until("bal has an address", || {
         lab.value("svc/bal", "{.status.loadBalancer.ingress[0].ip}")
     });
     let announcer = until("a node announces it", || {
-        let ran = why(&lab, "n1", "172.30.0.100", &format!("{balanced}:80"));
+        let ran = why(&lab, "n1", "172.30.0.100", &format!("{load_balancer_ip}:80"));
         let announced = ran.out.split("announced by ").nth(1)?;
         Some(announced.split([';', '\n']).next()?.to_string())
     });
-    let text = reaches(&lab, &announcer, "172.30.0.100", &format!("{balanced}:80"), both);
+    let text = expect_reachable(
+        &lab,
+        &announcer,
+        "172.30.0.100",
+        &format!("{load_balancer_ip}:80"),
+        both,
+    );
     assert!(text.contains(&format!("{announcer} has the frontend")), "{text}");
 
     // The client address, as the pod reports it.
     let url = format!("http://{}/clientip", lab.cluster_ip("web"));
     for (client, source) in [("visitor", "visitor"), ("n3", "n3")] {
-        let text = reaches(&lab, "n3", source, "web:80", both);
+        let text = expect_reachable(&lab, "n3", source, "web:80", both);
         let seen = lab.curl(client, &url);
         let address = seen.text().split(':').next().unwrap();
         assert!(
@@ -163,13 +173,14 @@ fn a_working_connection_is_explained() {
             "{address}: {text}"
         );
     }
-    let probed = on(&lab, "n3", &["why", "visitor", "web:80", "--probe"]);
+
+    let probed = svcnet_on(&lab, "n3", &["why", "visitor", "web:80", "--probe"]);
     assert!(
         probed.ok && probed.out.contains("ok  probe     observed   connected to web"),
         "{probed:?}"
     );
 
-    let elsewhere = reaches(&lab, "n1", "visitor", "web:80", both);
+    let elsewhere = expect_reachable(&lab, "n1", "visitor", "web:80", both);
     assert!(
         elsewhere.contains("ok  kernel    observed   n3 has the frontend"),
         "{elsewhere}"
@@ -179,29 +190,30 @@ fn a_working_connection_is_explained() {
 #[test]
 fn errors_of_the_api_are_named() {
     let lab = cluster();
-    fails(&lab, "n3", "visitor", "wbe:80", "hint: did you mean web?");
-    fails(
+    expect_unreachable(&lab, "n3", "visitor", "wbe:80", "hint: did you mean web?");
+    expect_unreachable(
         &lab,
         "n3",
         "visitor",
         "web:81",
         "has no port 81; it has 80/tcp (http)",
     );
-    fails(
+    expect_unreachable(
         &lab,
         "n3",
         "visitor",
         "web.default.cluster.local:80",
         "hint: did you mean web.default.svc.cluster.local?",
     );
-    fails(
+    expect_unreachable(
         &lab,
         "n1",
         "outside",
         "n1:30081",
         "externalTrafficPolicy of the Service default/far is Local",
     );
-    fails(&lab, "n1", "outside", "web.default:443", "has no port 443");
+    expect_unreachable(&lab, "n1", "outside", "web.default:443", "has no port 443");
+
     let wrong = why(&lab, "n3", "visitor", ":80");
     assert!(wrong.err.contains("NAME:PORT"), "{wrong:?}");
     an_open_connection_to_a_lost_pod_is_named(&lab);
@@ -212,12 +224,12 @@ fn errors_of_the_api_are_named() {
          subsets: [{addresses: [{ip: 10.244.0.2}], ports: [{port: 27017}]}]\n",
     );
     let port = "hint: name the port mongodb in the EndpointSlice or Endpoints as well";
-    fails(&lab, "n3", "visitor", "mongo:27017", port);
+    expect_unreachable(&lab, "n3", "visitor", "mongo:27017", port);
 
     for pod in ["web1", "web2"] {
         assert!(lab.kubectl(&["label", "pod", pod, "--overwrite", "app=ngnix"]).ok);
     }
-    let text = fails(
+    let text = expect_unreachable(
         &lab,
         "n3",
         "visitor",
@@ -228,14 +240,16 @@ fn errors_of_the_api_are_named() {
         text.contains("hint: almost: web1 has app=ngnix, web2 has app=ngnix\n"),
         "{text}"
     );
-    let json = on(&lab, "n3", &["why", "visitor", "web:80", "-o", "json"]);
+
+    let json = svcnet_on(&lab, "n3", &["why", "visitor", "web:80", "-o", "json"]);
     let json: Value = serde_json::from_str(&json.out).unwrap();
     assert_eq!(json["reason"]["kind"], "NoPodMatches");
     assert_eq!(json["reached"], false);
+
     for pod in ["web1", "web2"] {
         assert!(lab.lab(&["pod", "rm"], &[pod]).ok);
     }
-    fails(
+    expect_unreachable(
         &lab,
         "n3",
         "visitor",
@@ -250,7 +264,8 @@ fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: lost}\nspec: {selector: {app: lost}, ports: [{port: 80}]}\n",
     );
-    reaches(lab, "n3", "visitor", "lost:80", "reaches lost on n3");
+    expect_reachable(lab, "n3", "visitor", "lost:80", "reaches lost on n3");
+
     let address = lab.cluster_ip("lost");
     let client = format!("timeout 60 bash -c 'exec 3<>/dev/tcp/{address}/80; sleep 60' >/dev/null 2>&1 &");
     assert!(lab.exec("visitor", &["sh", "-c", &client]).ok);
@@ -258,18 +273,20 @@ fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
         let ran = why(lab, "n3", "visitor", "lost:80");
         ran.out.contains("1 live connection").then_some(())
     });
-    let gone = lab.pod_ip("lost");
+
+    let old_ip = lab.pod_ip("lost");
     // The connection must not be closed with the pod. The agent would repair a link that is set down.
-    let mute = "table inet mute { chain out { type filter hook output priority 0; policy drop; }; }";
-    assert!(lab.exec("lost", &["nft", mute]).ok);
+    let drop_output = "table inet mute { chain out { type filter hook output priority 0; policy drop; }; }";
+    assert!(lab.exec("lost", &["nft", drop_output]).ok);
     assert!(lab.lab(&["pod", "rm"], &["lost"]).ok);
+
     lab.pod("found", "n3", "app=lost");
-    let text = fails(
+    let text = expect_unreachable(
         lab,
         "n3",
         "visitor",
         "lost:80",
-        &format!("goes to {gone}:80, which no longer belongs to a pod"),
+        &format!("goes to {old_ip}:80, which no longer belongs to a pod"),
     );
     assert!(text.contains("\nreaches found on n3\n"), "{text}");
 }
@@ -278,7 +295,8 @@ fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
 fn kernel_problems_are_named() {
     let lab = cluster();
     let both = "reaches web1 on n2 or web2 on n3 (one of 2)";
-    reaches(&lab, "n3", "visitor", "web:80", both);
+    expect_reachable(&lab, "n3", "visitor", "web:80", both);
+
     // With its agent stopped, nothing repairs the node; the cluster soon considers it dead.
     assert!(lab.lab(&["node", "stop"], &["n3", "--keep-pods"]).ok);
     let ip = |arguments: &str| {
@@ -286,15 +304,20 @@ fn kernel_problems_are_named() {
         let ran = lab.exec("n3", &arguments);
         assert!(ran.ok, "{arguments:?}: {ran:?}");
     };
+
     let pods = lab.value("node/n2", "{.spec.podCIDR}").unwrap();
-    let (gateway, web1) = (pods.split('/').next().unwrap(), lab.pod_ip("web1"));
-    let broken = |wanted: &str| fails(&lab, "n3", "visitor", "web:80", wanted);
+    let gateway = pods.split('/').next().unwrap();
+    let web1 = lab.pod_ip("web1");
+    let expect_failure = |expected: &str| expect_unreachable(&lab, "n3", "visitor", "web:80", expected);
+
     ip(&format!("route del {pods}"));
-    broken(&format!(
+    expect_failure(&format!(
         "n3 has no route to {web1} (expected one through svcnet.1)"
     ));
+
     ip(&format!("route add {pods} via 172.30.0.11"));
-    broken(&format!("uses the wrong interface: {web1} via 172.30.0.11 dev"));
+    expect_failure(&format!("uses the wrong interface: {web1} via 172.30.0.11 dev"));
+
     ip(&format!("route del {pods}"));
     ip(&format!("route add {pods} via {gateway} dev svcnet.1 onlink"));
     let missing = format!("svcnet.1 has no neighbour entry for {gateway}");
@@ -304,11 +327,12 @@ fn kernel_problems_are_named() {
         let ran = why(&lab, "n3", "visitor", "web:80");
         (!ran.ok && ran.out.contains(&missing)).then_some(())
     });
+
     ip("link set svcnet.1 down");
-    fails(&lab, "n3", "visitor", "web:80", "the link svcnet.1 of n3 is down");
+    expect_unreachable(&lab, "n3", "visitor", "web:80", "the link svcnet.1 of n3 is down");
 
     assert!(lab.exec("n3", &["nft", "flush", "ruleset"]).ok);
-    let text = fails(
+    let text = expect_unreachable(
         &lab,
         "n3",
         "visitor",
@@ -316,38 +340,41 @@ fn kernel_problems_are_named() {
         "the kernel of n3 lacks the nftables tables of svcnet",
     );
     assert!(text.ends_with("hint: start svcnet agent on n3\n"), "{text}");
-    let differs = on(&lab, "n3", &["proxy", "diff"]);
+
+    let diff = svcnet_on(&lab, "n3", &["proxy", "diff"]);
     assert!(
-        !differs.ok && differs.err.contains("cannot compare the kernel with the API"),
-        "{differs:?}"
+        !diff.ok && diff.err.contains("cannot compare the kernel with the API"),
+        "{diff:?}"
     );
-    let gone = on(&lab, "n3", &["proxy", "ruleset"]);
+
+    let ruleset = svcnet_on(&lab, "n3", &["proxy", "ruleset"]);
     assert!(
-        !gone.ok && gone.err.contains("no rules of svcnet's proxy"),
-        "{gone:?}"
+        !ruleset.ok && ruleset.err.contains("no rules of svcnet's proxy"),
+        "{ruleset:?}"
     );
 
     assert!(lab.lab(&["node", "start"], &["n3"]).ok);
-    reaches(&lab, "n3", "visitor", "web:80", both);
+    expect_reachable(&lab, "n3", "visitor", "web:80", both);
+
     assert!(lab.lab(&["node", "cut"], &["n2"]).ok);
-    fails_or_goes_without(&lab);
+    endpoint_on_dead_node_is_excluded(&lab);
 }
 
 /// After n2's cable is cut, its endpoint is first unreachable, and then no longer used.
-fn fails_or_goes_without(lab: &Lab) {
+fn endpoint_on_dead_node_is_excluded(lab: &Lab) {
     until("the node n2 is considered dead", || {
         let ran = why(lab, "n3", "visitor", "web:80");
-        let without = ran.ok
+        let is_excluded = ran.ok
             && ran
                 .out
                 .contains("not used: default/web1 (it is on the node n2, which is down");
-        (without && end(&ran).ends_with("\nreaches web2 on n3\n")).then_some(())
+        (is_excluded && verdict(&ran).ends_with("\nreaches web2 on n3\n")).then_some(())
     });
-    fails(lab, "n3", "visitor", "web1:80", "n2, which is down");
+    expect_unreachable(lab, "n3", "visitor", "web1:80", "n2, which is down");
 }
 
 /// It sorts after the others and names no pod.
-fn slice_by_hand(address: &str) -> String {
+fn manual_slice(address: &str) -> String {
     format!(
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\n\
          metadata: {{name: zz-by-hand, labels: {{kubernetes.io/service-name: other}}}}\naddressType: IPv4\n\
@@ -359,9 +386,10 @@ fn slice_by_hand(address: &str) -> String {
 fn the_proxy_of_a_node_is_shown() {
     let lab = cluster();
     let address = lab.cluster_ip("web");
-    lab.apply(&slice_by_hand(&lab.pod_ip("web1")));
+    lab.apply(&manual_slice(&lab.pod_ip("web1")));
+
     let shown = until("web is shown", || {
-        let shown = on(&lab, "n3", &["proxy", "services", "web"]);
+        let shown = svcnet_on(&lab, "n3", &["proxy", "services", "web"]);
         shown.out.contains("web1 on n2").then_some(shown)
     });
     let lines: Vec<Vec<&str>> = shown
@@ -386,11 +414,12 @@ fn the_proxy_of_a_node_is_shown() {
             "connections"
         ]
     );
-    let missing = on(&lab, "n3", &["proxy", "services", "head"]);
+
+    let missing = svcnet_on(&lab, "n3", &["proxy", "services", "head"]);
     assert!(missing.err.contains("it is headless"), "{missing:?}");
 
     // An open connection is counted.
-    let mut held = lab.exec_command(
+    let mut connection = lab.exec_command(
         "visitor",
         &[
             "bash",
@@ -398,9 +427,9 @@ fn the_proxy_of_a_node_is_shown() {
             &format!("exec 3<>/dev/tcp/{address}/80; exec sleep 60"),
         ],
     );
-    let mut held = held.spawn().unwrap();
-    let counted = || {
-        let json = on(&lab, "n3", &["proxy", "services", "web", "-o", "json"]);
+    let mut connection = connection.spawn().unwrap();
+    let is_counted = || {
+        let json = svcnet_on(&lab, "n3", &["proxy", "services", "web", "-o", "json"]);
         let json: Value = serde_json::from_str(&json.out).unwrap_or_default();
         let endpoints = json[0]["endpoints"].as_array().cloned().unwrap_or_default();
         let counts = endpoints
@@ -408,22 +437,24 @@ fn the_proxy_of_a_node_is_shown() {
             .filter_map(|endpoint| endpoint["connections"].as_u64());
         (counts.sum::<u64>() == 1).then_some(())
     };
-    until("the connection is counted", counted);
-    held.kill().unwrap();
-    held.wait().unwrap();
+    until("the connection is counted", is_counted);
+    connection.kill().unwrap();
+    connection.wait().unwrap();
 
-    let same = on(&lab, "n3", &["proxy", "diff"]);
+    let same = svcnet_on(&lab, "n3", &["proxy", "diff"]);
     assert!(same.text().starts_with("the kernel is up to date: "), "{same:?}");
-    let text = on(&lab, "n3", &["proxy", "ruleset"]);
+
+    let text = svcnet_on(&lab, "n3", &["proxy", "ruleset"]);
     assert!(
         text.text()
             .contains(&format!("{address} . tcp . 80 comment \"default/web:http\"")),
         "{text:?}"
     );
-    let json = on(&lab, "n3", &["proxy", "ruleset", "--json"]);
+    let json = svcnet_on(&lab, "n3", &["proxy", "ruleset", "--json"]);
     let json: Value = serde_json::from_str(json.text()).unwrap();
     assert!(json["nftables"].as_array().unwrap().len() > 50);
-    let status = on(&lab, "n3", &["status"]);
+
+    let status = svcnet_on(&lab, "n3", &["status"]);
     assert!(status.text().contains("\nProxy: mode nftables, "), "{status:?}");
     assert!(status.text().contains("the kernel is up to date\n"), "{status:?}");
 }

@@ -18,7 +18,7 @@ const NODES: [&str; 2] = ["n2", "n3"];
 /// Concurrent runtimes on each node.
 const WORKERS: usize = 4;
 /// Longest life of an agent.
-const LIFE_MS_MAX: u64 = 900;
+const LIFETIME_MS_MAX: u64 = 900;
 /// How long a runtime retries without an answer. Generous: machines can be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -40,24 +40,24 @@ impl Random {
 
 /// Which container has which address, as the runtimes know it.
 #[derive(Default)]
-struct Book {
+struct Ledger {
     holders: Mutex<HashMap<String, String>>,
     kills: AtomicUsize,
-    next: AtomicUsize,
-    refused: AtomicUsize,
+    next_pod: AtomicUsize,
+    failed_calls: AtomicUsize,
 }
 
-impl Book {
-    fn enter(&self, address: &str, who: &str) {
+impl Ledger {
+    fn record_allocation(&self, address: &str, container_id: &str) {
         let previous = self
             .holders
             .lock()
             .unwrap()
-            .insert(address.to_string(), who.to_string());
-        assert_eq!(previous, None, "{address}, given to {who}, is in use");
+            .insert(address.to_string(), container_id.to_string());
+        assert_eq!(previous, None, "{address}, given to {container_id}, is in use");
     }
 
-    fn strike(&self, address: &str) {
+    fn record_release(&self, address: &str) {
         self.holders.lock().unwrap().remove(address);
     }
 }
@@ -69,19 +69,23 @@ fn killed_agents_lose_and_leak_nothing() {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let seed = u64::from(now.subsec_nanos()) << 20 | 1;
     println!("seed {seed}");
+
     let lab = Lab::up(&["--dual-stack"]);
-    let before = NODES.map(|node| settled(&lab, node));
-    let book = Book::default();
+    let before = NODES.map(|node| wait_until_stable(&lab, node));
+    let ledger = Ledger::default();
     let done = AtomicBool::new(false);
+
     thread::scope(|scope| {
-        let (lab, book, done) = (&lab, &book, &done);
-        let killer = scope.spawn(move || keep_killing(lab, book, done, Random(seed)));
+        let lab = &lab;
+        let ledger = &ledger;
+        let done = &done;
+        let killer = scope.spawn(move || kill_loop(lab, ledger, done, Random(seed)));
         let workers: Vec<_> = (0..NODES.len() * WORKERS)
             .map(|n| {
                 scope.spawn(move || {
-                    work(
+                    run_runtime(
                         lab,
-                        book,
+                        ledger,
                         NODES[n % NODES.len()],
                         pods,
                         Random(seed + n as u64 + 1),
@@ -89,30 +93,37 @@ fn killed_agents_lose_and_leak_nothing() {
                 })
             })
             .collect();
-        let ends: Vec<_> = workers.into_iter().map(thread::ScopedJoinHandle::join).collect();
+
+        let results: Vec<_> = workers.into_iter().map(thread::ScopedJoinHandle::join).collect();
         done.store(true, Ordering::SeqCst);
         killer.join().unwrap();
-        ends.into_iter().for_each(|end| end.unwrap());
+        results.into_iter().for_each(|result| result.unwrap());
     });
-    let (kills, refused) = (&book.kills, &book.refused);
-    println!("{pods} pods, {kills:?} kills, {refused:?} calls that found no agent or lost it");
+
+    let kills = &ledger.kills;
+    let failed_calls = &ledger.failed_calls;
+    println!("{pods} pods, {kills:?} kills, {failed_calls:?} calls that found no agent or lost it");
     assert!(kills.load(Ordering::SeqCst) > 0);
+
     for (node, before) in NODES.iter().zip(before) {
         // The agent finds forgotten containers when it starts.
-        kill(&lab, node);
-        start(&lab, node);
+        kill_agent(&lab, node);
+        start_agent(&lab, node);
         until(&format!("no lease is left on {node}"), || {
             leases(&lab, node).is_empty().then_some(())
         });
         until(&format!("{node} is as it was"), || {
             let now = observe(&lab, node);
-            (now == before).then_some(()).or_else(|| {
-                eprintln!("{node}: {now:?} instead of {before:?}");
-                thread::sleep(Duration::from_secs(1));
-                None
-            })
+            if now == before {
+                return Some(());
+            }
+
+            eprintln!("{node}: {now:?} instead of {before:?}");
+            thread::sleep(Duration::from_secs(1));
+            None
         });
     }
+
     until("no Pod object is left", || {
         let listed = lab.kubectl(&[
             "get",
@@ -129,18 +140,18 @@ fn killed_agents_lose_and_leak_nothing() {
 
 /// Like [`observe`], once the node has settled: it has its routes to Services and to all other nodes' pods,
 /// which appear after its bridge and their Nodes.
-fn settled(lab: &Lab, node: &str) -> [String; 4] {
+fn wait_until_stable(lab: &Lab, node: &str) -> [String; 4] {
     let mut previous = None;
     until(&format!("{node} has its routes and has settled"), || {
         let listed = lab.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].spec.podCIDR}"]);
         let now = observe(lab, node);
         let cidrs: Vec<&str> = listed.out.split_whitespace().collect();
         let pods = cidrs.len() == 3 && cidrs.iter().all(|cidr| now[1].contains(cidr));
-        let whole = pods && now[1].contains("10.96.0.0/12");
-        let rests = previous
+        let is_complete = pods && now[1].contains("10.96.0.0/12");
+        let is_unchanged = previous
             .replace(now.clone())
             .is_some_and(|previous| previous == now);
-        if whole && rests {
+        if is_complete && is_unchanged {
             return Some(now);
         }
         eprintln!("{node} has not settled: {now:?}; pod CIDRs: {listed:?}");
@@ -152,30 +163,33 @@ fn settled(lab: &Lab, node: &str) -> [String; 4] {
 /// Links, addresses, routes and tables of a node.
 fn observe(lab: &Lab, node: &str) -> [String; 4] {
     let chain = Chain::of(lab, node, "1.0.0");
-    let shown = |words: &str| {
+    let output = |words: &str| {
         let mut words = words.split(' ');
         let output = chain
             .node
             .run(|| Command::new(words.next().unwrap()).args(words).output());
         String::from_utf8(output.unwrap().unwrap().stdout).unwrap()
     };
-    let links = shown("ip -br link");
+
+    let links = output("ip -br link");
     let mut links: Vec<&str> = links
         .lines()
         .filter_map(|l| l.split_whitespace().next())
         .collect();
     links.sort_unstable();
-    let sorted = |text: String| {
-        let mut lines: Vec<&str> = text.lines().map(str::trim).collect();
-        lines.sort_unstable();
-        lines.join("\n")
-    };
+
     [
         links.join("\n"),
-        sorted(shown("ip -4 route show table all")),
-        sorted(shown("nft list tables")),
-        sorted(shown("ip -6 route show table local proto 117")),
+        sort_lines(&output("ip -4 route show table all")),
+        sort_lines(&output("nft list tables")),
+        sort_lines(&output("ip -6 route show table local proto 117")),
     ]
+}
+
+fn sort_lines(text: &str) -> String {
+    let mut lines: Vec<&str> = text.lines().map(str::trim).collect();
+    lines.sort_unstable();
+    lines.join("\n")
 }
 
 fn leases(lab: &Lab, node: &str) -> Vec<String> {
@@ -187,56 +201,56 @@ fn leases(lab: &Lab, node: &str) -> Vec<String> {
     names.filter(|name| name != "last").collect()
 }
 
-fn kill(lab: &Lab, node: &str) {
+fn kill_agent(lab: &Lab, node: &str) {
     let stop = lab.lab(&["node", "stop"], &[node, "--signal", "KILL", "--keep-pods"]);
     assert!(stop.ok, "{stop:?}");
 }
 
-fn start(lab: &Lab, node: &str) {
-    let start = lab.lab(&["node", "start"], &[node, "--no-wait"]);
-    assert!(start.ok, "{start:?}");
+fn start_agent(lab: &Lab, node: &str) {
+    let started = lab.lab(&["node", "start"], &[node, "--no-wait"]);
+    assert!(started.ok, "{started:?}");
 }
 
-fn keep_killing(lab: &Lab, book: &Book, done: &AtomicBool, mut random: Random) {
+fn kill_loop(lab: &Lab, ledger: &Ledger, done: &AtomicBool, mut random: Random) {
     while !done.load(Ordering::SeqCst) {
-        thread::sleep(Duration::from_millis(100 + random.below(LIFE_MS_MAX)));
+        thread::sleep(Duration::from_millis(100 + random.below(LIFETIME_MS_MAX)));
         let node = NODES[usize::try_from(random.below(2)).unwrap()];
-        kill(lab, node);
-        book.kills.fetch_add(1, Ordering::SeqCst);
+        kill_agent(lab, node);
+        ledger.kills.fetch_add(1, Ordering::SeqCst);
         thread::sleep(Duration::from_millis(random.below(200)));
-        start(lab, node);
+        start_agent(lab, node);
     }
 }
 
 /// Adds and removes containers, keeping a few attached at any time.
-fn work(lab: &Lab, book: &Book, node: &str, pods: usize, mut random: Random) {
+fn run_runtime(lab: &Lab, ledger: &Ledger, node: &str, pods: usize, mut random: Random) {
     let chain = Chain::of(lab, node, "1.0.0");
-    let mut running: Vec<Running> = Vec::new();
+    let mut running: Vec<Container> = Vec::new();
     loop {
-        let number = book.next.fetch_add(1, Ordering::SeqCst);
+        let number = ledger.next_pod.fetch_add(1, Ordering::SeqCst);
         if number >= pods {
             break;
         }
-        running.push(Running::start(&chain, book, node, number, &mut random));
+        running.push(Container::launch(&chain, ledger, node, number, &mut random));
         while running.len() > 3 || (!running.is_empty() && random.one_in(3)) {
-            let at = usize::try_from(random.below(running.len() as u64)).unwrap();
-            running.swap_remove(at).stop(&chain, book, &mut random);
+            let index = usize::try_from(random.below(running.len() as u64)).unwrap();
+            running.swap_remove(index).stop(&chain, ledger, &mut random);
         }
     }
     for container in running {
-        container.stop(&chain, book, &mut random);
+        container.stop(&chain, ledger, &mut random);
     }
 }
 
-struct Running {
+struct Container {
     container: Attached,
     netns: OwnedNetNs,
     result: Value,
     addresses: Vec<String>,
 }
 
-impl Running {
-    fn start(chain: &Chain, book: &Book, node: &str, number: usize, random: &mut Random) -> Self {
+impl Container {
+    fn launch(chain: &Chain, ledger: &Ledger, node: &str, number: usize, random: &mut Random) -> Self {
         let netns = OwnedNetNs::unique("e2e-churn").unwrap();
         let mut container = Attached::pod(&format!("churn-{number}"), Path::new(netns.path()));
         let mut runtime = serde_json::Map::new();
@@ -249,20 +263,22 @@ impl Running {
             runtime.insert("bandwidth".into(), limit);
         }
         container.runtime = runtime.into();
-        let result = patiently(&format!("ADD of churn-{number} on {node}"), || {
+
+        let result = retry(&format!("ADD of churn-{number} on {node}"), || {
             // Like real runtimes: delete after a failed ADD, then retry.
             chain.add(&container).inspect_err(|_| {
-                book.refused.fetch_add(1, Ordering::SeqCst);
+                ledger.failed_calls.fetch_add(1, Ordering::SeqCst);
                 let _ = chain.del(&container, &Value::Null);
             })
         });
+
         let ips = result["ips"].as_array().unwrap().iter();
         let addresses: Vec<String> = ips
             .map(|ip| ip["address"].as_str().unwrap().to_string())
             .collect();
         assert_eq!(addresses.len(), 2, "{result}");
         for address in &addresses {
-            book.enter(address, &container.id);
+            ledger.record_allocation(address, &container.id);
         }
         Self {
             container,
@@ -272,9 +288,9 @@ impl Running {
         }
     }
 
-    fn stop(mut self, chain: &Chain, book: &Book, random: &mut Random) {
+    fn stop(mut self, chain: &Chain, ledger: &Ledger, random: &mut Random) {
         for address in &self.addresses {
-            book.strike(address);
+            ledger.record_release(address);
         }
         if random.one_in(8) {
             // The runtime forgets the container: DEL is never called.
@@ -284,20 +300,20 @@ impl Running {
             drop(self.netns);
             self.container.netns = String::new();
         }
-        patiently(&format!("DEL of {}", self.container.id), || {
+        retry(&format!("DEL of {}", self.container.id), || {
             chain.del(&self.container, &self.result).inspect_err(|_| {
-                book.refused.fetch_add(1, Ordering::SeqCst);
+                ledger.failed_calls.fetch_add(1, Ordering::SeqCst);
             })
         });
     }
 }
 
-fn patiently<T>(what: &str, mut call: impl FnMut() -> Result<T, Value>) -> T {
-    let begun = Instant::now();
+fn retry<T>(what: &str, mut call: impl FnMut() -> Result<T, Value>) -> T {
+    let started = Instant::now();
     loop {
         match call() {
             Ok(value) => return value,
-            Err(error) => assert!(begun.elapsed() < TIMEOUT, "{what}: {error}"),
+            Err(error) => assert!(started.elapsed() < TIMEOUT, "{what}: {error}"),
         }
         thread::sleep(Duration::from_millis(50));
     }

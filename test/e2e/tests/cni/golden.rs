@@ -19,27 +19,27 @@ struct Transcript {
 }
 
 impl Transcript {
-    fn note(&mut self, what: &str, answer: &Result<Value, Value>) {
-        let (how, value) = match answer {
+    fn record(&mut self, what: &str, response: &Result<Value, Value>) {
+        let (outcome, value) = match response {
             Ok(value) => ("answers", value),
             Err(value) => ("fails with", value),
         };
-        let mut shown = if value.is_null() {
+        let mut rendered = if value.is_null() {
             "nothing".to_string()
         } else {
             format!("{value:#}")
         };
-        for (name, stands) in &self.names {
-            shown = shown.replace(name, stands);
+        for (name, placeholder) in &self.names {
+            rendered = rendered.replace(name, placeholder);
         }
-        writeln!(self.text, "{what} {how} {shown}\n").unwrap();
+        writeln!(self.text, "{what} {outcome} {rendered}\n").unwrap();
     }
 }
 
 #[test]
 fn every_verb_in_every_version_answers_as_it_did() {
     let lab = Lab::up(&["--nodes", "1", "--dual-stack"]);
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for version in VERSIONS {
         let text = transcript(&lab, version);
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cni/golden/{version}.txt"));
@@ -48,10 +48,10 @@ fn every_verb_in_every_version_answers_as_it_did() {
         }
         let golden = std::fs::read_to_string(&path).unwrap_or_default();
         if text != golden {
-            wrong.push(format!("{}: it is now\n{text}", path.display()));
+            mismatches.push(format!("{}: it is now\n{text}", path.display()));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// A container's life cycle, and rejected calls.
@@ -64,6 +64,7 @@ fn transcript(lab: &Lab, version: &str) -> String {
     let ips = json!(["10.244.0.77", "fd00:10:244::77"]);
     container.runtime =
         json!({ "ips": ips, "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }] });
+
     let mut added = chain.add(&container);
     // The cluster's search domains are followed by those of the host that runs the test.
     if let Ok(result) = &mut added
@@ -71,6 +72,7 @@ fn transcript(lab: &Lab, version: &str) -> String {
     {
         search.truncate(3);
     }
+
     let result = added.clone().unwrap_or_default();
     let names = [
         (container.netns.clone(), "NETNS"),
@@ -81,80 +83,97 @@ fn transcript(lab: &Lab, version: &str) -> String {
         text: String::new(),
         names: names.into_iter().filter(|(name, _)| !name.is_empty()).collect(),
     };
-    transcript.note(
+
+    transcript.record(
         "VERSION",
         &chain.call("VERSION", &Attached::default(), plugin, &Value::Null),
     );
-    transcript.note("ADD", &added);
-    transcript.note("ADD again", &chain.call("ADD", &container, plugin, &Value::Null));
-    transcript.note("CHECK", &chain.call("CHECK", &container, plugin, &result));
+    transcript.record("ADD", &added);
+    transcript.record("ADD again", &chain.call("ADD", &container, plugin, &Value::Null));
+    transcript.record("CHECK", &chain.call("CHECK", &container, plugin, &result));
+
     let mut other = result.clone();
     other["ips"][0]["address"] = json!("10.244.0.99/32");
-    transcript.note(
+    transcript.record(
         "CHECK of another result",
         &chain.call("CHECK", &container, plugin, &other),
     );
-    transcript.note(
+    transcript.record(
         "STATUS",
         &chain.call("STATUS", &Attached::default(), plugin, &Value::Null),
     );
+
     let mut valid = plugin.clone();
     valid["cni.dev/valid-attachments"] = json!([{ "containerID": "golden", "ifname": "eth0" }]);
-    transcript.note(
+    transcript.record(
         "GC with it valid",
         &chain.call("GC", &Attached::default(), &valid, &Value::Null),
     );
-    transcript.note(
+    transcript.record(
         "CHECK after GC",
         &chain.call("CHECK", &container, plugin, &result),
     );
-    transcript.note("DEL", &chain.call("DEL", &container, plugin, &result));
-    transcript.note("DEL again", &chain.call("DEL", &container, plugin, &Value::Null));
-    transcript.note(
+
+    transcript.record("DEL", &chain.call("DEL", &container, plugin, &result));
+    transcript.record("DEL again", &chain.call("DEL", &container, plugin, &Value::Null));
+    transcript.record(
         "CHECK after DEL",
         &chain.call("CHECK", &container, plugin, &result),
     );
-    refusals(&chain, &container, &mut transcript);
+
+    record_invalid_calls(&chain, &container, &mut transcript);
     transcript.text
 }
 
-fn refusals(chain: &Chain, container: &Attached, transcript: &mut Transcript) {
+fn record_invalid_calls(chain: &Chain, container: &Attached, transcript: &mut Transcript) {
     let plugin = &chain.plugins[0];
-    let mut gone = container.clone();
-    gone.netns = "/run/netns/e2e-nosuch".to_string();
-    transcript.note(
+    let mut without_netns = container.clone();
+    without_netns.netns = "/run/netns/e2e-nosuch".to_string();
+    transcript.record(
         "ADD without a namespace",
-        &chain.call("ADD", &gone, plugin, &Value::Null),
+        &chain.call("ADD", &without_netns, plugin, &Value::Null),
     );
-    transcript.note(
+    transcript.record(
         "DEL without a namespace",
-        &chain.call("DEL", &gone, plugin, &Value::Null),
+        &chain.call("DEL", &without_netns, plugin, &Value::Null),
     );
-    let nobody = Attached::default();
-    transcript.note("ADD of nobody", &chain.call("ADD", &nobody, plugin, &Value::Null));
-    transcript.note("FLY", &chain.call("FLY", container, plugin, &Value::Null));
+
+    let no_container = Attached::default();
+    transcript.record(
+        "ADD of nobody",
+        &chain.call("ADD", &no_container, plugin, &Value::Null),
+    );
+    transcript.record("FLY", &chain.call("FLY", container, plugin, &Value::Null));
+
     let mut config = plugin.clone();
     config["cniVersion"] = json!(chain.version);
-    transcript.note(
+    transcript.record(
         "ADD to a network without a name",
         &chain.run("ADD", container, &config),
     );
+
     config["name"] = json!("svcnet");
     config["runtimeConfig"] = json!({ "bandwidth": { "ingressRate": 1000 } });
-    transcript.note("ADD with half a limit", &chain.run("ADD", container, &config));
+    transcript.record("ADD with half a limit", &chain.run("ADD", container, &config));
+
     config["runtimeConfig"] = json!({ "ips": ["192.0.2.1"] });
-    transcript.note(
+    transcript.record(
         "ADD with an address of elsewhere",
         &chain.run("ADD", container, &config),
     );
+
     config["runtimeConfig"] = Value::Null;
     config["cniVersion"] = json!("0.2.0");
-    transcript.note("ADD in version 0.2.0", &chain.run("ADD", container, &config));
+    transcript.record("ADD in version 0.2.0", &chain.run("ADD", container, &config));
+
     config["socket"] = json!("/run/e2e-nosuch.sock");
     config["cniVersion"] = json!(chain.version);
     config.as_object_mut().unwrap().remove("dataDir");
-    transcript.note("ADD without the agent", &chain.run("ADD", container, &config));
-    transcript.note("STATUS without the agent", &chain.run("STATUS", &nobody, &config));
+    transcript.record("ADD without the agent", &chain.run("ADD", container, &config));
+    transcript.record(
+        "STATUS without the agent",
+        &chain.run("STATUS", &no_container, &config),
+    );
 }
 
 fn text(value: &Value) -> String {

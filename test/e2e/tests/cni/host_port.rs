@@ -1,11 +1,27 @@
 //! A host port alongside Services whose connections the node itself accepts.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use serde_json::json;
 use svcnet_e2e::Lab;
 use svcnet_e2e::chain::{Attached, Chain};
 use svcnet_netlink::netns::OwnedNetNs;
+
+fn get_api_version() -> Output {
+    let url = "https://10.96.0.1/version";
+    let arguments = [
+        "-sk",
+        "--noproxy",
+        "*",
+        "--retry",
+        "9",
+        "--retry-connrefused",
+        "--max-time",
+        "60",
+        url,
+    ];
+    Command::new("curl").args(arguments).output().unwrap()
+}
 
 /// In userspace mode the node accepts connections to ClusterIPs itself. An ingress with hostPort 443 must not
 /// capture those to the API.
@@ -15,32 +31,19 @@ fn host_ports_do_not_capture_services_in_userspace_mode() {
     let chain = Chain::of(&lab, "n1", "1.0.0");
     let namespaces = ["ingress", "client"].map(|name| OwnedNetNs::unique(&format!("e2e-{name}")).unwrap());
     let [ingress, client] = &namespaces;
+
     let mut with_port = Attached::pod("ingress", ingress.path());
     with_port.runtime =
         json!({ "portMappings": [{ "hostPort": 443, "containerPort": 443, "protocol": "tcp" }] });
     chain.add(&with_port).unwrap();
     chain.add(&Attached::pod("client", client.path())).unwrap();
-    let ask = || {
-        let url = "https://10.96.0.1/version";
-        let arguments = [
-            "-sk",
-            "--noproxy",
-            "*",
-            "--retry",
-            "9",
-            "--retry-connrefused",
-            "--max-time",
-            "60",
-            url,
-        ];
-        Command::new("curl").args(arguments).output().unwrap()
-    };
+
     // Nothing listens in the ingress pod: a captured connection would be refused.
-    for place in [client, &chain.node] {
-        let answer = place.run(ask).unwrap();
+    for netns in [client, &chain.node] {
+        let response = netns.run(get_api_version).unwrap();
         assert!(
-            String::from_utf8_lossy(&answer.stdout).contains("gitVersion"),
-            "{answer:?}"
+            String::from_utf8_lossy(&response.stdout).contains("gitVersion"),
+            "{response:?}"
         );
     }
 }

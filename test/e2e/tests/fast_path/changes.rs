@@ -7,7 +7,7 @@ use svcnet_e2e::until;
 use crate::cluster::Cluster;
 use crate::traffic::{self, Client};
 
-fn deny(direction: &str, pod: &str) -> String {
+fn deny_policy(direction: &str, pod: &str) -> String {
     let spec = json!({"podSelector": {"matchLabels": {"app": pod}}, "policyTypes": [direction]});
     let metadata = json!({"name": "deny"});
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec})
@@ -17,25 +17,29 @@ fn deny(direction: &str, pod: &str) -> String {
 #[test]
 fn a_new_policy_stops_cached_connections_with_the_next_packet() {
     let cluster = Cluster::up(&[]);
-    cluster.until_tested();
-    let (to, visitor) = (cluster.service("far")[0], cluster.netns("visitor"));
+    cluster.wait_for_self_test();
+    let to = cluster.service("far")[0];
+    let visitor = cluster.netns("visitor");
     let [tcp, udp] = [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect(kind, to));
 
     for (direction, pod, node) in [("Ingress", "far", "n2"), ("Egress", "visitor", "n1")] {
-        cluster.until_cached(&tcp);
-        cluster.until_cached(&udp);
-        cluster.lab.apply(&deny(direction, pod));
-        let isolated = format!("nft list set ip svcnet-policy {}-pods", direction.to_lowercase());
+        cluster.wait_until_cached(&tcp);
+        cluster.wait_until_cached(&udp);
+        cluster.lab.apply(&deny_policy(direction, pod));
+        let list_isolated_pods = format!("nft list set ip svcnet-policy {}-pods", direction.to_lowercase());
         until("the policy is in the kernel", || {
-            cluster.shell(node, &isolated).contains("elements").then_some(())
+            cluster
+                .shell(node, &list_isolated_pods)
+                .contains("elements")
+                .then_some(())
         });
-        assert!(!tcp.is_answered() && !udp.is_answered(), "{direction}");
+        assert!(!tcp.gets_response() && !udp.gets_response(), "{direction}");
 
         // The connection stays busy, and conntrack still has it, but that must not return it to the cache.
         let received = cluster.packets("far", "eth0");
         for _ in 0..5 {
             (0..200).for_each(|_| _ = udp.0.send(b"?"));
-            assert!(!udp.is_answered(), "{direction}");
+            assert!(!udp.gets_response(), "{direction}");
         }
         assert!(cluster.packets("far", "eth0") - received < 20, "{direction}");
 
@@ -47,23 +51,23 @@ fn a_new_policy_stops_cached_connections_with_the_next_packet() {
     }
 
     // The rules of other programs apply too.
-    cluster.until_cached(&udp);
+    cluster.wait_until_cached(&udp);
     let chain = "type filter hook forward priority 0; meta l4proto udp drop;";
     cluster.shell("n2", &format!("nft 'table ip t {{ chain c {{ {chain} }}; }}'"));
     until("the firewall drops the packets", || {
-        (!udp.is_answered()).then_some(())
+        (!udp.gets_response()).then_some(())
     });
-    cluster.until_cached(&tcp);
+    cluster.wait_until_cached(&tcp);
 }
 
 #[test]
 fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
-    let [tcp, udp] = [Type::STREAM, Type::DGRAM].map(|kind| cluster.cached(kind, to));
+    let [tcp, udp] = [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect_cached(kind, to));
     let reaches = |client: &Client, pod: &str| {
         let before = cluster.packets(pod, "eth0");
-        (0..50).all(|_| client.is_answered()) && cluster.packets(pod, "eth0") - before >= 100
+        (0..50).all(|_| client.gets_response()) && cluster.packets(pod, "eth0") - before >= 100
     };
 
     let selector = r#"{"spec": {"selector": {"app": "near"}}}"#;
@@ -74,8 +78,8 @@ fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
     until("UDP moves to the new endpoint", || {
         reaches(&udp, "near").then_some(())
     });
-    cluster.until_cached(&udp);
-    cluster.until_cached(&tcp);
+    cluster.wait_until_cached(&udp);
+    cluster.wait_until_cached(&tcp);
     assert!(reaches(&udp, "near") && reaches(&tcp, "far"));
 
     // A pod that replaces the endpoint has another link.
@@ -83,5 +87,5 @@ fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
     cluster.lab.pod_with("next", "n1", "app=near", &[]);
     traffic::serve(&cluster.netns("next"));
     until("UDP moves to the new pod", || reaches(&udp, "next").then_some(()));
-    cluster.until_cached(&udp);
+    cluster.wait_until_cached(&udp);
 }

@@ -49,12 +49,12 @@ impl Cluster {
     /// `prepare` runs before the pods start.
     pub(crate) fn up_with(args: &[&str], prepare: impl FnOnce(&Lab)) -> Self {
         // Emulated machines do not reach the default threshold.
-        let always = [
+        let base_args = [
             "--nodes=2",
             "--agent-arg=--fast-path",
             "--agent-arg=--fast-path-threshold=4",
         ];
-        let lab = Lab::up(&[&always, args].concat());
+        let lab = Lab::up(&[&base_args, args].concat());
         prepare(&lab);
         for (pod, node) in [("visitor", "n1"), ("near", "n1"), ("far", "n2")] {
             lab.pod_with(pod, node, &format!("app={pod}"), &[]);
@@ -109,14 +109,14 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(crate) fn cached(&self, kind: Type, to: SocketAddr) -> Client {
+    pub(crate) fn connect_cached(&self, kind: Type, to: SocketAddr) -> Client {
         let client = self.connect(kind, to);
-        self.until_cached(&client);
+        self.wait_until_cached(&client);
         client
     }
 
     #[track_caller]
-    pub(crate) fn until_cached(&self, client: &Client) {
+    pub(crate) fn wait_until_cached(&self, client: &Client) {
         until(&format!("{client:?} is cached"), || {
             self.is_cached(client).then_some(())
         });
@@ -132,12 +132,12 @@ impl Cluster {
     /// times between pods of one node.
     #[track_caller]
     pub(crate) fn passes_per_trip(&self, client: &Client) -> [u64; 2] {
-        let passes = self.bridged(|| (0..TRIPS).for_each(|_| client.echo(b"ping")));
+        let passes = self.count_bridge_packets(|| (0..TRIPS).for_each(|_| client.echo(b"ping")));
         passes.map(|passes| (passes + TRIPS / 2) / TRIPS)
     }
 
     /// The packets that pass each node's bridge during some work.
-    pub(crate) fn bridged(&self, work: impl FnOnce()) -> [u64; 2] {
+    pub(crate) fn count_bridge_packets(&self, work: impl FnOnce()) -> [u64; 2] {
         let before = NODES.map(|node| self.packets(node, "svcnet0"));
         work();
         [0, 1].map(|node| self.packets(NODES[node], "svcnet0") - before[node])
@@ -172,7 +172,7 @@ impl Cluster {
     }
 
     /// Waits until both nodes encapsulate packets themselves.
-    pub(crate) fn until_tested(&self) {
+    pub(crate) fn wait_for_self_test(&self) {
         for node in NODES {
             until("the self-test has passed", || {
                 self.ops(node, "/status").contains("tested with").then_some(())

@@ -38,10 +38,10 @@ fn set_timeouts(cluster: &Cluster, seconds: &str) {
 #[test]
 fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
     let cluster = Cluster::up(&[]);
-    cluster.until_tested();
+    cluster.wait_for_self_test();
     let to = cluster.service("far")[0];
-    let clients = [Type::STREAM, Type::DGRAM].map(|kind| cluster.cached(kind, to));
-    let entries = || {
+    let clients = [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect_cached(kind, to));
+    let entry_ids = || {
         let filter = format!(
             "--orig-dst {} -o id 2>/dev/null | grep -o 'id=.*' | sort",
             to.ip()
@@ -49,12 +49,13 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
         cluster.shell("n1", &format!("conntrack -L {filter}"))
     };
 
-    let first = entries();
+    let first = entry_ids();
     // An hour has 30 times the shortest of these timeouts for a connection with replies, which is 120 s.
     set_timeouts(&cluster, "4");
-    let (begun, mut trips) = (Instant::now(), 0);
-    let passes = cluster.bridged(|| {
-        while begun.elapsed() < 30 * Duration::from_secs(4) {
+    let started = Instant::now();
+    let mut trips = 0;
+    let passes = cluster.count_bridge_packets(|| {
+        while started.elapsed() < 30 * Duration::from_secs(4) {
             clients.iter().for_each(|client| client.echo(b"ping"));
             trips += 2;
             std::thread::sleep(Duration::from_millis(20));
@@ -64,7 +65,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
         passes.iter().all(|passes| *passes < trips / 10),
         "{passes:?} of {trips} round trips"
     );
-    assert_eq!(entries(), first);
+    assert_eq!(entry_ids(), first);
 
     let [tcp, udp] = &clients;
     set_timeouts(&cluster, "600");
@@ -87,7 +88,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
 
     // Conntrack's window is far behind when the packets return to it.
     for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
-        cluster.until_cached(tcp);
+        cluster.wait_until_cached(tcp);
         tcp.stream(16 << 10);
         cluster.signal_agents(signal);
         until("the connection takes the normal path", || {
@@ -101,7 +102,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
         }
     }
     udp.echo(b"ping");
-    assert_eq!(entries(), first);
+    assert_eq!(entry_ids(), first);
 }
 
 #[test]
@@ -110,8 +111,9 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
     let to = cluster.service("far")[0];
     // The timeouts of TIME_WAIT, and after a reset.
     for (linger, timeout) in [(None, 120), (Some(Duration::ZERO), 10)] {
-        let client = cluster.cached(Type::STREAM, to);
+        let client = cluster.connect_cached(Type::STREAM, to);
         client.stream(8 << 10);
+
         let port = client.local().port();
         client.0.set_linger(linger).unwrap();
         drop(client);
@@ -123,7 +125,7 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
     }
 
     // A half-closed connection may be silent for long.
-    let client = cluster.cached(Type::STREAM, to);
+    let client = cluster.connect_cached(Type::STREAM, to);
     // With unacknowledged data, a loss probe would repeat the FIN, and conntrack would count both.
     client.echo(traffic::HOLD);
     client.0.shutdown(Shutdown::Write).unwrap();
@@ -144,7 +146,7 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
 #[test]
 fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
     let cluster = Cluster::up(&[]);
-    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     let peer = format!("ss -Htn state established dport = {}", client.local().port());
     client.stream(2100 << 10);
     assert_ne!(cluster.shell("far", &peer), "");
@@ -159,7 +161,7 @@ fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
 #[test]
 fn a_connection_that_left_the_cache_gets_its_timeout_back() {
     let cluster = Cluster::up(&[]);
-    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     until("the idle connection has left the cache", || {
         let metrics = cluster.ops("n1", "/metrics");
         metrics.contains("svcnet_fast_path_flows 0\n").then_some(())
@@ -172,12 +174,14 @@ fn a_connection_that_left_the_cache_gets_its_timeout_back() {
         destination: cluster.service("far")[0],
         protocol: TCP,
     };
-    let shorten = || {
+
+    let shorten_timeout = || {
         let mut socket = Socket::open().unwrap();
         let entry = offload::find(&mut socket, &tuple).unwrap().unwrap();
         offload::update(&mut socket, &entry, Some(300)).unwrap()
     };
-    assert!(cluster.netns("n1").run(shorten).unwrap());
+    assert!(cluster.netns("n1").run(shorten_timeout).unwrap());
+
     // The agent checks once a minute, which is close to the deadline of `until`.
     std::thread::sleep(Duration::from_secs(30));
     until("the entry has the timeout of an established connection", || {
@@ -193,11 +197,12 @@ fn a_reset_ends_the_entry_of_a_busy_connection() {
     let to = cluster.service("far")[0];
     // The resets fall into different phases of the first renewals.
     for round in 0..12 {
-        let client = cluster.cached(Type::STREAM, to);
+        let client = cluster.connect_cached(Type::STREAM, to);
         client.stream(256 << round.min(5));
         let port = client.local().port();
         client.0.set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);
+
         std::thread::sleep(Duration::from_millis(2200));
         let entry = entry(&cluster, port);
         // If the reset's sequence number is not the expected one, conntrack keeps the state, and may choose its
@@ -221,9 +226,10 @@ fn a_thousand_flows_stay_cached() {
             .iter()
             .for_each(|client| (0..8).for_each(|_| client.echo(b"ping")))
     };
+
     for _ in 0..3 {
         until("all connections are cached", || {
-            (cluster.bridged(round).iter().sum::<u64>() < 50).then_some(())
+            (cluster.count_bridge_packets(round).iter().sum::<u64>() < 50).then_some(())
         });
         // Longer than the interval of renewals.
         std::thread::sleep(Duration::from_millis(1500));
@@ -233,7 +239,7 @@ fn a_thousand_flows_stay_cached() {
 #[test]
 fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
     let cluster = Cluster::up(&[]);
-    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     let has_qdisc = || cluster.shell("n1", "tc qdisc show dev eth0").contains("clsact");
     assert_eq!(has_qdisc(), !has_tcx());
 
@@ -241,7 +247,7 @@ fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
     assert_eq!(has_qdisc(), !has_tcx());
     assert_eq!(cluster.passes_per_trip(&client)[0], 2);
     cluster.lab.lab(&["node", "start"], &["n1"]).text();
-    cluster.until_cached(&client);
+    cluster.wait_until_cached(&client);
 
     restart(&cluster.lab, "n1", &["--agent-arg=--fast-path=false"]);
     until("the qdisc is removed", || (!has_qdisc()).then_some(()));
@@ -252,20 +258,22 @@ fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
 fn a_full_cache_leaves_connections_on_the_normal_path() {
     let cluster = Cluster::up(&["--agent-arg=--fast-path-flows=3", "--agent-arg=--overlay=direct"]);
     let to = cluster.service("far")[0];
-    let first = cluster.cached(Type::STREAM, to);
+    let first = cluster.connect_cached(Type::STREAM, to);
+
     // The second connection gets the last flow for one direction, and the third gets none.
     let second = cluster.connect(Type::STREAM, to);
-    let is_at = |client: &Client, passes| {
+    let has_passes = |client: &Client, passes| {
         first.echo(b"ping");
         second.echo(b"ping");
         (cluster.passes_per_trip(client) == [passes; 2]).then_some(())
     };
-    until("one direction is cached", || is_at(&second, 1));
+    until("one direction is cached", || has_passes(&second, 1));
+
     let third = cluster.connect(Type::STREAM, to);
     for client in [&first, &second, &third] {
         client.stream(8 << 10);
     }
-    assert!(is_at(&third, 2).is_some());
+    assert!(has_passes(&third, 2).is_some());
     assert!(
         cluster
             .ops("n1", "/metrics")
@@ -273,7 +281,7 @@ fn a_full_cache_leaves_connections_on_the_normal_path() {
     );
 
     drop((first, second));
-    cluster.until_cached(&third);
+    cluster.wait_until_cached(&third);
 }
 
 fn drop_vxlan_without_checksums(lab: &Lab) {
@@ -285,10 +293,12 @@ fn drop_vxlan_without_checksums(lab: &Lab) {
 #[test]
 fn the_self_test_runs_again_when_the_underlay_changes() {
     let cluster = Cluster::up(&[]);
-    cluster.until_tested();
+    cluster.wait_for_self_test();
+
     drop_vxlan_without_checksums(&cluster.lab);
     cluster.shell("n1", "ip link set eth0 address 02:00:00:00:77:01");
     cluster.shell("n2", "ip neighbour flush dev eth0");
+
     until("the self-test has failed", || {
         let status = cluster.ops("n1", "/status");
         status
@@ -313,6 +323,7 @@ fn a_failed_self_test_disables_the_fast_path_and_says_why() {
         };
         until("the self-test has failed", || has_failed().then_some(()));
     }
+
     let status = cluster.lab.exec("n1", &["svcnet", "status"]);
     assert!(status.out.contains("[FastPathUnavailable]"), "{status:?}");
 

@@ -14,7 +14,7 @@ use crate::traffic::{Client, PORT, pattern};
 /// Sends data of all sizes over each kind of connection. Receivers drop packets with wrong checksums.
 fn every_connection_carries_data(cluster: &Cluster) {
     let targets = ["near", "far"].map(|name| [cluster.pod(name), cluster.service(name)].concat());
-    let connect = |to| [Type::STREAM, Type::DGRAM].map(|kind| cluster.cached(kind, to));
+    let connect = |to| [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect_cached(kind, to));
     let clients: Vec<[Client; 2]> = targets.concat().into_iter().map(connect).collect();
     assert_eq!(clients.len(), 8, "both address families");
 
@@ -25,9 +25,9 @@ fn every_connection_carries_data(cluster: &Cluster) {
             ethtool.set_tx_checksum("eth0", false).unwrap();
         }
         for [tcp, udp] in &clients {
-            cluster.until_cached(tcp);
+            cluster.wait_until_cached(tcp);
             tcp.stream(1024);
-            cluster.until_cached(udp);
+            cluster.wait_until_cached(udp);
             // The largest ones are fragmented.
             for length in [1, 2, 17, 1000, 1001, 1400, 1401, 1430, 5000] {
                 (0..3).for_each(|_| udp.echo(&pattern(length)));
@@ -72,14 +72,15 @@ fn segmented_datagrams_arrive(udp: &Client) {
 #[test]
 fn every_kind_of_connection_is_cached_with_vxlan() {
     let cluster = Cluster::up(&["--dual-stack"]);
-    cluster.until_tested();
+    cluster.wait_for_self_test();
 
-    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     until("packets bypass the VXLAN link", || {
         let before = cluster.packets("n1", "svcnet.1");
         (0..100).for_each(|_| client.echo(b"ping"));
         (cluster.packets("n1", "svcnet.1") - before < 20).then_some(())
     });
+
     let why = cluster
         .lab
         .exec("n1", &["svcnet", "why", "pod/visitor", "far:70"]);
@@ -89,6 +90,7 @@ fn every_kind_of_connection_is_cached_with_vxlan() {
     );
     let words: Vec<&str> = why.out.split_whitespace().collect();
     assert!(words.join(" ").contains(&note), "{why:?}");
+
     until("cached packets are counted", || {
         let metrics = cluster.ops("n1", "/metrics");
         let mut lines = metrics.lines();
@@ -107,8 +109,9 @@ fn every_kind_of_connection_is_cached_with_direct_routes() {
 #[test]
 fn headers_arrive_as_by_the_normal_path() {
     let cluster = Cluster::up(&[]);
-    cluster.until_tested();
-    let client = cluster.cached(Type::DGRAM, cluster.service("far")[0]);
+    cluster.wait_for_self_test();
+    let client = cluster.connect_cached(Type::DGRAM, cluster.service("far")[0]);
+
     // DSCP 10 with ECT(0). Two nodes decrement the TTL.
     client.0.set_tos_v4(0x2a).unwrap();
     client.0.set_ttl_v4(9).unwrap();
@@ -118,15 +121,17 @@ fn headers_arrive_as_by_the_normal_path() {
         source.ip(),
         source.port()
     );
-    let only = |matches: &str| {
+
+    let accept_only = |matches: &str| {
         let chain = format!("type filter hook input priority 0; {matches} accept; udp dport {PORT} drop;");
         cluster.shell(
             "far",
             &format!("nft 'flush ruleset; table ip t {{ chain c {{ {chain} }}; }}'"),
         );
     };
-    only(&format!("{expected} ip ecn ect0"));
-    cluster.until_cached(&client);
+
+    accept_only(&format!("{expected} ip ecn ect0"));
+    cluster.wait_until_cached(&client);
 
     // A router between the nodes signals congestion in the outer header.
     let congested = "type filter hook forward priority 0; udp dport 8472 ip ecn ect0 ip ecn set ce;";
@@ -134,8 +139,8 @@ fn headers_arrive_as_by_the_normal_path() {
         "lan",
         &format!("nft 'table bridge t {{ chain c {{ {congested} }}; }}'"),
     );
-    only(&format!("{expected} ip ecn ce"));
-    cluster.until_cached(&client);
+    accept_only(&format!("{expected} ip ecn ce"));
+    cluster.wait_until_cached(&client);
 
     // The second node reports the expired TTL.
     setsockopt(&client.0, sockopt::Ipv4RecvErr, &true).unwrap();
@@ -156,17 +161,21 @@ fn datagrams_without_replies_are_cached_but_limited_pods_are_not() {
             .unwrap()
             .unwrap()
     };
-    let (sender, receiver) = (bind("visitor"), bind("far"));
+
+    let sender = bind("visitor");
+    let receiver = bind("far");
     receiver.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let to = SocketAddr::new(cluster.pod("far")[0].ip(), PORT + 1);
+
     let passes = || {
-        cluster.bridged(|| {
+        cluster.count_bridge_packets(|| {
             for _ in 0..100 {
                 sender.send_to(b"?", to).unwrap();
                 receiver.recv(&mut [0]).unwrap();
             }
         })
     };
+
     until("the stream is cached", || {
         (passes().iter().sum::<u64>() < 20).then_some(())
     });

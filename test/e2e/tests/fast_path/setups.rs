@@ -11,7 +11,7 @@ use crate::traffic;
 
 /// Waits until TCP and UDP pass the bridges of both nodes this often per round trip, and then sends data.
 #[track_caller]
-fn carries_data(cluster: &Cluster, to: SocketAddr, passes: [u64; 2]) {
+fn assert_carries_data(cluster: &Cluster, to: SocketAddr, passes: [u64; 2]) {
     for kind in [Type::STREAM, Type::DGRAM] {
         let client = cluster.connect(kind, to);
         until(&format!("{client:?} passes the bridges {passes:?} times"), || {
@@ -30,7 +30,11 @@ fn a_peer_needs_no_fast_path() {
     until("the self-test has passed", || {
         cluster.ops("n1", "/status").contains("tested with").then_some(())
     });
-    carries_data(&cluster, cluster.service("far")[0], [0, 2]);
+    assert_carries_data(&cluster, cluster.service("far")[0], [0, 2]);
+}
+
+fn network_address(range: &str) -> Ipv4Addr {
+    range.split('/').next().unwrap().parse().unwrap()
 }
 
 /// Sets up the lab's client as flannel's backend `vxlan` does, and returns the address of an echo server in its pod
@@ -39,35 +43,36 @@ fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
     // flannel's address is random, while those of svcnet's nodes derive from their names.
     const MAC: &str = "5e:11:22:33:44:55";
     const PREFIX: &str = "flannel.alpha.coreos.com";
+
     let lab = &cluster.lab;
-    let own = "ip -4 -br address show dev eth0 | awk '{print $3}' | cut -d/ -f1";
-    let own = cluster.shell("client", own).trim().to_string();
+    let local_ip = "ip -4 -br address show dev eth0 | awk '{print $3}' | cut -d/ -f1";
+    let local_ip = cluster.shell("client", local_ip).trim().to_string();
     let annotations = json!({
         format!("{PREFIX}/kube-subnet-manager"): "true",
         format!("{PREFIX}/backend-type"): "vxlan",
         format!("{PREFIX}/backend-data"): json!({"VNI": 1, "VtepMAC": MAC}).to_string(),
-        format!("{PREFIX}/public-ip"): own,
+        format!("{PREFIX}/public-ip"): local_ip,
     });
     let metadata = json!({"name": "flannel", "annotations": annotations});
     lab.apply(&json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string());
 
     let value = |node: &str, path: &str| until(path, || lab.value(&format!("node/{node}"), path));
-    let announced = |name: &str| {
+    let annotation = |name: &str| {
         let prefix = PREFIX.replace('.', "\\.");
         value("n1", &format!("{{.metadata.annotations.{prefix}/{name}}}"))
     };
-    let data: serde_json::Value = serde_json::from_str(&announced("backend-data")).unwrap();
-    let (peer, peer_mac) = (announced("public-ip"), data["VtepMAC"].as_str().unwrap());
+
+    let data: serde_json::Value = serde_json::from_str(&annotation("backend-data")).unwrap();
+    let peer = annotation("public-ip");
+    let peer_mac = data["VtepMAC"].as_str().unwrap();
     let [range, peer_range] = ["flannel", "n1"].map(|node| value(node, "{.spec.podCIDR}"));
-    let network = |range: &str| range.split('/').next().unwrap().parse::<Ipv4Addr>().unwrap();
-    let (gateway, pod) = (
-        network(&peer_range),
-        Ipv4Addr::from(u32::from(network(&range)) + 2),
-    );
+
+    let gateway = network_address(&peer_range);
+    let pod = Ipv4Addr::from(u32::from(network_address(&range)) + 2);
 
     // `remote` replaces flannel's forwarding entry for n1, because the test VM has no `bridge` program.
     let commands = format!(
-        "ip link add flannel.1 address {MAC} up type vxlan id 1 local {own} remote {peer} dstport 8472 nolearning
+        "ip link add flannel.1 address {MAC} up type vxlan id 1 local {local_ip} remote {peer} dstport 8472 nolearning
          ip address add {pod}/32 dev flannel.1
          ip neighbour add {gateway} lladdr {peer_mac} dev flannel.1 nud permanent
          ip route replace {peer_range} via {gateway} dev flannel.1 onlink"
@@ -81,10 +86,10 @@ fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
 fn a_peer_may_run_flannel() {
     let cluster = Cluster::up(&[]);
     let pod = join_as_flannel(&cluster);
-    cluster.until_tested();
-    carries_data(&cluster, pod, [0, 0]);
+    cluster.wait_for_self_test();
+    assert_carries_data(&cluster, pod, [0, 0]);
 
-    let client = cluster.cached(Type::STREAM, pod);
+    let client = cluster.connect_cached(Type::STREAM, pod);
     until("the cache encapsulates the packets itself", || {
         let before = cluster.packets("n1", "svcnet.1");
         (0..100).for_each(|_| client.echo(b"ping"));
@@ -95,8 +100,8 @@ fn a_peer_may_run_flannel() {
 #[test]
 fn wireguard_keeps_the_traffic_between_nodes() {
     let cluster = Cluster::up(&["--agent-arg=--overlay=wireguard"]);
-    carries_data(&cluster, cluster.service("near")[0], [0, 0]);
-    carries_data(&cluster, cluster.service("far")[0], [2, 2]);
+    assert_carries_data(&cluster, cluster.service("near")[0], [0, 0]);
+    assert_carries_data(&cluster, cluster.service("far")[0], [2, 2]);
 }
 
 #[test]
@@ -116,20 +121,20 @@ fn connections_are_cached_over_an_ipv6_underlay() {
             .shell("n1", "ip -d link show type vxlan")
             .contains("local fd00:172:30::11")
     );
-    carries_data(&cluster, cluster.service("far")[0], [0, 0]);
+    assert_carries_data(&cluster, cluster.service("far")[0], [0, 0]);
 }
 
 #[test]
 fn a_proxy_in_user_space_keeps_its_connections() {
     let cluster = Cluster::up(&["--agent-arg=--proxy-mode=userspace"]);
-    carries_data(&cluster, cluster.pod("far")[0], [0, 0]);
-    carries_data(&cluster, cluster.service("far")[0], [2, 0]);
+    assert_carries_data(&cluster, cluster.pod("far")[0], [0, 0]);
+    assert_carries_data(&cluster, cluster.service("far")[0], [2, 0]);
 }
 
 #[test]
 #[ignore = "needs a kernel with IPVS: test/vm/run fast-path"]
 fn ipvs_keeps_its_connections() {
     let cluster = Cluster::up(&["--agent-arg=--proxy-mode=ipvs"]);
-    carries_data(&cluster, cluster.pod("far")[0], [0, 0]);
-    carries_data(&cluster, cluster.service("far")[0], [2, 0]);
+    assert_carries_data(&cluster, cluster.pod("far")[0], [0, 0]);
+    assert_carries_data(&cluster, cluster.service("far")[0], [2, 0]);
 }

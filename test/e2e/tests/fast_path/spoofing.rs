@@ -45,12 +45,12 @@ fn datagram(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
 #[test]
 fn imitating_a_cached_flow_gains_nothing() {
     let cluster = Cluster::up(&[]);
-    cluster.until_tested();
+    cluster.wait_for_self_test();
     let to = cluster.pod("far")[0];
-    let victim = cluster.cached(Type::DGRAM, to);
+    let victim = cluster.connect_cached(Type::DGRAM, to);
     let from = victim.local();
     // The server would echo a forged datagram to the victim, ahead of the next real one.
-    let is_ignored = || {
+    let assert_ignored = || {
         for _ in 0..20 {
             victim.echo(b"real");
         }
@@ -59,8 +59,8 @@ fn imitating_a_cached_flow_gains_nothing() {
 
     // The attacker's link has the cache's program too.
     let attacker = cluster.netns("near");
-    let own = until("far responds", || Client::try_connect(&attacker, Type::DGRAM, to));
-    cluster.until_cached(&own);
+    let attacker_client = until("far responds", || Client::try_connect(&attacker, Type::DGRAM, to));
+    cluster.wait_until_cached(&attacker_client);
     let victims_mac = mac_text(mac(&cluster, "visitor", "eth0"));
     let gateway = mac_text(mac(&cluster, "n1", "svcnet0"));
     let spoofed_mac = format!(
@@ -77,7 +77,7 @@ fn imitating_a_cached_flow_gains_nothing() {
         let sent = cluster.packets("near", "eth0");
         (0..100).for_each(|_| _ = socket.send_to(FORGED, &to.into()).unwrap());
         assert!(cluster.packets("near", "eth0") - sent >= 100);
-        is_ignored();
+        assert_ignored();
     }
 
     // The same VXLAN datagram is dropped from a host that is not a node, and delivered from the node.
@@ -92,7 +92,7 @@ fn imitating_a_cached_flow_gains_nothing() {
         socket.send_to(&vxlan, "172.30.0.12:8472").unwrap();
     };
     (0..20).for_each(|_| send_from("client"));
-    is_ignored();
+    assert_ignored();
     send_from("n1");
     victim.expect(FORGED);
 }

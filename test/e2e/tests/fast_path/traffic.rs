@@ -13,13 +13,14 @@ pub(crate) const HOLD: &[u8] = b"hold";
 /// For responses that must arrive.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// For responses that must not arrive.
-const SILENCE: Duration = Duration::from_millis(500);
+const NO_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Echoes TCP and UDP on [`PORT`], until the process exits.
 pub(crate) fn serve(netns: &NetNs) {
     let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT));
     let bind = || (TcpListener::bind(any).unwrap(), UdpSocket::bind(any).unwrap());
     let (listener, socket) = netns.run(bind).unwrap();
+
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             stream.set_nodelay(true).unwrap();
@@ -51,11 +52,11 @@ impl Client {
     pub(crate) fn try_connect(netns: &NetNs, kind: Type, to: SocketAddr) -> Option<Self> {
         let socket = netns.run(|| Socket::new(Domain::for_address(to), kind, None));
         let client = Self(socket.unwrap().unwrap());
-        client.0.connect_timeout(&to.into(), SILENCE).ok()?;
+        client.0.connect_timeout(&to.into(), NO_RESPONSE_TIMEOUT).ok()?;
         if kind == Type::STREAM {
             client.0.set_tcp_nodelay(true).unwrap();
         }
-        client.is_answered().then_some(client)
+        client.gets_response().then_some(client)
     }
 
     pub(crate) fn local(&self) -> SocketAddr {
@@ -89,8 +90,8 @@ impl Client {
     }
 
     /// Sends `?`, and returns whether its echo arrives promptly.
-    pub(crate) fn is_answered(&self) -> bool {
-        self.0.set_read_timeout(Some(SILENCE)).unwrap();
+    pub(crate) fn gets_response(&self) -> bool {
+        self.0.set_read_timeout(Some(NO_RESPONSE_TIMEOUT)).unwrap();
         self.0.send(b"?").is_ok() && (&self.0).read(&mut [0]).is_ok_and(|length| length == 1)
     }
 

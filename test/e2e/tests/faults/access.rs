@@ -1,32 +1,34 @@
-//! The other commands that ask agents, and who may ask.
+//! The other commands that query agents, and their authorization.
 
 use svcnet_e2e::{Lab, Ran, binary};
 
-use crate::Askers;
+use crate::Observers;
 
-pub(crate) fn commands_agree(askers: &Askers<'_>) {
-    for (arguments, wanted) in [
+pub(crate) fn commands_agree(observers: &Observers<'_>) {
+    for (arguments, expected) in [
         ("proxy services web --node n2", "web on n2 (here)"),
         ("proxy diff --node n3", "the kernel is up to date"),
         ("proxy ruleset --node n4", "comment \"default/web\""),
         ("status --node n4 -o json", "\"missingOperations\": 0"),
     ] {
-        askers.agree(arguments, wanted, |ran| ran.ok && ran.out.contains(wanted));
+        observers.expect_agreement(arguments, expected, |ran| ran.ok && ran.out.contains(expected));
     }
+
     let unknown = "no svcnet agent runs on n9";
-    askers.agree("proxy diff --node n9", unknown, |ran| {
+    observers.expect_agreement("proxy diff --node n9", unknown, |ran| {
         !ran.ok && ran.err.contains(unknown)
     });
-    let outside = &askers.run("status")[0];
+
+    let outside = &observers.run("status")[0];
     assert!(outside.ok && outside.out.starts_with("NODE "), "{outside:?}");
-    let outside = &askers.run("proxy diff")[0];
+    let outside = &observers.run("proxy diff")[0];
     assert!(
         outside.err.contains("this host is not a node of the cluster"),
         "{outside:?}"
     );
 }
 
-pub(crate) fn only_some_may_ask(lab: &Lab) {
+pub(crate) fn inspection_requires_authorization(lab: &Lab) {
     let get = |user: &str, path: &str| {
         let url = format!("http://127.0.0.1:10249{path}");
         let curl = [
@@ -43,6 +45,7 @@ pub(crate) fn only_some_may_ask(lab: &Lab) {
         lab.exec("n2", &[&["setpriv", "--reuid", user], &curl[..]].concat())
             .out
     };
+
     assert_eq!(get("0", "/inspect/connections"), "200");
     assert_eq!(get("65534", "/inspect/connections"), "403");
     assert_eq!(get("65534", "/status"), "200");
@@ -55,18 +58,25 @@ pub(crate) fn only_some_may_ask(lab: &Lab) {
     let as_viewer = |words: &[&str]| -> Ran {
         lab.exec("client", &[&["sh", "-ec", script, "sh", &binary], words].concat())
     };
-    let right = "querying agents requires permission for pods/portforward in the namespace svcnet-system";
+
+    let permission_error =
+        "querying agents requires permission for pods/portforward in the namespace svcnet-system";
     let why = as_viewer(&["why", "visitor", "web:80", "--probe"]);
-    let unchecked = format!("--  kernel    unchecked  the kernel of n3 was not checked: {right}");
+    let unchecked = format!("--  kernel    unchecked  the kernel of n3 was not checked: {permission_error}");
     assert!(
         why.ok && why.out.contains(&unchecked) && why.out.contains("--  probe     unchecked  skipped"),
         "{why:?}"
     );
     assert!(why.out.contains("\nverdict: unverified, "), "{why:?}");
+
     assert!(!as_viewer(&["why", "visitor", "web:80", "--strict"]).ok);
+
     let status = as_viewer(&["status"]);
     assert!(
-        status.ok && status.out.contains(&format!("4 nodes not inspected: {right}")),
+        status.ok
+            && status
+                .out
+                .contains(&format!("4 nodes not inspected: {permission_error}")),
         "{status:?}"
     );
 }

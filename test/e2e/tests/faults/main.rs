@@ -11,28 +11,28 @@ use std::thread;
 
 use svcnet_e2e::{Lab, Ran, binary, until};
 
-/// Where commands are typed: the nodes, each agent's with its own credentials, and a machine that is no node.
-struct Askers<'a> {
+/// The hosts that run the commands: the nodes, each with its agent's credentials, and one outside the cluster.
+struct Observers<'a> {
     lab: &'a Lab,
     /// Each member, and the kubeconfig of its agent.
     members: Vec<(&'static str, Option<String>)>,
 }
 
-impl<'a> Askers<'a> {
-    fn of(lab: &'a Lab) -> Self {
-        let own = |node| Some(format!("{}/agent/kubeconfig.yaml", data_dir(lab, node)));
+impl<'a> Observers<'a> {
+    fn new(lab: &'a Lab) -> Self {
+        let agent_kubeconfig = |node| Some(format!("{}/agent/kubeconfig.yaml", data_dir(lab, node)));
         Self {
             lab,
             members: vec![
                 ("client", None),
                 ("n1", None),
-                ("n2", own("n2")),
-                ("n3", own("n3")),
+                ("n2", agent_kubeconfig("n2")),
+                ("n3", agent_kubeconfig("n3")),
             ],
         }
     }
 
-    /// What a command prints at each place.
+    /// What a command prints on each host.
     fn run(&self, arguments: &str) -> Vec<Ran> {
         let binary = binary().to_string_lossy().into_owned();
         let run = |member, kubeconfig: &Option<String>| {
@@ -54,43 +54,51 @@ impl<'a> Askers<'a> {
         })
     }
 
-    /// Waits until all places print the same, and `fits` accepts it.
+    /// Waits until all hosts print the same, and `is_expected` accepts it.
     #[track_caller]
-    fn agree(&self, arguments: &str, wanted: &str, fits: impl Fn(&Ran) -> bool) -> Ran {
-        let mut told = Vec::new();
-        until(&format!("svcnet {arguments} says everywhere: {wanted}"), || {
-            let mut answers = self.run(arguments);
-            answers.dedup_by(|a, b| (a.ok, lasting(a)) == (b.ok, lasting(b)));
-            match &answers[..] {
-                [only] if fits(only) => return answers.pop(),
-                _ if answers != told => answers
-                    .iter()
-                    .for_each(|ran| eprintln!("{arguments}:\n{}{}", ran.out, ran.err)),
-                _ => {}
+    fn expect_agreement(&self, arguments: &str, expected: &str, is_expected: impl Fn(&Ran) -> bool) -> Ran {
+        let mut previous = Vec::new();
+        until(&format!("svcnet {arguments} says everywhere: {expected}"), || {
+            let mut outputs = self.run(arguments);
+            outputs.dedup_by(|a, b| (a.ok, stable_lines(a)) == (b.ok, stable_lines(b)));
+            if let [only] = &outputs[..]
+                && is_expected(only)
+            {
+                return outputs.pop();
             }
-            told = answers;
+
+            if outputs != previous {
+                for ran in &outputs {
+                    eprintln!("{arguments}:\n{}{}", ran.out, ran.err);
+                }
+            }
+            previous = outputs;
             None
         })
     }
 
     /// The connection fails, and the verdict has the cause in one line.
     #[track_caller]
-    fn name(&self, question: &str, cause: &str) {
-        let verdict = |ran: &Ran| ran.out.rsplit("\n\n").next().unwrap_or_default().to_string();
-        let ran = self.agree(&format!("why {question}"), cause, |ran| {
+    fn expect_cause(&self, query: &str, cause: &str) {
+        let ran = self.expect_agreement(&format!("why {query}"), cause, |ran| {
             !ran.ok && verdict(ran).contains(cause)
         });
-        println!("why {question}\n{}", verdict(&ran));
+        println!("why {query}\n{}", verdict(&ran));
     }
 
     #[track_caller]
-    fn reach(&self, question: &str) {
-        self.agree(&format!("why {question}"), "reaches", |ran| ran.ok);
+    fn expect_reachable(&self, query: &str) {
+        self.expect_agreement(&format!("why {query}"), "reaches", |ran| ran.ok);
     }
 }
 
+/// The last paragraph of the output of `svcnet why`.
+fn verdict(ran: &Ran) -> &str {
+    ran.out.rsplit("\n\n").next().unwrap_or_default()
+}
+
 /// The output without the lines about connections of this moment.
-fn lasting(ran: &Ran) -> Vec<&str> {
+fn stable_lines(ran: &Ran) -> Vec<&str> {
     let lines = ran.out.lines().chain(ran.err.lines());
     lines
         .filter(|line| {
@@ -123,7 +131,7 @@ fn service(name: &str, spec: &str) -> String {
 
 /// The pool `name` with one address, announced by these nodes.
 fn pool(name: &str, address: &str, nodes: &str) -> String {
-    let head = |kind| {
+    let header = |kind| {
         format!(
             "apiVersion: metallb.io/v1beta1, kind: {kind}, metadata: {{name: {name}, namespace: metallb-system}}"
         )
@@ -133,15 +141,15 @@ fn pool(name: &str, address: &str, nodes: &str) -> String {
     format!(
         "---\n{{{}, spec: {{addresses: [{address}/32], autoAssign: false}}}}\n\
          ---\n{{{}, spec: {{ipAddressPools: [{name}], nodeSelectors: [{selector}]}}}}\n",
-        head("IPAddressPool"),
-        head("L2Advertisement")
+        header("IPAddressPool"),
+        header("L2Advertisement")
     )
 }
 
 /// A LoadBalancer Service for the pods `app=web`, without node ports.
-fn load_balancer(name: &str, pool: &str, more: &str) -> String {
+fn load_balancer(name: &str, pool: &str, extra_spec: &str) -> String {
     format!(
         "---\n{{apiVersion: v1, kind: Service, metadata: {{name: {name}, annotations: {{metallb.io/address-pool: {pool}}}}}, spec: \
-         {{type: LoadBalancer, allocateLoadBalancerNodePorts: false, selector: {{app: web}}, ports: [{{port: 80}}], {more}}}}}\n"
+         {{type: LoadBalancer, allocateLoadBalancerNodePorts: false, selector: {{app: web}}, ports: [{{port: 80}}], {extra_spec}}}}}\n"
     )
 }

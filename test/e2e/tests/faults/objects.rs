@@ -4,7 +4,7 @@ use std::fs;
 
 use svcnet_e2e::{Lab, until};
 
-use crate::{Askers, load_balancer, pool, service, shell};
+use crate::{Observers, load_balancer, pool, service, shell};
 
 const WORKLOADS: &str = r"
 {apiVersion: v1, kind: Pod, metadata: {name: unready, labels: {app: unready}},
@@ -65,26 +65,29 @@ const FAULTS: [(&str, &str); 27] = [
     ("outside http://vault.test/", "denied by NetworkPolicy default/closed"),
 ];
 
-fn ingress(host: &str, path: &str, backend: &str, more: &str) -> String {
+fn ingress(host: &str, path: &str, backend: &str, extra_spec: &str) -> String {
     let path = format!(
         "{{path: {path}, pathType: Prefix, backend: {{service: {{name: {backend}, port: {{number: 80}}}}}}}}"
     );
     format!(
         "---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: {host}}}, \
-         spec: {{rules: [{{host: {host}.test, http: {{paths: [{path}]}}}}], {more}}}}}\n"
+         spec: {{rules: [{{host: {host}.test, http: {{paths: [{path}]}}}}], {extra_spec}}}}}\n"
     )
 }
 
 fn create_expired_certificate(lab: &Lab) {
     let mut parameters = rcgen::CertificateParams::new(["old.test".to_string()]).unwrap();
     parameters.not_after = rcgen::date_time_ymd(2020, 1, 2);
-    let (key, dir) = (rcgen::KeyPair::generate().unwrap(), tempfile::tempdir().unwrap());
+    let key = rcgen::KeyPair::generate().unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
     fs::write(
         dir.path().join("crt"),
         parameters.self_signed(&key).unwrap().pem(),
     )
     .unwrap();
     fs::write(dir.path().join("key"), key.serialize_pem()).unwrap();
+
     let dir = dir.path().display();
     shell(
         lab,
@@ -93,7 +96,7 @@ fn create_expired_certificate(lab: &Lab) {
     );
 }
 
-fn stage(lab: &Lab) {
+fn create_faulty_objects(lab: &Lab) {
     for (pod, node) in [
         ("web", "n2"),
         ("vault", "n2"),
@@ -103,9 +106,11 @@ fn stage(lab: &Lab) {
         lab.pod(pod, node, &format!("app={pod}"));
     }
     create_expired_certificate(lab);
+
     let web = "selector: {app: web}, ports: [{port: 80}]";
-    let own = ["web", "vault", "unready", "crash", "nowhere", "unset", "zero"];
-    let own = own.map(|name| service(name, &format!("selector: {{app: {name}}}, ports: [{{port: 80}}]")));
+    let matching_services = ["web", "vault", "unready", "crash", "nowhere", "unset", "zero"];
+    let matching_services = matching_services
+        .map(|name| service(name, &format!("selector: {{app: {name}}}, ports: [{{port: 80}}]")));
     let others = [
         service("typo", "selector: {app: wbe}, ports: [{port: 80}]"),
         service(
@@ -129,7 +134,8 @@ fn stage(lab: &Lab) {
         ingress("vault", "/", "vault", ""),
         ingress("old", "/", "web", "tls: [{hosts: [old.test], secretName: old}]"),
     ];
-    lab.apply(&[WORKLOADS, &own.concat(), &others.concat()].concat());
+
+    lab.apply(&[WORKLOADS, &matching_services.concat(), &others.concat()].concat());
     until("the pool is exhausted", || {
         lab.value("svc/first", "{.status.loadBalancer.ingress[0].ip}")
     });
@@ -139,25 +145,27 @@ fn stage(lab: &Lab) {
 #[test]
 fn faults_in_objects_are_named_everywhere() {
     let lab = Lab::up(&[]);
-    stage(&lab);
-    let askers = Askers::of(&lab);
-    askers.reach("visitor web:80 --probe");
-    askers.reach("outside http://shop.test/api");
+    create_faulty_objects(&lab);
+    let observers = Observers::new(&lab);
+    observers.expect_reachable("visitor web:80 --probe");
+    observers.expect_reachable("outside http://shop.test/api");
 
     // Only administrators may send a request. The pod has no page /api, but it answers.
-    let probed = askers.run("why visitor shop.test/api --probe --via n2");
-    let (admin, agent) = (probed[1].text(), probed[2].text());
+    let probed = observers.run("why visitor shop.test/api --probe --via n2");
+    let admin = probed[1].text();
+    let agent = probed[2].text();
     assert!(
         admin.contains("at 172.30.0.12:80: status 404") && admin.contains("verdict: works"),
         "{admin}"
     );
     assert!(agent.contains("verdict: unverified, the step probe"), "{agent}");
 
-    for (question, cause) in FAULTS {
-        askers.name(question, cause);
+    for (query, cause) in FAULTS {
+        observers.expect_cause(query, cause);
     }
+
     let expired = "the certificate for old.test expired at 2020-01-02";
-    askers.agree("status --node n2 -o json", expired, |ran| {
+    observers.expect_agreement("status --node n2 -o json", expired, |ran| {
         !ran.ok && ran.out.contains(expired)
     });
 }

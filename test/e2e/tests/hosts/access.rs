@@ -30,24 +30,27 @@ struct Attributes {
 
 impl Attributes {
     /// `None` for discovery and other paths without objects.
-    fn of(method: &str, path: &str, query: &str) -> Option<Self> {
+    fn parse(method: &str, path: &str, query: &str) -> Option<Self> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let (group, mut rest) = match parts[..] {
             ["api", _, ref rest @ ..] => ("", rest),
             ["apis", group, _, ref rest @ ..] => (group, rest),
             _ => return None,
         };
+
         let mut namespace = "";
         if let ["namespaces", name, inner @ ..] = rest
             && !inner.is_empty()
         {
-            (namespace, rest) = (name, inner);
+            namespace = name;
+            rest = inner;
         }
         let (plural, name, subresource) = match rest {
             [] => return None,
             [plural] => (*plural, "", None),
             [plural, name, more @ ..] => (*plural, *name, more.first()),
         };
+
         // A list of one name counts as a request for that name.
         let selected = query
             .split('&')
@@ -59,6 +62,7 @@ impl Attributes {
         let by_field = selected
             .split(',')
             .find_map(|field| field.strip_prefix("metadata.name="));
+
         let verb = match method {
             "GET" if query.split('&').any(|pair| pair == "watch=true") => "watch",
             "GET" if name.is_empty() => "list",
@@ -84,9 +88,9 @@ impl Attributes {
     }
 }
 
-/// One right of an account, as a manifest grants it.
+/// One permission of an account, as a manifest grants it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Right {
+pub(crate) struct Permission {
     account: String,
     /// Empty for the whole cluster.
     namespace: String,
@@ -97,24 +101,24 @@ pub(crate) struct Right {
     names: Vec<String>,
 }
 
-impl Right {
-    fn allows(&self, account: &str, wanted: &Attributes) -> bool {
+impl Permission {
+    fn allows(&self, account: &str, attributes: &Attributes) -> bool {
         self.account == account
-            && (self.namespace.is_empty() || self.namespace == wanted.namespace)
+            && (self.namespace.is_empty() || self.namespace == attributes.namespace)
             && (self.verb.as_str(), &self.group, &self.resource)
-                == (wanted.verb, &wanted.group, &wanted.resource)
-            && (self.names.is_empty() || self.names.contains(&wanted.name))
+                == (attributes.verb, &attributes.group, &attributes.resource)
+            && (self.names.is_empty() || self.names.contains(&attributes.name))
     }
 }
 
-fn texts(value: &Value) -> Vec<String> {
+fn strings(value: &Value) -> Vec<String> {
     let all = value.as_array().into_iter().flatten();
     all.filter_map(Value::as_str).map(str::to_string).collect()
 }
 
-/// The rights that the roles of a manifest grant through its bindings.
-pub(crate) fn rights(objects: &[Value]) -> BTreeSet<Right> {
-    let mut rights = BTreeSet::new();
+/// The permissions that the roles of a manifest grant through its bindings.
+pub(crate) fn permissions(objects: &[Value]) -> BTreeSet<Permission> {
+    let mut permissions = BTreeSet::new();
     let bindings = objects.iter().filter(|object| {
         object["kind"]
             .as_str()
@@ -131,92 +135,98 @@ pub(crate) fn rights(objects: &[Value]) -> BTreeSet<Right> {
             .find(is_role)
             .expect("a binding names a role of the manifest");
         for rule in role["rules"].as_array().unwrap() {
-            for (group, resource, verb) in texts(&rule["apiGroups"]).iter().flat_map(|group| {
-                let verbs = move |resource: String| {
-                    let group = group.clone();
-                    texts(&rule["verbs"])
-                        .into_iter()
-                        .map(move |verb| (group.clone(), resource.clone(), verb))
-                };
-                texts(&rule["resources"]).into_iter().flat_map(verbs)
-            }) {
-                rights.insert(Right {
-                    account: binding["subjects"][0]["name"].as_str().unwrap().to_string(),
-                    namespace: binding["metadata"]["namespace"]
-                        .as_str()
-                        .unwrap_or_default()
-                        .to_string(),
-                    names: texts(&rule["resourceNames"]),
-                    verb,
-                    group,
-                    resource,
-                });
+            let account = binding["subjects"][0]["name"].as_str().unwrap();
+            let namespace = binding["metadata"]["namespace"].as_str().unwrap_or_default();
+            for group in strings(&rule["apiGroups"]) {
+                for resource in strings(&rule["resources"]) {
+                    permissions.extend(strings(&rule["verbs"]).into_iter().map(|verb| Permission {
+                        account: account.to_string(),
+                        namespace: namespace.to_string(),
+                        names: strings(&rule["resourceNames"]),
+                        verb,
+                        group: group.clone(),
+                        resource: resource.clone(),
+                    }));
+                }
             }
         }
     }
-    rights
+    permissions
 }
 
-/// What the server has seen.
+/// The requests that the server has refused, and the permissions that it has used.
 #[derive(Debug, Default)]
-struct Seen {
+struct AuditLog {
     refused: BTreeSet<String>,
-    used: BTreeSet<Right>,
+    used: BTreeSet<Permission>,
 }
 
 #[derive(Clone)]
 struct Access {
-    rights: Arc<BTreeSet<Right>>,
-    seen: Arc<Mutex<Seen>>,
+    permissions: Arc<BTreeSet<Permission>>,
+    audit_log: Arc<Mutex<AuditLog>>,
     upstream: kube::Client,
 }
 
 pub(crate) struct Server {
     pub(crate) url: String,
-    rights: Arc<BTreeSet<Right>>,
-    seen: Arc<Mutex<Seen>>,
+    permissions: Arc<BTreeSet<Permission>>,
+    audit_log: Arc<Mutex<AuditLog>>,
 }
 
 impl Server {
     /// Serves on loopback of a network namespace until the test ends. An account's token is its name.
-    pub(crate) fn start(netns: &OwnedNetNs, admin: PathBuf, rights: BTreeSet<Right>) -> Self {
+    pub(crate) fn start(netns: &OwnedNetNs, admin: PathBuf, permissions: BTreeSet<Permission>) -> Self {
         let listener = netns
             .run(|| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
             .unwrap();
         listener.set_nonblocking(true).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (rights, seen) = (Arc::new(rights), Arc::<Mutex<Seen>>::default());
-        let (of_server, seen_there) = (rights.clone(), seen.clone());
-        let work = async move {
+
+        let permissions = Arc::new(permissions);
+        let audit_log = Arc::<Mutex<AuditLog>>::default();
+        let handler_permissions = permissions.clone();
+        let handler_log = audit_log.clone();
+        let serve = async move {
             let access = Access {
-                rights: of_server,
-                seen: seen_there,
+                permissions: handler_permissions,
+                audit_log: handler_log,
                 upstream: connect::client(&admin).await.unwrap(),
             };
-            let router = Router::new().fallback(answer).with_state(access);
+            let router = Router::new().fallback(handle_request).with_state(access);
             svcnet_runtime::serve::serve(TcpListener::from_std(listener).unwrap(), router).await;
         };
+
         // This thread opens the connections to the upstream too, so it stays in the namespace.
-        let inside = || {
+        let spawn_server = || {
             std::thread::spawn(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                runtime.unwrap().block_on(work);
+                runtime.unwrap().block_on(serve);
             })
         };
-        netns.run(inside).unwrap();
-        Self { url, rights, seen }
+        netns.run(spawn_server).unwrap();
+        Self {
+            url,
+            permissions,
+            audit_log,
+        }
     }
 
     pub(crate) fn refused(&self) -> BTreeSet<String> {
-        self.seen.lock().unwrap().refused.clone()
+        self.audit_log.lock().unwrap().refused.clone()
     }
 
-    /// Rights that no request has needed yet.
+    /// Permissions that no request has needed yet.
     pub(crate) fn unused(&self) -> Vec<String> {
-        let seen = self.seen.lock().unwrap();
-        let unused = self.rights.difference(&seen.used);
+        let audit_log = self.audit_log.lock().unwrap();
+        let unused = self.permissions.difference(&audit_log.used);
         unused
-            .map(|right| format!("{}: {} {}", right.account, right.verb, right.resource))
+            .map(|permission| {
+                format!(
+                    "{}: {} {}",
+                    permission.account, permission.verb, permission.resource
+                )
+            })
             .collect()
     }
 }
@@ -225,13 +235,14 @@ fn as_json(status: StatusCode, value: &Value) -> Response {
     (status, [(CONTENT_TYPE, "application/json")], value.to_string()).into_response()
 }
 
-async fn answer(State(access): State<Access>, request: Request) -> Response {
+async fn handle_request(State(access): State<Access>, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     let account = head.headers.remove(AUTHORIZATION);
     let account = account
         .as_ref()
         .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let account = account.unwrap_or_default();
+
     let path = head.uri.path();
     if path == "/version" {
         let version = json!({
@@ -240,29 +251,34 @@ async fn answer(State(access): State<Access>, request: Request) -> Response {
         });
         return as_json(StatusCode::OK, &version);
     }
-    let wanted = Attributes::of(head.method.as_str(), path, head.uri.query().unwrap_or_default());
-    let right = wanted
-        .as_ref()
-        .and_then(|wanted| access.rights.iter().find(|right| right.allows(account, wanted)));
-    let Some(right) = right else {
-        let refused = format!("{account}: {} {path}: {wanted:?}", head.method);
-        access.seen.lock().unwrap().refused.insert(refused.clone());
+
+    let attributes = Attributes::parse(head.method.as_str(), path, head.uri.query().unwrap_or_default());
+    let permission = attributes.as_ref().and_then(|attributes| {
+        access
+            .permissions
+            .iter()
+            .find(|permission| permission.allows(account, attributes))
+    });
+    let Some(permission) = permission else {
+        let refused = format!("{account}: {} {path}: {attributes:?}", head.method);
+        access.audit_log.lock().unwrap().refused.insert(refused.clone());
         let status = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": refused,
             "reason": "Forbidden", "code": 403,
         });
         return as_json(StatusCode::FORBIDDEN, &status);
     };
-    access.seen.lock().unwrap().used.insert(right.clone());
+    access.audit_log.lock().unwrap().used.insert(permission.clone());
+
     head.headers.remove(HOST);
     let body = body.collect().await.unwrap().to_bytes().to_vec();
     let request = http::Request::from_parts(head, kube::client::Body::from(body));
     match access.upstream.send(request).await {
         Ok(response) => {
-            if let Some(wanted) = wanted
+            if let Some(attributes) = attributes
                 && response.status() == StatusCode::CREATED
             {
-                record_creation(&access, account, wanted);
+                record_creation(&access, account, attributes);
             }
             response.map(Body::new)
         }
@@ -271,46 +287,56 @@ async fn answer(State(access): State<Access>, request: Request) -> Response {
 }
 
 /// As in kube-apiserver, a server-side apply that creates its object needs the verb `create` too.
-fn record_creation(access: &Access, account: &str, mut wanted: Attributes) {
-    wanted.verb = "create";
-    let mut seen = access.seen.lock().unwrap();
-    match access.rights.iter().find(|right| right.allows(account, &wanted)) {
-        Some(right) => seen.used.insert(right.clone()),
-        None => seen.refused.insert(format!("{account}: {wanted:?}")),
+fn record_creation(access: &Access, account: &str, mut attributes: Attributes) {
+    attributes.verb = "create";
+    let mut audit_log = access.audit_log.lock().unwrap();
+    match access
+        .permissions
+        .iter()
+        .find(|permission| permission.allows(account, &attributes))
+    {
+        Some(permission) => audit_log.used.insert(permission.clone()),
+        None => audit_log.refused.insert(format!("{account}: {attributes:?}")),
     };
+}
+
+fn describe_request(method: &str, path: &str, query: &str) -> String {
+    let Attributes {
+        verb,
+        group,
+        resource,
+        namespace,
+        name,
+    } = Attributes::parse(method, path, query).unwrap();
+    format!("{verb} {group}/{resource} {namespace}/{name}")
 }
 
 #[test]
 fn requests_have_the_attributes_that_rules_name() {
-    let of = |method, path, query| {
-        let found = Attributes::of(method, path, query).unwrap();
-        let Attributes {
-            verb,
-            group,
-            resource,
-            namespace,
-            name,
-        } = found;
-        format!("{verb} {group}/{resource} {namespace}/{name}")
-    };
     let by_name = "watch=true&fieldSelector=metadata.namespace%3Da%2Cmetadata.name%3Dconfig";
     assert_eq!(
-        of("GET", "/api/v1/configmaps", by_name),
+        describe_request("GET", "/api/v1/configmaps", by_name),
         "watch /configmaps /config"
     );
-    assert_eq!(of("GET", "/api/v1/namespaces", ""), "list /namespaces /");
-    assert_eq!(of("GET", "/api/v1/namespaces/a", ""), "get /namespaces /a");
     assert_eq!(
-        of("PATCH", "/api/v1/nodes/n1/status", ""),
+        describe_request("GET", "/api/v1/namespaces", ""),
+        "list /namespaces /"
+    );
+    assert_eq!(
+        describe_request("GET", "/api/v1/namespaces/a", ""),
+        "get /namespaces /a"
+    );
+    assert_eq!(
+        describe_request("PATCH", "/api/v1/nodes/n1/status", ""),
         "patch /nodes/status /n1"
     );
     assert_eq!(
-        of(
+        describe_request(
             "POST",
             "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases",
             ""
         ),
         "create coordination.k8s.io/leases kube-system/"
     );
-    assert_eq!(Attributes::of("GET", "/svcnet/v1/heartbeat-key", ""), None);
+    assert_eq!(Attributes::parse("GET", "/svcnet/v1/heartbeat-key", ""), None);
 }

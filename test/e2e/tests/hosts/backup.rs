@@ -52,7 +52,7 @@ spec:
 "#;
 
 /// A host without any file of svcnet. `$OUTSIDE` outlasts it.
-fn bare(host: &Host, name: &str, outside: &Path) -> Machine {
+fn empty_machine(host: &Host, name: &str, outside: &Path) -> Machine {
     let mut machine = Machine::in_namespace(&host.ns);
     machine.run(&format!(
         "mount -t tmpfs tmpfs /var/lib && rm -rf /etc/svcnet && hostname {name} &&
@@ -69,7 +69,7 @@ fn start(machine: &mut Machine) {
     machine.until("kubectl get namespace default", "Active");
 }
 
-fn write(machine: &mut Machine, file: &str, text: &str) {
+fn write_manifest(machine: &mut Machine, file: &str, text: &str) {
     machine.run(&format!("cat >{MANIFESTS}/{file} <<'END'\n{}\nEND", text.trim()));
 }
 
@@ -80,12 +80,12 @@ fn config_maps(names: &[&str]) -> String {
     Vec::from_iter(documents).join("---\n")
 }
 
-fn reports(machine: &mut Machine, words: &str) -> String {
+fn wait_for_status(machine: &mut Machine, words: &str) -> String {
     machine.until("svcnet status || true", words)
 }
 
 #[track_caller]
-fn refuses(machine: &mut Machine, script: &str, words: &str) {
+fn assert_fails(machine: &mut Machine, script: &str, words: &str) {
     let (ok, text) = machine.try_run(script);
     assert!(!ok && text.contains(words), "{script}\n{text}");
 }
@@ -97,7 +97,7 @@ fn a_lost_server_is_restored_from_one_file() {
     let mut second = Host::new("b2", root.path());
     connect(&first, &second);
 
-    let mut old = bare(&first, "old", root.path());
+    let mut old = empty_machine(&first, "old", root.path());
     old.run(&format!(
         "mkdir -p {MANIFESTS}/sub /run/snapshots /var/lib/keys && mount -t tmpfs tmpfs /run/snapshots &&
         echo our-own-secret >/var/lib/keys/token &&
@@ -105,8 +105,8 @@ fn a_lost_server_is_restored_from_one_file() {
           --snapshot-schedule '@every 1s' --snapshot-retention 2 --snapshot-dir /run/snapshots",
         SERVER[0]
     ));
-    write(&mut old, "app.yaml", APPLICATION);
-    write(&mut old, "sub/base.yml", PREREQUISITES);
+    write_manifest(&mut old, "app.yaml", APPLICATION);
+    write_manifest(&mut old, "sub/base.yml", PREREQUISITES);
     start(&mut old);
 
     old.run("svcnet token create --role join --node b2 2>/dev/null >$OUTSIDE/join");
@@ -128,7 +128,7 @@ fn a_lost_server_is_restored_from_one_file() {
     let volume = back_up(&mut old);
     drop(old);
 
-    let mut new = bare(&first, "new", root.path());
+    let mut new = empty_machine(&first, "new", root.path());
     bad_restores_change_nothing(&mut new);
     new.run("svcnet restore $OUTSIDE/backup && svcnet restore $OUTSIDE/backup");
     start(&mut new);
@@ -137,15 +137,15 @@ fn a_lost_server_is_restored_from_one_file() {
 
 fn manifests_are_applied(machine: &mut Machine) {
     machine.until("kubectl -n shop get widget first -o name", "first");
-    write(
+    write_manifest(
         machine,
         "pruned.yaml",
         &config_maps(&["kept", "removed", "moved"]),
     );
-    write(machine, "emptied.yaml", &config_maps(&["of-emptied"]));
-    write(machine, "deleted.yaml", &config_maps(&["of-deleted"]));
-    write(machine, "bad.yaml", &config_maps(&["valid", "Not_Valid"]));
-    write(
+    write_manifest(machine, "emptied.yaml", &config_maps(&["of-emptied"]));
+    write_manifest(machine, "deleted.yaml", &config_maps(&["of-deleted"]));
+    write_manifest(machine, "bad.yaml", &config_maps(&["valid", "Not_Valid"]));
+    write_manifest(
         machine,
         "chart.yaml",
         "{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: a}}",
@@ -154,12 +154,13 @@ fn manifests_are_applied(machine: &mut Machine) {
         "kubectl get configmap kept removed moved of-emptied of-deleted valid",
         "valid",
     );
-    reports(machine, "bad.yaml: document 2 (ConfigMap Not_Valid): ");
-    reports(machine, "svcnet has no Helm controller");
+
+    wait_for_status(machine, "bad.yaml: document 2 (ConfigMap Not_Valid): ");
+    wait_for_status(machine, "svcnet has no Helm controller");
     machine.until("svcnet wait && echo ready", "ready");
 
-    write(machine, "pruned.yaml", &config_maps(&["kept"]));
-    write(
+    write_manifest(machine, "pruned.yaml", &config_maps(&["kept"]));
+    write_manifest(
         machine,
         "bad.yaml",
         &format!("{}data: [", config_maps(&["moved"])),
@@ -171,11 +172,11 @@ fn manifests_are_applied(machine: &mut Machine) {
 
 fn objects_are_deleted_only_when_that_is_safe(machine: &mut Machine) {
     machine.until("kubectl get configmap removed || true", "NotFound");
-    reports(machine, "emptied.yaml: the file has no objects");
-    reports(machine, "ConfigMap moved is kept");
-    write(machine, "bad.yaml", &config_maps(&["valid", "moved"]));
+    wait_for_status(machine, "emptied.yaml: the file has no objects");
+    wait_for_status(machine, "ConfigMap moved is kept");
+    write_manifest(machine, "bad.yaml", &config_maps(&["valid", "moved"]));
     machine.run(&format!("rm {MANIFESTS}/emptied.yaml"));
-    reports(machine, "Manifests on old: 4 of 4");
+    wait_for_status(machine, "Manifests on old: 4 of 4");
     machine.run("kubectl get configmap kept moved of-emptied of-deleted valid");
 }
 
@@ -191,11 +192,11 @@ fn snapshots_are_rotated(machine: &mut Machine) {
     ));
 
     machine.run("mount -o remount,size=16m /run/snapshots");
-    reports(
+    wait_for_status(
         machine,
         "[SnapshotFailed] old: the scheduled snapshot failed: the disk of /run/snapshots is full",
     );
-    refuses(machine, "svcnet backup /run/snapshots/backup", "is full");
+    assert_fails(machine, "svcnet backup /run/snapshots/backup", "is full");
     assert_eq!(machine.run("ls -A /run/snapshots | wc -l"), "2");
     machine.run("mount -o remount,size=1g /run/snapshots");
 }
@@ -206,7 +207,7 @@ fn back_up(machine: &mut Machine) -> String {
         "kubectl get pv -o jsonpath='{.items[0].spec.hostPath.path}'",
         "pvc-",
     );
-    reports(machine, "[ClaimDirectoryMissing]");
+    wait_for_status(machine, "[ClaimDirectoryMissing]");
     machine.run(&format!(
         "mkdir -p {volume} && echo order >{volume}/orders && chown 999:998 {volume}/orders &&
         kubectl -n shop create token robot >$OUTSIDE/robot && cp $KUBECONFIG $OUTSIDE/kubeconfig"
@@ -214,10 +215,10 @@ fn back_up(machine: &mut Machine) -> String {
     machine.until("kubectl get node b2", " Ready");
 
     machine.run("svcnet backup $OUTSIDE/backup --volumes");
-    refuses(machine, "svcnet backup $OUTSIDE/backup", "already exists");
-    refuses(machine, "svcnet restore $OUTSIDE/backup", "is running");
-    let of_agent = machine.run("svcnet backup $OUTSIDE/of-agent --data-dir $OUTSIDE/b2/data");
-    assert!(of_agent.contains("of the agent b2"), "{of_agent}");
+    assert_fails(machine, "svcnet backup $OUTSIDE/backup", "already exists");
+    assert_fails(machine, "svcnet restore $OUTSIDE/backup", "is running");
+    let agent_backup = machine.run("svcnet backup $OUTSIDE/of-agent --data-dir $OUTSIDE/b2/data");
+    assert!(agent_backup.contains("of the agent b2"), "{agent_backup}");
     volume
 }
 
@@ -225,25 +226,25 @@ fn back_up(machine: &mut Machine) -> String {
 fn settings_are_not_written_over_a_device() {
     let root = tempfile::tempdir().unwrap();
     let host = Host::new("b3", root.path());
-    let mut machine = bare(&host, "box", root.path());
+    let mut machine = empty_machine(&host, "box", root.path());
     let set = "mknod /run/null c 1 3 && svcnet config set server --config /run/null --disable dns";
-    refuses(&mut machine, set, "is not a regular file");
+    assert_fails(&mut machine, set, "is not a regular file");
     machine.run("test -c /run/null");
 }
 
 fn bad_restores_change_nothing(machine: &mut Machine) {
-    refuses(
+    assert_fails(
         machine,
         "head -c -1 $OUTSIDE/backup >/run/cut && svcnet restore /run/cut",
         "it is truncated",
     );
-    refuses(
+    assert_fails(
         machine,
         "svcnet restore $OUTSIDE/of-agent --role server",
         "of the role agent",
     );
     machine.run("mount -o remount,size=16m /var/lib");
-    refuses(machine, "svcnet restore $OUTSIDE/backup", "is full");
+    assert_fails(machine, "svcnet restore $OUTSIDE/backup", "is full");
     machine.run("mount -o remount,size=1g /var/lib && svcnet restore $OUTSIDE/backup --dry-run");
     assert_eq!(machine.run("test ! -e /etc/svcnet && ls -A /var/lib"), "");
 }
@@ -273,8 +274,8 @@ fn the_cluster_is_the_same(machine: &mut Machine, volume: &str) {
     assert_eq!(machine.run("kubectl get nodes -o name"), "node/b2\nnode/old");
 
     machine.run("mkdir /var/lib/svcnet-volumes/pvc-1_shop_newer");
-    reports(machine, "Manifests on old: 4 of 4");
-    let status = reports(machine, "pvc-1_shop_newer has the data of the claim shop/newer");
+    wait_for_status(machine, "Manifests on old: 4 of 4");
+    let status = wait_for_status(machine, "pvc-1_shop_newer has the data of the claim shop/newer");
     assert!(
         !status.contains("ClaimDirectoryMissing") && !status.contains("VersionSkew"),
         "{status}"

@@ -8,7 +8,7 @@ use serde_json::Value;
 use svcnet_e2e::{Lab, Machine, Ran, binary, svcnet, until};
 
 use crate::host::Host;
-use crate::{AGENT, SERVER, connect, found_cluster};
+use crate::{AGENT, SERVER, connect, create_cluster};
 
 const NO_CONTROLLER: &str = "core build of svcnet, which has no controller";
 const MISSING: &str = "is not part of the core build of svcnet; install the full build";
@@ -38,8 +38,8 @@ fn kubectl(host: &Host, line: &str) -> Ran {
 
 fn value(host: &Host, object: &str, path: &str) -> String {
     until(&format!("{object} has {path}"), || {
-        let got = kubectl(host, &format!("get {object} -o jsonpath={{{path}}}"));
-        (got.ok && !got.out.is_empty()).then_some(got.out)
+        let output = kubectl(host, &format!("get {object} -o jsonpath={{{path}}}"));
+        (output.ok && !output.out.is_empty()).then_some(output.out)
     })
 }
 
@@ -63,6 +63,14 @@ fn curl(address: &str) -> String {
     format!("curl -sS --noproxy * --max-time 2 http://{address}/")
 }
 
+fn lease_holder(host: &Host) -> String {
+    value(
+        host,
+        "-n kube-system lease/svcnet-controller",
+        ".spec.holderIdentity",
+    )
+}
+
 fn start_server(host: &mut Host) {
     let kubeconfig = host.path("kubeconfig.yaml");
     host.start_node("server", &SERVER[..1], &["--kubeconfig-out", &kubeconfig]);
@@ -78,13 +86,14 @@ fn start_server(host: &mut Host) {
 
 fn stop_server(host: &mut Host) {
     host.stop("server", Signal::SIGTERM);
-    let (run, config) = (host.path("run"), host.path("home/config.yaml"));
+    let run = host.path("run");
+    let config = host.path("home/config.yaml");
     host.svcnet(&["stop-keeper", "--run-dir", &run, "--config", &config])
         .text();
 }
 
 /// Prevents keepers from outliving the test.
-fn without_keeper(host: &Host) {
+fn disable_keeper(host: &Host) {
     fs::write(host.path("home/config.yaml"), "restart-grace-period: 0s\n").unwrap();
 }
 
@@ -92,11 +101,13 @@ fn without_keeper(host: &Host) {
 #[ignore = "needs the core build in SVCNET_CORE_BIN: run test/core"]
 fn core_nodes_provide_the_network_and_diagnose_it() {
     let root = tempfile::tempdir().unwrap();
-    let (mut first, mut second) = (core_host("k1", &root), core_host("k2", &root));
+    let mut first = core_host("k1", &root);
+    let mut second = core_host("k2", &root);
     connect(&first, &second);
-    without_keeper(&first);
-    without_keeper(&second);
-    let kubeconfig = found_cluster(&mut first, &mut second);
+    disable_keeper(&first);
+    disable_keeper(&second);
+
+    let kubeconfig = create_cluster(&mut first, &mut second);
     first.start_pod("visitor", SERVER[0], &kubeconfig);
     second.start_pod("web", AGENT[0], &kubeconfig);
     value(&first, "pod/visitor", ".status.podIP");
@@ -121,7 +132,7 @@ fn core_nodes_provide_the_network_and_diagnose_it() {
         (in_pod(&first, "visitor", &curl(&address)).out.trim() == "web").then_some(())
     });
 
-    diagnostics_do_not_vouch_for_routes(&first);
+    diagnostics_report_unchecked_routes(&first);
 
     // Without rules, the policy denies all ingress.
     kubectl(
@@ -142,7 +153,7 @@ fn core_nodes_provide_the_network_and_diagnose_it() {
     second.stop("web", Signal::SIGTERM);
 }
 
-fn diagnostics_do_not_vouch_for_routes(server: &Host) {
+fn diagnostics_report_unchecked_routes(server: &Host) {
     until("why finds that the connection works", || {
         diagnose(server, "why visitor web:80")
             .out
@@ -150,14 +161,15 @@ fn diagnostics_do_not_vouch_for_routes(server: &Host) {
             .then_some(())
     });
     let healthy = until("status finds no error", || {
-        Some(diagnose(server, "status")).filter(|ran| ran.ok)
+        let ran = diagnose(server, "status");
+        ran.ok.then_some(ran)
     });
     assert!(!healthy.out.contains("RoutesUnchecked"), "{healthy:?}");
 
     // The full build does not consider nodes without an ingress broken.
     let arguments = ["status", "--kubeconfig", &server.path("kubeconfig.yaml")];
-    let by_full = server.run(&binary().to_string_lossy(), &arguments);
-    assert!(by_full.ok, "{by_full:?}");
+    let full_build_status = server.run(&binary().to_string_lossy(), &arguments);
+    assert!(full_build_status.ok, "{full_build_status:?}");
 
     let created = kubectl(server, "create ingress shop --rule=shop.test/*=web:80");
     assert!(created.ok && created.err.contains(NO_CONTROLLER), "{created:?}");
@@ -173,6 +185,7 @@ fn diagnostics_do_not_vouch_for_routes(server: &Host) {
             "{why:?}"
         );
     }
+
     let audit = diagnose(server, "policy audit");
     assert!(
         audit.out.contains(&format!("not checked: {UNCHECKED}")),
@@ -184,7 +197,8 @@ fn diagnostics_do_not_vouch_for_routes(server: &Host) {
 #[ignore = "needs the core build in SVCNET_CORE_BIN: run test/core"]
 fn data_and_settings_survive_a_switch_to_core_and_back() {
     let root = tempfile::tempdir().unwrap();
-    let (mut host, peer) = (Host::new("sw", root.path()), Host::new("peer", root.path()));
+    let mut host = Host::new("sw", root.path());
+    let peer = Host::new("peer", root.path());
     connect(&host, &peer);
     let config = host.path("home/config.yaml");
     let settings = "restart-grace-period: 0s\ningress-threads: 1\ningress-host-ports: none\n";
@@ -204,7 +218,8 @@ fn data_and_settings_survive_a_switch_to_core_and_back() {
     let list = "get deployment/old job/once ingress/shop secret/key ingressclass/nginx \
                 -o jsonpath={.items[*].metadata.uid}{.items[*].spec}{.items[*].data}";
     let stored = until("all objects exist", || {
-        Some(kubectl(&host, list)).filter(|got| got.ok)
+        let output = kubectl(&host, list);
+        output.ok.then_some(output)
     })
     .out;
     stop_server(&mut host);
@@ -220,16 +235,19 @@ fn data_and_settings_survive_a_switch_to_core_and_back() {
         "info",
     ])
     .text();
+
     let written = fs::read_to_string(&config).unwrap();
     assert!(
         written.starts_with(settings) && written.contains("log-level"),
         "{written}"
     );
+
     start_server(&mut host);
     assert_eq!(kubectl(&host, list).out, stored);
     let created = kubectl(&host, "create deployment new --image=nginx");
     assert!(created.ok && created.err.contains(NO_CONTROLLER), "{created:?}");
     stop_server(&mut host);
+
     let log = fs::read_to_string(host.path("server.log")).unwrap();
     let warning = "only the full build of svcnet uses: ingress-host-ports, ingress-threads";
     assert_eq!(log.matches(warning).count(), 1, "{log}");
@@ -252,18 +270,13 @@ fn data_and_settings_survive_a_switch_to_core_and_back() {
 #[ignore = "needs the core build in SVCNET_CORE_BIN: run test/core"]
 fn a_core_leader_hands_the_controllers_to_a_full_process() {
     let root = tempfile::tempdir().unwrap();
-    let (mut host, peer) = (core_host("ld", &root), Host::new("peer", root.path()));
+    let mut host = core_host("ld", &root);
+    let peer = Host::new("peer", root.path());
     connect(&host, &peer);
-    without_keeper(&host);
+    disable_keeper(&host);
     start_server(&mut host);
-    let holder = |host: &Host| {
-        value(
-            host,
-            "-n kube-system lease/svcnet-controller",
-            ".spec.holderIdentity",
-        )
-    };
-    assert!(holder(&host).starts_with("ld_core_"));
+
+    assert!(lease_holder(&host).starts_with("ld_core_"));
     kubectl(&host, "create deployment web --image=nginx").text();
 
     host.binary = binary();
@@ -278,11 +291,11 @@ fn a_core_leader_hands_the_controllers_to_a_full_process() {
     .map(str::to_string);
     host.start("controller", &arguments);
     value(&host, "replicasets -l app=web", ".items[0].metadata.uid");
-    assert!(holder(&host).starts_with("full_"));
+    assert!(lease_holder(&host).starts_with("full_"));
 
     host.stop("controller", Signal::SIGTERM);
     until("the core server leads again", || {
-        holder(&host).starts_with("ld_core_").then_some(())
+        lease_holder(&host).starts_with("ld_core_").then_some(())
     });
 }
 
@@ -309,6 +322,7 @@ fn whatever_is_missing_names_the_full_build() {
         let ran = host.svcnet(&line.split(' ').collect::<Vec<_>>());
         assert!(!ran.ok && ran.err.contains(MISSING), "{line}: {ran:?}");
     }
+
     let disabled = host.svcnet(&[
         "config",
         "check",
@@ -333,7 +347,8 @@ fn whatever_is_missing_names_the_full_build() {
 #[test]
 #[ignore = "needs the core build in SVCNET_CORE_BIN: run test/core"]
 fn the_installer_keeps_the_installed_build() {
-    let (core, full) = (core_binary(), binary());
+    let core = core_binary();
+    let full = binary();
     let lab = Lab::up(&["--nodes", "1"]);
     let mut host = Machine::of(&lab, "client");
     // Without systemd, the script installs the binary and starts nothing. It finds no Cargo.toml beside this

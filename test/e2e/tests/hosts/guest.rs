@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use svcnet_e2e::{binary, until};
 use svcnet_netlink::netns::{OwnedNetNs, path_of};
 
-use crate::access::{Server, rights};
+use crate::access::{Server, permissions};
 use crate::host::Host;
 use crate::{AGENT, SERVER, connect};
 
@@ -133,10 +133,11 @@ impl Guest {
         self.host.start(what, &words);
     }
 
-    fn until_assigned(&self, service: &str) -> String {
+    fn wait_for_external_ip(&self, service: &str) -> String {
         let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
         until(&format!("{service} has an external address"), || {
-            Some(self.kubectl(&["get", "svc", service, "-o", path])).filter(|ip| !ip.is_empty())
+            let ip = self.kubectl(&["get", "svc", service, "-o", path]);
+            (!ip.is_empty()).then_some(ip)
         })
     }
 }
@@ -145,13 +146,14 @@ impl Guest {
 fn start(mut host: Host) -> Guest {
     let admin = host.path("kubeconfig.yaml");
     let mut words = vec!["apiserver".to_string()];
-    words.extend(host.places());
+    words.extend(host.directory_flags());
     words.extend(["--node-ip", ADDRESS, "--kubeconfig-out", &admin].map(str::to_string));
     host.start("apiserver", &words);
     until("the API server answers", || {
         let version = host.run("kubectl", &["--kubeconfig", &admin, "version"]);
         version.ok.then_some(())
     });
+
     let printed = host.svcnet(&[
         "manifest",
         "--kubeconfig",
@@ -166,7 +168,8 @@ fn start(mut host: Host) -> Guest {
     let manifest: Vec<Value> = documents
         .map(|text| serde_saphyr::from_str(text).unwrap())
         .collect();
-    let server = Server::start(&host.ns, admin.clone().into(), rights(&manifest));
+
+    let server = Server::start(&host.ns, admin.clone().into(), permissions(&manifest));
     Guest {
         host,
         admin,
@@ -201,8 +204,8 @@ fn attach_sandbox(guest: &Guest) -> OwnedNetNs {
 fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
     for name in ["web.default.svc.cluster.local", "web.test"] {
         until(&format!("{name} resolves"), || {
-            let answer = guest.host.run("dig", &["@10.96.0.10", "+short", "+time=2", name]);
-            (answer.out.trim() == "10.96.7.7").then_some(())
+            let response = guest.host.run("dig", &["@10.96.0.10", "+short", "+time=2", name]);
+            (response.out.trim() == "10.96.7.7").then_some(())
         });
     }
 
@@ -216,25 +219,32 @@ fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
         socket.recv(&mut response).ok()?;
         response.windows(4).any(|bytes| bytes == octets).then_some(())
     });
-    assert_eq!(guest.until_assigned("direct"), ADDRESS);
+    assert_eq!(guest.wait_for_external_ip("direct"), ADDRESS);
+}
+
+/// Whether only `svcnet status` may need the permission.
+fn is_for_status(permission: &str) -> bool {
+    permission.starts_with("svcnet: list ")
 }
 
 #[test]
 fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     let root = tempfile::tempdir().unwrap();
-    let (host, client) = (Host::new("g1", root.path()), Host::new("g2", root.path()));
+    let host = Host::new("g1", root.path());
+    let client = Host::new("g2", root.path());
     connect(&host, &client);
     let mut guest = start(host);
     guest.apply(OBJECTS);
 
     let installed = guest.host.svcnet(&["cni", "install", &guest.host.path("bin")]);
     assert!(installed.ok, "{installed:?}");
+
     let mut agent = guest.command("DaemonSet");
-    agent.extend(guest.host.places());
+    agent.extend(guest.host.directory_flags());
     agent.push("--mdns".to_string());
     guest.host.start("agent", &agent);
     guest.start_controller("controller", 10262);
-    let address = guest.until_assigned("web");
+    let address = guest.wait_for_external_ip("web");
     guest.start_controller("standby", 10263);
 
     until("the agent accepts pods", || {
@@ -244,8 +254,9 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     guest.host.start_pod("web1", ADDRESS, &admin);
     let pod = until("the pod has an address", || {
         let ip = guest.kubectl(&["get", "pod", "web1", "-o", "jsonpath={.status.podIP}"]);
-        Some(ip).filter(|ip| !ip.is_empty())
+        (!ip.is_empty()).then_some(ip)
     });
+
     // As kube-controller-manager would.
     guest.apply(&format!(
         "{{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {{name: web, labels: {{kubernetes.io/service-name: \
@@ -256,17 +267,18 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
         (&client, format!("http://{address}/")),
     ] {
         until(&format!("{url} is answered"), || {
-            let answer = from.run("curl", &["-s", "--noproxy", "*", "--max-time", "2", &url]);
-            (answer.out.trim() == "web1").then_some(())
+            let response = from.run("curl", &["-s", "--noproxy", "*", "--max-time", "2", &url]);
+            (response.out.trim() == "web1").then_some(())
         });
     }
+
     check_names_and_node_address(&guest, &client, &address);
     let _sandbox = attach_sandbox(&guest);
 
     // The other replica takes over.
     guest.host.stop("controller", Signal::SIGTERM);
     guest.apply("{apiVersion: v1, kind: Service, metadata: {name: b}, spec: {type: LoadBalancer, ports: [{port: 80}]}}");
-    guest.until_assigned("b");
+    guest.wait_for_external_ip("b");
     // The endpoints of `b` and the deletion of namespaces are left to the controllers of the cluster.
     let slices = guest.kubectl(&["get", "endpointslices", "-o", "name"]);
     assert_eq!(
@@ -280,23 +292,28 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
 
     // The agent deletes its status.
     guest.kubectl(&["delete", "svc", "web"]);
+
     // Only a repeated Event is patched.
-    let spare = ["svcnet: patch events", "svcnet-controller: patch events"];
-    let needs_all_but = |is_other: fn(&str) -> bool| {
+    let optional = ["svcnet: patch events", "svcnet-controller: patch events"];
+    let all_used_except = |is_exempt: fn(&str) -> bool| {
         let unused = guest.server.unused();
         eprintln!("unused: {unused:?}");
-        let mut unused = unused.iter().filter(|right| !spare.contains(&right.as_str()));
-        unused.all(|right| is_other(right)).then_some(())
+        let mut unused = unused
+            .iter()
+            .filter(|permission| !optional.contains(&permission.as_str()));
+        unused.all(|permission| is_exempt(permission)).then_some(())
     };
-    let for_status = |right: &str| right.starts_with("svcnet: list ");
-    until("the roles have needed their rights", || needs_all_but(for_status));
+
+    until("the roles have needed their rights", || {
+        all_used_except(is_for_status)
+    });
     assert_eq!(guest.server.refused(), BTreeSet::new());
 
     // `svcnet status` looks there for the reason why a Service has no endpoints.
     guest.apply("{apiVersion: v1, kind: Service, metadata: {name: idle}, spec: {selector: {app: idle}, ports: [{port: 80}]}}");
-    let shown = guest
+    let status = guest
         .host
         .svcnet(&["status", "--kubeconfig", &guest.kubeconfig("svcnet")]);
-    assert!(shown.out.contains("default/idle"), "{shown:?}");
-    until("every right has been needed", || needs_all_but(|_| false));
+    assert!(status.out.contains("default/idle"), "{status:?}");
+    until("every right has been needed", || all_used_except(|_| false));
 }

@@ -62,7 +62,7 @@ impl Host {
     }
 
     /// Replaces the address on the host's link.
-    pub(crate) fn moves(&self, from: &str, to: &str) {
+    pub(crate) fn change_address(&self, from: &str, to: &str) {
         self.ip(&format!("address add {to}/24 dev eth0"));
         // Deleting a primary address also deletes the secondary ones, unless the kernel is configured to
         // promote them.
@@ -76,11 +76,11 @@ impl Host {
     }
 
     /// Arguments common to all roles.
-    pub(crate) fn places(&self) -> Vec<String> {
+    pub(crate) fn directory_flags(&self) -> Vec<String> {
         let [data, run] = [self.path("data"), self.path("run")];
-        let mut places = vec!["--data-dir".to_string(), data, "--run-dir".to_string(), run];
-        places.extend(["--config".to_string(), self.path("home/config.yaml")]);
-        places
+        let mut directory_flags = vec!["--data-dir".to_string(), data, "--run-dir".to_string(), run];
+        directory_flags.extend(["--config".to_string(), self.path("home/config.yaml")]);
+        directory_flags
     }
 
     pub(crate) fn start(&mut self, what: &'static str, arguments: &[String]) {
@@ -97,25 +97,26 @@ impl Host {
     }
 
     /// Starts a role. Without `ips`, it detects the host's address.
-    pub(crate) fn start_node(&mut self, role: &'static str, ips: &[&str], more: &[&str]) {
+    pub(crate) fn start_node(&mut self, role: &'static str, ips: &[&str], extra_flags: &[&str]) {
         let mut arguments = vec![role.to_string()];
-        arguments.extend(self.places());
-        let own = [self.path("net.d"), self.path("bin")];
+        arguments.extend(self.directory_flags());
+
+        let cni_dirs = [self.path("net.d"), self.path("bin")];
         let ips = ips.join(",");
-        let given: &[&str] = if ips.is_empty() { &[] } else { &["--node-ip", &ips] };
+        let ip_flags: &[&str] = if ips.is_empty() { &[] } else { &["--node-ip", &ips] };
         let fixed = [
             "--node-name",
             self.name,
             "--cni-conf-dir",
-            &own[0],
+            &cni_dirs[0],
             "--cni-bin-dir",
-            &own[1],
+            &cni_dirs[1],
         ];
         arguments.extend(
             fixed
                 .iter()
-                .chain(given)
-                .chain(more)
+                .chain(ip_flags)
+                .chain(extra_flags)
                 .map(|word| (*word).to_string()),
         );
         self.start(role, &arguments);
@@ -147,7 +148,7 @@ impl Host {
         self.start(name, &words.map(str::to_string));
     }
 
-    /// Ends one process, or all of them.
+    /// Signals the processes with this name, and waits for their exit.
     pub(crate) fn stop(&mut self, what: &str, signal: Signal) {
         let (stopped, kept) = self.processes.drain(..).partition(|(name, _)| *name == what);
         self.processes = kept;
@@ -166,6 +167,7 @@ impl Host {
         config["name"] = list["name"].clone();
         config["runtimeConfig"] =
             json!({ "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }] });
+
         let mut command = Command::new(self.dir.join("bin/svcnet-cni"));
         command.env_clear().envs([
             ("CNI_COMMAND", verb),
@@ -178,6 +180,7 @@ impl Host {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let mut child = self.ns.run(|| command.spawn().unwrap()).unwrap();
         child
             .stdin
@@ -191,11 +194,11 @@ impl Host {
     /// Runs `svcnet cleanup` with the settings the host ran with, or with changed ones: then svcnet must rely
     /// on the locations it recorded.
     pub(crate) fn try_cleanup(&self, settings_changed: bool) -> Ran {
-        self.cleanup_by(settings_changed, |words| self.svcnet(words))
+        self.cleanup_with(settings_changed, |words| self.svcnet(words))
     }
 
-    fn cleanup_by(&self, settings_changed: bool, start: impl FnOnce(&[&str]) -> Ran) -> Ran {
-        let places = ["data", "run", "net.d", "bin", "kubeconfig.yaml"].map(|part| match part {
+    fn cleanup_with(&self, settings_changed: bool, start: impl FnOnce(&[&str]) -> Ran) -> Ran {
+        let paths = ["data", "run", "net.d", "bin", "kubeconfig.yaml"].map(|part| match part {
             "data" => self.path(part),
             _ if settings_changed => self.path("elsewhere"),
             _ => self.path(part),
@@ -205,7 +208,7 @@ impl Host {
         } else {
             "10.96.0.10,fd00:10:96::a"
         };
-        let [data, run, conf, bin, kubeconfig] = &places;
+        let [data, run, conf, bin, kubeconfig] = &paths;
         let words = [
             "cleanup",
             "--data",
@@ -227,7 +230,7 @@ impl Host {
 
     /// The reader closes the pipe early, which must not stop the cleanup.
     pub(crate) fn cleanup(&self, settings_changed: bool) {
-        let cleaned = self.cleanup_by(settings_changed, |words| {
+        let cleaned = self.cleanup_with(settings_changed, |words| {
             let script = r#""$0" "$@" | head -n 1"#;
             self.run(
                 "sh",
@@ -242,36 +245,39 @@ impl Host {
     /// The host's whole network state, one line per item.
     pub(crate) fn snapshot(&self) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
-        let mut put = |kind: &str, text: String| {
+        let mut record = |kind: &str, text: String| {
             lines.extend(text.lines().map(|line| format!("{kind}: {}", line.trim_end())));
         };
-        put(
+
+        record(
             "link",
             links(&serde_json::from_str(&self.ip("-j -d link")).unwrap()),
         );
-        put(
+        record(
             "address",
             addresses(&serde_json::from_str(&self.ip("-j address")).unwrap()),
         );
+
         for family in ["-4", "-6"] {
             // Learned neighbours expire by themselves.
-            put(
+            record(
                 "neighbour",
                 self.ip(&format!("{family} neighbour show nud permanent")),
             );
-            put("rule", self.ip(&format!("{family} rule")));
-            put(
+            record("rule", self.ip(&format!("{family} rule")));
+            record(
                 &format!("route {family}"),
                 self.ip(&format!("{family} route show table all")),
             );
         }
-        put(
+        record(
             "forwarding entry",
             self.run("bridge", &["fdb"]).text().to_string(),
         );
-        put("nft", self.run("nft", &["list", "ruleset"]).text().to_string());
-        put("sysctl", self.ns.run(sysctls).unwrap());
-        put("file", files(&self.dir));
+
+        record("nft", self.run("nft", &["list", "ruleset"]).text().to_string());
+        record("sysctl", self.ns.run(sysctls).unwrap());
+        record("file", files(&self.dir));
         lines
     }
 }
@@ -311,10 +317,10 @@ fn links(links: &Value) -> String {
             "master",
             "promiscuity",
         ];
-        let of_link: BTreeMap<&str, &Value> = kept.iter().map(|key| (*key, &link[*key])).collect();
+        let attributes: BTreeMap<&str, &Value> = kept.iter().map(|key| (*key, &link[*key])).collect();
         text += &format!(
             "{} {}\n",
-            serde_json::to_string(&of_link).unwrap(),
+            serde_json::to_string(&attributes).unwrap(),
             link["linkinfo"]["info_kind"]
         );
     }
@@ -336,11 +342,11 @@ fn addresses(links: &Value) -> String {
 
 /// All network sysctls that are settings rather than counters.
 fn sysctls() -> String {
-    fn below(dir: &Path, text: &mut String) {
+    fn visit(dir: &Path, text: &mut String) {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
-                below(&path, text);
+                visit(&path, text);
             } else if !path.ends_with("nf_conntrack_count")
                 && let Ok(value) = fs::read_to_string(&path)
             {
@@ -349,25 +355,25 @@ fn sysctls() -> String {
         }
     }
     let mut text = String::new();
-    below(Path::new("/proc/sys/net"), &mut text);
+    visit(Path::new("/proc/sys/net"), &mut text);
     text
 }
 
 /// Names of files and directories, except those the test created itself.
 fn files(dir: &Path) -> String {
-    fn below(dir: &Path, text: &mut String) {
+    fn visit(dir: &Path, text: &mut String) {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let path = entry.path();
-            let own = path.ends_with("home") || path.extension().is_some_and(|end| end == "log");
-            if !own {
+            let is_test_file = path.ends_with("home") || path.extension().is_some_and(|end| end == "log");
+            if !is_test_file {
                 *text += &format!("{}\n", path.display());
                 if path.is_dir() {
-                    below(&path, text);
+                    visit(&path, text);
                 }
             }
         }
     }
     let mut text = String::new();
-    below(dir, &mut text);
+    visit(dir, &mut text);
     text
 }

@@ -14,7 +14,7 @@ use crate::host::Host;
 use crate::{SERVER, connect};
 
 /// The other architecture, by its names in the kernel and in release files.
-const FOREIGN: [&str; 2] = if cfg!(target_arch = "aarch64") {
+const OTHER_ARCH: [&str; 2] = if cfg!(target_arch = "aarch64") {
     ["x86_64", "amd64"]
 } else {
     ["aarch64", "arm64"]
@@ -49,7 +49,8 @@ fn start_server(host: &mut Host, name: &str) -> Ran {
         &kubeconfig,
     ];
     until("the server creates a token", || {
-        Some(host.svcnet(&create)).filter(|created| created.ok)
+        let created = host.svcnet(&create);
+        created.ok.then_some(created)
     })
 }
 
@@ -71,7 +72,7 @@ fn install_tools(host: &Host) {
     }
     fs::write(
         bin.join("uname"),
-        format!("#!/bin/sh\necho Linux {}\n", FOREIGN[0]),
+        format!("#!/bin/sh\necho Linux {}\n", OTHER_ARCH[0]),
     )
     .unwrap();
     fs::set_permissions(bin.join("uname"), fs::Permissions::from_mode(0o755)).unwrap();
@@ -107,7 +108,7 @@ fn a_pasted_command_verifies_the_server_and_runs_its_binary() {
     install_tools(&second);
     first.binary = first.dir.join("svcnet");
     fs::copy(binary(), &first.binary).unwrap();
-    let running = format!("{:x}", Sha256::digest(fs::read(&first.binary).unwrap()));
+    let running_hash = format!("{:x}", Sha256::digest(fs::read(&first.binary).unwrap()));
 
     let created = start_server(&mut first, "before.example");
     let token = created.text();
@@ -128,7 +129,7 @@ fn a_pasted_command_verifies_the_server_and_runs_its_binary() {
     );
 
     fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join(format!("svcnet-{}", FOREIGN[1])), STAND_IN).unwrap();
+    fs::write(folder.join(format!("svcnet-{}", OTHER_ARCH[1])), STAND_IN).unwrap();
     assert_eq!(
         paste(&second, &format!("{line} --full --iface 'e 0'")).text(),
         format!(
@@ -151,5 +152,8 @@ fn a_pasted_command_verifies_the_server_and_runs_its_binary() {
     fs::remove_file(&first.binary).unwrap();
     fs::write(&first.binary, STAND_IN).unwrap();
     let path = second.dir.join("downloaded");
-    assert_eq!(second.ns.run(|| download_binary(token, &path)).unwrap(), running);
+    assert_eq!(
+        second.ns.run(|| download_binary(token, &path)).unwrap(),
+        running_hash
+    );
 }

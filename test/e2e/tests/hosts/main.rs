@@ -33,33 +33,40 @@ use self::host::Host;
 const SERVER: [&str; 2] = ["172.30.9.11", "fd00:172:30::911"];
 const AGENT: [&str; 2] = ["172.30.9.12", "fd00:172:30::912"];
 
+fn set_sysctls() {
+    sysctl::set("net/ipv6/conf/eth0/accept_dad", "0").unwrap();
+    // As a careful operator sets them: sysctls that follow forwarding must be restored, too.
+    sysctl::set("net/ipv4/ip_forward", "0").unwrap();
+    sysctl::set("net/ipv4/conf/all/accept_redirects", "0").unwrap();
+    sysctl::set("net/ipv4/conf/all/send_redirects", "1").unwrap();
+    sysctl::set("net/ipv4/conf/all/arp_ignore", "0").unwrap();
+}
+
 fn connect(a: &Host, b: &Host) {
-    let end = |netns| VethEnd {
+    let local = VethEnd {
         name: "eth0",
         mac: None,
         master: None,
-        netns,
+        netns: None,
     };
-    Rtnl::open_in(&a.ns)
-        .unwrap()
-        .add_veth(end(None), end(Some(&b.ns)), None)
-        .unwrap();
+    let peer = VethEnd {
+        name: "eth0",
+        mac: None,
+        master: None,
+        netns: Some(&b.ns),
+    };
+    Rtnl::open_in(&a.ns).unwrap().add_veth(local, peer, None).unwrap();
+
     for (host, ips) in [(a, SERVER), (b, AGENT)] {
-        let set = || {
-            sysctl::set("net/ipv6/conf/eth0/accept_dad", "0").unwrap();
-            // As a careful operator sets them: sysctls that follow forwarding must be restored, too.
-            sysctl::set("net/ipv4/ip_forward", "0").unwrap();
-            sysctl::set("net/ipv4/conf/all/accept_redirects", "0").unwrap();
-            sysctl::set("net/ipv4/conf/all/send_redirects", "1").unwrap();
-            sysctl::set("net/ipv4/conf/all/arp_ignore", "0").unwrap();
-        };
-        host.ns.run(set).unwrap();
-        let mut rt = Rtnl::open_in(&host.ns).unwrap();
-        let link = rt.link("eth0").unwrap().unwrap().index;
-        rt.change_link(link, &Change::up()).unwrap();
+        host.ns.run(set_sysctls).unwrap();
+
+        let mut rtnl = Rtnl::open_in(&host.ns).unwrap();
+        let link = rtnl.link("eth0").unwrap().unwrap().index;
+        rtnl.change_link(link, &Change::up()).unwrap();
         for (ip, prefix) in ips.into_iter().zip(["24", "64"]) {
             host.ip(&format!("address add {ip}/{prefix} dev eth0"));
         }
+
         // An interface that is not svcnet's.
         host.ip("link add br7 type bridge");
         host.ip("route add 198.51.100.0/24 via 172.30.9.254 dev eth0 onlink");
@@ -89,23 +96,45 @@ metadata: {name: first, namespace: metallb-system}
 "#;
 
 /// A snapshot of a host that has settled: IPv6 addresses and carriers take a moment to appear.
-fn rested(host: &Host) -> BTreeSet<String> {
+fn stable_snapshot(host: &Host) -> BTreeSet<String> {
     let mut previous = BTreeSet::new();
     until("a host has settled", || {
         let now = host.snapshot();
-        let same = now == previous;
+        let is_unchanged = now == previous;
         std::thread::sleep(std::time::Duration::from_millis(300));
         previous = now;
-        same.then_some(())
+        is_unchanged.then_some(())
     });
     previous
 }
 
+fn has_cni_socket(host: &Host) -> bool {
+    host.dir.join("run/cni.sock").exists()
+}
+
+/// The error of a `svcnet cleanup` that must be refused.
+fn cleanup_error(host: &Host) -> String {
+    let refused = host.try_cleanup(false);
+    assert!(!refused.ok && refused.out.is_empty(), "{refused:?}");
+    refused.err
+}
+
+/// Returns `None` until `address` is the only destination of the host's VXLAN link.
+fn routes_to(host: &Host, address: &str) -> Option<()> {
+    let fdb = host.run("bridge", &["fdb", "show", "dev", "svcnet.1"]).out;
+    (fdb.lines().count() == 1 && fdb.contains(&format!("dst {address} "))).then_some(())
+}
+
+fn reaches_web_pod(host: &Host, url: &str) -> bool {
+    let curl = host.run("curl", &["-s", "--noproxy", "*", "--max-time", "2", url]);
+    ["web1", "web2"].contains(&curl.out.trim())
+}
+
 /// Makes the hosts nodes of a cluster with some objects; returns the administrator's kubeconfig.
-fn found_cluster(first: &mut Host, second: &mut Host) -> String {
+fn create_cluster(first: &mut Host, second: &mut Host) -> String {
     let kubeconfig = first.path("kubeconfig.yaml");
     let networks = ["10.96.0.0/12,fd00:10:96::/112", "10.244.0.0/16,fd00:10:244::/56"];
-    let of_server = [
+    let server_flags = [
         "--kubeconfig-out",
         &kubeconfig,
         "--service-cluster-ip-range",
@@ -113,11 +142,13 @@ fn found_cluster(first: &mut Host, second: &mut Host) -> String {
         "--cluster-cidr",
         networks[1],
     ];
-    first.start_node("server", &SERVER, &of_server);
+    first.start_node("server", &SERVER, &server_flags);
+
     let token = first.path("data/token");
     until("there is a token", || fs::metadata(&token).ok());
-    let of_agent = ["--server", "https://172.30.9.11:6443", "--token-file", &token];
-    second.start_node("agent", &AGENT, &of_agent);
+    let agent_flags = ["--server", "https://172.30.9.11:6443", "--token-file", &token];
+    second.start_node("agent", &AGENT, &agent_flags);
+
     let kubectl = |arguments: &[&str]| {
         first.run(
             "kubectl",
@@ -128,13 +159,14 @@ fn found_cluster(first: &mut Host, second: &mut Host) -> String {
         let nodes = kubectl(&["get", "nodes", "--no-headers"]);
         (nodes.out.matches(" Ready").count() == 2).then_some(())
     });
+
     let manifest = first.dir.join("home/objects.yaml");
     fs::write(&manifest, OBJECTS).unwrap();
     let applied = kubectl(&["apply", "-f", &manifest.to_string_lossy()]);
     assert!(applied.ok, "{applied:?}");
+
     until("agents accept pods", || {
-        let there = |host: &Host| host.dir.join("run/cni.sock").exists();
-        (there(first) && there(second)).then_some(())
+        (has_cni_socket(first) && has_cni_socket(second)).then_some(())
     });
     kubeconfig
 }
@@ -142,18 +174,20 @@ fn found_cluster(first: &mut Host, second: &mut Host) -> String {
 #[test]
 fn hosts_are_restored_after_leaving_the_cluster() {
     let root = tempfile::tempdir().unwrap();
-    let (mut first, mut second) = (Host::new("c1", root.path()), Host::new("c2", root.path()));
+    let mut first = Host::new("c1", root.path());
+    let mut second = Host::new("c2", root.path());
     connect(&first, &second);
-    let before = [rested(&first), rested(&second)];
+    let before = [stable_snapshot(&first), stable_snapshot(&second)];
 
-    let kubeconfig = found_cluster(&mut first, &mut second);
+    let kubeconfig = create_cluster(&mut first, &mut second);
     first.start_pod("web1", SERVER[0], &kubeconfig);
     second.start_pod("web2", AGENT[0], &kubeconfig);
     let container = OwnedNetNs::unique("cln-cont").unwrap();
     until("a container with a host port is attached", || {
         second.plugin("ADD", &container).ok.then_some(())
     });
-    in_use(&first, &second, &kubeconfig);
+    check_cluster_works(&first, &second, &kubeconfig);
+
     for (host, before) in [&first, &second].into_iter().zip(&before) {
         let now = host.snapshot();
         for kind in ["link", "address", "route -4", "route -6", "nft", "sysctl", "file"] {
@@ -173,30 +207,30 @@ fn hosts_are_restored_after_leaving_the_cluster() {
         }
     }
 
-    let refusal = |host: &Host| {
-        let refused = host.try_cleanup(false);
-        assert!(!refused.ok && refused.out.is_empty(), "{refused:?}");
-        refused.err
-    };
     assert!(
-        refusal(&first).contains("svcnet server (pid "),
+        cleanup_error(&first).contains("svcnet server (pid "),
         "{}",
-        refusal(&first)
+        cleanup_error(&first)
     );
+
     first.stop("web1", Signal::SIGTERM);
     second.stop("web2", Signal::SIGTERM);
     // One agent is killed with a container still attached; the other stops cleanly.
     second.stop("agent", Signal::SIGKILL);
     first.stop("server", Signal::SIGTERM);
-    let inside = || Command::new("sleep").arg("600").spawn().unwrap();
-    let mut process = container.run(inside).unwrap();
-    let refused = refusal(&second);
+
+    let mut process = container
+        .run(|| Command::new("sleep").arg("600").spawn().unwrap())
+        .unwrap();
+    let refused = cleanup_error(&second);
     process.kill().unwrap();
     process.wait().unwrap();
+
     assert!(refused.contains("pods run here (1)"), "{refused}");
+
     for (host, before) in [&first, &second].into_iter().zip(&before) {
         host.cleanup(host.name == second.name);
-        let after = rested(host);
+        let after = stable_snapshot(host);
         let new: Vec<_> = after.difference(before).collect();
         let gone: Vec<_> = before.difference(&after).collect();
         assert!(
@@ -210,14 +244,17 @@ fn hosts_are_restored_after_leaving_the_cluster() {
 #[test]
 fn a_nodes_new_address_is_published_and_used_by_the_others() {
     let root = tempfile::tempdir().unwrap();
-    let (mut first, mut second) = (Host::new("m1", root.path()), Host::new("m2", root.path()));
+    let mut first = Host::new("m1", root.path());
+    let mut second = Host::new("m2", root.path());
     connect(&first, &second);
+
     let kubeconfig = first.path("kubeconfig.yaml");
     first.start_node("server", &[], &["--kubeconfig-out", &kubeconfig]);
     let token = first.path("data/token");
     until("there is a token", || fs::metadata(&token).ok());
+
     // The second address is the one that the server will move to.
-    let of_agent = [
+    let agent_flags = [
         "--server",
         "https://172.30.9.11:6443,https://172.30.9.21:6443",
         "--token-file",
@@ -225,16 +262,15 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
         "--iface-regex",
         "^eth",
     ];
-    second.start_node("agent", &[], &of_agent);
-    let leads_to = |host: &Host, address: &str| {
-        let fdb = host.run("bridge", &["fdb", "show", "dev", "svcnet.1"]).out;
-        (fdb.lines().count() == 1 && fdb.contains(&format!("dst {address} "))).then_some(())
-    };
-    until("packets go to the address", || leads_to(&first, "172.30.9.12"));
-    second.moves("172.30.9.12", "172.30.9.22");
+    second.start_node("agent", &[], &agent_flags);
+
+    until("packets go to the address", || routes_to(&first, "172.30.9.12"));
+
+    second.change_address("172.30.9.12", "172.30.9.22");
     until("packets go to the other address", || {
-        leads_to(&first, "172.30.9.22")
+        routes_to(&first, "172.30.9.22")
     });
+
     let get = |what: &[&str]| {
         let words = [&["--kubeconfig", &kubeconfig, "get", "-o"], what].concat();
         first.run("kubectl", &words).out.trim().to_string()
@@ -244,7 +280,7 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
 
     // The server's own state: its Node, the endpoints of the Service `kubernetes`, and the administrator's
     // kubeconfig, which is read here.
-    first.moves("172.30.9.11", "172.30.9.21");
+    first.change_address("172.30.9.11", "172.30.9.21");
     let endpoints = [
         "jsonpath={.endpoints[*].addresses[*]}",
         "endpointslice",
@@ -256,8 +292,9 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
     let written = fs::read_to_string(&kubeconfig).unwrap();
     assert!(written.contains("https://172.30.9.21:6443"), "{written}");
     until("the other node's packets go to the other address", || {
-        leads_to(&second, "172.30.9.21")
+        routes_to(&second, "172.30.9.21")
     });
+
     let url = format!(
         "https://{}/version",
         get(&["jsonpath={.spec.clusterIP}", "svc", "kubernetes"])
@@ -274,24 +311,22 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
 }
 
 /// Checks that everything works, and so that everything to clean up exists.
-fn in_use(first: &Host, second: &Host, kubeconfig: &str) {
+fn check_cluster_works(first: &Host, second: &Host, kubeconfig: &str) {
     let get = |what: &[&str]| {
         let words = [&["--kubeconfig", kubeconfig, "get"][..], what].concat();
         first.run("kubectl", &words).out.trim().to_string()
     };
+
     let address = until("the service has an announced address", || {
-        let got = get(&[
+        let ip = get(&[
             "svc",
             "web",
             "-o",
             "jsonpath={.status.loadBalancer.ingress[0].ip}",
         ]);
-        (!got.is_empty()).then_some(got)
+        (!ip.is_empty()).then_some(ip)
     });
-    let answers = |host: &Host, url: &str| {
-        let curl = host.run("curl", &["-s", "--noproxy", "*", "--max-time", "2", url]);
-        ["web1", "web2"].contains(&curl.out.trim())
-    };
+
     let cluster_ip = get(&["svc", "web", "-o", "jsonpath={.spec.clusterIP}"]);
     for (host, url) in [
         (first, format!("http://{cluster_ip}/")),
@@ -300,16 +335,18 @@ fn in_use(first: &Host, second: &Host, kubeconfig: &str) {
         (second, format!("http://{address}/")),
     ] {
         until(&format!("{url} is answered on {}", host.name), || {
-            answers(host, &url).then_some(())
+            reaches_web_pod(host, &url).then_some(())
         });
     }
+
     until("one of them answers ARP for the address", || {
-        let asked = [first, second].map(|host| {
+        let replies = [first, second].map(|host| {
             host.run("arping", &["-c", "1", "-w", "1", "-I", "eth0", &address])
                 .ok
         });
-        asked.contains(&true).then_some(())
+        replies.contains(&true).then_some(())
     });
+
     until("the host port is in the kernel", || {
         let tables = second.run("nft", &["list", "ruleset"]).out;
         (tables.contains("table ip svcnet-hostport") && tables.contains("table bridge svcnet-policy"))

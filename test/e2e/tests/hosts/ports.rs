@@ -41,7 +41,7 @@ fn start_server(host: &mut Host) {
 }
 
 #[track_caller]
-fn lists(host: &Host, row: &str) {
+fn wait_for_row(host: &Host, row: &str) {
     until(&format!("svcnet ports lists {row}"), || {
         let listed = host
             .svcnet(&["ports", "--config", &host.path("home/config.yaml")])
@@ -76,18 +76,18 @@ fn a_service_does_not_get_the_port_of_a_restarting_server() {
 
     fs::write(host.path("service.yaml"), SERVICE).unwrap();
     kubectl(&host, &["apply", "-f", &host.path("service.yaml")]).text();
-    lists(
+    wait_for_row(
         &host,
         "6443/TCP * waiting the Service default/api port 6443/TCP is used by",
     );
 
     host.stop("server", Signal::SIGTERM);
-    lists(
+    wait_for_row(
         &host,
         "6443/TCP * waiting the Service default/api port 6443/TCP is reserved for",
     );
     start_server(&mut host);
-    lists(
+    wait_for_row(
         &host,
         "6443/TCP * waiting the Service default/api port 6443/TCP is used by",
     );

@@ -21,39 +21,45 @@ fn add_nat(host: &Host) {
 #[test]
 fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
     let root = tempfile::tempdir().unwrap();
-    let (mut first, mut second) = (Host::new("v1", root.path()), Host::new("v2", root.path()));
+    let mut first = Host::new("v1", root.path());
+    let mut second = Host::new("v2", root.path());
     connect(&first, &second);
     add_nat(&first);
     add_nat(&second);
-    let (kubeconfig, token) = (first.path("kubeconfig.yaml"), first.path("data/token"));
-    let of_server = ["--kubeconfig-out", &kubeconfig, "--tls-san", "172.30.9.11"];
-    let of_agent = ["--server", "https://172.30.9.11:6443", "--token-file", &token];
-    first.start_node("server", &[], &of_server);
+
+    let kubeconfig = first.path("kubeconfig.yaml");
+    let token = first.path("data/token");
+    let server_flags = ["--kubeconfig-out", &kubeconfig, "--tls-san", "172.30.9.11"];
+    let agent_flags = ["--server", "https://172.30.9.11:6443", "--token-file", &token];
+    first.start_node("server", &[], &server_flags);
     until("there is a token", || fs::metadata(&token).ok());
 
-    let of_node = |first: &Host, node: &str, what: &str| {
+    let node_field = |first: &Host, node: &str, what: &str| {
         let path = format!("jsonpath={{{what}}}");
         let words = ["--kubeconfig", &kubeconfig, "get", "node", node, "-o", &path];
         first.run("kubectl", &words).out
     };
+
     until("the server's Node has registered first", || {
-        (of_node(&first, "v1", ".metadata.name") == "v1").then_some(())
+        (node_field(&first, "v1", ".metadata.name") == "v1").then_some(())
     });
-    second.start_node("agent", &[], &of_agent);
+    second.start_node("agent", &[], &agent_flags);
+
     let cause = format!("v1 and v2 have the same address, {NAT}: start each of them with a --node-ip");
     let message = ".status.conditions[?(@.type==\"PodNetworkReady\")].message";
     let ready = ".status.conditions[?(@.type==\"Ready\")].status";
     for (host, name) in [(&first, "v1"), (&second, "v2")] {
         until(&format!("the Node {name} names the cause"), || {
-            of_node(&first, name, message).contains(&cause).then_some(())
+            node_field(&first, name, message).contains(&cause).then_some(())
         });
         until(&format!("svcnet status on {name} names the cause"), || {
             let words = ["status", "--kubeconfig", &kubeconfig];
             host.svcnet(&words).out.contains(&cause).then_some(())
         });
     }
+
     assert_eq!(
-        (of_node(&first, "v1", ready), of_node(&first, "v2", ready)),
+        (node_field(&first, "v1", ready), node_field(&first, "v2", ready)),
         ("True".into(), "False".into())
     );
 
@@ -61,13 +67,14 @@ fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
     first.stop("server", Signal::SIGTERM);
     second.stop("agent", Signal::SIGTERM);
     fs::remove_dir_all(second.dir.join("data")).unwrap();
-    first.start_node("server", &["172.30.9.11"], &of_server);
-    second.start_node("agent", &[], &of_agent);
+    first.start_node("server", &["172.30.9.11"], &server_flags);
+    second.start_node("agent", &[], &agent_flags);
+
     until("the agent has an address that the server reaches", || {
-        (of_node(&first, "v2", ".status.addresses[0].address") == "172.30.9.12").then_some(())
+        (node_field(&first, "v2", ".status.addresses[0].address") == "172.30.9.12").then_some(())
     });
     until("both nodes are ready", || {
-        let all = ["v1", "v2"].map(|name| of_node(&first, name, ready));
+        let all = ["v1", "v2"].map(|name| node_field(&first, name, ready));
         all.iter().all(|ready| ready == "True").then_some(())
     });
 }

@@ -4,6 +4,16 @@ use svcnet_e2e::{binary, until};
 
 use crate::host::Host;
 
+fn readyz(host: &Host) -> String {
+    host.run("curl", &["-s", "http://127.0.0.1:10249/readyz"]).out
+}
+
+/// Returns `None` until the route to the gateway uses `link`.
+fn routes_gateway_via(host: &Host, link: &str) -> Option<()> {
+    let route = host.ip("route get 10.100.0.1");
+    route.contains(&format!("dev {link} ")).then_some(())
+}
+
 /// The host gets its address by DHCP after svcnet has started.
 #[test]
 fn a_server_starts_as_soon_as_its_host_has_an_address() {
@@ -12,20 +22,23 @@ fn a_server_starts_as_soon_as_its_host_has_an_address() {
     let kubeconfig = host.path("kubeconfig.yaml");
     host.ip("link add eth0 type bridge");
     host.ip("link set eth0 up");
+
     host.start_node("server", &[], &["--kubeconfig-out", &kubeconfig]);
-    let ready = |host: &Host| host.run("curl", &["-s", "http://127.0.0.1:10249/readyz"]).out;
+
     until("the server reports what it is waiting for", || {
-        let text = ready(&host);
+        let text = readyz(&host);
         text.contains("waiting for this node's address").then_some(())
     });
+
     host.ip("address add 192.0.2.11/24 dev eth0");
     until("the server is ready", || {
-        ready(&host).contains("readyz check passed").then_some(())
+        readyz(&host).contains("readyz check passed").then_some(())
     });
+
     // A second instance reports that the first one is running.
-    let places = host.places();
+    let directory_flags = host.directory_flags();
     let mut arguments = vec!["server"];
-    arguments.extend(places.iter().map(String::as_str));
+    arguments.extend(directory_flags.iter().map(String::as_str));
     let second = host.svcnet(&arguments);
     assert!(
         !second.ok
@@ -45,15 +58,17 @@ fn a_range_that_holds_the_gateway_is_refused_before_anything_is_set_up() {
     host.ip("link set eth0 up");
     host.ip("address add 10.20.0.5/8 dev eth0");
     host.ip("route add default via 10.100.0.1");
+
     let kubeconfig = host.path("kubeconfig.yaml");
     let mut arguments = vec![
         "10".to_string(),
         binary().to_string_lossy().into_owned(),
         "server".to_string(),
     ];
-    arguments.extend(host.places());
+    arguments.extend(host.directory_flags());
     arguments.extend(["--kubeconfig-out".to_string(), kubeconfig]);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+
     let refused = host.run("timeout", &arguments);
     for part in [
         "--service-cluster-ip-range: 10.96.0.0/12 contains 10.100.0.1, this host's gateway on eth0",
@@ -76,16 +91,17 @@ fn a_gateway_in_the_service_range_stays_reachable() {
     host.ip("link add eth0 type bridge");
     host.ip("link set eth0 up");
     host.ip("address add 10.20.0.5/8 dev eth0");
+
     host.start_node("server", &[], &["--kubeconfig-out", &kubeconfig]);
-    let leads_to = |host: &Host, link: &str| {
-        let route = host.ip("route get 10.100.0.1");
-        route.contains(&format!("dev {link} ")).then_some(())
-    };
+
     until("the overlay routes the Service range", || {
-        leads_to(&host, "svcnet0")
+        routes_gateway_via(&host, "svcnet0")
     });
+
     host.ip("route add default via 10.100.0.1 dev eth0 onlink");
-    until("the host reaches its gateway", || leads_to(&host, "eth0"));
+    until("the host reaches its gateway", || {
+        routes_gateway_via(&host, "eth0")
+    });
     until("the log says why the server has ended", || {
         let log = std::fs::read_to_string(host.dir.join("server.log")).unwrap();
         log.contains("10.96.0.0/12 contains 10.100.0.1, this host's gateway on eth0")

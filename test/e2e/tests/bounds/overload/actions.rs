@@ -48,7 +48,7 @@ pub(super) enum Action {
 
 /// A large object that exists until the end of the test.
 #[derive(Debug, Clone)]
-pub(super) struct Stored {
+pub(super) struct StoredObject {
     pub(super) target: Target,
     pub(super) name: String,
 }
@@ -85,26 +85,26 @@ impl Action {
     ];
 
     /// The request for a stored object or its collection, if the action is one. Changes are dry runs.
-    pub(super) fn request(self, stored: &Stored) -> Option<Request> {
+    pub(super) fn request(self, stored: &StoredObject) -> Option<Request> {
         let collection = stored.target.collection();
         let object = format!("{collection}/{}", stored.name);
         let dry_run = format!("{object}?dryRun=All&fieldManager=small");
 
         let request = match self {
             Self::Get | Self::StalledGet => Request::get(object),
-            Self::GetTable => accepting(TABLE, format!("{object}?includeObject=Object")),
-            Self::GetMetadata => accepting(METADATA, object),
+            Self::GetTable => get_as(TABLE, format!("{object}?includeObject=Object")),
+            Self::GetMetadata => get_as(METADATA, object),
             Self::List | Self::StalledList => Request::get(collection),
             Self::ListPage => Request::get(format!("{collection}?limit=5")),
             Self::ListGzip => Request::get(collection).with_header("accept-encoding", "gzip"),
-            Self::ListYaml => accepting("application/yaml, application/json", collection.to_string()),
-            Self::ListTable => accepting(TABLE, format!("{collection}?includeObject=Object")),
-            Self::ListMetadata => accepting(METADATA_LIST, collection.to_string()),
+            Self::ListYaml => get_as("application/yaml, application/json", collection.to_string()),
+            Self::ListTable => get_as(TABLE, format!("{collection}?includeObject=Object")),
+            Self::ListMetadata => get_as(METADATA_LIST, collection.to_string()),
             Self::ListByLabel => Request::get(format!("{collection}?labelSelector=app%21%3Dother")),
             Self::ListByField => Request::get(format!("{collection}?fieldSelector=metadata.name%21%3Dother")),
             Self::Watch => Request::get(format!("{collection}?{WATCH}")),
-            Self::WatchTable => accepting(TABLE, format!("{collection}?{WATCH}")),
-            Self::WatchMetadata => accepting(METADATA, format!("{collection}?{WATCH}")),
+            Self::WatchTable => get_as(TABLE, format!("{collection}?{WATCH}")),
+            Self::WatchMetadata => get_as(METADATA, format!("{collection}?{WATCH}")),
             Self::WatchByLabel => Request::get(format!("{collection}?{WATCH}&labelSelector=app%21%3Dother")),
             Self::StalledWatch => Request::get(format!("{collection}?watch=1")),
             Self::SmallMergePatch => Request::json(
@@ -138,6 +138,6 @@ impl Action {
     }
 }
 
-fn accepting(media_type: &str, path: String) -> Request {
+fn get_as(media_type: &str, path: String) -> Request {
     Request::get(path).with_header("accept", media_type)
 }

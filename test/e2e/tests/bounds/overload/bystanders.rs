@@ -119,7 +119,7 @@ impl Bystanders<'_> {
         let path = format!("{NODE_LEASES}/{}", node.name);
         let mut renewed = Instant::now();
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             let renewal = Request::json(
                 Method::PATCH,
                 &path,
@@ -140,7 +140,7 @@ impl Bystanders<'_> {
                 ensure!(reply.is_success(), "renewing a node's Lease: {}", reply.summary());
                 renewed = Instant::now();
             }
-            sleep(RENEW_INTERVAL.saturating_sub(begun.elapsed())).await;
+            sleep(RENEW_INTERVAL.saturating_sub(started.elapsed())).await;
         }
     }
 
@@ -195,13 +195,13 @@ impl Bystanders<'_> {
     /// Each probe has a new connection, as those of a kubelet do.
     async fn probe(&self, client: &Client) -> Result<()> {
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             match timeout(PROBE_TIMEOUT, livez(client)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => self.fail(format!("/livez: {error:#}")),
                 Err(_) => self.fail(format!("/livez did not respond in {PROBE_TIMEOUT:?}")),
             }
-            self.record(|all| all.livez_max = all.livez_max.max(begun.elapsed()));
+            self.record(|all| all.livez_max = all.livez_max.max(started.elapsed()));
             sleep(Duration::from_millis(500)).await;
         }
     }
@@ -209,6 +209,7 @@ impl Bystanders<'_> {
     async fn roll_out(&self, client: &Client, admin: &Api) -> Result<()> {
         fixtures::create_namespace(admin, "shop").await?;
         let user = Api::new(fixtures::create_user(client, admin, "shop", "deployer", &["edit"]).await?);
+
         let labels = json!({"app": "web"});
         let deployment = json!({"metadata": {"name": "web"}, "spec": {
             "replicas": REPLICAS, "revisionHistoryLimit": 1, "selector": {"matchLabels": labels},
@@ -219,7 +220,7 @@ impl Bystanders<'_> {
 
         let path = format!("{DEPLOYMENTS}/web");
         for revision in 0.. {
-            let begun = Instant::now();
+            let started = Instant::now();
             let template = json!({"metadata": {"annotations": {"revision": revision.to_string()}}});
             user.patch(&path, &json!({"spec": {"template": template}}))
                 .await?;
@@ -231,7 +232,7 @@ impl Bystanders<'_> {
             self.record(|all| {
                 all.is_ready = true;
                 all.rollouts += 1;
-                all.rollout_max = all.rollout_max.max(begun.elapsed());
+                all.rollout_max = all.rollout_max.max(started.elapsed());
             });
             sleep(Duration::from_secs(2)).await;
         }
@@ -241,7 +242,11 @@ impl Bystanders<'_> {
 
 pub(super) async fn livez(client: &Client) -> Result<()> {
     let mut connection = client.connect(Protocol::Http1).await?;
-    let reply = Reply::read(connection.begin(&Request::get("/livez")).await?, usize::MAX).await?;
+    let reply = Reply::read(
+        connection.send_streaming(&Request::get("/livez")).await?,
+        usize::MAX,
+    )
+    .await?;
     ensure!(reply.is_success(), "{}", reply.summary());
     Ok(())
 }
@@ -272,21 +277,24 @@ impl Node {
         let token = admin
             .create("/svcnet/v1/tokens", &json!({"role": "join", "node": name}))
             .await?;
+
         let key = KeyPair::generate()?;
         let mut parameters = CertificateParams::default();
         parameters
             .distinguished_name
             .push(DnType::CommonName, format!("system:node:{name}"));
         let request = json!({"node": name, "csr": parameters.serialize_request(&key)?.pem()?});
-        let joining = Api::new(client.with_token(token.text("token")));
-        let joined = joining.create("/svcnet/v1/join", &request).await?;
+        let bootstrap_api = Api::new(client.with_token(token.text("token")));
+        let joined = bootstrap_api.create("/svcnet/v1/join", &request).await?;
 
         let certificate = joined.text("certificate").as_bytes();
         let api = Api::new(client.with_certificate(certificate, key.serialize_pem().as_bytes())?);
+
         let lease = json!({"metadata": {"name": name}, "spec": {
             "holderIdentity": name, "leaseDurationSeconds": NODE_LEASE.as_secs(), "renewTime": micro_time(),
         }});
         api.create(NODE_LEASES, &lease).await?;
+
         let capacity = json!({"cpu": "4", "memory": "4Gi", "pods": "110"});
         let node = json!({"metadata": {"name": name}, "status": {
             "capacity": capacity, "allocatable": capacity, "nodeInfo": {"kubeletVersion": "v1.36.0"},
@@ -327,7 +335,7 @@ impl Node {
             return Ok(());
         };
 
-        let reply = self.api.send_until_served(&request).await?;
+        let reply = self.api.send_with_retries(&request).await?;
         if !reply.is_success() && reply.status != 404 {
             bail!("{} {}: {}", request.method, request.path, reply.summary());
         }

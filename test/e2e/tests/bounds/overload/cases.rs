@@ -64,11 +64,11 @@ pub(super) fn verbs(shape: &Shape) -> Vec<Verb> {
             verbs.extend([Verb::Update, Verb::MergePatch, Verb::JsonPatch, Verb::CopyPatch]);
             // Kubernetes fails these with 500: a list item without its key, and an applied field that the
             // schema lacks.
-            let lacks_keys = shape.field == Field::Invalid && target == Target::Deployment;
-            if !lacks_keys && !matches!(target, Target::Blob | Target::PortList) {
+            let is_missing_keys = shape.field == Field::Invalid && target == Target::Deployment;
+            if !is_missing_keys && !matches!(target, Target::Blob | Target::PortList) {
                 verbs.push(Verb::StrategicPatch);
             }
-            if !lacks_keys && shape.field != Field::Unknown {
+            if !is_missing_keys && shape.field != Field::Unknown {
                 verbs.push(Verb::Apply);
             }
         }
@@ -151,11 +151,11 @@ impl Case {
     /// The base document with `"@"` in the shape's field.
     fn document(&self, name: &str) -> Value {
         let mut document = self.shape.target.base(name);
-        let mut place = &mut document;
+        let mut target_value = &mut document;
         for key in self.shape.pointer.split('/').skip(1) {
-            place = &mut place[key];
+            target_value = &mut target_value[key];
         }
-        *place = json!("@");
+        *target_value = json!("@");
         document
     }
 

@@ -36,12 +36,12 @@ impl Extensions {
     /// Serves both on the current runtime, and registers them.
     pub(super) async fn start(admin: &Api, list_bytes: usize) -> Result<Arc<Self>> {
         let names = ["127.0.0.1", "remote.default.svc"].map(String::from);
-        let own = rcgen::generate_simple_self_signed(names)?;
-        let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+        let certified = rcgen::generate_simple_self_signed(names)?;
+        let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
         let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
-            .with_single_cert(vec![own.cert.der().clone()], key)?;
+            .with_single_cert(vec![certified.cert.der().clone()], key)?;
         let acceptor = TlsAcceptor::from(Arc::new(tls));
 
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -52,14 +52,14 @@ impl Extensions {
             patches: Mutex::default(),
             listed: Mutex::default(),
         });
-        let serving = extensions.clone();
+        let handler = extensions.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serving.clone().serve(acceptor.clone(), stream));
+                tokio::spawn(handler.clone().serve(acceptor.clone(), stream));
             }
         });
 
-        register(admin, port, &encode_base64(own.cert.pem())).await?;
+        register(admin, port, &encode_base64(certified.cert.pem())).await?;
         Ok(extensions)
     }
 
@@ -99,7 +99,7 @@ impl Extensions {
                 list.to_string().into_bytes()
             }
             Some(collection) if collection.ends_with("/reports") => self.list(collection),
-            Some(object) => match self.requested(object.rsplit('/').next().unwrap()) {
+            Some(object) => match self.parse_name(object.rsplit('/').next().unwrap()) {
                 Some((shape, bytes)) => shape.fill(r#"{"kind":"Report","x":"@"}"#, bytes),
                 None => b"{}".to_vec(),
             },
@@ -108,7 +108,7 @@ impl Extensions {
     }
 
     /// Parses a name of the form `SHAPE-BYTES`.
-    fn requested(&self, name: &str) -> Option<(&Shape, usize)> {
+    fn parse_name(&self, name: &str) -> Option<(&Shape, usize)> {
         let (index, bytes) = name.split_once('-')?;
         Some((
             self.shapes.get(index.parse::<usize>().ok()?)?,
@@ -128,7 +128,7 @@ impl Extensions {
     fn review(&self, review: &Value) -> Vec<u8> {
         let request = &review["request"];
         let name = request["object"]["metadata"].text("name");
-        let Some((shape, bytes)) = self.requested(name) else {
+        let Some((shape, bytes)) = self.parse_name(name) else {
             return b"{}".to_vec();
         };
 

@@ -19,12 +19,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::Settings;
-use super::actions::{Action, Stored};
+use super::actions::{Action, StoredObject};
 use super::cases::{Case, Outcome, Search, Verb};
 use super::extensions::Extensions;
 use super::fixtures::{self, Worker};
 use super::shapes::{self, Target};
-use super::tally::Tally;
+use super::tally::Statistics;
 use crate::client::{Api, Client, Connection, Reply, Request};
 
 /// The server keeps its objects in memory by design. These and [`CHURNED_MAX`] more make about 30 MB.
@@ -39,25 +39,25 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// A size that times out this often counts as too large.
 const TIMEOUTS_MAX: usize = 3;
 /// Enough of a response for the message of an error.
-const KEPT_BYTES: usize = 400;
+const RESPONSE_PREFIX_BYTES: usize = 400;
 
 pub(super) struct Load<'a> {
     settings: &'a Settings,
-    tally: &'a Tally,
+    statistics: &'a Statistics,
     admin: Api,
     workers: Vec<Worker>,
     cases: Vec<Case>,
     actions: Vec<Action>,
     versions: BTreeMap<Target, Value>,
     extensions: Arc<Extensions>,
-    stored: Vec<Stored>,
+    stored: Vec<StoredObject>,
     churn_slots: Semaphore,
     /// For unique names.
     created: Cell<usize>,
     random: StdRng,
 }
 
-/// One thing for a client to do.
+/// A unit of work for a client.
 #[derive(Debug, Clone, Copy)]
 enum Job<'a> {
     Send(&'a Case, usize),
@@ -66,7 +66,11 @@ enum Job<'a> {
 }
 
 impl<'a> Load<'a> {
-    pub(super) async fn prepare(settings: &'a Settings, tally: &'a Tally, client: &Client) -> Result<Self> {
+    pub(super) async fn prepare(
+        settings: &'a Settings,
+        statistics: &'a Statistics,
+        client: &Client,
+    ) -> Result<Self> {
         let admin = Api::new(client.clone());
         fixtures::create_namespace(&admin, "load").await?;
         let workers = fixtures::create_workers(client, &admin, settings.clients).await?;
@@ -79,7 +83,7 @@ impl<'a> Load<'a> {
         actions.shuffle(&mut random);
         Ok(Self {
             settings,
-            tally,
+            statistics,
             admin,
             workers,
             cases: select_cases(settings, &mut random),
@@ -107,7 +111,7 @@ impl<'a> Load<'a> {
     async fn search(&self, worker: &Worker, case: &Case) {
         let mut search = Search::new(case.shape.bytes_min(), self.bytes_max(case));
         let mut timeouts = 0;
-        let mut progressed = Instant::now();
+        let mut last_progress = Instant::now();
         while let Some(bytes) = search.next_size() {
             match self.send_case(worker, case, bytes).await {
                 Outcome::Accepted => search.accepted = Some(bytes),
@@ -117,16 +121,16 @@ impl<'a> Load<'a> {
                     timeouts += 1;
                     continue;
                 }
-                Outcome::Throttled if progressed.elapsed() < RETRY_TIMEOUT => continue,
+                Outcome::Throttled if last_progress.elapsed() < RETRY_TIMEOUT => continue,
                 Outcome::Throttled => {
-                    self.tally
+                    self.statistics
                         .fail(&case.name, format!("{bytes} bytes always get 429"));
                     break;
                 }
                 Outcome::Unexpected => break,
             }
             timeouts = 0;
-            progressed = Instant::now();
+            last_progress = Instant::now();
         }
         case.accepted.set(search.accepted);
     }
@@ -140,7 +144,7 @@ impl<'a> Load<'a> {
         let tenant = &self.workers[0];
         let mut stored = Vec::new();
         let mut total = 0;
-        for (case, bytes) in self.storable() {
+        for (case, bytes) in self.storable_cases() {
             // A Deployment's ReplicaSet is as large.
             let copies = if case.shape.target == Target::Deployment {
                 2
@@ -153,11 +157,11 @@ impl<'a> Load<'a> {
 
             let name = self.unique_name();
             let reply = self
-                .send_until_served(tenant, "store", &case.creation(&name, bytes))
+                .send_with_retries(tenant, "store", &case.creation(&name, bytes))
                 .await;
             if let Some(reply) = reply.filter(Reply::is_success) {
                 total += copies * reply.length;
-                stored.push(Stored {
+                stored.push(StoredObject {
                     target: case.shape.target,
                     name,
                 });
@@ -168,7 +172,7 @@ impl<'a> Load<'a> {
     }
 
     /// The cases that create large objects, with sizes that leave room for small changes.
-    fn storable(&self) -> Vec<(&Case, usize)> {
+    fn storable_cases(&self) -> Vec<(&Case, usize)> {
         let cases = self.cases.iter().filter(|case| case.is_storable());
         cases
             .filter_map(|case| Some((case, case.accepted.get()? / 50 * 49)))
@@ -192,9 +196,12 @@ impl<'a> Load<'a> {
             // The server may have refused the whole burst while it was still busy with the previous one.
             let name = format!("{action:?}");
             let deadline = Instant::now() + crate::TIMEOUT;
-            while !self.tally.is_accepted(&name) && self.can_do(action) && Instant::now() < deadline {
+            while !self.statistics.is_accepted(&name)
+                && self.is_applicable(action)
+                && Instant::now() < deadline
+            {
                 self.run(&self.workers[0], Job::Act(action, choice)).await;
-                if !self.tally.failures(false).is_empty() {
+                if !self.statistics.failures(false).is_empty() {
                     break;
                 }
             }
@@ -218,7 +225,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    fn can_do(&self, action: Action) -> bool {
+    fn is_applicable(&self, action: Action) -> bool {
         action == Action::DeleteNamespace || !self.stored.is_empty()
     }
 
@@ -263,7 +270,7 @@ impl<'a> Load<'a> {
             Job::Act(action @ (Action::StalledUpload | Action::StalledChunkedUpload), _) => {
                 self.stall_uploads(worker, action).await;
             }
-            Job::Act(action, choice) if worker.is_tenant => self.act(worker, action, choice).await,
+            Job::Act(action, choice) if worker.is_tenant => self.run_action(worker, action, choice).await,
             // A user without roles sends what it can.
             Job::Send(_, choice) | Job::Act(_, choice) => {
                 let reviews: Vec<&Case> = self.cases.iter().filter(|case| !case.needs_role()).collect();
@@ -278,16 +285,20 @@ impl<'a> Load<'a> {
 
     async fn send_case(&self, worker: &Worker, case: &Case, bytes: usize) -> Outcome {
         let request = case.request(bytes, self.versions.get(&case.shape.target));
-        let Some(reply) = self.tally.count(&case.name, exchange(worker, &request)).await else {
+        let Some(reply) = self
+            .statistics
+            .count(&case.name, exchange(worker, &request))
+            .await
+        else {
             return Outcome::Unexpected;
         };
         drop(request);
 
         let outcome = case.outcome(&reply);
         match outcome {
-            Outcome::Accepted => self.tally.accept(&case.name, bytes),
+            Outcome::Accepted => self.statistics.accept(&case.name, bytes),
             Outcome::Unexpected => self
-                .tally
+                .statistics
                 .fail(&case.name, format!("{bytes} bytes: {}", reply.summary())),
             Outcome::Throttled => back_off().await,
             Outcome::TooLarge | Outcome::TimedOut => {}
@@ -295,12 +306,14 @@ impl<'a> Load<'a> {
         outcome
     }
 
-    async fn act(&self, worker: &Worker, action: Action, choice: usize) {
+    async fn run_action(&self, worker: &Worker, action: Action, choice: usize) {
         let name = format!("{action:?}");
         if action == Action::DeleteNamespace {
             match self.delete_namespace().await {
-                Ok(()) => self.tally.accept(&name, self.settings.bytes_max.min(16 << 20)),
-                Err(error) => self.tally.fail(&name, format!("{error:#}")),
+                Ok(()) => self
+                    .statistics
+                    .accept(&name, self.settings.bytes_max.min(16 << 20)),
+                Err(error) => self.statistics.fail(&name, format!("{error:#}")),
             }
         } else if action == Action::Churn {
             self.churn(worker, choice).await;
@@ -317,21 +330,21 @@ impl<'a> Load<'a> {
 
     /// Counts a request that must succeed unless the server is busy.
     async fn count(&self, name: &str, exchange: impl Future<Output = Result<Reply>>) -> Option<Reply> {
-        let reply = self.tally.count(name, exchange).await?;
+        let reply = self.statistics.count(name, exchange).await?;
         if reply.is_success() {
-            self.tally.accept(name, reply.length);
+            self.statistics.accept(name, reply.length);
         } else if reply.is_busy() {
             back_off().await;
         } else if reply.status == 413 && name == format!("{:?}", Action::SmallApply) {
             // The first apply gives every field an owner, for which an object at the limit has no room.
         } else {
-            self.tally.fail(name, reply.summary());
+            self.statistics.fail(name, reply.summary());
         }
         Some(reply)
     }
 
     /// Repeats a write while it is throttled. One that timed out may have been applied.
-    async fn send_until_served(&self, worker: &Worker, name: &str, request: &Request) -> Option<Reply> {
+    async fn send_with_retries(&self, worker: &Worker, name: &str, request: &Request) -> Option<Reply> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         while Instant::now() < deadline {
             let reply = self.count(name, exchange(worker, request)).await?;
@@ -339,13 +352,13 @@ impl<'a> Load<'a> {
                 return Some(reply);
             }
         }
-        self.tally.fail(name, "it always gets 429".to_string());
+        self.statistics.fail(name, "it always gets 429".to_string());
         None
     }
 
     async fn churn(&self, worker: &Worker, choice: usize) {
-        let storable = self.storable();
-        let Some((case, bytes)) = storable.get(choice % storable.len().max(1)) else {
+        let storable_cases = self.storable_cases();
+        let Some((case, bytes)) = storable_cases.get(choice % storable_cases.len().max(1)) else {
             return;
         };
         let Ok(_slot) = self.churn_slots.try_acquire() else {
@@ -355,7 +368,7 @@ impl<'a> Load<'a> {
         let name = self.unique_name();
         let path = format!("{}/{name}", case.shape.target.collection());
         let created = self
-            .send_until_served(worker, "Churn", &case.creation(&name, *bytes))
+            .send_with_retries(worker, "Churn", &case.creation(&name, *bytes))
             .await;
         if created.is_some_and(|reply| reply.is_success()) {
             // Each revision is another copy for the watches and their history.
@@ -371,12 +384,12 @@ impl<'a> Load<'a> {
 
         let deleted = self
             .admin
-            .send_until_served(&Request::new(Method::DELETE, path))
+            .send_with_retries(&Request::new(Method::DELETE, path))
             .await;
         match deleted {
             Ok(reply) if reply.is_success() || reply.status == 404 => {}
-            Ok(reply) => self.tally.fail("Churn", reply.summary()),
-            Err(error) => self.tally.fail("Churn", format!("{error:#}")),
+            Ok(reply) => self.statistics.fail("Churn", reply.summary()),
+            Err(error) => self.statistics.fail("Churn", format!("{error:#}")),
         }
     }
 
@@ -400,9 +413,9 @@ impl<'a> Load<'a> {
             .into_iter()
             .map(async |mut connection| {
                 let reading = async {
-                    let response = timeout(REQUEST_TIMEOUT, connection.begin(request)).await??;
+                    let response = timeout(REQUEST_TIMEOUT, connection.send_streaming(request)).await??;
                     if !response.status().is_success() {
-                        return Reply::read(response, KEPT_BYTES).await;
+                        return Reply::read(response, RESPONSE_PREFIX_BYTES).await;
                     }
                     sleep(self.settings.stall).await;
                     Ok(Reply {
@@ -441,8 +454,9 @@ impl<'a> Load<'a> {
                 });
                 let body = Body::from_stream(start.chain(end).map(Ok::<_, Infallible>));
                 let upload = async {
-                    let response = timeout(REQUEST_TIMEOUT, connection.begin_with(&request, body)).await??;
-                    Reply::read(response, KEPT_BYTES).await
+                    let response =
+                        timeout(REQUEST_TIMEOUT, connection.send_streaming_with(&request, body)).await??;
+                    Reply::read(response, RESPONSE_PREFIX_BYTES).await
                 };
                 self.count(&name, upload).await;
             });
@@ -459,7 +473,7 @@ impl<'a> Load<'a> {
             }
             match worker.client.connect(worker.protocol).await {
                 Ok(connection) => connections.push(connection),
-                Err(error) => self.tally.fail(name, format!("{error:#}")),
+                Err(error) => self.statistics.fail(name, format!("{error:#}")),
             }
         }
         connections
@@ -496,7 +510,7 @@ fn take_case<'a>(queue: &RefCell<Vec<&'a Case>>, worker: &Worker) -> Option<&'a 
 async fn exchange(worker: &Worker, request: &Request) -> Result<Reply> {
     let exchange = async {
         let mut connection = worker.client.connect(worker.protocol).await?;
-        Reply::read(connection.begin(request).await?, KEPT_BYTES).await
+        Reply::read(connection.send_streaming(request).await?, RESPONSE_PREFIX_BYTES).await
     };
     let reply = timeout(REQUEST_TIMEOUT, exchange).await.context("no response")?;
     reply.with_context(|| format!("{:?}", worker.protocol))

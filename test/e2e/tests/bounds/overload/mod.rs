@@ -24,8 +24,8 @@ use tokio::sync::oneshot;
 use self::bystanders::{Bystanders, Observations};
 use self::load::Load;
 use self::server::Server;
-use self::tally::Tally;
-use crate::{block_on, count, until};
+use self::tally::Statistics;
+use crate::{block_on, env_number, until};
 
 const MB: usize = 1_000_000;
 
@@ -48,13 +48,13 @@ struct Settings {
 
 impl Settings {
     fn from_environment() -> Self {
-        let duration = Duration::from_secs(count("SVCNET_OVERLOAD_SECONDS", 1) as u64);
+        let duration = Duration::from_secs(env_number("SVCNET_OVERLOAD_SECONDS", 1) as u64);
         Self {
-            seed: count("SVCNET_OVERLOAD_SEED", 1) as u64,
-            clients: count("SVCNET_OVERLOAD_CLIENTS", 8),
-            memory_bytes_max: count("SVCNET_OVERLOAD_MEMORY_MB", 256) * MB,
-            bytes_max: count("SVCNET_OVERLOAD_KIB", 4) << 10,
-            verbs_max: count("SVCNET_OVERLOAD_VERBS", 1),
+            seed: env_number("SVCNET_OVERLOAD_SEED", 1) as u64,
+            clients: env_number("SVCNET_OVERLOAD_CLIENTS", 8),
+            memory_bytes_max: env_number("SVCNET_OVERLOAD_MEMORY_MB", 256) * MB,
+            bytes_max: env_number("SVCNET_OVERLOAD_KIB", 4) << 10,
+            verbs_max: env_number("SVCNET_OVERLOAD_VERBS", 1),
             duration,
             stall: (duration / 4).min(Duration::from_secs(8)),
             only: std::env::var("SVCNET_OVERLOAD_ONLY").unwrap_or_default(),
@@ -69,13 +69,13 @@ impl Settings {
 struct Trial {
     settings: Settings,
     server: Server,
-    tally: Tally,
-    begun: Instant,
+    statistics: Statistics,
+    started: Instant,
 }
 
 impl Trial {
     async fn run_load(&self, observations: &Mutex<Observations>) -> Result<()> {
-        let mut load = Load::prepare(&self.settings, &self.tally, &self.server.administrator()?).await?;
+        let mut load = Load::prepare(&self.settings, &self.statistics, &self.server.administrator()?).await?;
         until("the nodes run the Deployment", async || {
             ensure!(observations.lock().unwrap().is_ready, "they do not");
             Ok(())
@@ -105,7 +105,7 @@ impl Trial {
     fn report(&self, observations: &Mutex<Observations>, phase: &str) {
         let now = self.server.cgroup.anonymous_bytes();
         let peak = std::mem::take(&mut observations.lock().unwrap().recent_bytes_max).max(now);
-        let seconds = self.begun.elapsed().as_secs();
+        let seconds = self.started.elapsed().as_secs();
         eprintln!(
             "{seconds:>4} s: peak {:>3} MB, now {:>3} MB: {phase}",
             peak / MB,
@@ -161,18 +161,18 @@ fn expensive_requests_do_not_exhaust_a_small_server() {
     let trial = Trial {
         server: Server::start(settings.memory_bytes_max),
         settings,
-        tally: Tally::default(),
-        begun: Instant::now(),
+        statistics: Statistics::default(),
+        started: Instant::now(),
     };
-    let started = block_on(until("the server responds", async || {
+    let liveness = block_on(until("the server responds", async || {
         bystanders::livez(&trial.server.administrator()?).await
     }));
-    started.unwrap_or_else(|error| panic!("{error:#}\n{}", trial.server.log()));
+    liveness.unwrap_or_else(|error| panic!("{error:#}\n{}", trial.server.log()));
 
     let observations = Mutex::default();
     let result = trial.run(&observations);
     trial.report(&observations, "end");
-    trial.tally.print();
+    trial.statistics.print();
 
     let observations = observations.into_inner().unwrap();
     let oom_kills = trial.server.cgroup.oom_kills();
@@ -183,7 +183,7 @@ fn expensive_requests_do_not_exhaust_a_small_server() {
         failures.push("the server ran out of memory".to_string());
     } else {
         // All requests to a dead server fail, which explains nothing.
-        failures.extend(trial.tally.failures(result.is_ok()));
+        failures.extend(trial.statistics.failures(result.is_ok()));
     }
     failures.extend(result.err().map(|error| format!("{error:#}")));
     failures.extend(observations.failures);

@@ -120,10 +120,10 @@ impl Cgroup {
         }
 
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap();
-        let own = groups.lines().find_map(|line| line.split_once(":memory:/"));
-        let (_, own) = own.expect("this kernel has no memory controller");
+        let own_group = groups.lines().find_map(|line| line.split_once(":memory:/"));
+        let (_, own_group) = own_group.expect("this kernel has no memory controller");
         Self {
-            path: root.join("memory").join(own).join(name),
+            path: root.join("memory").join(own_group).join(name),
             is_v2: false,
         }
     }

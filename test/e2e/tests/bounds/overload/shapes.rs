@@ -153,12 +153,12 @@ pub(super) fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
 
 /// As many copies of `item` as fit into `bytes`, and at least one. Each sequence is built once.
 pub(super) fn repeat(item: &[u8], bytes: usize) -> Bytes {
-    static BUILT: Mutex<BTreeMap<Vec<u8>, Bytes>> = Mutex::new(BTreeMap::new());
+    static CACHE: Mutex<BTreeMap<Vec<u8>, Bytes>> = Mutex::new(BTreeMap::new());
 
     let count = (bytes / item.len()).max(1);
     let length = count * item.len();
-    let mut built = BUILT.lock().unwrap();
-    let sequence = built.entry(item.to_vec()).or_default();
+    let mut cache = CACHE.lock().unwrap();
+    let sequence = cache.entry(item.to_vec()).or_default();
     if sequence.len() < length {
         *sequence = numbered(item, count).into();
     }
@@ -201,12 +201,12 @@ impl Shape {
         self
     }
 
-    fn up_to(mut self, bytes_max: usize) -> Self {
+    fn with_bytes_max(mut self, bytes_max: usize) -> Self {
         self.bytes_max = bytes_max;
         self
     }
 
-    fn in_protobuf(mut self, path: &'static [u32], siblings: Vec<u8>, item: Vec<u8>) -> Self {
+    fn with_protobuf(mut self, path: &'static [u32], siblings: Vec<u8>, item: Vec<u8>) -> Self {
         self.protobuf = Some(Protobuf { path, siblings, item });
         self
     }
@@ -246,7 +246,7 @@ pub(super) fn all() -> Vec<Shape> {
         Target::AggregatedResponse,
     ] {
         let responses = free_form(target).into_iter().take(3);
-        shapes.extend(responses.map(|shape| shape.up_to(RESPONSE_BYTES_MAX)));
+        shapes.extend(responses.map(|shape| shape.with_bytes_max(RESPONSE_BYTES_MAX)));
     }
 
     shapes.extend(aliases());
@@ -301,10 +301,10 @@ fn containers(target: Target, pointer: &'static str) -> [Shape; 4] {
     let named = [field(1, "c"), field(2, "i")].concat();
     let numbered = field(2, [field(1, "c######"), field(2, "i")].concat());
     [
-        Shape::new(target, "containers", pointer, "[@]", container).in_protobuf(&[2], Vec::new(), numbered),
+        Shape::new(target, "containers", pointer, "[@]", container).with_protobuf(&[2], Vec::new(), numbered),
         Shape::new(target, "empty containers", pointer, "[@]", "{},")
             .with_field(Field::Invalid)
-            .in_protobuf(&[2], Vec::new(), field(2, "")),
+            .with_protobuf(&[2], Vec::new(), field(2, "")),
         Shape::new(
             target,
             "env entries",
@@ -312,9 +312,9 @@ fn containers(target: Target, pointer: &'static str) -> [Shape; 4] {
             env,
             r#######"{"name":"E######"},"#######,
         )
-        .in_protobuf(&[2, 2], named, field(7, field(1, "E######"))),
+        .with_protobuf(&[2, 2], named, field(7, field(1, "E######"))),
         // More would repeat port numbers.
-        Shape::new(target, "ports", pointer, ports, port).up_to(10_000 * port.len()),
+        Shape::new(target, "ports", pointer, ports, port).with_bytes_max(10_000 * port.len()),
     ]
 }
 
@@ -328,12 +328,12 @@ fn other_known_fields() -> Vec<Shape> {
     let path = "/spec/nonResourceAttributes/path";
     let config_map = Target::ConfigMap;
     vec![
-        Shape::new(config_map, "a long value", "/data", r#"{"a":"@"}"#, "x").in_protobuf(
+        Shape::new(config_map, "a long value", "/data", r#"{"a":"@"}"#, "x").with_protobuf(
             &[2, 2],
             Vec::new(),
             b"x".to_vec(),
         ),
-        Shape::new(config_map, "many keys", "/data", "{@}", entry).in_protobuf(
+        Shape::new(config_map, "many keys", "/data", "{@}", entry).with_protobuf(
             &[],
             Vec::new(),
             field(2, field(1, "######")),
@@ -347,19 +347,20 @@ fn other_known_fields() -> Vec<Shape> {
             r#######""-######":"","#######,
         )
         .with_field(Field::Invalid),
-        Shape::new(Target::Endpoints, "addresses", "/subsets", subsets, address).in_protobuf(
+        Shape::new(Target::Endpoints, "addresses", "/subsets", subsets, address).with_protobuf(
             &[2],
             Vec::new(),
             field(1, field(1, "192.0.2.1")),
         ),
-        Shape::new(Target::EndpointSlice, "endpoints", "/endpoints", "[@]", &endpoint).in_protobuf(
+        Shape::new(Target::EndpointSlice, "endpoints", "/endpoints", "[@]", &endpoint).with_protobuf(
             &[],
             Vec::new(),
             field(2, field(1, "192.0.2.1").repeat(100)),
         ),
         // The schema allows ten groups.
-        Shape::new(Target::PortList, "an expensive rule", "/groups", "[@]", &group).up_to(10 * group.len()),
-        Shape::new(Target::Review, "a long path", path, r#""@""#, "x").in_protobuf(
+        Shape::new(Target::PortList, "an expensive rule", "/groups", "[@]", &group)
+            .with_bytes_max(10 * group.len()),
+        Shape::new(Target::Review, "a long path", path, r#""@""#, "x").with_protobuf(
             &[2, 2, 1],
             Vec::new(),
             b"x".to_vec(),

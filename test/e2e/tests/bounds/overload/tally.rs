@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::client::Reply;
 
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct Statistics {
     rows: RefCell<BTreeMap<String, Row>>,
 }
 
@@ -22,7 +22,7 @@ struct Row {
     first_failure: Option<String>,
 }
 
-impl Tally {
+impl Statistics {
     fn update(&self, name: &str, change: impl FnOnce(&mut Row)) {
         change(self.rows.borrow_mut().entry(name.to_string()).or_default());
     }

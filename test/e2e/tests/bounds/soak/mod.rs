@@ -25,7 +25,7 @@ use self::process::Process;
 use self::scene::{BATCH_LABEL, Instance, NAME_PREFIX, Scene, Script, Template};
 use self::traffic::Traffic;
 use crate::client::{Api, Client, JSON, MERGE_PATCH, Request};
-use crate::{block_on, count, until};
+use crate::{block_on, env_number, until};
 
 /// The batches that exist at once have fewer nodes than the lab has pod networks.
 const BATCH_SIZE: usize = 50;
@@ -33,7 +33,7 @@ const BATCHES_AT_ONCE: usize = 4;
 const REQUESTS_PER_BATCH: usize = 10;
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
 /// Kinds of which controllers create objects for those of a scene.
-const DERIVED: [&str; 7] = [
+const DERIVED_KINDS: [&str; 7] = [
     "ControllerRevision",
     "EndpointSlice",
     "Endpoints",
@@ -43,33 +43,33 @@ const DERIVED: [&str; 7] = [
     "ServiceL2Status",
 ];
 /// How a series can name a deleted object: by its name, its address, or the address that its pool gave it.
-const MARKS: [&str; 3] = [NAME_PREFIX, "\"198.18.", "\"198.19."];
+const DELETED_OBJECT_MARKERS: [&str; 3] = [NAME_PREFIX, "\"198.18.", "\"198.19."];
 
 struct Soak {
     api: Api,
     processes: Vec<Process>,
     objects: usize,
-    begun: Instant,
+    started: Instant,
 }
 
 impl Soak {
     async fn run(&self, script: &Script) -> Result<()> {
         self.prepare(script).await?;
-        let start = self.settled_memory().await?;
+        let start = self.stable_memory().await?;
         self.report("start")?;
 
         let kinds = std::env::var("SVCNET_SOAK_KINDS").unwrap_or_default();
         let kinds: Vec<&str> = kinds.split_terminator(',').collect();
         for kind in &kinds {
             ensure!(
-                script.scenes.iter().any(|scene| scene.has(kind)),
+                script.scenes.iter().any(|scene| scene.has_kind(kind)),
                 "no scene has a {kind}"
             );
         }
         for (number, scene) in script.scenes.iter().enumerate() {
-            if kinds.is_empty() || kinds.iter().any(|kind| scene.has(kind)) {
+            if kinds.is_empty() || kinds.iter().any(|kind| scene.has_kind(kind)) {
                 tokio::select! {
-                    result = self.play(number, scene) => result.with_context(|| scene.title())?,
+                    result = self.run_scene(number, scene) => result.with_context(|| scene.title())?,
                     result = self.scrape_periodically() => result?,
                 }
                 self.report(&scene.title())?;
@@ -106,7 +106,7 @@ impl Soak {
     }
 
     /// The memory of each process, once none has changed by 2 % within a second.
-    async fn settled_memory(&self) -> Result<Vec<usize>> {
+    async fn stable_memory(&self) -> Result<Vec<usize>> {
         until("the memory has settled", async || {
             let before = self.memory()?;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -124,7 +124,7 @@ impl Soak {
     }
 
     fn report(&self, what: &str) -> Result<()> {
-        let mut line = format!("{:>5} s", self.begun.elapsed().as_secs());
+        let mut line = format!("{:>5} s", self.started.elapsed().as_secs());
         for (process, kib) in self.processes.iter().zip(self.memory()?) {
             line += &format!("   {} {:>6.1} MiB", process.name, kib as f64 / 1024.0);
         }
@@ -132,16 +132,16 @@ impl Soak {
         Ok(())
     }
 
-    async fn play(&self, number: usize, scene: &Scene) -> Result<()> {
+    async fn run_scene(&self, number: usize, scene: &Scene) -> Result<()> {
         stream::iter((0..self.objects).step_by(BATCH_SIZE))
-            .map(|first| self.play_batch(number, scene, first))
+            .map(|first| self.run_batch(number, scene, first))
             .buffer_unordered(BATCHES_AT_ONCE)
             .try_collect::<()>()
             .await?;
-        self.wait_until_gone(&DERIVED).await
+        self.wait_until_gone(&DERIVED_KINDS).await
     }
 
-    async fn play_batch(&self, number: usize, scene: &Scene, first: usize) -> Result<()> {
+    async fn run_batch(&self, number: usize, scene: &Scene, first: usize) -> Result<()> {
         let batch = format!("b{number}-{first}");
         let indices = first..self.objects.min(first + BATCH_SIZE);
         let instances: Vec<Instance> = indices
@@ -218,7 +218,7 @@ impl Soak {
 
     /// Leaves the response unparsed, which would cost more than the request.
     async fn write(&self, request: &Request) -> Result<()> {
-        let reply = self.api.send_until_served(request).await?;
+        let reply = self.api.send_with_retries(request).await?;
         ensure!(
             reply.is_success(),
             "{} {}: {}",
@@ -256,7 +256,7 @@ impl Soak {
                 if kind.kind == "Event" {
                     self.delete_events().await?;
                 }
-                let reply = self.api.send_until_served(&list).await?;
+                let reply = self.api.send_with_retries(&list).await?;
                 ensure!(reply.is_success(), "{}", reply.summary());
                 let text = String::from_utf8(reply.body)?;
                 let found = text.split_once(&format!("\"{NAME_PREFIX}"));
@@ -274,7 +274,7 @@ impl Soak {
 
     /// The metrics of each endpoint, with its name.
     async fn scrape(&self) -> Result<Vec<(&str, String)>> {
-        let reply = self.api.send_until_served(&Request::get("/metrics")).await?;
+        let reply = self.api.send_with_retries(&Request::get("/metrics")).await?;
         ensure!(reply.is_success(), "/metrics: {}", reply.summary());
         let mut scrapes = vec![("API server", String::from_utf8(reply.body)?)];
         for process in &self.processes {
@@ -320,7 +320,9 @@ fn series_of_deleted_objects(metrics: &str) -> BTreeMap<&str, (usize, &str)> {
     let mut found = BTreeMap::new();
     for line in metrics.lines() {
         if let Some((metric, labels)) = line.split_once('{')
-            && MARKS.iter().any(|mark| labels.contains(mark))
+            && DELETED_OBJECT_MARKERS
+                .iter()
+                .any(|marker| labels.contains(marker))
             && !labels.contains(&gateway)
         {
             found.entry(metric).or_insert((0, line)).0 += 1;
@@ -340,7 +342,7 @@ async fn for_each(instances: &[Instance], action: impl AsyncFn(&Instance) -> Res
 #[test]
 fn what_is_deleted_is_freed() {
     let script = Script::load();
-    let begun = Instant::now();
+    let started = Instant::now();
     // LoadBalancer Services get their addresses from pools.
     let lab = Lab::lived_in(
         Variant::Ingress,
@@ -362,9 +364,9 @@ fn what_is_deleted_is_freed() {
         .filter(|member| matches!(member.text("name"), "n1" | "n2"));
     let soak = Soak {
         api: Api::new(client.unwrap()),
-        processes: nodes.map(Process::of).collect(),
-        objects: count("SVCNET_SOAK_OBJECTS", 5),
-        begun,
+        processes: nodes.map(Process::from_member).collect(),
+        objects: env_number("SVCNET_SOAK_OBJECTS", 5),
+        started,
     };
     assert_eq!(soak.processes.len(), 2, "{state}");
 

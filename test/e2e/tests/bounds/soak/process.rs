@@ -17,7 +17,7 @@ pub(super) struct Process {
 
 impl Process {
     /// `member` is an entry of `svcnet lab list`.
-    pub(super) fn of(member: &Value) -> Self {
+    pub(super) fn from_member(member: &Value) -> Self {
         Self {
             name: format!("{} {}", member.text("kind"), member.text("name")),
             pid: member.number("pid"),

@@ -71,7 +71,7 @@ impl Script {
         let script: Self = serde_saphyr::from_str(&text).unwrap();
 
         for kind in registry::stored_kinds().filter(|kind| kind.always_empty.is_none()) {
-            let is_covered = script.scenes.iter().any(|scene| scene.has(kind.kind));
+            let is_covered = script.scenes.iter().any(|scene| scene.has_kind(kind.kind));
             assert!(is_covered, "add a {} to scenes.yaml", kind.kind);
         }
         script
@@ -79,7 +79,7 @@ impl Script {
 }
 
 impl Scene {
-    pub(super) fn has(&self, kind: &str) -> bool {
+    pub(super) fn has_kind(&self, kind: &str) -> bool {
         self.objects.iter().any(|object| object.kind == kind)
     }
 

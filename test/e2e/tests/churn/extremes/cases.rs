@@ -7,7 +7,7 @@ use svcnet_api::Fields as _;
 use svcnet_api::kind::Kind;
 
 /// Items of a long list or map.
-const LONG: usize = 1000;
+const LONG_LENGTH: usize = 1000;
 /// Each container is a process, which is work that the object legitimately asks for.
 const CONTAINERS_MAX: usize = 10;
 /// The deepest object that the API server stores. A list or a watch adds its own levels.
@@ -66,7 +66,7 @@ impl Schemas {
             let schema = path.last().map_or(root, |(_, schema)| schema);
             for child in self.children(schema) {
                 // The schema of a CustomResourceDefinition is recursive.
-                if !path.iter().any(|(_, above)| std::ptr::eq(*above, child.1)) {
+                if !path.iter().any(|(_, ancestor)| std::ptr::eq(*ancestor, child.1)) {
                     pending.push([&path[..], &[child]].concat());
                 }
             }
@@ -144,7 +144,7 @@ impl Schemas {
         match (schema.text("type"), schema.text("format")) {
             ("object", _) => {
                 let required = schema.list("required");
-                let is_scalar = |schema: &Value| !["object", "array"].contains(&schema.text("type"));
+
                 let mut fields = self.children(schema);
                 fields.retain(|(name, field)| {
                     // Validation requires the image of a container, but the schema does not.
@@ -176,7 +176,8 @@ impl Schemas {
     /// The changed object.
     pub(super) fn object(&self, case: &Case<'_>) -> Value {
         let mut object = case.base.clone();
-        let (mut value, mut schema) = (&mut object, case.root);
+        let mut value = &mut object;
+        let mut schema = case.root;
         for (depth, (step, child)) in case.path.iter().enumerate() {
             value = match value {
                 Value::Array(items) => {
@@ -200,16 +201,16 @@ impl Schemas {
             Change::Nest => {
                 (case.path.len() + 1..DEPTH_MAX).fold(json!({}), |inner, _| json!({"f:a": inner}))
             }
-            Change::Lengthen => self.lengthened(field_name(&case.path), schema, value),
+            Change::Lengthen => self.lengthen(field_name(&case.path), schema, value),
         };
         object
     }
 
-    fn lengthened(&self, name: &str, schema: &Value, value: &Value) -> Value {
+    fn lengthen(&self, name: &str, schema: &Value, value: &Value) -> Value {
         let length = if name.ends_with("ontainers") {
             CONTAINERS_MAX
         } else {
-            LONG
+            LONG_LENGTH
         };
         let (_, item_schema) = self.children(schema)[0];
         let sample = self.sample(name, item_schema, false);
@@ -220,7 +221,7 @@ impl Schemas {
             }
             list => {
                 let first = list.get(0).unwrap_or(&sample);
-                (0..length).map(|index| distinct(first, index)).collect()
+                (0..length).map(|index| distinct_copy(first, index)).collect()
             }
         }
     }
@@ -294,7 +295,7 @@ fn extremes(name: &str, schema: &Value) -> Vec<Value> {
 }
 
 /// A copy of a list's item that does not conflict with the others. The first one is unchanged.
-fn distinct(item: &Value, index: usize) -> Value {
+fn distinct_copy(item: &Value, index: usize) -> Value {
     const KEYS: [&str; 11] = [
         "addresses",
         "containerPort",
@@ -315,20 +316,20 @@ fn distinct(item: &Value, index: usize) -> Value {
         }
         Value::String(text) => json!(format!("{text}{index}")),
         Value::Number(number) => json!(number.as_u64().unwrap() + index as u64),
-        Value::Array(items) => items.iter().map(|item| distinct(item, index)).collect(),
+        Value::Array(items) => items.iter().map(|item| distinct_copy(item, index)).collect(),
         Value::Object(fields) => {
-            let copy = |name: &str, value| {
-                if KEYS.contains(&name) {
-                    distinct(value, index)
-                } else {
-                    value.clone()
+            let mut copy = fields.clone();
+            for (name, value) in &mut copy {
+                if KEYS.contains(&name.as_str()) {
+                    *value = distinct_copy(value, index);
                 }
-            };
-            fields
-                .iter()
-                .map(|(name, value)| (name, copy(name, value)))
-                .collect()
+            }
+            Value::Object(copy)
         }
         _ => item.clone(),
     }
+}
+
+fn is_scalar(schema: &Value) -> bool {
+    !["object", "array"].contains(&schema.text("type"))
 }

@@ -22,7 +22,7 @@ use svcnet_netlink::netns::NetNs;
 
 use self::cases::{Case, Schemas};
 use crate::api::Api;
-use crate::count;
+use crate::env_count;
 
 /// The limit of the server's heap and stacks (`RLIMIT_DATA`). It aborts when an allocation fails.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
@@ -67,7 +67,7 @@ impl Cluster {
         ];
         assert!(Command::new("prlimit").args(limit).status().unwrap().success());
         Self {
-            api: Api::of(&lab),
+            api: Api::connect(&lab),
             lab,
             server_pid,
             server_log: server.text("log").to_string(),
@@ -133,8 +133,8 @@ impl Cluster {
 
     /// Without a quota, the controllers would rightly try to create 2^31 pods.
     fn set_quota(&mut self, batch_size: usize) {
-        let most = 6 + batch_size.min(20);
-        let hard = json!({"count/pods": most, "persistentvolumeclaims": most});
+        let count_max = 6 + batch_size.min(20);
+        let hard = json!({"count/pods": count_max, "persistentvolumeclaims": count_max});
         let quota = json!({"kind": "ResourceQuota", "spec": {"hard": hard}});
         self.create(&quota, kind_of(&quota)).unwrap();
     }
@@ -195,7 +195,7 @@ impl Cluster {
         let node = NetNs::open(&self.lab.namespace("n1")).unwrap();
         until("a new Deployment answers through a new Service", || {
             self.assert_server_is_intact();
-            node.run(|| request(address)).unwrap()
+            node.run(|| probe(address)).unwrap()
         });
 
         // It may find problems, but it must be able to read all objects.
@@ -210,7 +210,8 @@ impl Cluster {
     }
 }
 
-fn request(address: SocketAddr) -> Option<()> {
+/// Returns `None` until the address responds with status 200.
+fn probe(address: SocketAddr) -> Option<()> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
@@ -221,7 +222,7 @@ fn request(address: SocketAddr) -> Option<()> {
 
 /// All cases in the order of the seed. The bases take turns, because most fields belong to the few kinds with
 /// pod templates.
-fn shuffled<'a>(schemas: &'a Schemas, bases: &'a [Value], seed: usize) -> Vec<Case<'a>> {
+fn shuffled_cases<'a>(schemas: &'a Schemas, bases: &'a [Value], seed: usize) -> Vec<Case<'a>> {
     let hash = |case: &Case<'_>, base: usize| {
         let mut hasher = DefaultHasher::new();
         (seed, case.name(), base).hash(&mut hasher);
@@ -251,9 +252,10 @@ fn no_extreme_object_hurts_the_cluster() {
         );
     }
 
-    let (schemas, seed) = (Schemas::load(), count("SVCNET_EXTREMES_SEED", 1));
+    let schemas = Schemas::load();
+    let seed = env_count("SVCNET_EXTREMES_SEED", 1);
     let only = std::env::var("SVCNET_EXTREMES_ONLY").unwrap_or_default();
-    let mut cases = shuffled(&schemas, bases, seed);
+    let mut cases = shuffled_cases(&schemas, bases, seed);
     let names: BTreeSet<String> = cases.iter().map(Case::name).collect();
     assert!(REGRESSIONS.iter().all(|name| names.contains(*name)));
     cases.retain(|case| only.split('|').any(|part| case.name().contains(part)));
@@ -271,9 +273,11 @@ fn no_extreme_object_hurts_the_cluster() {
     }
     cluster.free_quota();
 
-    let (stored_max, batch_size) = (count("SVCNET_EXTREMES", 20), count("SVCNET_EXTREMES_BATCH", 1));
+    let stored_max = env_count("SVCNET_EXTREMES", 20);
+    let batch_size = env_count("SVCNET_EXTREMES_BATCH", 1);
     cluster.set_quota(batch_size);
-    let (mut cases, mut stored) = (cases.iter().peekable(), 0);
+    let mut cases = cases.iter().peekable();
+    let mut stored = 0;
     while stored < stored_max && cases.peek().is_some() {
         let mut batch = Vec::new();
         while batch.len() < batch_size

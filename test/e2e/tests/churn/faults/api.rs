@@ -57,7 +57,7 @@ async fn send(server: Name, method: &str, path: &str, body: &Value) -> Result<Va
     response.map_err(|error| format!("{method} {path} at {server}: {error:#}"))
 }
 
-async fn keep_writing(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
+async fn write_loop(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
     for number in 0..u64::MAX {
         let name = format!("{server}-{number}");
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
@@ -68,7 +68,7 @@ async fn keep_writing(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
     }
 }
 
-async fn keep_probing(server: Name, stalls: Stalls) {
+async fn probe_loop(server: Name, stalls: Stalls) {
     let client = svcnet_runtime::connect::client(&kubeconfig(server))
         .await
         .unwrap();
@@ -94,8 +94,8 @@ impl Api {
         let stalls = Stalls::default();
         for server in topology.select(Host::is_server) {
             let names = Arc::<Mutex<_>>::default();
-            runtime.spawn(keep_writing(server.name, names.clone()));
-            runtime.spawn(keep_probing(server.name, stalls.clone()));
+            runtime.spawn(write_loop(server.name, names.clone()));
+            runtime.spawn(probe_loop(server.name, stalls.clone()));
             acknowledged.insert(server.name, names);
         }
         Self {

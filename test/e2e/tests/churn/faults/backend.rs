@@ -22,10 +22,8 @@ pub(crate) fn start(runtime: &Runtime, pod: &str, node: Name) {
     let bind = || {
         let _runtime = runtime.enter();
         let address = (Ipv4Addr::UNSPECIFIED, PORT);
-        let (tcp, udp) = (
-            std::net::TcpListener::bind(address)?,
-            std::net::UdpSocket::bind(address)?,
-        );
+        let tcp = std::net::TcpListener::bind(address)?;
+        let udp = std::net::UdpSocket::bind(address)?;
         tcp.set_nonblocking(true)?;
         udp.set_nonblocking(true)?;
         io::Result::Ok((TcpListener::from_std(tcp)?, UdpSocket::from_std(udp)?))

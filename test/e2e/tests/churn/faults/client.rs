@@ -31,7 +31,7 @@ const INGRESS_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 const BUSY_MESSAGES: u64 = 3 * FAST_PATH_THRESHOLD;
 
 /// A connection that outlives an exchange.
-pub(crate) enum Held {
+pub(crate) enum OpenConnection {
     Idle(Sender),
     Stream {
         body: Incoming,
@@ -53,17 +53,17 @@ pub(crate) enum Sender {
 pub(crate) async fn exchange(
     flow: &Flow,
     tls: &rustls::ClientConfig,
-    held: Option<Held>,
-) -> Result<Option<Held>> {
-    match held {
+    open_connection: Option<OpenConnection>,
+) -> Result<Option<OpenConnection>> {
+    match open_connection {
         None => open(flow, tls).await,
-        Some(Held::Idle(mut sender)) => match sender.send(flow, "/").await {
-            Ok(response) => finish(flow, response, sender).await,
+        Some(OpenConnection::Idle(mut sender)) => match sender.send(flow, "/").await {
+            Ok(response) => finish_request(flow, response, sender).await,
             // A server may close an idle connection at any time, even while a request is on its way (RFC
             // 9112, section 9.5).
             Err(_) => open(flow, tls).await,
         },
-        Some(Held::Stream { mut body, received }) => {
+        Some(OpenConnection::Stream { mut body, received }) => {
             let Some(frame) = body.frame().await else {
                 ensure!(
                     received == STREAM_BYTES,
@@ -73,13 +73,13 @@ pub(crate) async fn exchange(
             };
             let frame = frame.with_context(|| format!("after {received} bytes of the response"))?;
             let received = received + frame.data_ref().map_or(0, Bytes::len);
-            Ok(Some(Held::Stream { body, received }))
+            Ok(Some(OpenConnection::Stream { body, received }))
         }
-        Some(Held::Echo { io, opened, sent }) => echo(flow, io, opened, sent).await,
+        Some(OpenConnection::Echo { io, opened, sent }) => echo(flow, io, opened, sent).await,
     }
 }
 
-async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
+async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<OpenConnection>> {
     if let Some((name, address)) = &flow.record {
         resolve(flow.transport, flow.to, name, *address).await?;
         return Ok(None);
@@ -89,7 +89,7 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
         return Ok(None);
     }
     if flow.transport == Transport::Udp {
-        check_backend(flow, &datagram(flow.to, b"?").await?)?;
+        check_backend(flow, &exchange_datagram(flow.to, b"?").await?)?;
         return Ok(None);
     }
 
@@ -97,13 +97,13 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
     match flow.pattern {
         Pattern::Requests | Pattern::KeepAlive => {
             let response = sender.send(flow, "/").await.context("request")?;
-            finish(flow, response, sender).await
+            finish_request(flow, response, sender).await
         }
         Pattern::Stream => {
             let response = sender.send(flow, "/stream").await.context("request")?;
             ensure!(response.status() == StatusCode::OK, "{}", response.status());
             let body = response.into_body();
-            Ok(Some(Held::Stream { body, received: 0 }))
+            Ok(Some(OpenConnection::Stream { body, received: 0 }))
         }
         Pattern::Echo | Pattern::Busy => {
             let response = sender.send(flow, "/echo").await.context("request")?;
@@ -135,23 +135,32 @@ async fn check_api(flow: &Flow, tls: &rustls::ClientConfig) -> Result<()> {
     Ok(())
 }
 
-async fn finish(flow: &Flow, response: Response<Incoming>, sender: Sender) -> Result<Option<Held>> {
+async fn finish_request(
+    flow: &Flow,
+    response: Response<Incoming>,
+    sender: Sender,
+) -> Result<Option<OpenConnection>> {
     ensure!(response.status() == StatusCode::OK, "{}", response.status());
     let body = response.into_body().collect().await.context("response body")?;
     check_backend(flow, &body.to_bytes())?;
-    Ok((flow.pattern == Pattern::KeepAlive).then_some(Held::Idle(sender)))
+    Ok((flow.pattern == Pattern::KeepAlive).then_some(OpenConnection::Idle(sender)))
 }
 
-fn check_backend(flow: &Flow, answer: &[u8]) -> Result<()> {
-    let answer = String::from_utf8_lossy(answer);
+fn check_backend(flow: &Flow, response: &[u8]) -> Result<()> {
+    let response = String::from_utf8_lossy(response);
     ensure!(
-        flow.route.backends.contains(&&*answer),
-        "wrong backend: {answer:?}"
+        flow.route.backends.contains(&&*response),
+        "wrong backend: {response:?}"
     );
     Ok(())
 }
 
-async fn echo(flow: &Flow, mut io: TokioIo<Upgraded>, opened: Instant, sent: u64) -> Result<Option<Held>> {
+async fn echo(
+    flow: &Flow,
+    mut io: TokioIo<Upgraded>,
+    opened: Instant,
+    sent: u64,
+) -> Result<Option<OpenConnection>> {
     let count = if flow.pattern == Pattern::Busy {
         BUSY_MESSAGES
     } else {
@@ -169,9 +178,9 @@ async fn echo(flow: &Flow, mut io: TokioIo<Upgraded>, opened: Instant, sent: u64
         ensure!(received == message, "message {message} came back as {received}");
     }
 
-    let is_over = flow.route.via == Via::Ingress && opened.elapsed() > INGRESS_CONNECTION_LIFETIME;
+    let is_expired = flow.route.via == Via::Ingress && opened.elapsed() > INGRESS_CONNECTION_LIFETIME;
     let sent = sent + count;
-    Ok((!is_over).then_some(Held::Echo { io, opened, sent }))
+    Ok((!is_expired).then_some(OpenConnection::Echo { io, opened, sent }))
 }
 
 async fn connect(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Sender> {
@@ -233,7 +242,7 @@ impl Sender {
     }
 }
 
-async fn datagram(to: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
+async fn exchange_datagram(to: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     // The reply to a multicast query comes from the responder's own address.
     if !to.ip().is_multicast() {
@@ -241,9 +250,9 @@ async fn datagram(to: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
     }
     socket.send_to(request, to).await?;
 
-    let mut answer = Vec::with_capacity(512);
-    socket.recv_buf(&mut answer).await?;
-    Ok(answer)
+    let mut response = Vec::with_capacity(512);
+    socket.recv_buf(&mut response).await?;
+    Ok(response)
 }
 
 /// Checks a DNS server's address record for a name.
@@ -261,20 +270,20 @@ pub(crate) async fn resolve(
     }
     query.extend([0, 1, 0, 1]);
 
-    let answer = if transport == Transport::Udp {
-        datagram(server, &query).await?
+    let response = if transport == Transport::Udp {
+        exchange_datagram(server, &query).await?
     } else {
         let mut stream = TcpStream::connect(server).await.context("connect")?;
         let length = u16::try_from(query.len())?.to_be_bytes();
         stream.write_all(&[&length[..], &query].concat()).await?;
-        let mut answer = vec![0; stream.read_u16().await?.into()];
-        stream.read_exact(&mut answer).await?;
-        answer
+        let mut response = vec![0; stream.read_u16().await?.into()];
+        stream.read_exact(&mut response).await?;
+        response
     };
 
-    let code = answer.get(3).map(|flags| flags & 0xf);
+    let code = response.get(3).map(|flags| flags & 0xf);
     ensure!(
-        answer.ends_with(&expected.octets()),
+        response.ends_with(&expected.octets()),
         "no record {expected}; response code {code:?}"
     );
     Ok(())

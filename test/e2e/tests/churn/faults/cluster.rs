@@ -60,7 +60,7 @@ pub(crate) fn kubeconfig(server: &str) -> PathBuf {
 }
 
 /// The certificate of the authority that signs those of all servers.
-pub(crate) fn authority() -> PathBuf {
+pub(crate) fn ca_certificate_path() -> PathBuf {
     directory("n1").join("data/pki/ca.crt")
 }
 
@@ -68,8 +68,8 @@ pub(crate) fn authority() -> PathBuf {
 fn write_direct_kubeconfig(server: &Host) {
     let text = fs::read_to_string(directory(server.name).join("kubeconfig.yaml")).unwrap();
     let shared = format!("https://{}:6443", lived_in::API_ADDRESS);
-    let own = format!("https://{}:6443", server.address());
-    fs::write(kubeconfig(server.name), text.replace(&shared, &own)).unwrap();
+    let direct = format!("https://{}:6443", server.address());
+    fs::write(kubeconfig(server.name), text.replace(&shared, &direct)).unwrap();
 }
 
 /// A program in a session of its own, as under a service manager. The scheduler shares the CPU by session, so
@@ -78,6 +78,10 @@ fn in_own_session(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setsid");
     command.arg(program);
     command
+}
+
+fn etcd_peer_url(host: &Host) -> String {
+    format!("http://{}:2380", host.address())
 }
 
 /// The host's installed svcnet, without the test's settings.
@@ -166,6 +170,7 @@ impl Cluster {
         let binaries = ["first", "second"].map(|name| Path::new(STATE).join(name));
         fs::copy(first, &binaries[0]).unwrap();
         fs::copy(second, &binaries[1]).unwrap();
+
         // svcnet distinguishes its binaries by size and modification time.
         let earlier = SystemTime::now() - Duration::from_secs(3600);
         fs::File::open(&binaries[0])
@@ -264,11 +269,10 @@ impl Cluster {
     }
 
     fn etcd(&self, host: &Host) -> Command {
-        let peer = |host: &Host| format!("http://{}:2380", host.address());
         let members = self.topology.select(Host::is_etcd);
         let members: Vec<String> = members
             .iter()
-            .map(|m| format!("{}={}", m.name, peer(m)))
+            .map(|member| format!("{}={}", member.name, etcd_peer_url(member)))
             .collect();
 
         let mut command = in_own_session("etcd");
@@ -280,8 +284,8 @@ impl Cluster {
                 "--advertise-client-urls=http://{}:{ETCD_PORT}",
                 host.address()
             ))
-            .args(["--listen-peer-urls", &peer(host)])
-            .args(["--initial-advertise-peer-urls", &peer(host)])
+            .args(["--listen-peer-urls", &etcd_peer_url(host)])
+            .args(["--initial-advertise-peer-urls", &etcd_peer_url(host)])
             .args(["--initial-cluster", &members.join(",")]);
         command
     }

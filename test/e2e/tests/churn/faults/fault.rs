@@ -10,7 +10,7 @@ use svcnet_e2e::until;
 
 use super::cluster::{Cluster, wireguard_processes};
 use super::network::{BRIDGE, set_port, shell};
-use super::path::{Part, Route, Via};
+use super::path::{Component, Route, Via};
 use super::topology::{Host, Name, Topology};
 use super::{kernel, lived_in};
 
@@ -100,7 +100,7 @@ pub(crate) struct Fault {
 
 /// What [`Fault::inject`] has chosen.
 #[derive(Debug, Default)]
-pub(crate) struct Injected {
+pub(crate) struct Injection {
     /// For the report.
     pub(crate) detail: String,
     paused: Option<Pid>,
@@ -121,25 +121,25 @@ impl fmt::Display for Fault {
 
 impl Fault {
     /// The parts that fail. Connections with none of them on their path must not notice.
-    pub(crate) fn failed_parts(&self) -> BTreeSet<Part> {
+    pub(crate) fn failed_components(&self) -> BTreeSet<Component> {
         let name = self.target.name;
         match self.kind {
             // The keeper serves neither (docs/restarts.md).
-            kind if kind.is_planned() => [Part::ApiServer(name), Part::LanNames(name)].into(),
-            Kind::PartitionFromEtcd => [Part::ApiServer(name)].into(),
-            Kind::RestartBgpRouter => [Part::BgpRouter].into(),
-            _ if self.target.is_etcd() => [Part::Datastore].into(),
-            _ => [Part::Host(name)].into(),
+            kind if kind.is_planned() => [Component::ApiServer(name), Component::LanNames(name)].into(),
+            Kind::PartitionFromEtcd => [Component::ApiServer(name)].into(),
+            Kind::RestartBgpRouter => [Component::BgpRouter].into(),
+            _ if self.target.is_etcd() => [Component::Datastore].into(),
+            _ => [Component::Host(name)].into(),
         }
     }
 
     /// Whether the fault stops the API of the holder of the API address, or cuts it off.
     pub(crate) fn may_move_api_address(&self, holder: Name) -> bool {
-        let spares_api = matches!(
+        let keeps_api_running = matches!(
             self.kind,
             Kind::KillWireGuard | Kind::PauseWireGuard | Kind::DeleteObject
         );
-        self.target.name == holder && !spares_api
+        self.target.name == holder && !keeps_api_running
     }
 
     /// Whether a flow that the fault interrupts must work again while it lasts, through another host.
@@ -157,17 +157,17 @@ impl Fault {
 
     /// Whether a node may turn NotReady: it has failed, or lost the uplink of its site.
     pub(crate) fn isolates(&self, node: &Host) -> bool {
-        let failed = self.failed_parts();
+        let failed = self.failed_components();
         let names: [Option<Name>; 2] = [Some(node.name), node.site];
         names
             .into_iter()
             .flatten()
-            .any(|name| failed.contains(&Part::Host(name)))
+            .any(|name| failed.contains(&Component::Host(name)))
     }
 
-    pub(crate) fn inject(&self, cluster: &mut Cluster) -> Injected {
+    pub(crate) fn inject(&self, cluster: &mut Cluster) -> Injection {
         let name = self.target.name;
-        let mut injected = Injected::default();
+        let mut injection = Injection::default();
         match self.kind {
             Kind::Restart => cluster.stop(name, Signal::SIGTERM),
             Kind::Upgrade => {
@@ -179,7 +179,10 @@ impl Fault {
                 cluster.stop(name, Signal::SIGTERM);
                 cluster.spawn(&self.target);
                 until("all processes are ready without the operator", || {
-                    cluster.check_ready().inspect_err(|why| eprintln!("{why}")).ok()
+                    cluster
+                        .check_ready()
+                        .inspect_err(|reason| eprintln!("{reason}"))
+                        .ok()
                 });
             }
             Kind::Kill | Kind::KillEtcd => cluster.stop(name, Signal::SIGKILL),
@@ -188,9 +191,13 @@ impl Fault {
                 let processes = wireguard_processes(name);
                 let pid = processes[self.choice % processes.len()];
                 let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
-                injected.detail = command.split('\0').nth(2).unwrap_or_default().to_string();
-                injected.paused = (self.kind == Kind::PauseWireGuard).then_some(pid);
-                kill(pid, injected.paused.map_or(Signal::SIGKILL, |_| Signal::SIGSTOP)).unwrap();
+                injection.detail = command.split('\0').nth(2).unwrap_or_default().to_string();
+                if self.kind == Kind::PauseWireGuard {
+                    injection.paused = Some(pid);
+                    kill(pid, Signal::SIGSTOP).unwrap();
+                } else {
+                    kill(pid, Signal::SIGKILL).unwrap();
+                }
             }
             Kind::Partition | Kind::PartitionSite => set_port(&self.target, "nomaster"),
             Kind::Unplug => set_port(&self.target, "down"),
@@ -208,24 +215,24 @@ impl Fault {
                 let mut classes = kernel::objects(name);
                 classes.retain(|class| !class.is_empty());
                 let class = &classes[self.choice % classes.len()];
-                injected
+                injection
                     .detail
                     .clone_from(&class[self.choice / classes.len() % class.len()]);
-                injected.objects = classes.concat();
-                shell(Some(name), &injected.detail);
+                injection.objects = classes.concat();
+                shell(Some(name), &injection.detail);
             }
             Kind::RestartBgpRouter => cluster.stop_peer(name),
         }
-        injected
+        injection
     }
 
-    pub(crate) fn revert(&self, cluster: &mut Cluster, injected: &Injected) {
+    pub(crate) fn revert(&self, cluster: &mut Cluster, injection: &Injection) {
         match self.kind {
             Kind::Restart | Kind::Upgrade | Kind::Kill | Kind::KillEtcd => cluster.spawn(&self.target),
             Kind::RestartWithoutOperator => signal_operator(cluster, Signal::SIGCONT),
             Kind::Pause | Kind::PauseEtcd => cluster.signal(self.target.name, Signal::SIGCONT),
             // The agent may have replaced the process.
-            Kind::PauseWireGuard => _ = kill(injected.paused.unwrap(), Signal::SIGCONT),
+            Kind::PauseWireGuard => _ = kill(injection.paused.unwrap(), Signal::SIGCONT),
             Kind::Partition | Kind::PartitionSite => set_port(&self.target, &format!("master {BRIDGE}")),
             Kind::Unplug => set_port(&self.target, "up"),
             Kind::PartitionFromEtcd => on_etcd_hosts(cluster, "nft delete table ip partition"),

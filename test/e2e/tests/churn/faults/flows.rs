@@ -52,7 +52,9 @@ pub(crate) type Record = (String, Ipv4Addr);
 
 impl fmt::Display for Flow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, frontend, to) = (&self.from, self.frontend, self.to);
+        let from = &self.from;
+        let frontend = self.frontend;
+        let to = self.to;
         write!(f, "{from} -> {frontend} {to}")?;
         if let Some((name, _)) = &self.record {
             write!(f, " for {name}")?;
@@ -133,6 +135,10 @@ fn client<'a>(flows: &'a mut Vec<Flow>, from: &'a str, entry: Entry) -> Client<'
     Client { flows, from, entry }
 }
 
+fn service_address(node: Host) -> SocketAddr {
+    SocketAddr::from((cluster_ip(&node), 80))
+}
+
 /// Each node sends to the next two, which covers every pair of up to five nodes. Most Services have a single
 /// endpoint, so that the path of a failed connection is known.
 pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
@@ -141,11 +147,10 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
     let mut flows = Vec::new();
     for (index, &node) in nodes.iter().enumerate() {
         let [next, far] = [1, 2].map(|step| nodes[(index + step) % nodes.len()]);
-        let here = Entry::Node(node.name);
-        let service = |node: Host| SocketAddr::from((cluster_ip(&node), 80));
+        let entry = Entry::Node(node.name);
 
         let name = pod_name(&node);
-        let mut pod = client(&mut flows, &name, here);
+        let mut pod = client(&mut flows, &name, entry);
         let to = (workload.pod_ips[next.name], PORT).into();
         pod.add(
             "pod address",
@@ -157,7 +162,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
         pod.add(
             "ClusterIP",
             Via::Service,
-            service(far),
+            service_address(far),
             &[far],
             &[REQUESTS, DATAGRAMS, ECHO],
         );
@@ -170,15 +175,21 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
         );
         pod.add_dns("DNS", &service_record, &[REQUESTS, DATAGRAMS]);
 
-        let mut host = client(&mut flows, node.name, here);
+        let mut host = client(&mut flows, node.name, entry);
         host.add(
             "ClusterIP",
             Via::Service,
-            service(next),
+            service_address(next),
             &[next],
             &[REQUESTS, ECHO],
         );
-        host.add("ClusterIP", Via::Service, service(node), &[node], &[REQUESTS]);
+        host.add(
+            "ClusterIP",
+            Via::Service,
+            service_address(node),
+            &[node],
+            &[REQUESTS],
+        );
         host.add_dns("DNS", &service_record, &[DATAGRAMS]);
 
         add_outside_clients(&mut flows, topology, workload, [node, next, far]);
@@ -186,8 +197,8 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             add_names(&mut flows, topology, node, next);
         }
         if workload.uses_fast_path {
-            let mut pod = client(&mut flows, &name, here);
-            pod.add("ClusterIP", Via::Service, service(next), &[next], &[BUSY]);
+            let mut pod = client(&mut flows, &name, entry);
+            pod.add("ClusterIP", Via::Service, service_address(next), &[next], &[BUSY]);
         }
     }
 
@@ -208,8 +219,8 @@ fn add_outside_clients(
     workload: &Workload,
     [node, next, far]: [Host; 3],
 ) {
-    let here = Entry::Node(node.name);
-    let mut outside = client(flows, topology.client_beside(&node).name, here);
+    let entry = Entry::Node(node.name);
+    let mut outside = client(flows, topology.client_beside(&node).name, entry);
     let to = (node.address(), node_port(&far)).into();
     outside.add("node port", Via::Service, to, &[far], &[REQUESTS, ECHO]);
     if workload.ingress_ip.is_some() {
@@ -246,12 +257,12 @@ fn add_gateway_and_bgp(flows: &mut Vec<Flow>, backend: Host) {
 
 /// Adds the clients of the names that `node` serves, and of the mDNS name of its Service.
 fn add_names(flows: &mut Vec<Flow>, topology: &Topology, node: Host, next: Host) {
-    let here = Entry::Node(node.name);
+    let entry = Entry::Node(node.name);
     let own_entry = (lived_in::OWN_NAME.to_string(), OBSERVER_ADDRESS);
-    client(flows, &pod_name(&node), here).add_dns("own DNS entry", &own_entry, &[DATAGRAMS]);
+    client(flows, &pod_name(&node), entry).add_dns("own DNS entry", &own_entry, &[DATAGRAMS]);
 
     // With `--node-load-balancer`, the zone's Service is on each node's address, and uses only that node.
-    let mut outside = client(flows, topology.client_beside(&node).name, here);
+    let mut outside = client(flows, topology.client_beside(&node).name, entry);
     let styles = [REQUESTS, DATAGRAMS];
     outside.add(
         "LAN zone",

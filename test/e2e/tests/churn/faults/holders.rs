@@ -29,7 +29,8 @@ impl Holders {
         let socket = Arc::new(LinkSocket::open(link, Protocol::Arp).unwrap());
         let claims = Arc::<Mutex<Vec<_>>>::default();
 
-        let (sender, targets) = (socket.clone(), addresses.clone());
+        let sender = socket.clone();
+        let targets = addresses.clone();
         runtime.spawn(async move {
             loop {
                 for &target in &targets {
@@ -43,7 +44,9 @@ impl Holders {
             }
         });
 
-        let (recorded, watched, hosts) = (claims.clone(), addresses.clone(), topology.hosts.clone());
+        let recorded = claims.clone();
+        let watched = addresses.clone();
+        let hosts = topology.hosts.clone();
         runtime.spawn(async move {
             let mut frame = [0; 64];
             loop {

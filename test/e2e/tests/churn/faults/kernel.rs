@@ -8,7 +8,10 @@ use super::network::shell;
 /// not listed.
 pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
     let list = |command: &str| -> Vec<Value> { serde_json::from_str(&shell(Some(node), command)).unwrap() };
-    let (mut links, mut addresses, mut routes, mut rules) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut links = Vec::new();
+    let mut addresses = Vec::new();
+    let mut routes = Vec::new();
+    let mut rules = Vec::new();
 
     for link in list("ip -json address") {
         let name = text(&link["ifname"]);
@@ -16,7 +19,8 @@ pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
             links.push(format!("ip link delete {name}"));
         }
         for address in link["addr_info"].as_array().unwrap() {
-            let (ip, length) = (text(&address["local"]), &address["prefixlen"]);
+            let ip = text(&address["local"]);
+            let length = &address["prefixlen"];
             if name != "eth0" && address["scope"] != "host" && !ip.starts_with("fe80:") {
                 addresses.push(format!("ip address delete {ip}/{length} dev {name}"));
             }

@@ -29,8 +29,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use self::fault::{Fault, Kind};
 use self::release::Release;
 use self::topology::Topology;
-use self::trial::{Allowance, Trial};
-use crate::count;
+use self::trial::{Tolerance, Trial};
+use crate::env_count;
 
 /// The faults of `test/run`, each once.
 const SHORT_RUN: [Kind; 4] = [
@@ -45,28 +45,29 @@ const PLANNED_SECONDS: [u64; 5] = [0, 0, 0, 3, 10];
 const FAILURE_SECONDS: [u64; 5] = [1, 3, 8, 12, 25];
 
 /// The comma-separated words of a variable.
-fn words(variable: &str) -> Option<Vec<String>> {
+fn env_list(variable: &str) -> Option<Vec<String>> {
     let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
     Some(text.split(',').map(str::to_string).collect())
 }
 
 fn kinds(is_short: bool) -> Vec<Kind> {
-    let Some(names) = words("SVCNET_FAULT_KINDS") else {
+    let Some(names) = env_list("SVCNET_FAULT_KINDS") else {
         return if is_short {
             SHORT_RUN.to_vec()
         } else {
             Kind::ALL.to_vec()
         };
     };
-    let parse = |name: &String| {
-        let found = Kind::ALL.into_iter().find(|kind| format!("{kind:?}") == *name);
-        found.unwrap_or_else(|| panic!("SVCNET_FAULT_KINDS: {name} is not one of {:?}", Kind::ALL))
-    };
-    names.iter().map(parse).collect()
+    names.iter().map(|name| parse_kind(name)).collect()
+}
+
+fn parse_kind(name: &str) -> Kind {
+    let found = Kind::ALL.into_iter().find(|kind| format!("{kind:?}") == name);
+    found.unwrap_or_else(|| panic!("SVCNET_FAULT_KINDS: {name} is not one of {:?}", Kind::ALL))
 }
 
 /// One fault of each kind that the topology allows, in random order.
-fn round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Vec<Fault> {
+fn random_round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Vec<Fault> {
     let mut faults = Vec::new();
     for &kind in kinds {
         let seconds = match kind {
@@ -90,8 +91,8 @@ fn round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256PlusPlus) -
 
 #[test]
 fn random_faults_affect_only_their_own_paths() {
-    let minutes = count("SVCNET_FAULT_MINUTES", 0) as u64;
-    let chosen = words("SVCNET_FAULT_TOPOLOGIES");
+    let minutes = env_count("SVCNET_FAULT_MINUTES", 0) as u64;
+    let chosen = env_list("SVCNET_FAULT_TOPOLOGIES");
     let topologies = match &chosen {
         Some(names) => names.iter().map(String::as_str).collect(),
         None if minutes == 0 => vec!["vxlan-etcd"],
@@ -101,7 +102,7 @@ fn random_faults_affect_only_their_own_paths() {
     let test = "faults::random_faults_affect_only_their_own_paths";
     sandbox::run(test, &topologies, |topology, logs| {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().subsec_nanos();
-        let seed = count("SVCNET_FAULT_SEED", now as usize);
+        let seed = env_count("SVCNET_FAULT_SEED", now as usize);
         println!(
             "SVCNET_FAULT_TOPOLOGIES={} SVCNET_FAULT_SEED={seed}",
             topology.name
@@ -110,17 +111,17 @@ fn random_faults_affect_only_their_own_paths() {
         let kinds = kinds(minutes == 0);
 
         let binary = svcnet_e2e::binary();
-        let mut trial = Trial::start(topology.clone(), logs, &Release::THIS, [&binary, &binary]);
+        let mut trial = Trial::start(topology.clone(), logs, &Release::CURRENT, [&binary, &binary]);
         let deadline = Instant::now() + Duration::from_secs(60 * minutes);
         'run: loop {
-            let faults = round(&kinds, &topology, &mut random);
+            let faults = random_round(&kinds, &topology, &mut random);
             assert!(
                 !faults.is_empty(),
                 "none of {kinds:?} applies to {}",
                 topology.name
             );
             for fault in faults {
-                trial.suffer(&fault, &Allowance::default());
+                trial.run_fault(&fault, &Tolerance::default());
                 if minutes > 0 && Instant::now() > deadline {
                     break 'run;
                 }

@@ -60,7 +60,9 @@ pub(crate) fn build(topology: &Topology) {
 
 /// The cable of a host is the bridge port `to-NAME`.
 fn connect(host: &Host) {
-    let (name, number, address) = (host.name, host.number, host.address());
+    let name = host.name;
+    let number = host.number;
+    let address = host.address();
     let cable = format!(
         "ip link add to-{name} master {BRIDGE} up type veth \
          peer name eth0 address 02:00:00:00:00:{number:02x} netns {name}"

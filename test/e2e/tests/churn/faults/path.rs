@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use super::topology::{Name, Topology};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum Component {
     /// A node or a site's router, as a whole.
     Host(Name),
     /// A LoadBalancer address or the API address, which is interrupted when it moves.
@@ -68,38 +68,38 @@ pub(crate) struct Layout {
     pub(crate) relays: BTreeMap<(Name, Name), Name>,
 }
 
-pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTreeSet<Part> {
+pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTreeSet<Component> {
     let mut parts = BTreeSet::new();
     let entry = match route.entry {
         Entry::Node(node) => node,
         Entry::HolderOf(address) => {
-            parts.insert(Part::Address(address));
+            parts.insert(Component::Address(address));
             layout.holders[&address]
         }
         Entry::NextHop(node) => {
-            parts.insert(Part::BgpRouter);
+            parts.insert(Component::BgpRouter);
             node
         }
     };
-    parts.insert(Part::Host(entry));
+    parts.insert(Component::Host(entry));
     match route.via {
-        Via::Ingress => _ = parts.insert(Part::Ingress(entry)),
-        Via::Dns => _ = parts.insert(Part::Dns(entry)),
-        Via::Mdns | Via::LanZone => _ = parts.insert(Part::LanNames(entry)),
-        Via::Api => parts.extend([Part::ApiServer(entry), Part::Datastore]),
+        Via::Ingress => _ = parts.insert(Component::Ingress(entry)),
+        Via::Dns => _ = parts.insert(Component::Dns(entry)),
+        Via::Mdns | Via::LanZone => _ = parts.insert(Component::LanNames(entry)),
+        Via::Api => parts.extend([Component::ApiServer(entry), Component::Datastore]),
         Via::PodAddress | Via::Service => {}
     }
 
     for &backend in &route.backends {
         if route.via != Via::PodAddress {
-            parts.insert(Part::Endpoints(backend));
+            parts.insert(Component::Endpoints(backend));
         }
         if backend == entry {
             continue;
         }
         if route.via == Via::Mdns {
-            parts.insert(Part::Host(backend));
-            parts.extend(topology.host(backend).site.map(Part::Host));
+            parts.insert(Component::Host(backend));
+            parts.extend(topology.host(backend).site.map(Component::Host));
             continue;
         }
 
@@ -108,12 +108,12 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
         let nodes: Vec<Name> = relays.into_iter().flatten().chain([entry, backend]).collect();
         let sites: BTreeSet<Option<Name>> = nodes.iter().map(|node| topology.host(node).site).collect();
         if sites.len() > 1 {
-            parts.extend(sites.into_iter().flatten().map(Part::Host));
+            parts.extend(sites.into_iter().flatten().map(Component::Host));
         }
         if route.is_udp && topology.wireguard {
-            parts.extend(nodes.iter().copied().map(Part::TunnelledDatagrams));
+            parts.extend(nodes.iter().copied().map(Component::TunnelledDatagrams));
         }
-        parts.extend(nodes.into_iter().map(Part::Host));
+        parts.extend(nodes.into_iter().map(Component::Host));
     }
     parts
 }
@@ -124,7 +124,7 @@ mod tests {
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 200);
 
-    fn parts(entry: Entry, via: Via, backends: &[Name], is_udp: bool) -> Vec<Part> {
+    fn parts(entry: Entry, via: Via, backends: &[Name], is_udp: bool) -> Vec<Component> {
         let layout = Layout {
             holders: [(ADDRESS, "n2")].into(),
             relays: [(("n5", "n3"), "n1")].into(),
@@ -139,16 +139,12 @@ mod tests {
     }
 
     fn hosts(entry: Entry, backends: &[Name]) -> Vec<Name> {
-        let host = |part| {
-            if let Part::Host(name) = part {
-                Some(name)
-            } else {
-                None
-            }
-        };
         parts(entry, Via::Service, backends, false)
             .into_iter()
-            .filter_map(host)
+            .filter_map(|part| match part {
+                Component::Host(name) => Some(name),
+                _ => None,
+            })
             .collect()
     }
 
@@ -169,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_path_has_only_the_roles_that_it_uses() {
-        use Part::{Address, Dns, Endpoints, Host, Ingress, TunnelledDatagrams};
+        use Component::{Address, Dns, Endpoints, Host, Ingress, TunnelledDatagrams};
 
         assert_eq!(
             parts(Entry::Node("n1"), Via::Dns, &[], true),
@@ -198,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_api_and_lan_names_use_no_tunnel() {
-        use Part::{Address, ApiServer, Datastore, Endpoints, Host, LanNames};
+        use Component::{Address, ApiServer, Datastore, Endpoints, Host, LanNames};
 
         assert_eq!(
             parts(Entry::HolderOf(ADDRESS), Via::Api, &[], false),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::path::Part;
+use super::path::Component;
 use super::topology::Name;
 
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) struct Release {
 }
 
 impl Release {
-    pub(crate) const THIS: Self = Self {
+    pub(crate) const CURRENT: Self = Self {
         commit: None,
         pool_namespace: "metallb-system",
         has_join_tokens: true,
@@ -35,7 +35,7 @@ impl Release {
         hands_over_dns: true,
     };
 
-    const EARLIER: [Self; 4] = [
+    const PREVIOUS: [Self; 4] = [
         Self {
             commit: Some("b11d89b"),
             pool_namespace: "default",
@@ -52,34 +52,35 @@ impl Release {
             has_wireguard: false,
             can_be_lived_in: false,
             hands_over_everything: false,
-            ..Self::THIS
+            ..Self::CURRENT
         },
         Self {
             commit: Some("4684365"),
             can_be_lived_in: false,
             hands_over_everything: false,
-            ..Self::THIS
+            ..Self::CURRENT
         },
         Self {
             commit: Some("f877dfa"),
-            ..Self::THIS
+            ..Self::CURRENT
         },
     ];
 
-    pub(crate) fn of(commit: &str) -> Self {
-        let is_it = |release: &Self| release.commit.is_some_and(|known| commit.starts_with(known));
-        let found = Self::EARLIER.into_iter().find(is_it);
+    pub(crate) fn from_commit(commit: &str) -> Self {
+        let found = Self::PREVIOUS
+            .into_iter()
+            .find(|release| release.commit.is_some_and(|known| commit.starts_with(known)));
         found.unwrap_or_else(|| panic!("{commit} is not a release: add it to {}", file!()))
     }
 
     /// What a process of this release cannot hand over when it stops.
-    pub(crate) fn interrupts(&self, node: Name) -> BTreeSet<Part> {
+    pub(crate) fn interrupted_components(&self, node: Name) -> BTreeSet<Component> {
         let mut parts = BTreeSet::new();
         if !self.hands_over_everything {
-            parts.extend([Part::Ingress(node), Part::TunnelledDatagrams(node)]);
+            parts.extend([Component::Ingress(node), Component::TunnelledDatagrams(node)]);
         }
         if !self.hands_over_dns {
-            parts.insert(Part::Dns(node));
+            parts.insert(Component::Dns(node));
         }
         parts
     }

@@ -76,7 +76,8 @@ impl Topology {
         let Some(name) = Self::NAMES.into_iter().find(|known| *known == name) else {
             panic!("{name:?} is not one of the topologies {:?}", Self::NAMES);
         };
-        let (wireguard, etcd) = (name.starts_with("wireguard"), name.ends_with("etcd"));
+        let wireguard = name.starts_with("wireguard");
+        let etcd = name.ends_with("etcd");
         let mut hosts = Vec::new();
         let mut add = |name, role, number, site| {
             hosts.push(Host {
@@ -96,6 +97,7 @@ impl Topology {
             add("etcd2", Role::Etcd, 32, None);
             add("etcd3", Role::Etcd, 33, None);
         }
+
         if wireguard {
             add("home", Role::Router { random_ports: false }, 101, None);
             add("n3", Role::Agent, 13, Some("home"));

@@ -11,25 +11,25 @@ use svcnet_netlink::netns::NetNs;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-use super::client::{self, Held};
+use super::client::{self, OpenConnection};
 use super::flows::Flow;
 
-/// Generous: on a busy machine, slow is not wrong.
+/// Generous, so that a busy machine does not fail a test.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// An exposed flow only polls for its recovery, so it need not wait for TCP's backoff. This is its first
+/// An affected flow only polls for its recovery, so it need not wait for TCP's backoff. This is its first
 /// timeout.
-const EXPOSED_TIMEOUT: Duration = Duration::from_secs(2);
+const AFFECTED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between the exchanges of a flow. Four topologies must fit on two cores, with debug binaries.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of flows through a restarting node, where a gap would be short.
 const FAST_INTERVAL: Duration = Duration::from_millis(125);
 
-pub(crate) struct Running {
+pub(crate) struct FlowState {
     pub(crate) flow: Flow,
     /// Whether the current fault is on its path.
-    pub(crate) is_exposed: AtomicBool,
+    pub(crate) is_affected: AtomicBool,
     pub(crate) is_fast: AtomicBool,
-    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an exposed
+    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an affected
     /// flow, because the machine may just be slow.
     pub(crate) failed_rounds: AtomicU32,
     /// Finished exchanges, including those that failed.
@@ -41,21 +41,21 @@ pub(crate) struct Running {
 pub(crate) struct Failure {
     /// An index of [`Traffic::flows`].
     pub(crate) flow: usize,
-    pub(crate) begun: Timestamp,
+    pub(crate) started: Timestamp,
     pub(crate) error: String,
-    /// Whether the flow was exposed at the start or at the end of the exchange.
-    pub(crate) was_exposed: bool,
+    /// Whether the flow was affected at the start or at the end of the exchange.
+    pub(crate) was_affected: bool,
 }
 
 pub(crate) struct Traffic {
-    pub(crate) flows: Vec<Arc<Running>>,
+    pub(crate) flows: Vec<Arc<FlowState>>,
     pub(crate) failures: Arc<Mutex<Vec<Failure>>>,
     /// By network namespace. Their threads are inside it, and so are the sockets of their tasks.
     runtimes: BTreeMap<String, Runtime>,
 }
 
 impl Traffic {
-    /// All flows start exposed, because the cluster is still converging.
+    /// All flows start as affected, because the cluster is still converging.
     pub(crate) fn start(flows: Vec<Flow>, tls: &Arc<rustls::ClientConfig>) -> Self {
         let mut traffic = Self {
             flows: Vec::new(),
@@ -75,16 +75,20 @@ impl Traffic {
                         .build()
                         .unwrap()
                 });
-            let running = Arc::new(Running {
+            let flow_state = Arc::new(FlowState {
                 flow,
-                is_exposed: true.into(),
+                is_affected: true.into(),
                 is_fast: false.into(),
                 failed_rounds: 0.into(),
                 attempts: 0.into(),
                 successes: 0.into(),
             });
-            runtime.spawn(running.clone().run(index, tls.clone(), traffic.failures.clone()));
-            traffic.flows.push(running);
+            runtime.spawn(
+                flow_state
+                    .clone()
+                    .run(index, tls.clone(), traffic.failures.clone()),
+            );
+            traffic.flows.push(flow_state);
         }
         traffic
     }
@@ -96,7 +100,7 @@ impl Traffic {
         check: impl Future<Output = anyhow::Result<()>> + Send + 'static,
     ) -> Result<(), String> {
         let runtime = &self.runtimes[netns];
-        let task = runtime.spawn(async { tokio::time::timeout(EXPOSED_TIMEOUT, check).await? });
+        let task = runtime.spawn(async { tokio::time::timeout(AFFECTED_TIMEOUT, check).await? });
         runtime
             .block_on(task)
             .unwrap()
@@ -104,21 +108,21 @@ impl Traffic {
     }
 
     /// Waits until each selected flow has started and finished an exchange, successfully or not.
-    pub(crate) fn await_exchanges(&self, filter: impl Fn(&Running) -> bool) {
-        let selected = self.flows.iter().filter(|running| filter(running));
+    pub(crate) fn await_exchanges(&self, filter: impl Fn(&FlowState) -> bool) {
+        let selected = self.flows.iter().filter(|flow_state| filter(flow_state));
         let before: Vec<_> = selected
-            .map(|running| (running, running.attempts.load(SeqCst)))
+            .map(|flow_state| (flow_state, flow_state.attempts.load(SeqCst)))
             .collect();
-        for (running, attempts) in before {
+        for (flow_state, attempts) in before {
             // The first one may have started earlier.
-            svcnet_e2e::until(&format!("{} makes progress", running.flow), || {
-                (running.attempts.load(SeqCst) >= attempts + 2).then_some(())
+            svcnet_e2e::until(&format!("{} makes progress", flow_state.flow), || {
+                (flow_state.attempts.load(SeqCst) >= attempts + 2).then_some(())
             });
         }
     }
 }
 
-impl Running {
+impl FlowState {
     async fn run(
         self: Arc<Self>,
         index: usize,
@@ -128,47 +132,48 @@ impl Running {
         // Spreads the flows over the interval.
         sleep(INTERVAL * u32::try_from(index * 37 % 100).unwrap() / 100).await;
 
-        let mut held = None;
+        let mut open_connection = None;
         loop {
-            let (begun, was_exposed) = (Timestamp::now(), self.is_exposed.load(SeqCst));
+            let started = Timestamp::now();
+            let was_affected = self.is_affected.load(SeqCst);
             let result = tokio::select! {
                 biased;
-                result = client::exchange(&self.flow, &tls, held.take()) => result,
-                waited = self.timeout(was_exposed) => Err(anyhow!("no answer after {waited:.0?}")),
+                result = client::exchange(&self.flow, &tls, open_connection.take()) => result,
+                waited = self.timeout(was_affected) => Err(anyhow!("no answer after {waited:.0?}")),
             };
             match result {
                 Ok(connection) => {
-                    held = connection;
+                    open_connection = connection;
                     self.successes.fetch_add(1, SeqCst);
                 }
                 Err(error) => failures.lock().unwrap().push(Failure {
                     flow: index,
-                    begun,
+                    started,
                     error: format!("{error:#}"),
-                    was_exposed: was_exposed || self.is_exposed.load(SeqCst),
+                    was_affected: was_affected || self.is_affected.load(SeqCst),
                 }),
             }
             self.attempts.fetch_add(1, SeqCst);
 
             // The backend sets the pace of a stream.
-            if !matches!(held, Some(Held::Stream { .. })) {
+            if !matches!(open_connection, Some(OpenConnection::Stream { .. })) {
                 let is_fast = self.is_fast.load(SeqCst);
                 sleep(if is_fast { FAST_INTERVAL } else { INTERVAL }).await;
             }
         }
     }
 
-    async fn timeout(&self, was_exposed: bool) -> Duration {
-        let begun = Instant::now();
+    async fn timeout(&self, was_affected: bool) -> Duration {
+        let started = Instant::now();
         loop {
-            sleep(EXPOSED_TIMEOUT).await;
-            let timeout = if was_exposed || self.is_exposed.load(SeqCst) {
-                TIMEOUT.min(EXPOSED_TIMEOUT * (1 + 2 * self.failed_rounds.load(SeqCst)))
+            sleep(AFFECTED_TIMEOUT).await;
+            let timeout = if was_affected || self.is_affected.load(SeqCst) {
+                TIMEOUT.min(AFFECTED_TIMEOUT * (1 + 2 * self.failed_rounds.load(SeqCst)))
             } else {
                 TIMEOUT
             };
-            if begun.elapsed() >= timeout {
-                return begun.elapsed();
+            if started.elapsed() >= timeout {
+                return started.elapsed();
             }
         }
     }

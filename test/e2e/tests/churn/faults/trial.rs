@@ -1,5 +1,5 @@
-//! A cluster under traffic. It takes one fault at a time, waits for the recovery, and judges what the clients
-//! saw.
+//! A cluster under traffic. It takes one fault at a time, waits for the recovery, and checks what the clients
+//! observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ use super::cluster::{Cluster, cached_packets, wireguard_peers};
 use super::fault::Fault;
 use super::flows::{self, Transport};
 use super::holders::Holders;
-use super::path::{Layout, Part, path};
+use super::path::{Component, Layout, path};
 use super::release::Release;
 use super::topology::{Host, Name, Topology};
 use super::traffic::{Failure, Traffic};
@@ -35,8 +35,8 @@ const LOG_LINES_MAX: usize = 25;
 /// The losses that a planned restart may cause while processes of an earlier release run. The default allows
 /// none.
 #[derive(Debug, Default)]
-pub(crate) struct Allowance {
-    pub(crate) interrupted: BTreeSet<Part>,
+pub(crate) struct Tolerance {
+    pub(crate) interrupted: BTreeSet<Component>,
     /// Flows through an address may fail if it is seen to move.
     pub(crate) addresses_may_move: bool,
     /// Flows to the target's endpoints may fail if it is seen to turn NotReady.
@@ -61,7 +61,7 @@ pub(crate) struct Trial {
     label: String,
     /// The length of each host's log at the start of that fault.
     log_offsets: BTreeMap<Name, usize>,
-    /// The faults that broke the promise.
+    /// The faults that violated the guarantees.
     violations: Vec<String>,
 }
 
@@ -108,9 +108,9 @@ impl Trial {
             .failures
             .lock()
             .unwrap()
-            .retain(|failure| !failure.was_exposed);
+            .retain(|failure| !failure.was_affected);
         trial.ready_since = trial.poll(|trial| trial.api.ready_since(NODES));
-        trial.say(&format!(
+        trial.log(&format!(
             "{} flows work; {:?}",
             trial.traffic.flows.len(),
             trial.layout
@@ -118,30 +118,30 @@ impl Trial {
         trial
     }
 
-    pub(crate) fn say(&self, text: &str) {
+    pub(crate) fn log(&self, text: &str) {
         let time = Timestamp::now().strftime("%T%.3f");
         println!("{time} [{}] {text}", self.cluster.topology.name);
     }
 
-    /// Injects a fault, reverts it, and reports what broke the promise. Panics only if the cluster does not
+    /// Injects a fault, reverts it, and reports what violated the guarantees. Panics only if the cluster does not
     /// recover, so that a long run finds more than one violation.
-    pub(crate) fn suffer(&mut self, fault: &Fault, allowance: &Allowance) {
+    pub(crate) fn run_fault(&mut self, fault: &Fault, tolerance: &Tolerance) {
         self.layout.relays = self.poll(|trial| trial.relays());
         let before = self.layout.clone();
         let mark = self.steady_mark;
-        let paths = self.expose(fault, allowance);
+        let paths = self.mark_affected_flows(fault, tolerance);
 
         self.faults += 1;
         self.label = format!("fault {}: {fault}", self.faults);
-        self.say(&self.label);
+        self.log(&self.label);
         self.log_offsets = self
             .logged_hosts()
             .map(|host| (host, self.read_log(host).len()))
             .collect();
-        let injected = fault.inject(&mut self.cluster);
-        if !injected.detail.is_empty() {
-            self.say(&format!("  {}", injected.detail));
-            self.label += &format!(", {}", injected.detail);
+        let injection = fault.inject(&mut self.cluster);
+        if !injection.detail.is_empty() {
+            self.log(&format!("  {}", injection.detail));
+            self.label += &format!(", {}", injection.detail);
         }
 
         // The fault lasts until every other flow has worked in spite of it. Otherwise TCP's retransmissions
@@ -149,24 +149,24 @@ impl Trial {
         if !fault.duration.is_zero() {
             std::thread::sleep(fault.duration);
             self.traffic
-                .await_exchanges(|running| !running.is_exposed.load(SeqCst));
+                .await_exchanges(|flow_state| !flow_state.is_affected.load(SeqCst));
             self.await_failovers(fault);
             if !fault.kind.refuses_writes() {
                 self.await_writes(|server| server != fault.target.name);
             }
         }
-        fault.revert(&mut self.cluster, &injected);
-        self.say("  reverted");
-        if !injected.objects.is_empty() {
-            self.poll(|_| kernel::check_restored(fault.target.name, &injected.objects));
+        fault.revert(&mut self.cluster, &injection);
+        self.log("  reverted");
+        if !injection.objects.is_empty() {
+            self.poll(|_| kernel::check_restored(fault.target.name, &injection.objects));
         }
         self.recover();
 
-        let mut excused = BTreeSet::new();
-        let mut findings = self.judge_nodes(fault, allowance, &mut excused);
-        findings.extend(self.judge_addresses(fault, allowance, (&before, mark), &mut excused));
-        findings.extend(self.judge_writes());
-        findings.extend(self.judge_flows(fault, &paths, &excused));
+        let mut exempt_parts = BTreeSet::new();
+        let mut findings = self.check_nodes(fault, tolerance, &mut exempt_parts);
+        findings.extend(self.check_addresses(fault, tolerance, &before, mark, &mut exempt_parts));
+        findings.extend(self.check_writes());
+        findings.extend(self.check_flows(fault, &paths, &exempt_parts));
         if !findings.is_empty() {
             self.report(&findings);
             self.violations.push(format!("{}: {}", self.label, findings[0]));
@@ -174,15 +174,15 @@ impl Trial {
     }
 
     /// Marks the flows that a fault may affect, and returns the path of each flow.
-    fn expose(&self, fault: &Fault, allowance: &Allowance) -> Vec<BTreeSet<Part>> {
-        let failed = &fault.failed_parts() | &allowance.interrupted;
+    fn mark_affected_flows(&self, fault: &Fault, tolerance: &Tolerance) -> Vec<BTreeSet<Component>> {
+        let failed = &fault.failed_components() | &tolerance.interrupted;
         let mut paths = Vec::new();
-        for running in &self.traffic.flows {
-            let path = path(&running.flow.route, &self.cluster.topology, &self.layout);
-            let is_fast = fault.kind.is_planned() && path.contains(&Part::Host(fault.target.name));
-            running.is_exposed.store(!path.is_disjoint(&failed), SeqCst);
-            running.is_fast.store(is_fast, SeqCst);
-            running.failed_rounds.store(0, SeqCst);
+        for flow_state in &self.traffic.flows {
+            let path = path(&flow_state.flow.route, &self.cluster.topology, &self.layout);
+            let is_fast = fault.kind.is_planned() && path.contains(&Component::Host(fault.target.name));
+            flow_state.is_affected.store(!path.is_disjoint(&failed), SeqCst);
+            flow_state.is_fast.store(is_fast, SeqCst);
+            flow_state.failed_rounds.store(0, SeqCst);
             paths.push(path);
         }
         paths
@@ -194,10 +194,10 @@ impl Trial {
         loop {
             match check(self) {
                 Ok(found) => return found,
-                Err(why) if Instant::now() > deadline => {
-                    self.report(std::slice::from_ref(&why));
+                Err(reason) if Instant::now() > deadline => {
+                    self.report(std::slice::from_ref(&reason));
                     let earlier = self.violations.join("\n");
-                    panic!("no recovery from {}: {why}\n{earlier}", self.label);
+                    panic!("no recovery from {}: {reason}\n{earlier}", self.label);
                 }
                 Err(_) => std::thread::sleep(POLL_INTERVAL),
             }
@@ -207,23 +207,23 @@ impl Trial {
     /// Waits until the interrupted flows that have an alternative work again.
     fn await_failovers(&mut self, fault: &Fault) {
         let mut flows = self.traffic.flows.clone();
-        flows.retain(|running| {
-            running.is_exposed.load(SeqCst)
-                && fault.must_fail_over(&running.flow.route, &self.cluster.topology)
+        flows.retain(|flow_state| {
+            flow_state.is_affected.load(SeqCst)
+                && fault.must_fail_over(&flow_state.flow.route, &self.cluster.topology)
         });
 
-        for running in flows {
+        for flow_state in flows {
             self.poll(|trial| {
-                let successes = running.successes.load(SeqCst);
+                let successes = flow_state.successes.load(SeqCst);
                 trial
                     .traffic
-                    .await_exchanges(|other| std::ptr::eq(other, &*running));
+                    .await_exchanges(|other| std::ptr::eq(other, &*flow_state));
                 // The first success may be older than the fault.
-                if running.successes.load(SeqCst) >= successes + 2 {
+                if flow_state.successes.load(SeqCst) >= successes + 2 {
                     return Ok(());
                 }
-                running.failed_rounds.fetch_add(1, SeqCst);
-                Err(format!("{} does not fail over", running.flow))
+                flow_state.failed_rounds.fetch_add(1, SeqCst);
+                Err(format!("{} does not fail over", flow_state.flow))
             });
         }
     }
@@ -264,9 +264,9 @@ impl Trial {
         self.await_watches();
         self.layout = self.poll(Self::check_steady);
 
-        for running in &self.traffic.flows {
-            running.is_exposed.store(false, SeqCst);
-            running.is_fast.store(false, SeqCst);
+        for flow_state in &self.traffic.flows {
+            flow_state.is_affected.store(false, SeqCst);
+            flow_state.is_fast.store(false, SeqCst);
         }
         self.traffic.await_exchanges(|_| true);
         if self.uses_fast_path {
@@ -303,8 +303,8 @@ impl Trial {
         let failures = self.traffic.failures.lock().unwrap().len();
         self.traffic.await_exchanges(|_| true);
         if let Some(failure) = self.traffic.failures.lock().unwrap().get(failures) {
-            for running in &self.traffic.flows {
-                running.failed_rounds.fetch_add(1, SeqCst);
+            for flow_state in &self.traffic.flows {
+                flow_state.failed_rounds.fetch_add(1, SeqCst);
             }
             return Err(format!(
                 "{}: {}",
@@ -348,11 +348,11 @@ impl Trial {
         Ok(relays)
     }
 
-    fn judge_nodes(
+    fn check_nodes(
         &mut self,
         fault: &Fault,
-        allowance: &Allowance,
-        excused: &mut BTreeSet<Part>,
+        tolerance: &Tolerance,
+        exempt_parts: &mut BTreeSet<Component>,
     ) -> Vec<String> {
         let now = self.poll(|trial| trial.api.ready_since(NODES));
         let mut findings = Vec::new();
@@ -361,9 +361,9 @@ impl Trial {
                 continue;
             }
             let finding = format!("{} was NotReady until {}", node.name, now[node.name]);
-            if allowance.lease_may_expire && node.name == fault.target.name {
-                self.say(&format!("  allowed: {finding}"));
-                excused.insert(Part::Endpoints(node.name));
+            if tolerance.lease_may_expire && node.name == fault.target.name {
+                self.log(&format!("  allowed: {finding}"));
+                exempt_parts.insert(Component::Endpoints(node.name));
             } else {
                 findings.push(finding);
             }
@@ -372,15 +372,16 @@ impl Trial {
         findings
     }
 
-    fn judge_addresses(
+    fn check_addresses(
         &self,
         fault: &Fault,
-        allowance: &Allowance,
-        (before, mark): (&Layout, usize),
-        excused: &mut BTreeSet<Part>,
+        tolerance: &Tolerance,
+        before: &Layout,
+        mark: usize,
+        exempt_parts: &mut BTreeSet<Component>,
     ) -> Vec<String> {
         let mut findings = Vec::new();
-        let failed = fault.failed_parts();
+        let failed = fault.failed_components();
         let recovered = self.holders.since(self.steady_mark);
         for (address, mut hosts) in self.holders.since(mark) {
             let mut holder = before.holders[&address];
@@ -388,20 +389,23 @@ impl Trial {
             // Nodes withdraw the address of a Service without ready endpoints.
             let is_its_backend = |node: &Host| workload::load_balancer_ip(node) == address;
             let backend = self.cluster.topology.nodes().into_iter().find(is_its_backend);
+
             let may_move = if address == lived_in::API_ADDRESS {
                 fault.may_move_api_address(holder)
             } else {
-                failed.contains(&Part::Host(holder)) || backend.is_some_and(|node| fault.isolates(&node))
+                failed.contains(&Component::Host(holder)) || backend.is_some_and(|node| fault.isolates(&node))
             };
+
             if may_move {
                 // Any node may take over, but it must then keep the address.
                 holder = self.layout.holders[&address];
                 held_since = self.steady_mark;
                 hosts.clear();
             }
+
             // A node cannot tell its own isolation from the failure of all others, so it may answer until it
             // has recovered. The flows show whether that does harm.
-            hosts.retain(|host| !failed.contains(&Part::Host(host)));
+            hosts.retain(|host| !failed.contains(&Component::Host(host)));
             hosts.extend(&recovered[&address]);
             hosts.remove(holder);
             if hosts.is_empty() {
@@ -413,11 +417,11 @@ impl Trial {
             let moved_at = self.holders.first_claim(held_since, address, &hosts);
             if address == lived_in::API_ADDRESS && moved_at.is_some_and(|at| self.api.was_stalled(holder, at))
             {
-                self.say(&format!("  allowed after a stall of its API: {finding}"));
-                excused.insert(Part::Address(address));
-            } else if allowance.addresses_may_move {
-                self.say(&format!("  allowed: {finding}"));
-                excused.insert(Part::Address(address));
+                self.log(&format!("  allowed after a stall of its API: {finding}"));
+                exempt_parts.insert(Component::Address(address));
+            } else if tolerance.addresses_may_move {
+                self.log(&format!("  allowed: {finding}"));
+                exempt_parts.insert(Component::Address(address));
             } else {
                 findings.push(finding);
             }
@@ -425,40 +429,50 @@ impl Trial {
         findings
     }
 
-    fn judge_writes(&mut self) -> Option<String> {
+    fn check_writes(&mut self) -> Option<String> {
         let servers = self.cluster.topology.select(Host::is_server);
         let server = servers[usize::from(self.faults) % servers.len()].name;
         let lost = self.poll(|trial| trial.api.lost_writes(server));
         (!lost.is_empty()).then(|| format!("{server} lacks the acknowledged ConfigMaps {lost:?}"))
     }
 
-    fn judge_flows(&self, fault: &Fault, paths: &[BTreeSet<Part>], excused: &BTreeSet<Part>) -> Vec<String> {
+    fn check_flows(
+        &self,
+        fault: &Fault,
+        paths: &[BTreeSet<Component>],
+        exempt_parts: &BTreeSet<Component>,
+    ) -> Vec<String> {
         let failures = std::mem::take(&mut *self.traffic.failures.lock().unwrap());
         let mut by_flow: BTreeMap<(bool, usize), Vec<Failure>> = BTreeMap::new();
         for failure in failures {
-            let is_allowed = failure.was_exposed || !paths[failure.flow].is_disjoint(excused);
+            let is_allowed = failure.was_affected || !paths[failure.flow].is_disjoint(exempt_parts);
             by_flow
                 .entry((is_allowed, failure.flow))
                 .or_default()
                 .push(failure);
         }
 
-        let (mut findings, mut allowed) = (Vec::new(), 0);
+        let mut findings = Vec::new();
+        let mut allowed = 0;
         for ((is_allowed, index), failures) in by_flow {
-            let (flow, first) = (&self.traffic.flows[index].flow, &failures[0]);
-            let (count, time) = (failures.len(), first.begun.strftime("%T%.3f"));
+            let flow = &self.traffic.flows[index].flow;
+            let first = &failures[0];
+            let count = failures.len();
+            let time = first.started.strftime("%T%.3f");
             let finding = format!("{flow}: {count} failed, first at {time}: {}", first.error);
             if !is_allowed {
-                let hosts = paths[index].iter().filter(|part| matches!(part, Part::Host(_)));
+                let hosts = paths[index]
+                    .iter()
+                    .filter(|part| matches!(part, Component::Host(_)));
                 findings.push(format!("{finding}; path {:?}", Vec::from_iter(hosts)));
                 continue;
             }
             allowed += 1;
             if fault.kind.is_planned() {
-                self.say(&format!("  allowed: {finding}"));
+                self.log(&format!("  allowed: {finding}"));
             }
         }
-        self.say(&format!(
+        self.log(&format!(
             "  recovered; {allowed} flows had failures that are allowed"
         ));
         findings
@@ -495,10 +509,10 @@ impl Trial {
                     .map(|line| format!("    {host}: {line}")),
             );
         }
-        self.say(&lines.join("\n"));
+        self.log(&lines.join("\n"));
     }
 
-    /// Fails if the promise was broken, or a flow carried too little traffic to tell.
+    /// Fails if a guarantee was violated, or a flow carried too little traffic to tell.
     pub(crate) fn finish(self) {
         let violations = self.violations.join("\n");
         assert!(
@@ -508,18 +522,18 @@ impl Trial {
         );
 
         let mut total = 0;
-        for running in &self.traffic.flows {
-            let successes = running.successes.load(SeqCst);
+        for flow_state in &self.traffic.flows {
+            let successes = flow_state.successes.load(SeqCst);
             assert!(
                 successes > u64::from(self.faults),
                 "{}: {successes} exchanges",
-                running.flow
+                flow_state.flow
             );
             total += successes;
         }
         assert!(self.faults > 0, "no fault was injected");
         let writes: usize = self.api.writes().values().sum();
-        self.say(&format!(
+        self.log(&format!(
             "passed: {} faults, {total} exchanges, {writes} API writes",
             self.faults
         ));

@@ -12,7 +12,7 @@ use svcnet_e2e::until;
 
 use super::api::Api;
 use super::backend::PORT;
-use super::cluster::{Cluster, authority};
+use super::cluster::{Cluster, ca_certificate_path};
 use super::lived_in;
 use super::release::Release;
 use super::topology::{Host, Name};
@@ -92,7 +92,7 @@ impl Workload {
         roots.add(certified.cert.der().clone()).unwrap();
         if is_lived_in {
             roots
-                .add(CertificateDer::from_pem_file(authority()).unwrap())
+                .add(CertificateDer::from_pem_file(ca_certificate_path()).unwrap())
                 .unwrap();
         }
         let mut tls =
@@ -171,19 +171,20 @@ fn create_ingress(api: &Api, nodes: &[Host], certificate: &str, key: &str) {
     });
     api.create("/api/v1/namespaces/default/secrets", &secret);
 
-    let rule = |node: &Host| {
-        let backend = json!({"service": {"name": pod_name(node), "port": {"name": "tcp"}}});
-        let paths = [json!({"path": "/", "pathType": "Prefix", "backend": backend})];
-        json!({"host": host_name(node.name), "http": {"paths": paths}})
-    };
     let hosts: Vec<String> = nodes.iter().map(|node| host_name(node.name)).collect();
     let ingress = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
         "metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/ssl-redirect": "false"}},
-        "spec": {"tls": [{"hosts": hosts, "secretName": "web"}], "rules": Vec::from_iter(nodes.iter().map(rule))},
+        "spec": {"tls": [{"hosts": hosts, "secretName": "web"}], "rules": Vec::from_iter(nodes.iter().map(ingress_rule))},
     });
     api.create(
         "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
         &ingress,
     );
+}
+
+fn ingress_rule(node: &Host) -> Value {
+    let backend = json!({"service": {"name": pod_name(node), "port": {"name": "tcp"}}});
+    let paths = [json!({"path": "/", "pathType": "Prefix", "backend": backend})];
+    json!({"host": host_name(node.name), "http": {"paths": paths}})
 }

@@ -1,4 +1,4 @@
-//! Runs one case, and judges `svcnet why` and `svcnet status` by what real connections do.
+//! Runs one case, and compares `svcnet why` and `svcnet status` with real connections.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -7,17 +7,17 @@ use rand::SeedableRng as _;
 use serde_json::Value;
 
 use super::Random;
-use super::catalog::compose;
+use super::catalog::random_faults;
 use super::connection::Connection;
 use super::fault::{Fault, Impact, perform};
-use super::world::World;
+use super::world::Fixture;
 
 /// A connection without an answer by then has probably failed.
-const QUICK_TIMEOUT: Duration = Duration::from_millis(700);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
 /// Before a verdict counts as wrong, since the machine may be slow.
-const PATIENT_TIMEOUT: Duration = Duration::from_secs(4);
+const LONG_TIMEOUT: Duration = Duration::from_secs(4);
 /// For the agents to apply a change of the API, or to repair a link.
-const PROPAGATION: Duration = Duration::from_millis(400);
+const PROPAGATION_DELAY: Duration = Duration::from_millis(400);
 /// Generous: the probes of the nodes take several rounds to change their result.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 const COMPARISONS_MAX: usize = 10;
@@ -46,7 +46,7 @@ pub(super) struct Outcome {
     /// Whether a verdict was wrong at first, and right when the comparison was repeated.
     pub(super) was_repeated: bool,
     /// `None` if the faults allow either exit status.
-    pub(super) is_status_right: Option<bool>,
+    pub(super) is_status_correct: Option<bool>,
     pub(super) report: String,
 }
 
@@ -57,46 +57,48 @@ struct Comparison {
 }
 
 struct Case<'a> {
-    world: &'a World,
+    fixture: &'a Fixture,
     connection: Connection,
     /// Those that are in effect.
     faults: Vec<Fault>,
     report: String,
 }
 
-pub(super) fn run(world: &World, seed: u64) -> Outcome {
+pub(super) fn run(fixture: &Fixture, seed: u64) -> Outcome {
     let mut random = Random::seed_from_u64(seed);
     let connection = Connection::random(&mut random);
-    let faults = compose(&mut random, world, &connection);
+    let faults = random_faults(&mut random, fixture, &connection);
     let mut report = format!("case {seed}: {connection}\n");
     faults.iter().for_each(|fault| _ = writeln!(report, "  {fault}"));
     let mut case = Case {
-        world,
+        fixture,
         connection,
         faults,
         report,
     };
 
     case.await_health(false);
-    case.faults.iter().for_each(|fault| perform(world, &fault.inject));
-    std::thread::sleep(PROPAGATION);
+    case.faults
+        .iter()
+        .for_each(|fault| perform(fixture, &fault.inject));
+    std::thread::sleep(PROPAGATION_DELAY);
 
-    let mut comparison = case.compare(QUICK_TIMEOUT);
-    let is_doubtful = comparison.is_wrong();
-    if is_doubtful {
-        case.note(&comparison);
-        comparison = case.compare(PATIENT_TIMEOUT);
+    let mut comparison = case.compare(SHORT_TIMEOUT);
+    let was_wrong_at_first = comparison.is_wrong();
+    if was_wrong_at_first {
+        case.record(&comparison);
+        comparison = case.compare(LONG_TIMEOUT);
     }
-    case.note(&comparison);
+    case.record(&comparison);
     let grade = case.grade(&comparison);
-    let is_status_right = case.check_status(grade);
+    let is_status_correct = case.check_status(grade);
 
-    case.keep_only(|_| false);
+    case.retain_faults(|_| false);
     case.await_health(true);
     Outcome {
         grade,
-        was_repeated: is_doubtful && grade != Grade::WrongVerdict,
-        is_status_right,
+        was_repeated: was_wrong_at_first && grade != Grade::WrongVerdict,
+        is_status_correct,
         report: case.report,
     }
 }
@@ -117,19 +119,19 @@ impl Comparison {
 }
 
 impl Case<'_> {
-    /// Repeats until the connection has the same result before and after the question: a fault may take
+    /// Repeats until the connection has the same result before and after the query: a fault may take
     /// effect late.
     fn compare(&self, timeout: Duration) -> Comparison {
-        let [source, target] = self.connection.question(self.world);
-        let mut before = self.connection.attempt(self.world, timeout);
+        let [source, target] = self.connection.query(self.fixture);
+        let mut before = self.connection.attempt(self.fixture, timeout);
         for _ in 0..COMPARISONS_MAX {
-            let (ran, why) = self.world.svcnet(&["why", &source, &target]);
+            let (ran, why) = self.fixture.svcnet(&["why", &source, &target]);
             assert!(
                 why["verdict"] == "unverified" || ran.ok == (why["verdict"] == "works"),
                 "{ran:?}"
             );
 
-            let after = self.connection.attempt(self.world, timeout);
+            let after = self.connection.attempt(self.fixture, timeout);
             if after.is_ok() == before.is_ok() {
                 return Comparison {
                     connection: after,
@@ -141,7 +143,7 @@ impl Case<'_> {
         panic!("the connection keeps changing\n{}", self.report)
     }
 
-    fn note(&mut self, comparison: &Comparison) {
+    fn record(&mut self, comparison: &Comparison) {
         _ = writeln!(self.report, "  connection: {:?}", comparison.connection);
         for step in comparison.why["checks"].as_array().into_iter().flatten() {
             let [mark, kind, text] =
@@ -185,35 +187,35 @@ impl Case<'_> {
             .faults
             .iter()
             .any(|fault| fault.class == "link" && fault.is_named_in(cause));
-        self.keep_only(|fault| fault.is_named_in(cause) || (needs_agent && fault.stops_agent()));
-        std::thread::sleep(PROPAGATION * 2);
-        self.connection.attempt(self.world, QUICK_TIMEOUT).is_err()
+        self.retain_faults(|fault| fault.is_named_in(cause) || (needs_agent && fault.stops_agent()));
+        std::thread::sleep(PROPAGATION_DELAY * 2);
+        self.connection.attempt(self.fixture, SHORT_TIMEOUT).is_err()
     }
 
-    fn keep_only(&mut self, is_kept: impl Fn(&Fault) -> bool) {
+    fn retain_faults(&mut self, is_kept: impl Fn(&Fault) -> bool) {
         let reverted: Vec<Fault> = self.faults.extract_if(.., |fault| !is_kept(fault)).collect();
 
         // In reverse order: a later fault may refuse the writes of an earlier one.
         for fault in reverted.iter().rev() {
-            perform(self.world, &fault.revert);
+            perform(self.fixture, &fault.revert);
         }
     }
 
     fn check_status(&mut self, grade: Grade) -> Option<bool> {
-        let are_all = |impact| self.faults.iter().all(|fault| fault.impact == impact);
-        if are_all(Impact::Harmless) {
-            let (ran, status) = self.world.svcnet(&["status"]);
+        let all_have_impact = |impact| self.faults.iter().all(|fault| fault.impact == impact);
+        if all_have_impact(Impact::Harmless) {
+            let (ran, status) = self.fixture.svcnet(&["status"]);
             _ = writeln!(self.report, "  status: {}", status["findings"]);
             return Some(ran.ok);
         }
-        if !grade.has_true_cause() || !are_all(Impact::Broken) {
+        if !grade.has_true_cause() || !all_have_impact(Impact::Broken) {
             return None;
         }
 
         let deadline = Instant::now() + STATUS_TIMEOUT;
-        while self.world.svcnet(&["status"]).0.ok {
+        while self.fixture.svcnet(&["status"]).0.ok {
             // The agent has repaired it.
-            if self.connection.attempt(self.world, QUICK_TIMEOUT).is_ok() {
+            if self.connection.attempt(self.fixture, SHORT_TIMEOUT).is_ok() {
                 return None;
             }
             if Instant::now() > deadline {
@@ -229,15 +231,18 @@ impl Case<'_> {
     fn await_health(&self, with_status: bool) {
         let deadline = Instant::now() + STATUS_TIMEOUT * 2;
         loop {
-            let problem = self
-                .connection
-                .attempt(self.world, PATIENT_TIMEOUT)
-                .err()
-                .or_else(|| {
-                    let (ran, status) = with_status.then(|| self.world.svcnet(&["status"]))?;
-                    (!ran.ok).then(|| status["findings"].to_string())
-                });
-            let Some(problem) = problem else { return };
+            let problem = match self.connection.attempt(self.fixture, LONG_TIMEOUT) {
+                Err(error) => error,
+                Ok(()) if with_status => {
+                    let (ran, status) = self.fixture.svcnet(&["status"]);
+                    if ran.ok {
+                        return;
+                    }
+                    status["findings"].to_string()
+                }
+                Ok(()) => return,
+            };
+
             assert!(
                 Instant::now() < deadline,
                 "without faults: {problem}\n{}",

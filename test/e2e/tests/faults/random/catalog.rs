@@ -1,4 +1,4 @@
-//! Draws faults. Most are near the connection of the case, but many of those do not break it.
+//! Generates random faults. Most are near the connection of the case, but many of those do not break it.
 
 mod features;
 
@@ -11,38 +11,42 @@ use svcnet_e2e::lived_in::OPERATOR_PORT;
 use super::Random;
 use super::connection::{Connection, Source, Target};
 use super::fault::{Action, Fault, Impact};
-use super::world::{FIXTURE_POOL, NODES, Node, OWN_POOL, Site, World, advertisement};
+use super::world::{FIXTURE_POOL, Fixture, NODES, Node, OWN_POOL, Site, advertisement};
 
 /// An address on the LAN that no host has.
 const ABSENT_GATEWAY: &str = "172.30.0.99";
 
-struct Draw<'a> {
+struct FaultGenerator<'a> {
     random: &'a mut Random,
-    world: &'a World,
+    fixture: &'a Fixture,
     connection: &'a Connection,
     /// Distinguishes the tables and policies of a case's faults.
     index: usize,
 }
 
 /// One to three faults, and sometimes an outage of the extensions.
-pub(super) fn compose(random: &mut Random, world: &World, connection: &Connection) -> Vec<Fault> {
+pub(super) fn random_faults(random: &mut Random, fixture: &Fixture, connection: &Connection) -> Vec<Fault> {
     let count = random.random_range(1..=3);
     let mut faults: Vec<Fault> = Vec::new();
     while faults.len() < count {
         let index = faults.len();
-        let drawn = Draw {
+        let candidate = FaultGenerator {
             random,
-            world,
+            fixture,
             connection,
             index,
         }
         .fault();
-        faults.extend(drawn.filter(|new| faults.iter().all(|fault| fault.subject != new.subject)));
+        if let Some(candidate) = candidate
+            && faults.iter().all(|fault| fault.subject != candidate.subject)
+        {
+            faults.push(candidate);
+        }
     }
 
     // This comes last, because it refuses the writes of the other faults.
     if random.random_bool(0.1) {
-        faults.push(Draw::operator_down());
+        faults.push(FaultGenerator::operator_down());
     }
     faults
 }
@@ -54,7 +58,7 @@ fn names(lists: &[&[&str]]) -> Vec<Vec<String>> {
         .collect()
 }
 
-impl Draw<'_> {
+impl FaultGenerator<'_> {
     /// `None` if the kind does not apply to the connection.
     fn fault(&mut self) -> Option<Fault> {
         let uses_service = self.connection.uses_service();
@@ -91,10 +95,14 @@ impl Draw<'_> {
 
     /// An address at either end, or the lower half of the backend's pod network.
     fn prefix(&mut self) -> String {
-        let backend = self.world.pod_ips[&self.connection.backend_pod()];
+        let backend = self.fixture.pod_ips[&self.connection.backend_pod()];
         let [a, b, c, _] = backend.octets();
         let mut prefixes = vec![backend.to_string(), format!("{a}.{b}.{c}.0/25")];
-        prefixes.extend(self.connection.source_address(self.world).map(|a| a.to_string()));
+        prefixes.extend(
+            self.connection
+                .source_address(self.fixture)
+                .map(|a| a.to_string()),
+        );
         self.pick(&prefixes)
     }
 
@@ -120,7 +128,8 @@ impl Draw<'_> {
     }
 
     fn route(&mut self) -> Fault {
-        let (node, prefix) = (self.node(), self.prefix());
+        let node = self.node();
+        let prefix = self.prefix();
         let kind = self.pick(&["blackhole", "unreachable", "prohibit", ABSENT_GATEWAY]);
         let route = match kind {
             ABSENT_GATEWAY => format!("{prefix} via {kind}"),
@@ -138,7 +147,9 @@ impl Draw<'_> {
     }
 
     fn rule(&mut self) -> Fault {
-        let (node, prefix, number) = (self.node(), self.prefix(), 7100 + self.index);
+        let node = self.node();
+        let prefix = self.prefix();
+        let number = 7100 + self.index;
         let selector = self.pick(&[
             "to",
             "to",
@@ -193,7 +204,9 @@ impl Draw<'_> {
     }
 
     fn nftables(&mut self) -> Fault {
-        let (node, prefix, table) = (self.node(), self.prefix(), format!("guard{}", self.index));
+        let node = self.node();
+        let prefix = self.prefix();
+        let table = format!("guard{}", self.index);
         let hook = self.pick(&[
             "prerouting",
             "input",
@@ -217,6 +230,7 @@ impl Draw<'_> {
         } else {
             self.pick(&["drop", "drop", "reject"])
         };
+
         let mut body = self
             .pick(&[
                 "",
@@ -232,7 +246,8 @@ impl Draw<'_> {
             format!("{body} {matches} {verdict};")
         };
 
-        let (family, priority) = (self.pick(&["ip", "inet"]), self.pick(&[-300, 0, 0, 200]));
+        let family = self.pick(&["ip", "inet"]);
+        let priority = self.pick(&[-300, 0, 0, 200]);
         let scripts = [
             format!(
                 "nft 'table {family} {table} {{ chain c {{ type filter hook {hook} priority {priority}; {body} }}; }}'"
@@ -250,7 +265,8 @@ impl Draw<'_> {
     }
 
     fn iptables(&mut self) -> Fault {
-        let (node, prefix) = (self.node(), self.prefix());
+        let node = self.node();
+        let prefix = self.prefix();
         let chain = self.pick(&["FORWARD", "FORWARD", "INPUT", "OUTPUT"]);
         let matches = self.pick(&[
             format!("-d {prefix}"),
@@ -415,7 +431,7 @@ impl Draw<'_> {
         }
 
         // The switch itself plays a device that has the address.
-        let address = self.connection.address(self.world).ip();
+        let address = self.connection.address(self.fixture).ip();
         let [add, delete] = ["add", "delete"].map(|verb| {
             Action::Shell(
                 "lan".to_string(),

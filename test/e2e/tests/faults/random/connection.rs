@@ -1,4 +1,4 @@
-//! The connection of a case: as a question for `svcnet why`, and for real.
+//! The connection of a case: as a query for `svcnet why`, and for real.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use svcnet_netlink::netns::NetNs;
 use super::Random;
 use super::client::{Request, resolve};
 use super::world::{
-    API_ADDRESS, CLIENT, GATEWAY_ADDRESS, HOST_PORT, Lan, NODES, Node, Service, Site, World, ZONE_ADDRESS,
+    API_ADDRESS, CLIENT, Fixture, GATEWAY_ADDRESS, HOST_PORT, Lan, NODES, Node, Service, Site, ZONE_ADDRESS,
 };
 
 /// Connections over three equally likely paths. They miss a broken one with a probability of 0.03 %.
@@ -219,9 +219,9 @@ impl Connection {
     }
 
     /// `None` for a node: a fault that matches its address would cut it off from the API.
-    pub(super) fn source_address(&self, world: &World) -> Option<Ipv4Addr> {
+    pub(super) fn source_address(&self, fixture: &Fixture) -> Option<Ipv4Addr> {
         match self.source {
-            Source::Pod(node) => Some(world.pod_ips[&node.pod()]),
+            Source::Pod(node) => Some(fixture.pod_ips[&node.pod()]),
             Source::Node(_) => None,
             Source::Client => Some(CLIENT),
         }
@@ -235,9 +235,9 @@ impl Connection {
         }
     }
 
-    pub(super) fn address(&self, world: &World) -> SocketAddr {
+    pub(super) fn address(&self, fixture: &Fixture) -> SocketAddr {
         SocketAddr::from(match self.target {
-            Target::PodAddress => (world.pod_ips[&self.backend.pod()], 80),
+            Target::PodAddress => (fixture.pod_ips[&self.backend.pod()], 80),
             Target::ClusterIp | Target::Name | Target::Alias | Target::Record => {
                 (self.service.cluster_ip(), 80)
             }
@@ -251,36 +251,36 @@ impl Connection {
             Target::Routed => (self.service.routed_ip(), 80),
             Target::Gateway => (GATEWAY_ADDRESS, 80),
             Target::HostPort => (self.backend.address(), HOST_PORT),
-            Target::Ingress(site) if site.has_tls() => (world.ingress_ip, 443),
-            Target::Ingress(_) => (world.ingress_ip, 80),
+            Target::Ingress(site) if site.has_tls() => (fixture.ingress_ip, 443),
+            Target::Ingress(_) => (fixture.ingress_ip, 80),
         })
     }
 
     /// The arguments of `svcnet why`.
-    pub(super) fn question(&self, world: &World) -> [String; 2] {
+    pub(super) fn query(&self, fixture: &Fixture) -> [String; 2] {
         let target = match self.target {
             Target::Name => format!("{}:80", self.service.name()),
             Target::Alias | Target::Record | Target::LanName(_) => format!("{}:80", self.host()),
             _ if self.is_through_ingress() && self.has_tls() => format!("https://{}/", self.host()),
             _ if self.is_through_ingress() => format!("http://{}/", self.host()),
-            _ => self.address(world).to_string(),
+            _ => self.address(fixture).to_string(),
         };
         [self.member(), target]
     }
 
     /// Makes new connections with an HTTP request each, and returns the first error.
-    pub(super) fn attempt(&self, world: &World, timeout: Duration) -> Result<(), String> {
+    pub(super) fn attempt(&self, fixture: &Fixture, timeout: Duration) -> Result<(), String> {
         // `why` answers for any client, whatever its ARP cache holds.
         if self.source == Source::Client {
-            crate::shell(&world.lab, "client", "ip neighbour flush dev eth0");
+            crate::shell(&fixture.lab, "client", "ip neighbour flush dev eth0");
         }
-        let netns = NetNs::open(&world.lab.namespace(&self.member())).unwrap();
-        let result = netns.run(|| self.attempt_here(world, timeout));
+        let netns = NetNs::open(&fixture.lab.namespace(&self.member())).unwrap();
+        let result = netns.run(|| self.attempt_in_netns(fixture, timeout));
         result.unwrap().map_err(|error| format!("{error:#}"))
     }
 
-    fn attempt_here(&self, world: &World, timeout: Duration) -> anyhow::Result<()> {
-        let mut to = self.address(world);
+    fn attempt_in_netns(&self, fixture: &Fixture, timeout: Duration) -> anyhow::Result<()> {
+        let mut to = self.address(fixture);
         if let Some(resolver) = self.resolver() {
             // Each node is an endpoint of the zone's Service.
             for _ in 0..attempts(self.lan() == Some(Lan::Zone)) {
@@ -293,7 +293,7 @@ impl Connection {
             host: self.host(),
             path: if self.target == Target::Api { "/livez" } else { "/" },
             tls: if self.has_tls() {
-                Some(world.tls.clone())
+                Some(fixture.tls.clone())
             } else {
                 None
             },

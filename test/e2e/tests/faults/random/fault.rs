@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use svcnet_e2e::{Lab, Ran, binary, until};
 use svcnet_netlink::netns::NetNs;
 
-use super::world::{Node, World};
+use super::world::{Fixture, Node};
 
 #[derive(Debug, Clone)]
 pub(super) enum Action {
@@ -72,8 +72,8 @@ impl fmt::Display for Fault {
     }
 }
 
-pub(super) fn perform(world: &World, actions: &[Action]) {
-    let lab = &world.lab;
+pub(super) fn perform(fixture: &Fixture, actions: &[Action]) {
+    let lab = &fixture.lab;
     for action in actions {
         match action {
             Action::Shell(member, script) => crate::shell(lab, member, script),

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use self::case::{Grade, Outcome};
-use self::world::World;
+use self::world::Fixture;
 
 type Random = rand::rngs::Xoshiro256PlusPlus;
 
@@ -23,7 +23,7 @@ const TRUE_CAUSES_PERCENT: usize = 95;
 /// machine causes a few of these, but so does a race in `why`.
 const REPEATED_PERCENT_MAX: usize = 1;
 
-fn number(variable: &str, default: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| {
         text.parse()
             .unwrap_or_else(|_| panic!("{variable}: {text:?} is not a number"))
@@ -32,10 +32,8 @@ fn number(variable: &str, default: u64) -> u64 {
 
 #[test]
 fn diagnoses_agree_with_real_connections() {
-    let (first, cases) = (
-        number("SVCNET_DIAGNOSIS_SEED", 1),
-        number("SVCNET_DIAGNOSIS_CASES", 12),
-    );
+    let first = env_number("SVCNET_DIAGNOSIS_SEED", 1);
+    let cases = env_number("SVCNET_DIAGNOSIS_CASES", 12);
     println!("SVCNET_DIAGNOSIS_SEED={first} SVCNET_DIAGNOSIS_CASES={cases}");
 
     // Each case has its own seed, so that it can be repeated alone.
@@ -44,26 +42,30 @@ fn diagnoses_agree_with_real_connections() {
         Err(_) => (first..first + cases).collect(),
     };
     let seeds = Mutex::new(seeds.into_iter());
-    let next = || seeds.lock().unwrap().next();
+    let next_seed = || seeds.lock().unwrap().next();
     let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
         let run = || {
-            let world = World::start();
-            let outcomes = std::iter::from_fn(next).map(|seed| case::run(&world, seed));
-            outcomes.inspect(print).collect::<Vec<_>>()
+            let fixture = Fixture::start();
+            let outcomes = std::iter::from_fn(next_seed).map(|seed| case::run(&fixture, seed));
+            outcomes.inspect(print_outcome).collect::<Vec<_>>()
         };
-        let labs: Vec<_> = (0..number("SVCNET_DIAGNOSIS_LABS", 1))
+        let labs: Vec<_> = (0..env_number("SVCNET_DIAGNOSIS_LABS", 1))
             .map(|_| scope.spawn(run))
             .collect();
         labs.into_iter().flat_map(|lab| lab.join().unwrap()).collect()
     });
 
     let mut grades: BTreeMap<Grade, usize> = BTreeMap::new();
-    outcomes
-        .iter()
-        .for_each(|outcome| *grades.entry(outcome.grade).or_default() += 1);
+    for outcome in &outcomes {
+        *grades.entry(outcome.grade).or_default() += 1;
+    }
     let repeated = outcomes.iter().filter(|outcome| outcome.was_repeated).count();
-    let [right, wrong] =
-        [true, false].map(|is| outcomes.iter().filter(|o| o.is_status_right == Some(is)).count());
+    let [right, wrong] = [true, false].map(|expected| {
+        outcomes
+            .iter()
+            .filter(|outcome| outcome.is_status_correct == Some(expected))
+            .count()
+    });
     println!(
         "{grades:?}; {repeated} comparisons repeated; status was right {right} times, and wrong {wrong} times"
     );
@@ -73,6 +75,7 @@ fn diagnoses_agree_with_real_connections() {
     let failures = named + count(Grade::FailsWithOtherCause) + count(Grade::FailsUnverified);
     assert_eq!(count(Grade::WrongVerdict), 0, "wrong verdicts of why");
     assert_eq!(wrong, 0, "wrong exit statuses of status");
+
     // A short run may have one repetition, and one miss.
     let repeated_max = (outcomes.len() * REPEATED_PERCENT_MAX / 100).max(1);
     assert!(
@@ -92,13 +95,13 @@ fn diagnoses_agree_with_real_connections() {
     );
 }
 
-fn print(outcome: &Outcome) {
+fn print_outcome(outcome: &Outcome) {
     let is_ideal = matches!(outcome.grade, Grade::WorksConfirmed | Grade::FailsWithTrueCause);
-    let is_dull = is_ideal && !outcome.was_repeated && outcome.is_status_right != Some(false);
+    let is_unremarkable = is_ideal && !outcome.was_repeated && outcome.is_status_correct != Some(false);
     let title = outcome.report.lines().next().unwrap_or_default();
     println!(
         "{:?} in {}",
         outcome.grade,
-        if is_dull { title } else { &outcome.report }
+        if is_unremarkable { title } else { &outcome.report }
     );
 }

@@ -254,7 +254,7 @@ impl Service {
     }
 }
 
-pub(super) struct World {
+pub(super) struct Fixture {
     pub(super) lab: Lab,
     pub(super) pod_ips: BTreeMap<String, Ipv4Addr>,
     /// The address that the Ingresses publish.
@@ -263,7 +263,7 @@ pub(super) struct World {
     pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
-impl World {
+impl Fixture {
     pub(super) fn start() -> Self {
         let lab = Lab::lived_in(Variant::Ingress, &[]);
         let authority = Authority::new();
@@ -274,6 +274,7 @@ impl World {
             gateway().to_string(),
             dns_entries().to_string(),
         ];
+
         for service in Service::all() {
             let manifests = [
                 service.manifest(),
@@ -285,13 +286,14 @@ impl World {
             objects.extend(manifests.iter().map(Value::to_string));
             objects.extend(Site::ALL.map(|site| service.ingress(site).to_string()));
         }
+
         for node in NODES {
-            let own = format!("--label=pod={}", node.pod());
+            let pod_label = format!("--label=pod={}", node.pod());
             lab.pod_with(
                 &node.pod(),
                 &node.name(),
                 "app=web",
-                &[&own, "--container-port=80"],
+                &[&pod_label, "--container-port=80"],
             );
             objects.push(host_port_pod(node).to_string());
             crate::shell(
@@ -300,6 +302,7 @@ impl World {
                 &format!("ip address add {}/32 dev eth0", node.second_address()),
             );
         }
+
         // With a separator first, kubectl does not take a document for the start of a JSON stream.
         lab.apply(&format!("---\n{}", objects.join("\n---\n")));
         let request = format!("metallb.io/loadBalancerIPs={ZONE_ADDRESS}");

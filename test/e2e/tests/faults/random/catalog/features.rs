@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use rand::RngExt as _;
 use serde_json::json;
 
-use super::{Draw, names};
+use super::{FaultGenerator, names};
 use crate::random::connection::{Source, Target};
 use crate::random::fault::{Action, Fault, Impact};
 use crate::random::world::{
@@ -17,7 +17,7 @@ const ACME_PORT: u16 = 14000;
 /// A ClusterIP that no Service has.
 const ABSENT_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 77);
 
-impl Draw<'_> {
+impl FaultGenerator<'_> {
     /// `None` if the target uses no such feature.
     pub(super) fn feature(&mut self) -> Option<Fault> {
         let service = self.connection.service;
@@ -155,7 +155,7 @@ impl Draw<'_> {
     }
 
     fn certificate(&mut self, secret: &str, host: &str) -> Fault {
-        let authority = &self.world.authority;
+        let authority = &self.fixture.authority;
         let (inject, cause) = match self.random.random_range(0..3) {
             0 => (Action::Delete(format!("secret {secret}")), "DefaultCertificate"),
             1 => (
