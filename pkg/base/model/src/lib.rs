@@ -1,5 +1,5 @@
-//! The object model that roles share: readers of objects, value types, selectors and well-known names. No I/O, no
-//! clock.
+//! The object model that roles share: readers of objects, value types, selectors, well-known names and the
+//! manifest parser. No I/O, no clock.
 //!
 //! Nearly every crate depends on this one. The kinds with their validation, schemas and columns are in
 //! `svcnet-api`, so that a change to them does not recompile the roles.
@@ -15,6 +15,8 @@ pub mod gateway;
 pub mod ingress_class;
 pub mod ingress_names;
 pub mod ingress_node;
+pub mod json;
+pub mod manifest;
 pub mod meta;
 pub mod metallb;
 pub mod names;

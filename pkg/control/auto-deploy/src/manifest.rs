@@ -125,7 +125,7 @@ impl Manifest {
     /// `file` is the path in the folder.
     pub(crate) fn parse(file: &str, bytes: &[u8]) -> anyhow::Result<Self> {
         let text = svcnet_text::decode(bytes)?;
-        let objects = svcnet_api::manifest::objects(&text)
+        let objects = svcnet_model::manifest::parse(&text)
             .map_err(|error| anyhow!(without_excerpt(&error.to_string())))?;
 
         let mut documents = Vec::new();

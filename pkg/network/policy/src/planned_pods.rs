@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::{Value, json};
-use svcnet_api::manifest;
+use svcnet_model::manifest;
 use svcnet_model::read::pod;
 use svcnet_model::types::{Pod, PodCidr};
 
@@ -64,7 +64,7 @@ impl Target<'_> {
             .flat_map(|network| network.net().hosts().skip(2))
             .filter(|address| !taken.contains(address));
 
-        for object in manifest::objects(text)? {
+        for object in manifest::parse(text)? {
             let Some(planned) = pod_of(object.kind(), &object.value, default) else {
                 continue;
             };

@@ -16,13 +16,14 @@ mod structural;
 pub use check::{Check, check, prune};
 pub use complete::complete;
 pub use custom::custom_schema;
-pub use decode::{decode, encode_error};
+pub use decode::encode_error;
 pub use model::{SchemaNode, Type};
 pub use openapi::{
     Document, Published, V2_PROTOBUF, custom_document, custom_v2_document, custom_v2_protobuf, document,
     index, v2_document, v2_protobuf,
 };
 pub use structural::structural_schema;
+pub use svcnet_model::json::decode;
 
 use std::io::Read;
 
