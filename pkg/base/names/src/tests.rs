@@ -3,6 +3,7 @@ use std::sync::Arc;
 use k8s_openapi::serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::Change;
 
 use crate::tracker::Source;
@@ -318,6 +319,36 @@ fn a_route_has_only_the_names_that_a_listener_admits() {
         holders.check_certificate("red.apps.test", &object(Kind::Gateway, "infra")),
         Ok(())
     );
+}
+
+#[test]
+fn a_parent_of_another_group_is_not_a_gateway() {
+    for (group, expected) in [(GROUP_GATEWAY, 1), ("example.com", 0), ("", 0)] {
+        let mut route = route("infra", &["shop.test"], "True");
+        route["spec"]["parentRefs"][0]["group"] = group.into();
+        route["status"]["parents"][0]["parentRef"]["group"] = group.into();
+        let mut set = listener_set("infra", "shop.test", "True");
+        set["spec"]["parentRef"]["group"] = group.into();
+
+        for child in [route, set] {
+            let mut cluster = Cluster::default();
+            cluster.put(gateway(&json!([{"protocol": "HTTP"}])));
+            let holders = cluster.apply(child.clone());
+            assert_eq!(published(&holders).len(), expected, "{child}");
+        }
+    }
+}
+
+#[test]
+fn an_allowed_kind_of_another_group_admits_no_route() {
+    for (group, expected) in [(GROUP_GATEWAY, 1), ("example.com", 0)] {
+        let allowed = json!({"kinds": [{"group": group, "kind": "HTTPRoute"}]});
+        let mut cluster = Cluster::default();
+        cluster.put(gateway(&json!([{"protocol": "HTTP", "allowedRoutes": allowed}])));
+
+        let holders = cluster.apply(route("infra", &["shop.test"], "True"));
+        assert_eq!(published(&holders).len(), expected, "{group}");
+    }
 }
 
 #[test]

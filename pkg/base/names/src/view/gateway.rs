@@ -8,6 +8,7 @@ use kube::api::DynamicObject;
 use svcnet_model::acme;
 use svcnet_model::read::gateway::{self as read, Namespaces, ParentRef, Protocol, covers};
 use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::Index;
 
 use super::{Request, parse_addresses};
@@ -78,9 +79,9 @@ struct Parent {
 
 impl Parent {
     fn of(reference: ParentRef<'_>) -> Option<Self> {
-        let kind = match reference.target.kind {
-            "Gateway" => Kind::Gateway,
-            "ListenerSet" => Kind::ListenerSet,
+        let kind = match (reference.target.group, reference.target.kind) {
+            (GROUP_GATEWAY, "Gateway") => Kind::Gateway,
+            (GROUP_GATEWAY, "ListenerSet") => Kind::ListenerSet,
             _ => return None,
         };
 
@@ -125,8 +126,10 @@ impl ListenerSet {
             request.add(hostname, &[]);
         }
 
-        let served_by = if set.status().conditions().find_true("Programmed").is_some() {
-            Some(set.parent().key())
+        let parent = set.parent();
+        let is_programmed = set.status().conditions().find_true("Programmed").is_some();
+        let served_by = if is_programmed && parent.is(GROUP_GATEWAY, "Gateway") {
+            Some(parent.key())
         } else {
             None
         };
@@ -187,7 +190,7 @@ impl Listener {
             kinds.retain(|kind| {
                 listener
                     .allowed_kinds()
-                    .any(|allowed| allowed.kind == kind.name())
+                    .any(|allowed| allowed.is(GROUP_GATEWAY, kind.name()))
             });
         }
 
