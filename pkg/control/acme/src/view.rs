@@ -299,7 +299,7 @@ impl Requester {
         };
 
         // A ReferenceGrant allows reading a Secret, not writing it.
-        if secret.namespace != namespace || secret.kind != "Secret" {
+        if secret.namespace != namespace || !secret.is("", "Secret") {
             self.skipped.push(format!(
                 "{path}: the certificate must be a Secret in the Gateway's namespace"
             ));
@@ -430,6 +430,25 @@ mod tests {
             .iter()
             .filter_map(|(object_ref, _)| object_ref.name.as_deref());
         assert_eq!(Vec::from_iter(skipped), ["held", "missing", "private", "traefik"]);
+    }
+
+    #[test]
+    fn a_secret_of_another_group_gets_no_certificate() {
+        let listeners = [("core", ""), ("foreign", "example.com")].map(|(name, group)| {
+            let secret = json!({"group": group, "kind": "Secret", "name": name});
+            json!({"hostname": "a.test", "tls": {"certificateRefs": [secret]}})
+        });
+        let gateway = json!({
+            "metadata": {"namespace": "a", "name": "gw", "annotations": {ANNOTATION_REQUEST: "true"}},
+            "spec": {"gatewayClassName": "svcnet", "listeners": listeners},
+        });
+
+        let requester = Requester::of_gateway(&from_value(gateway).unwrap()).unwrap();
+        assert_eq!(Vec::from_iter(requester.secrets.keys()), ["core"]);
+        assert_eq!(
+            requester.skipped,
+            ["spec.listeners[1]: the certificate must be a Secret in the Gateway's namespace"]
+        );
     }
 
     #[test]
