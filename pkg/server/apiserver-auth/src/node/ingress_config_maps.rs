@@ -3,7 +3,7 @@
 use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::gateway::{GROUP, Reference};
-use svcnet_api::read::gateway::{ClientValidation, Gateway};
+use svcnet_api::read::gateway::{BackendTlsPolicy, ClientValidation, Gateway, ObjectRef};
 use svcnet_api::read::ingress::RawIngress;
 use svcnet_apiserver_object::meta_text;
 
@@ -42,8 +42,7 @@ pub(super) fn is_referenced(nodes: &NodeAuthorizer, namespace: &str, name: &str)
     }
 
     for policy in nodes.objects(&format!("backendtlspolicies.{GROUP}"), Some(namespace)) {
-        let authorities = policy["spec"]["validation"].list("caCertificateRefs");
-        if authorities.iter().any(|authority| authority.text("name") == name) {
+        if lists_backend_ca(&policy, namespace, name) {
             return true;
         }
     }
@@ -61,21 +60,13 @@ fn resolve<'a>(own_namespace: &'a str, reference: &'a str) -> (&'a str, &'a str)
 
 /// Whether the Gateway validates clients with the ConfigMap, and may refer to it.
 fn is_client_ca(nodes: &NodeAuthorizer, gateway: &Value, namespace: &str, name: &str) -> bool {
-    let own = meta_text(gateway, "namespace");
-    let gateway = Gateway::from_json(gateway);
-    let is_listed = gateway
-        .port_validations()
-        .filter_map(|(_, validation)| validation)
-        .chain(gateway.default_validation())
-        .flat_map(ClientValidation::authorities)
-        .any(|authority| authority.namespace == namespace && authority.name == name);
-    if !is_listed {
+    if !lists_client_ca(gateway, namespace, name) {
         return false;
     }
 
     let reference = Reference {
         from_kind: "Gateway",
-        from_namespace: own,
+        from_namespace: meta_text(gateway, "namespace"),
         kind: "ConfigMap",
         namespace,
         name,
@@ -84,4 +75,48 @@ fn is_client_ca(nodes: &NodeAuthorizer, gateway: &Value, namespace: &str, name: 
         .objects(&format!("referencegrants.{GROUP}"), Some(namespace))
         .collect();
     reference.is_permitted(grants.iter().map(|grant| (namespace, &grant["spec"])))
+}
+
+fn lists_client_ca(gateway: &Value, namespace: &str, name: &str) -> bool {
+    let gateway = Gateway::from_json(gateway);
+    gateway
+        .port_validations()
+        .filter_map(|(_, validation)| validation)
+        .chain(gateway.default_validation())
+        .flat_map(ClientValidation::authorities)
+        .any(|authority| is_config_map(authority, namespace, name))
+}
+
+fn lists_backend_ca(policy: &Value, namespace: &str, name: &str) -> bool {
+    BackendTlsPolicy::from_json(policy)
+        .authorities()
+        .any(|authority| is_config_map(authority, namespace, name))
+}
+
+fn is_config_map(reference: ObjectRef<'_>, namespace: &str, name: &str) -> bool {
+    reference.is("", "ConfigMap") && reference.namespace == namespace && reference.name == name
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_ca_of_another_group_or_kind_is_not_a_config_map() {
+        for (group, kind, expected) in [
+            ("", "ConfigMap", true),
+            ("example.com", "ConfigMap", false),
+            ("", "Secret", false),
+        ] {
+            let validation =
+                json!({"validation": {"caCertificateRefs": [{"group": group, "kind": kind, "name": "ca"}]}});
+            let policy = json!({"metadata": {"namespace": "d"}, "spec": validation});
+            let gateway = json!({"metadata": {"namespace": "d"}, "spec": {"tls": {"frontend": {"default": validation}}}});
+
+            assert_eq!(lists_backend_ca(&policy, "d", "ca"), expected, "{policy}");
+            assert_eq!(lists_client_ca(&gateway, "d", "ca"), expected, "{gateway}");
+        }
+    }
 }

@@ -102,7 +102,10 @@ fn may_attach(set: &Value, gateway: &Value) -> bool {
     let set_namespace = text(set, "/metadata/namespace");
     let gateway_namespace = text(gateway, "/metadata/namespace");
     let parent = ListenerSet::from_json(set).parent();
-    if parent.namespace != gateway_namespace || parent.name != text(gateway, "/metadata/name") {
+    if !parent.is(gateway::GROUP, "Gateway")
+        || parent.namespace != gateway_namespace
+        || parent.name != text(gateway, "/metadata/name")
+    {
         return false;
     }
 
@@ -188,6 +191,34 @@ mod tests {
         };
         assert!(needed("None", ("d", "client")) && needed("All", ("e", "s")));
         assert!(!needed("None", ("e", "s")) && !needed("Same", ("e", "s")) && !needed("All", ("d", "s")));
+    }
+
+    #[test]
+    fn references_of_another_group_grant_no_access() {
+        let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": gateway::CONTROLLER}});
+        let gateway = json!({"metadata": {"namespace": "d", "name": "g"}, "spec": {
+            "gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": "Same"}},
+        }});
+
+        for (parent_group, secret_group, expected) in [
+            (gateway::GROUP, "", true),
+            ("example.com", "", false),
+            (gateway::GROUP, "example.com", false),
+        ] {
+            let set = json!({"metadata": {"namespace": "d"}, "spec": {
+                "parentRef": {"group": parent_group, "name": "g"},
+                "listeners": [{"tls": {"certificateRefs": [{"group": secret_group, "name": "s"}]}}],
+            }});
+            let is_needed = is_certificate(
+                [gateway.clone()].into_iter(),
+                [set.clone()].into_iter(),
+                [class.clone()].into_iter(),
+                [].into_iter(),
+                "d",
+                "s",
+            );
+            assert_eq!(is_needed, expected, "{set}");
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Gateways, ListenerSets and routes. The readers borrow an object's JSON and apply the API's defaults.
+//! Gateways, ListenerSets, routes and BackendTLSPolicies. The readers borrow an object's JSON and apply the
+//! API's defaults.
 //!
 //! The CustomResourceDefinitions in a cluster may be of any release, so a field that is missing or has
 //! another type reads as absent, and does not invalidate its object.
@@ -28,6 +29,9 @@ pub struct ListenerSet<'a>(Object<'a>);
 /// A route of any kind.
 #[derive(Debug, Clone, Copy)]
 pub struct Route<'a>(Object<'a>);
+
+#[derive(Debug, Clone, Copy)]
+pub struct BackendTlsPolicy<'a>(Object<'a>);
 
 /// An entry of a Gateway's `spec.addresses`.
 #[derive(Debug, Clone, Copy)]
@@ -191,6 +195,29 @@ impl<'a> Route<'a> {
     /// The rules as written. Only the ingress interprets their matches and filters.
     pub fn rules(self) -> &'a [Value] {
         self.0.spec.list("rules")
+    }
+}
+
+impl<'a> BackendTlsPolicy<'a> {
+    /// Takes the two parts of a `DynamicObject`.
+    pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
+        Self(Object::new(meta, data))
+    }
+
+    /// Takes an object that includes its metadata.
+    pub fn from_json(object: &'a Value) -> Self {
+        Self(Object::from_json(object))
+    }
+
+    /// The CA certificates. They are always in the policy's namespace, and their kind has no default.
+    pub fn authorities(self) -> impl Iterator<Item = ObjectRef<'a>> {
+        self.0.spec["validation"]
+            .list("caCertificateRefs")
+            .iter()
+            .map(move |reference| ObjectRef {
+                namespace: self.0.namespace,
+                ..ObjectRef::new(reference, "", "", "")
+            })
     }
 }
 

@@ -3,6 +3,7 @@
 use kube::api::DynamicObject;
 use serde_json::Value;
 use svcnet_model::Fields;
+use svcnet_model::read::gateway::{BackendTlsPolicy, ObjectRef};
 use svcnet_model::types::ObjectKey;
 
 use super::{Object, spec};
@@ -28,9 +29,12 @@ impl Object<TlsPolicy> {
     pub fn tls_policy(object: &DynamicObject, keep_status: bool) -> Self {
         let spec = spec(object);
         let validation = spec.child("validation");
-        let ca_references = validation.list("caCertificateRefs");
+        let authorities: Vec<_> = BackendTlsPolicy::new(&object.metadata, &object.data)
+            .authorities()
+            .map(authority)
+            .collect();
         let has_authorities =
-            !ca_references.is_empty() || validation.text("wellKnownCACertificates") == "System";
+            !authorities.is_empty() || validation.text("wellKnownCACertificates") == "System";
 
         let policy = TlsPolicy {
             targets: spec
@@ -38,7 +42,7 @@ impl Object<TlsPolicy> {
                 .iter()
                 .filter_map(service_target)
                 .collect(),
-            authorities: ca_references.iter().map(authority).collect(),
+            authorities,
             hostname: validation.text("hostname").to_string(),
             names: validation.list("subjectAltNames").iter().map(alt_name).collect(),
             unsupported: if has_authorities {
@@ -64,10 +68,11 @@ fn service_target(target: &Value) -> Option<(String, String)> {
 }
 
 /// The name of a ConfigMap, or the kind of another object.
-fn authority(reference: &Value) -> Result<String, String> {
-    match (reference.text("group"), reference.text("kind")) {
-        ("", "ConfigMap") => Ok(reference.text("name").to_string()),
-        (_, kind) => Err(kind.to_string()),
+fn authority(reference: ObjectRef<'_>) -> Result<String, String> {
+    if reference.is("", "ConfigMap") {
+        Ok(reference.name.to_string())
+    } else {
+        Err(reference.kind.to_string())
     }
 }
 
