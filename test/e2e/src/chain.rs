@@ -57,14 +57,14 @@ impl Chain {
     #[track_caller]
     pub fn of(lab: &Lab, node: &str, version: &str) -> Self {
         let [run_dir, data_dir] = ["runDir", "dataDir"].map(|key| dir(lab, node, key));
-        let ours: Value =
+        let conflist: Value =
             serde_json::from_str(&svcnet_cni::conflist::text(&run_dir.join("cni.sock"), &data_dir))
                 .unwrap_or_default();
         Self {
             node: NetNs::open(&lab.namespace(node)).unwrap_or_else(|error| panic!("{node}: {error}")),
             name: "svcnet".to_string(),
             version: version.to_string(),
-            plugins: ours["plugins"].as_array().cloned().unwrap_or_default(),
+            plugins: conflist["plugins"].as_array().cloned().unwrap_or_default(),
         }
     }
 
@@ -115,15 +115,19 @@ impl Chain {
         config["cniVersion"] = json!(self.version);
         config["name"] = json!(self.name);
         if let Some(capabilities) = plugin["capabilities"].as_object() {
-            let asked = container.runtime.as_object().into_iter().flatten();
-            let told = asked.filter(|(key, _)| capabilities.get(*key) == Some(&Value::Bool(true)));
-            let told: serde_json::Map<_, _> = told.map(|(k, v)| (k.clone(), v.clone())).collect();
-            config["runtimeConfig"] = told.into();
+            let mut runtime_config = serde_json::Map::new();
+            for (key, value) in container.runtime.as_object().into_iter().flatten() {
+                if capabilities.get(key) == Some(&Value::Bool(true)) {
+                    runtime_config.insert(key.clone(), value.clone());
+                }
+            }
+            config["runtimeConfig"] = runtime_config.into();
             config.as_object_mut().map(|c| c.remove("capabilities"));
         }
         if !previous.is_null() {
             config["prevResult"] = previous.clone();
         }
+
         self.run(command, container, &config)
     }
 
@@ -137,6 +141,7 @@ impl Chain {
             "svcnet-cni" => binary(),
             other => PathBuf::from(REFERENCE).join(other),
         };
+
         let mut call = Command::new(&program);
         call.env("CNI_COMMAND", command)
             .env("CNI_CONTAINERID", &container.id)
@@ -146,6 +151,7 @@ impl Chain {
             .env("CNI_PATH", REFERENCE)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
+
         // A child process inherits the network namespace of the thread that spawns it.
         let spawned = self.node.run(|| call.spawn());
         let spawned = spawned
@@ -156,14 +162,15 @@ impl Chain {
             // The plugin may exit without reading its input; its output then says why.
             let _ = stdin.write_all(config.to_string().as_bytes());
         }
+
         let output = child
             .wait_with_output()
             .unwrap_or_else(|error| panic!("{}: {error}", program.display()));
-        let answer = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+        let response = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
         if output.status.success() {
-            Ok(answer)
+            Ok(response)
         } else {
-            Err(answer)
+            Err(response)
         }
     }
 }

@@ -79,8 +79,8 @@ pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("SVCNET_BIN") {
         return path.into();
     }
-    let own = std::env::current_exe().unwrap_or_default();
-    let path = own
+    let test_executable = std::env::current_exe().unwrap_or_default();
+    let path = test_executable
         .parent()
         .and_then(|deps| deps.parent())
         .map(|dir| dir.join("svcnet"))
@@ -156,18 +156,18 @@ fn run(command: &mut Command) -> Ran {
 /// After a timeout.
 #[track_caller]
 pub fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         if let Some(found) = probe() {
             return found;
         }
         assert!(
-            begun.elapsed() < TIMEOUT,
+            started.elapsed() < TIMEOUT,
             "timed out after {TIMEOUT:?}, waiting until {what}"
         );
         // Most probes start programs, which would slow down what they wait for.
         std::thread::sleep(
-            (begun.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_millis(500)),
+            (started.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_millis(500)),
         );
     }
 }
@@ -180,9 +180,9 @@ pub fn proxy_mode() -> Option<String> {
 }
 
 /// With `SVCNET_E2E_FAST_PATH=1`, labs cache every connection from its first packet on, unless a test decides.
-fn fast_path_args(given: &[&str]) -> &'static [&'static str] {
-    let is_wanted = std::env::var_os("SVCNET_E2E_FAST_PATH").is_some_and(|value| value == "1");
-    if is_wanted && !given.iter().any(|arg| arg.contains("--fast-path")) {
+fn fast_path_args(args: &[&str]) -> &'static [&'static str] {
+    let is_enabled = std::env::var_os("SVCNET_E2E_FAST_PATH").is_some_and(|value| value == "1");
+    if is_enabled && !args.iter().any(|arg| arg.contains("--fast-path")) {
         &["--agent-arg=--fast-path", "--agent-arg=--fast-path-threshold=1"]
     } else {
         &[]
@@ -198,7 +198,7 @@ impl Lab {
     pub fn up(args: &[&str]) -> Self {
         match proxy_mode() {
             Some(mode) => Self::up_in(&mode, args),
-            None => Self::up_as(args),
+            None => Self::up_with_default_mode(args),
         }
     }
 
@@ -209,11 +209,11 @@ impl Lab {
     #[track_caller]
     pub fn up_in(mode: &str, args: &[&str]) -> Self {
         let mode = ["server", "agent"].map(|kind| format!("--{kind}-arg=--proxy-mode={mode}"));
-        Self::up_as(&[args, &mode.each_ref().map(String::as_str)].concat())
+        Self::up_with_default_mode(&[args, &mode.each_ref().map(String::as_str)].concat())
     }
 
     #[track_caller]
-    fn up_as(args: &[&str]) -> Self {
+    fn up_with_default_mode(args: &[&str]) -> Self {
         Self::up_by(args, run)
     }
 
@@ -306,6 +306,7 @@ impl Lab {
             scratch,
             lived_in: None,
         };
+
         let up = run(Command::new(binary())
             .args(["lab", "up", "--name", &lab.name])
             .args(args)
@@ -351,21 +352,21 @@ impl Lab {
     /// The value at a JSONPath of an object, if it is set. It is `None` also if kubectl fails, which suits
     /// polling: to assert that a field is absent, use [`Self::assert_unset`].
     pub fn value(&self, object: &str, path: &str) -> Option<String> {
-        let got = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
-        (got.ok && !got.out.trim().is_empty()).then(|| got.out.trim().to_string())
+        let output = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
+        (output.ok && !output.out.trim().is_empty()).then(|| output.out.trim().to_string())
     }
 
     /// Asserts that an object exists and has no value at a JSONPath.
     #[track_caller]
     pub fn assert_unset(&self, object: &str, path: &str) {
-        let got = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
-        assert_eq!(got.text(), "", "{path} of {object} is set");
+        let output = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
+        assert_eq!(output.text(), "", "{path} of {object} is set");
     }
 
     /// Whether the API server reports that an object does not exist.
     pub fn is_gone(&self, object: &str) -> bool {
-        let got = self.kubectl(&["get", object, "--ignore-not-found", "-o", "name"]);
-        got.ok && got.out.trim().is_empty()
+        let output = self.kubectl(&["get", object, "--ignore-not-found", "-o", "name"]);
+        output.ok && output.out.trim().is_empty()
     }
 
     /// `kubectl apply -f -`; the manifest may be rejected.
@@ -433,16 +434,16 @@ impl Lab {
         until(
             &format!("{url} is answered from {member} by all of {names:?} (still missing: some)"),
             || {
-                let answer = self.curl(member, url);
-                missing.retain(|name| answer.out.trim() != *name);
+                let response = self.curl(member, url);
+                missing.retain(|name| response.out.trim() != *name);
                 missing.is_empty().then_some(())
             },
         );
         for _ in 0..10 {
-            let answer = self.curl(member, url);
+            let response = self.curl(member, url);
             assert!(
-                names.contains(&answer.text()),
-                "{url} from {member}: {answer:?} is not one of {names:?}"
+                names.contains(&response.text()),
+                "{url} from {member}: {response:?} is not one of {names:?}"
             );
         }
     }
@@ -460,8 +461,8 @@ impl Lab {
     /// `dig +short` against the cluster DNS from a member; returns the sorted lines.
     pub fn dig(&self, member: &str, args: &[&str]) -> Vec<String> {
         let base = ["dig", "@10.96.0.10", "+short", "+time=2", "+tries=2"];
-        let got = self.exec(member, &[&base[..], args].concat());
-        let mut lines: Vec<String> = got.out.lines().map(str::trim).map(str::to_string).collect();
+        let output = self.exec(member, &[&base[..], args].concat());
+        let mut lines: Vec<String> = output.out.lines().map(str::trim).map(str::to_string).collect();
         lines.sort();
         lines
     }
@@ -474,11 +475,11 @@ impl Lab {
 
     /// The status of a DNS response, such as `NOERROR`.
     pub fn dig_status(&self, member: &str, args: &[&str]) -> String {
-        let got = self.exec(
+        let output = self.exec(
             member,
             &[&["dig", "@10.96.0.10", "+time=2", "+tries=2"], args].concat(),
         );
-        let status = got
+        let status = output
             .out
             .lines()
             .find_map(|line| line.split_once("status: ")?.1.split_once(','));

@@ -8,7 +8,7 @@ use svcnet_netlink::netns::NetNs;
 use crate::{Lab, binary};
 
 /// Directories that the programs write to.
-const COPIED: &str = "/etc /lib/ufw";
+const COPIED_DIRECTORIES: &str = "/etc /lib/ufw";
 const PRIVATE_SHELL: [&str; 8] = [
     "unshare",
     "--mount",
@@ -58,10 +58,11 @@ impl Machine {
             output: BufReader::new(shell.stdout.take().unwrap()),
             shell,
         };
+
         // Files of other tests in /etc/netns may vanish while `cp` reads them.
         machine.run(&format!(
             "mount -t tmpfs tmpfs /run && mkdir /run/dbus
-            for dir in {COPIED}; do
+            for dir in {COPIED_DIRECTORIES}; do
               [ -d $dir ] || continue
               mkdir -p /run/copy$dir && {{ cp -a $dir/. /run/copy$dir || :; }} && mount --bind /run/copy$dir $dir || exit 1
             done"
@@ -72,8 +73,8 @@ impl Machine {
     /// Runs a script that must succeed, and returns its output.
     #[track_caller]
     pub fn run(&mut self, script: &str) -> String {
-        let (good, text) = self.try_run(script);
-        assert!(good, "{script}\n{text}");
+        let (succeeded, text) = self.try_run(script);
+        assert!(succeeded, "{script}\n{text}");
         text
     }
 
@@ -87,6 +88,7 @@ impl Machine {
             "{{ {script}\n}} 2>&1 </dev/null; status=$?; echo; echo '{END}'$status"
         )
         .unwrap();
+
         let mut text = String::new();
         loop {
             let mut line = String::new();
@@ -105,9 +107,9 @@ impl Machine {
     #[track_caller]
     pub fn until(&mut self, script: &str, expected: &str) -> String {
         crate::until(&format!("`{script}` prints {expected:?}"), || {
-            let (good, text) = self.try_run(script);
+            let (succeeded, text) = self.try_run(script);
             eprintln!("{text}");
-            (good && text.contains(expected)).then_some(text)
+            (succeeded && text.contains(expected)).then_some(text)
         })
     }
 

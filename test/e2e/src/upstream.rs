@@ -34,6 +34,7 @@ impl Upstream {
         let socket = socket.unwrap_or_else(|error| panic!("port 53 of the client: {error}"));
         let timeout = socket.set_read_timeout(Some(Duration::from_millis(100)));
         timeout.unwrap_or_else(|error| panic!("{error}"));
+
         let name = Name::from_ascii(name).unwrap_or_else(|error| panic!("{name}: {error}"));
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
@@ -43,11 +44,12 @@ impl Upstream {
                 let Ok((length, from)) = socket.recv_from(&mut packet) else {
                     continue;
                 };
-                if let Some(answer) = answer(&packet[..length], &name, address) {
-                    _ = socket.send_to(&answer, from);
+                if let Some(response) = respond(&packet[..length], &name, address) {
+                    _ = socket.send_to(&response, from);
                 }
             }
         });
+
         Self {
             stop,
             server: Some(server),
@@ -64,16 +66,16 @@ impl Drop for Upstream {
     }
 }
 
-fn answer(packet: &[u8], name: &Name, address: Ipv4Addr) -> Option<Vec<u8>> {
+fn respond(packet: &[u8], name: &Name, address: Ipv4Addr) -> Option<Vec<u8>> {
     let query = Message::from_vec(packet).ok()?;
     let question = query.queries.first()?.clone();
-    let mut answer = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
-    answer.metadata.recursion_available = true;
+    let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
+    response.metadata.recursion_available = true;
     if question.name() != name {
-        answer.metadata.response_code = ResponseCode::NXDomain;
+        response.metadata.response_code = ResponseCode::NXDomain;
     } else if question.query_type() == RecordType::A {
-        answer.add_answer(Record::from_rdata(name.clone(), 60, RData::A(rdata::A(address))));
+        response.add_answer(Record::from_rdata(name.clone(), 60, RData::A(rdata::A(address))));
     }
-    answer.add_query(question);
-    answer.to_vec().ok()
+    response.add_query(question);
+    response.to_vec().ok()
 }

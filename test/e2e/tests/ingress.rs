@@ -76,6 +76,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         let ready = lab.kubectl(&[&wait[..], &["-l", "app.kubernetes.io/component=controller"]].concat());
         (ready.out.matches("condition met").count() == 3).then_some(())
     });
+
     lab.pod("a", "n2", "app=a");
     assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);
     assert!(
@@ -86,6 +87,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         lab.value("ingress/w", "{.spec.ingressClassName}").as_deref(),
         Some("nginx")
     );
+
     until("the addresses are those of the nodes", || {
         (addresses(&lab)? == "172.30.0.11 172.30.0.12 172.30.0.13").then_some(())
     });
@@ -127,7 +129,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     lab.apply(POOL);
     let service = "{.status.loadBalancer.ingress[0].ip}";
     let address = until("the Service has an address", || {
-        let shown = lab.kubectl(&[
+        let output = lab.kubectl(&[
             "-n",
             "ingress-nginx",
             "get",
@@ -136,7 +138,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
             "-o",
             &format!("jsonpath={service}"),
         ]);
-        Some(shown.out).filter(|address| !address.is_empty())
+        (!output.out.is_empty()).then_some(output.out)
     });
     until("the address is that of the Service", || {
         (addresses(&lab)? == address).then_some(())
@@ -151,20 +153,19 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     std::fs::write(path("crt"), pair.cert.pem()).unwrap();
     std::fs::write(path("key"), pair.signing_key.serialize_pem()).unwrap();
-    let (certificate, key) = (
-        format!("--cert={}", path("crt")),
-        format!("--key={}", path("key")),
-    );
+    let certificate = format!("--cert={}", path("crt"));
+    let key = format!("--key={}", path("key"));
     assert!(
         lab.kubectl(&["create", "secret", "tls", "s", &certificate, &key])
             .ok
     );
+
     assert!(
         lab.kubectl(&["create", "ingress", "t", "--rule=w.test/hostname=a:80,tls=s"])
             .ok
     );
     until("the certificate is used", || {
-        let shown = get(
+        let output = get(
             &lab,
             "172.30.0.12",
             &[
@@ -174,8 +175,9 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
                 "https://w.test/hostname",
             ],
         );
-        (shown == "a").then_some(())
+        (output == "a").then_some(())
     });
+
     let redirect = get(
         &lab,
         "172.30.0.12",
@@ -208,7 +210,8 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     let unchecked =
         "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
     let secure = "https://w.test/hostname";
-    let (viewer, admin) = (as_viewer(secure), why(secure));
+    let viewer = as_viewer(secure);
+    let admin = why(secure);
     for text in [
         unchecked,
         "Ingress default/t: w.test/hostname",
@@ -220,6 +223,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         !admin.text().contains(unchecked) && admin.text().contains("verdict: works"),
         "{admin:?}"
     );
+
     let without_secrets = as_viewer("http://wa.test/");
     assert_eq!(without_secrets.ok, why("http://wa.test/").ok);
     assert!(!without_secrets.out.contains(unchecked), "{without_secrets:?}");
@@ -230,12 +234,13 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
             .ok
     );
     until("an Event names the older Ingress", || {
-        let shown = lab.kubectl(&["describe", "ingress", "late"]);
-        shown
+        let output = lab.kubectl(&["describe", "ingress", "late"]);
+        output
             .out
             .contains("w.test/ is served by the older Ingress default/w")
             .then_some(())
     });
+
     assert!(
         lab.kubectl(&[
             "patch",
@@ -318,6 +323,7 @@ fn annotations_and_flags_work_end_to_end() {
         "--server-arg=--ingress-nodes=n1,n2".to_string(),
     ];
     let lab = Lab::up(&flags.each_ref().map(String::as_str));
+
     for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n3")] {
         lab.pod_with(
             name,
@@ -348,6 +354,7 @@ fn annotations_and_flags_work_end_to_end() {
         lab.kubectl(&["create", "secret", "generic", "passwords", password])
             .ok
     );
+
     let all = INGRESSES.map(|(name, annotations, service)| ingress(name, name, annotations, service));
     let canary = ingress("canary", "main", "canary: 'true', canary-weight: '50'", "b");
     lab.apply(&format!("{SERVICES}---{}{canary}", all.concat()));
@@ -358,35 +365,37 @@ fn annotations_and_flags_work_end_to_end() {
         lab.exec("client", &[&base[..], &connect, arguments].concat()).out
     };
     let status = |arguments: &[&str]| curl(&[&["-o", "/dev/null", "-w", "%{http_code}"], arguments].concat());
-    for (host, wanted) in [
+    for (host, expected) in [
         ("main", "200"),
         ("echo", "200"),
         ("office", "403"),
         ("login", "401"),
     ] {
         let url = format!("http://{host}.test/");
-        until(&format!("{url} gets {wanted}"), || {
-            (status(&[&url]) == wanted).then_some(())
+        until(&format!("{url} gets {expected}"), || {
+            (status(&[&url]) == expected).then_some(())
         });
     }
     assert_eq!(status(&["-u", "u:p", "http://login.test/"]), "200");
-    let seen = curl(&["-H", "X-Forwarded-For: 1.2.3.4", "http://echo.test/"]).to_lowercase();
+
+    let headers = curl(&["-H", "X-Forwarded-For: 1.2.3.4", "http://echo.test/"]).to_lowercase();
     let client = lab.exec("client", &["hostname", "-I"]);
-    let forwarded = seen
+    let forwarded = headers
         .lines()
         .find_map(|line| line.strip_prefix("x-forwarded-for: "));
     assert!(
         client.text().split(' ').any(|address| Some(address) == forwarded),
-        "{client:?} {seen}"
+        "{client:?} {headers}"
     );
-    assert!(seen.contains("x-original-forwarded-for: 1.2.3.4"), "{seen}");
+    assert!(headers.contains("x-original-forwarded-for: 1.2.3.4"), "{headers}");
 
-    let answers = curl(&["http://main.test/?[1-200]"]);
-    let canaries = answers.matches('b').count();
+    let responses = curl(&["http://main.test/?[1-200]"]);
+    let canaries = responses.matches('b').count();
     assert!(
         (65..=135).contains(&canaries),
         "{canaries} of 200 requests reached the canary"
     );
+
     let hashed = curl(&["http://hash.test/?[1-1]&x=[1-20]"]);
     assert_eq!(hashed.split_whitespace().count(), 20, "{hashed}");
     let same = curl(&[
@@ -400,7 +409,7 @@ fn annotations_and_flags_work_end_to_end() {
     let dir = tempfile::tempdir().unwrap();
     let jar = dir.path().join("jar").to_string_lossy().into_owned();
     let sticky = |requests: &str| {
-        let answers = curl(&[
+        let responses = curl(&[
             "-b",
             &jar,
             "-c",
@@ -408,11 +417,12 @@ fn annotations_and_flags_work_end_to_end() {
             &format!("http://sticky.test/?[{requests}]"),
         ]);
         let pods: std::collections::BTreeSet<String> =
-            answers.split_whitespace().map(str::to_string).collect();
+            responses.split_whitespace().map(str::to_string).collect();
         pods.into_iter().collect::<Vec<_>>().join(" ")
     };
     let first = sticky("1-50");
     assert_eq!(first.len(), 1, "one pod serves the client: {first}");
+
     assert!(lab.lab(&["pod", "rm"], &[&first]).ok);
     until("another pod serves the client", || {
         let next = sticky("1-5");
@@ -425,6 +435,7 @@ fn annotations_and_flags_work_end_to_end() {
         }),
         "172.30.0.99"
     );
+
     let pair = rcgen::generate_simple_self_signed(["main.test".to_string()]).unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     std::fs::write(path("crt"), pair.cert.pem()).unwrap();
@@ -437,10 +448,12 @@ fn annotations_and_flags_work_end_to_end() {
         lab.kubectl(&["create", "secret", "tls", "wild", &files[0], &files[1]])
             .ok
     );
+
     until("the default certificate is that of the Secret", || {
         let verified = curl(&["--no-insecure", "--cacert", &path("crt"), "https://main.test/"]);
         ["a", "b"].contains(&verified.trim()).then_some(())
     });
+
     until("a node without certificates leaves clients to others", || {
         let pod = lab.kubectl(&[
             "-n",

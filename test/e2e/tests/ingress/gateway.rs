@@ -29,7 +29,7 @@ spec:
 ";
 
 /// An Ingress of another namespace, whose Service does not exist.
-const RIVAL: &str = "
+const CONFLICTING_INGRESS: &str = "
 apiVersion: v1
 kind: Namespace
 metadata: {name: red}
@@ -44,10 +44,10 @@ spec:
     http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: missing, port: {number: 80}}}}]}
 ";
 
-pub(crate) fn condition(lab: &Lab, object: &str, at: &str, type_: &str) -> Option<String> {
+pub(crate) fn condition(lab: &Lab, object: &str, conditions_path: &str, type_: &str) -> Option<String> {
     lab.value(
         object,
-        &format!("{{.status.{at}[?(@.type==\"{type_}\")].reason}}"),
+        &format!("{{.status.{conditions_path}[?(@.type==\"{type_}\")].reason}}"),
     )
 }
 
@@ -57,11 +57,13 @@ fn an_http_route_is_served_and_reported() {
     until("the GatewayClass is accepted", || {
         (condition(&lab, "gatewayclass/svcnet", "conditions", "Accepted")? == "Accepted").then_some(())
     });
+
     for name in ["a", "b"] {
         lab.pod(name, "n2", &format!("app={name}"));
         assert!(lab.kubectl(&["expose", "pod", name, "--port=80"]).ok);
     }
     lab.apply(ROUTES);
+
     let accepted = "parents[0].conditions";
     until("the route is accepted", || {
         (condition(&lab, "httproute/w", accepted, "Accepted")? == "Accepted").then_some(())
@@ -70,11 +72,12 @@ fn an_http_route_is_served_and_reported() {
         let addresses = lab.value("gateway/web", "{.status.addresses[*].value}")?;
         (addresses == "172.30.0.11 172.30.0.12 172.30.0.13").then_some(())
     });
-    let at = |arguments: &[&str]| get(&lab, "172.30.0.11", arguments);
+
+    let request = |arguments: &[&str]| get(&lab, "172.30.0.11", arguments);
     until("the route is served", || {
-        (at(&["http://w.test/"]) == "a").then_some(())
+        (request(&["http://w.test/"]) == "a").then_some(())
     });
-    assert_eq!(at(&["-H", "X-Version: two", "http://w.test/"]), "b");
+    assert_eq!(request(&["-H", "X-Version: two", "http://w.test/"]), "b");
     let location = [
         "-o",
         "/dev/null",
@@ -82,7 +85,8 @@ fn an_http_route_is_served_and_reported() {
         "%{http_code} %{redirect_url}",
         "http://w.test/old?x=1",
     ];
-    assert_eq!(at(&location), "301 https://w.test/old?x=1");
+    assert_eq!(request(&location), "301 https://w.test/old?x=1");
+
     let why = lab.exec(
         "n1",
         &[&binary().to_string_lossy(), "why", "outside", "http://w.test/"],
@@ -103,12 +107,12 @@ fn an_http_route_is_served_and_reported() {
     // kubectl patches an object that it has applied before.
     lab.apply(&ROUTES.replace("value: two", "value: three"));
     until("the changed route is served", || {
-        (at(&["-H", "X-Version: three", "http://w.test/"]) == "b").then_some(())
+        (request(&["-H", "X-Version: three", "http://w.test/"]) == "b").then_some(())
     });
 
     // The columns and the older version.
-    let shown = lab.kubectl(&["get", "gateway", "web", "--no-headers"]);
-    let columns: Vec<&str> = shown.out.split_whitespace().collect();
+    let output = lab.kubectl(&["get", "gateway", "web", "--no-headers"]);
+    let columns: Vec<&str> = output.out.split_whitespace().collect();
     assert_eq!(
         columns[..4],
         ["web", "svcnet", "172.30.0.11,172.30.0.12,172.30.0.13", "True"]
@@ -131,12 +135,14 @@ fn serves_https_with_its_certificate(lab: &Lab) {
         condition(lab, "gateway/web", https, "ResolvedRefs").as_deref(),
         Some("InvalidCertificateRef")
     );
+
     let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
     let secret = serde_json::json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cert"}, "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()},
     });
     lab.apply(&secret.to_string());
+
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("crt");
     std::fs::write(&path, pair.cert.pem()).unwrap();
@@ -154,9 +160,10 @@ fn serves_https_with_its_certificate(lab: &Lab) {
 #[test]
 fn an_older_ingress_does_not_take_the_host_of_a_route() {
     let lab = Lab::up(&["--nodes=1"]);
-    lab.apply(RIVAL);
+    lab.apply(CONFLICTING_INGRESS);
     lab.pod("a", "n1", "app=a");
     assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);
+
     let created = [
         "-n",
         "red",
@@ -167,19 +174,21 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
         "jsonpath={.metadata.creationTimestamp}",
     ];
     let created = lab.kubectl(&created).text().to_string();
+
     until("creation times differ", || {
         let now = lab.exec("n1", &["date", "-u", "+%Y-%m-%dT%H:%M:%SZ"]);
         (now.text() != created).then_some(())
     });
+
     lab.apply(ROUTES);
-    has_claims(&lab, "w.test HTTPRoute/default/w");
+    await_claims(&lab, "w.test HTTPRoute/default/w");
 
     lab.apply(
-        &RIVAL
+        &CONFLICTING_INGRESS
             .replace("red.test", "w.test")
             .replace("before.test", "after.test"),
     );
-    has_claims(&lab, "w.test HTTPRoute/default/w Ingress/red/old");
+    await_claims(&lab, "w.test HTTPRoute/default/w Ingress/red/old");
     until("the node has the changed Ingress", || {
         let alias = [
             "-o",
@@ -199,6 +208,7 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
         condition(&lab, "httproute/w", "parents[0].conditions", "Accepted").as_deref(),
         Some("Accepted")
     );
+
     let why = lab.exec(
         "n1",
         &[&binary().to_string_lossy(), "why", "outside", "http://w.test/"],
@@ -206,7 +216,7 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
     assert!(why.out.contains("HTTPRoute default/w: w.test/"), "{why:?}");
 }
 
-fn has_claims(lab: &Lab, line: &str) {
+fn await_claims(lab: &Lab, line: &str) {
     until(&format!("the claims are {line}"), || {
         let map = [
             "-n",

@@ -101,32 +101,39 @@ print(s.recv(99).decode())
 ";
 
 /// Creates the certificates of the listener and of its clients. Returns the file with that of a client.
-fn certificates(lab: &Lab, directory: &std::path::Path) -> String {
+fn create_certificates(lab: &Lab, directory: &std::path::Path) -> String {
     let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
-    let (certificate, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
+    let certificate = pair.cert.pem();
+    let key = pair.signing_key.serialize_pem();
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cert"}, "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": certificate, "tls.key": key},
     });
     let clients = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "clients"}, "data": {"ca.crt": certificate}});
     lab.apply(&format!("{secret}\n---\n{clients}"));
+
     let path = directory.join("client");
     std::fs::write(&path, certificate + &key).unwrap();
     path.to_string_lossy().into_owned()
 }
 
 /// All ports of the Gateway `one` work at an address.
-fn serves(lab: &Lab, address: &str, certificate: &str) {
+fn assert_serves_all_ports(lab: &Lab, address: &str, certificate: &str) {
     lab.reaches("client", &format!("http://{address}:8080/"), &["a"]);
     lab.reaches("client", &format!("http://{address}:5432/"), &["a", "b"]);
     until("the datagram returns", || {
         (lab.exec("client", &["python3", "-c", UDP_CLIENT, address]).text() == "ping").then_some(())
     });
+
     let url = format!("https://{address}:8443/");
-    let secure = |more: &[&str]| {
+    let secure = |extra_args: &[&str]| {
         lab.exec(
             "client",
-            &[&["curl", "-sSk", "--max-time", "5", "--noproxy", "*", &url], more].concat(),
+            &[
+                &["curl", "-sSk", "--max-time", "5", "--noproxy", "*", &url],
+                extra_args,
+            ]
+            .concat(),
         )
     };
     until("a client with a certificate is served", || {
@@ -135,7 +142,7 @@ fn serves(lab: &Lab, address: &str, certificate: &str) {
     assert!(!secure(&[]).ok);
 }
 
-fn reports(lab: &Lab, gateway: &str, text: &str) {
+fn await_programmed_message(lab: &Lab, gateway: &str, text: &str) {
     until(&format!("the Gateway {gateway} says: {text}"), || {
         let message = lab.value(
             &format!("gateway/{gateway}"),
@@ -157,24 +164,27 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
         lab.kubectl(&["expose", "pod", "echo", "--port=7", "--protocol=UDP"])
             .ok
     );
+
     let directory = tempfile::tempdir().unwrap();
-    let certificate = certificates(&lab, directory.path());
+    let certificate = create_certificates(&lab, directory.path());
     until("the ingress has its namespace", || {
         lab.value("namespace/ingress-nginx", "{.metadata.name}")
     });
     lab.apply(GATEWAYS);
 
     // No pod is on this node.
-    serves(&lab, "172.30.0.11", &certificate);
+    assert_serves_all_ports(&lab, "172.30.0.11", &certificate);
     lab.reaches("client", "http://172.30.0.11:2222/", &["b"]);
-    reports(&lab, "one", "the listeners are programmed");
-    reports(
+
+    await_programmed_message(&lab, "one", "the listeners are programmed");
+    await_programmed_message(
         &lab,
         "two",
         "port 8080 of the nodes, and default/one claimed it first",
     );
-    reports(&lab, "busy", "port 10249 of the nodes, and no node listens on it");
-    reports(&lab, "a-typo", "the API server rejected the Gateway's Service");
+    await_programmed_message(&lab, "busy", "port 10249 of the nodes, and no node listens on it");
+    await_programmed_message(&lab, "a-typo", "the API server rejected the Gateway's Service");
+
     until("the ListenerSet is programmed", || {
         condition(&lab, "listenerset/secure", "conditions", "Programmed")
             .filter(|reason| reason == "Programmed")
@@ -192,21 +202,23 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
                 .filter(|address| address.starts_with("172.30.0.24"))
         })
     });
-    serves(&lab, &one, &certificate);
+    assert_serves_all_ports(&lab, &one, &certificate);
     lab.reaches("client", &format!("http://{two}:8080/"), &["b"]);
+
     let url = format!("http://{one}:5432/?[1-200]");
-    let answers = lab.exec(
+    let responses = lab.exec(
         "client",
         &["curl", "-s", "--noproxy", "*", "-H", "Connection: close", &url],
     );
     // 150 are expected, with a standard deviation of 6.
     assert!(
-        (118..182).contains(&answers.out.matches('a').count()),
-        "{answers:?}"
+        (118..182).contains(&responses.out.matches('a').count()),
+        "{responses:?}"
     );
+
     let shared = until("the ingress has an address", || {
         let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
-        let shown = lab.kubectl(&[
+        let output = lab.kubectl(&[
             "-n",
             "ingress-nginx",
             "get",
@@ -215,10 +227,12 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
             "-o",
             path,
         ]);
-        Some(shown.out).filter(|address| !address.is_empty())
+        (!output.out.is_empty()).then_some(output.out)
     });
     lab.reaches("client", &format!("http://{shared}:2222/"), &["b"]);
+
     until("the nodes have their ports back", || {
-        Some(lab.curl("client", "http://172.30.0.11:5432/")).filter(svcnet_e2e::Ran::is_unreachable)
+        let response = lab.curl("client", "http://172.30.0.11:5432/");
+        response.is_unreachable().then_some(())
     });
 }

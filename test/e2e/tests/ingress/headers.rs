@@ -24,6 +24,7 @@ fn headers_follow_their_config_map() {
             &["-w", " %{http_code} %header{x-team}", "http://w.test/"],
         )
     };
+
     lab.apply(&format!(
         "{ALLOWED}---{}",
         ingress("w", "w", "custom-headers: team", "a")
@@ -31,6 +32,7 @@ fn headers_follow_their_config_map() {
     until("the paths are closed without the ConfigMap", || {
         header().ends_with(" 503").then_some(())
     });
+
     let svcnet = binary();
     let svcnet = svcnet.to_str().unwrap();
     let explained = lab.exec("n1", &[svcnet, "why", "outside", "http://w.test/"]);
@@ -40,6 +42,7 @@ fn headers_follow_their_config_map() {
             .contains("ConfigMap default/team: it does not exist"),
         "{explained:?}"
     );
+
     for team in ["one", "two"] {
         lab.apply(&format!(
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: team}}\ndata: {{X-Team: {team}}}\n"

@@ -38,6 +38,10 @@ const METRICS: [&str; 15] = [
     "nginx_process_resident_memory_bytes{",
 ];
 
+fn reports_both_options(text: &str) -> bool {
+    text.contains("enable-modsecurity: refused") && text.contains("worker-processes")
+}
+
 #[test]
 fn options_without_effect_are_named_and_dashboards_find_their_metrics() {
     let lab = Lab::up(&["--nodes", "1"]);
@@ -46,6 +50,7 @@ fn options_without_effect_are_named_and_dashboards_find_their_metrics() {
     until("the ingress has its namespace", || {
         lab.value("namespace/ingress-nginx", "{.metadata.name}")
     });
+
     lab.apply(OBJECTS);
     assert!(
         lab.kubectl(&["create", "ingress", "w", "--rule=w.test/*=alias:80"])
@@ -54,13 +59,12 @@ fn options_without_effect_are_named_and_dashboards_find_their_metrics() {
     until("an ExternalName with a short name is served", || {
         (get(&lab, "172.30.0.11", &["http://w.test/"]) == "a").then_some(())
     });
-    let names_both =
-        |text: &str| text.contains("enable-modsecurity: refused") && text.contains("worker-processes");
+
     until("Events name the options", || {
-        names_both(&lab.kubectl(&["-n", "ingress-nginx", "get", "events"]).out).then_some(())
+        reports_both_options(&lab.kubectl(&["-n", "ingress-nginx", "get", "events"]).out).then_some(())
     });
-    let report = lab.exec("n1", &[&binary().to_string_lossy(), "ingress", "report"]);
-    assert!(!report.ok && names_both(&report.out), "{report:?}");
+    let output = lab.exec("n1", &[&binary().to_string_lossy(), "ingress", "report"]);
+    assert!(!output.ok && reports_both_options(&output.out), "{output:?}");
 
     let metrics = lab.curl("n1", "http://127.0.0.1:10249/metrics").out;
     for name in METRICS {
@@ -71,37 +75,41 @@ fn options_without_effect_are_named_and_dashboards_find_their_metrics() {
     }
 }
 
+/// Runs `svcnet ingress report` on a manifest, and returns its exit code and output.
+fn report(manifest: &str) -> (Option<i32>, String) {
+    let mut child = Command::new(binary())
+        .args(["ingress", "report", "-f", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(manifest.as_bytes())
+        .unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code(), text)
+}
+
 #[test]
 fn the_report_reads_standard_input_and_fails_for_restrictions() {
-    let report = |manifest: &str| {
-        let mut child = Command::new(binary())
-            .args(["ingress", "report", "-f", "-"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        child
-            .stdin
-            .take()
-            .unwrap()
-            .write_all(manifest.as_bytes())
-            .unwrap();
-        let output = child.wait_with_output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.code(), text)
-    };
     let (code, text) = report(OBJECTS);
     assert!(
         code == Some(1) && text.contains("enable-modsecurity: refused"),
         "{text}"
     );
+
     let (code, text) = report(&OBJECTS.replace("'true'", "'false'"));
     assert!(
         code == Some(0) && text.contains("worker-processes: no effect"),
         "{text}"
     );
     assert!(!text.contains("enable-modsecurity"), "{text}");
+
     let (code, text) = report("kind: [");
     assert!(code != Some(0) && text.contains("standard input"), "{text}");
 }

@@ -16,6 +16,7 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
         "stringData": {"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()},
     });
     lab.apply(&secret.to_string());
+
     lab.pod("a", "n2", "app=a");
     assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);
     let ingress = [
@@ -37,6 +38,7 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     };
     let directory = std::path::PathBuf::from(format!("/run/svcnet/labs/{}/nodes/n2", lab.name()));
     let copy = directory.join("run/ingress-secret_default_cert.json");
+
     until("the node serves the host, and has saved the Ingress", || {
         let mut grep = std::process::Command::new("grep");
         let is_saved = grep

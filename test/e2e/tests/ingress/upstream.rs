@@ -38,6 +38,7 @@ fn the_built_in_components_serve_the_tutorials_next_steps() {
             applied.err
         );
     }
+
     kubectl(
         &lab,
         "-n ingress-nginx rollout status deployment/ingress-nginx-controller",
@@ -50,6 +51,7 @@ fn the_built_in_components_serve_the_tutorials_next_steps() {
     lab.pod("a", "n1", "app=a");
     kubectl(&lab, "expose pod a --port=80");
     kubectl(&lab, "create ingress w --class=nginx --rule=w.test/*=a:80");
+
     let works = || {
         let is_served = get(&lab, "172.30.0.240", &["http://w.test/"]) == "a";
         (is_served && lab.value("pvc/data", "{.status.phase}")? == "Bound").then_some(())

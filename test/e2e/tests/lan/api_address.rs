@@ -54,15 +54,18 @@ fn start<const N: usize>(network: &mut Network) -> (Machine, [Machine; N]) {
     (client, servers)
 }
 
+fn has_address(server: &mut Machine) -> bool {
+    !server.run(&format!("ip -o address show to {ADDRESS}")).is_empty()
+}
+
 /// Waits until exactly one server has the address, and all of them are ready.
 fn holder(servers: &mut [Machine]) -> usize {
     for server in &mut *servers {
         server.until("curl -fsk --max-time 5 https://127.0.0.1:6443/readyz", "ok");
     }
     until("one server has the address", || {
-        let has = |server: &mut Machine| !server.run(&format!("ip -o address show to {ADDRESS}")).is_empty();
         let holders: Vec<usize> = (0..servers.len())
-            .filter(|index| has(&mut servers[*index]))
+            .filter(|index| has_address(&mut servers[*index]))
             .collect();
         (holders.len() == 1).then(|| holders[0])
     })
@@ -87,9 +90,9 @@ fn the_api_address_moves_after_each_kind_of_failure() {
         client.until("kubectl --request-timeout 5s get --raw /readyz", "ok");
         network.set_connected(&format!("s{failed}"), name != PARTITION);
         servers[failed].run(fault);
-        let begun = Instant::now();
+        let started = Instant::now();
         client.run(UNTIL_SERVED);
-        println!("the API is served again {:.1?} after {name}", begun.elapsed());
+        println!("the API is served again {:.1?} after {name}", started.elapsed());
 
         // Its kernel drops the address even if the process cannot. An isolated server keeps it.
         if name != PARTITION {
@@ -141,8 +144,8 @@ fn the_api_address_stays_with_a_healthy_holder_which_hands_it_over_without_a_fai
     servers[second].run("kill -STOP $server; sleep 2.5; kill -CONT $server");
     assert_eq!(holder(&mut servers), first);
 
-    let prompt = "reconnecting keep_alive idle watch watch_http2";
-    start_clients(&mut client, token, &format!("{prompt} slow_write hanging"));
+    let fast_clients = "reconnecting keep_alive idle watch watch_http2";
+    start_clients(&mut client, token, &format!("{fast_clients} slow_write hanging"));
     servers[second].run("! grep 'holds the API address' /run/server.log");
     servers[first].run("kill $server; wait $server");
     assert_no_request_failed(&mut client);
@@ -150,8 +153,8 @@ fn the_api_address_stays_with_a_healthy_holder_which_hands_it_over_without_a_fai
     // Without slow clients, the handover has one phase. The holder's own host has clients too.
     servers[first].run(START);
     assert_eq!(holder(&mut servers), second);
-    start_clients(&mut client, token, prompt);
-    start_clients(&mut servers[second], token, prompt);
+    start_clients(&mut client, token, fast_clients);
+    start_clients(&mut servers[second], token, fast_clients);
     servers[second].run("kill $server; wait $server");
     assert_no_request_failed(&mut client);
     assert_no_request_failed(&mut servers[second]);

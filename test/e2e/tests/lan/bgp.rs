@@ -8,7 +8,7 @@ use svcnet_e2e::{Lab, Machine, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::load::{Client, Endpoint};
-use crate::{kubectl, recovers, restart, shows};
+use crate::{await_healthy_status, await_output, kubectl, restart};
 
 const ADDRESS: &str = "10.45.0.1";
 const NODES: [&str; 3] = ["172.30.0.11", "172.30.0.12", "172.30.0.13"];
@@ -37,13 +37,13 @@ spec:
   ports: [{name: http, port: 80}, {name: load, port: 8080}]
 ";
 
-fn peer(name: &str, more: &str) -> String {
+fn peer(name: &str, extra_fields: &str) -> String {
     format!(
         "---
 apiVersion: metallb.io/v1beta2
 kind: BGPPeer
 metadata: {{name: {name}, namespace: metallb-system}}
-spec: {{myASN: 64500, peerASN: 64501, peerAddress: 172.30.0.100, connectTime: 2s, {more}}}
+spec: {{myASN: 64500, peerASN: 64501, peerAddress: 172.30.0.100, connectTime: 2s, {extra_fields}}}
 "
     )
 }
@@ -55,7 +55,7 @@ fn birdc(lab: &Lab, command: &str) -> String {
 
 /// Waits until the router's kernel has exactly these next hops for a prefix.
 #[track_caller]
-fn routes_through(lab: &Lab, prefix: &str, nodes: &[&str]) {
+fn await_next_hops(lab: &Lab, prefix: &str, nodes: &[&str]) {
     let family = if prefix.contains(':') { "-6" } else { "-4" };
     until(&format!("{prefix} is routed through {nodes:?}"), || {
         let route = lab.exec("client", &["ip", family, "route", "show", prefix]);
@@ -71,19 +71,22 @@ fn bird_gets_the_routes_and_gets_them_again_after_its_restart() {
     let lab = Lab::up(&["--bgp"]);
     lab.pod("web", "n2", "app=web");
     lab.apply(&format!("{OBJECTS}{}", peer("router", "holdTime: 9s")));
-    routes_through(&lab, ADDRESS, &NODES);
+
+    await_next_hops(&lab, ADDRESS, &NODES);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
+
     let route = birdc(&lab, "show route all");
     for attribute in ["as_path: 64500", "(64500,7)", "(1, 2, 3)"] {
         assert!(route.contains(attribute), "{route}");
     }
-    shows(
+
+    await_output(
         &lab,
         &["why", "outside", "10.45.0.1:80"],
         &["advertised with BGP by n1"],
     );
     assert!(
-        shows(
+        await_output(
             &lab,
             &["status"],
             &["n3: BGP session with router (172.30.0.100) is established"]
@@ -98,25 +101,25 @@ fn bird_gets_the_routes_and_gets_them_again_after_its_restart() {
     );
 
     birdc(&lab, "down");
-    routes_through(&lab, ADDRESS, &[]);
-    assert!(!shows(&lab, &["status"], &["[BgpSessionDown]", "refused"]).ok);
-    shows(
+    await_next_hops(&lab, ADDRESS, &[]);
+    assert!(!await_output(&lab, &["status"], &["[BgpSessionDown]", "refused"]).ok);
+    await_output(
         &lab,
         &["why", "outside", "10.45.0.1:80"],
         &["the BGP session with 172.30.0.100 is down"],
     );
     lab.lab(&["up"], &["--bgp"]).text();
-    routes_through(&lab, ADDRESS, &NODES);
-    recovers(&lab);
+    await_next_hops(&lab, ADDRESS, &NODES);
+    await_healthy_status(&lab);
 
     kubectl(
         &lab,
         r#"patch service web -p {"spec":{"externalTrafficPolicy":"Local"}}"#,
     );
-    routes_through(&lab, ADDRESS, &NODES[1..2]);
+    await_next_hops(&lab, ADDRESS, &NODES[1..2]);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
     kubectl(&lab, "delete service web");
-    routes_through(&lab, ADDRESS, &[]);
+    await_next_hops(&lab, ADDRESS, &[]);
 }
 
 #[test]
@@ -132,40 +135,42 @@ fn restarts_lose_no_connection_over_bgp_and_a_failed_node_is_withdrawn() {
         "{OBJECTS}{}",
         peer("router", "enableGracefulRestart: true, holdTime: 9s")
     ));
-    routes_through(&lab, ADDRESS, &NODES);
+    await_next_hops(&lab, ADDRESS, &NODES);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
 
     let client = Client::start("client", &netns("client"), "10.45.0.1:8080".parse().unwrap());
-    let progresses = || {
+    let await_progress = || {
         let goal = client.connections() + 200;
         until("connections complete", || {
             (client.has_failed() || client.connections() > goal).then_some(())
         });
     };
+
     for (node, signal) in [("n3", "TERM"), ("n2", "TERM"), ("n1", "TERM"), ("n3", "KILL")] {
         lab.lab(&["node", "stop"], &[node, "--keep-pods", "--signal", signal])
             .text();
-        progresses();
+        await_progress();
         // The routes are stale, and still in use.
-        routes_through(&lab, ADDRESS, &NODES);
+        await_next_hops(&lab, ADDRESS, &NODES);
         lab.lab(&["node", "start"], &[node]).text();
         let established = format!("{node}: BGP session with router (172.30.0.100) is established, routes: 1");
-        shows(&lab, &["status"], &[&established]);
-        progresses();
+        await_output(&lab, &["status"], &[&established]);
+        await_progress();
     }
+
     println!("{} connections", client.connections());
     client.end().unwrap_or_else(|failure| panic!("{}", failure.why));
 
     lab.lab(&["node", "cut"], &["n3"]).text();
-    routes_through(&lab, ADDRESS, &NODES[..2]);
+    await_next_hops(&lab, ADDRESS, &NODES[..2]);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
 
     // Without graceful restart, a node withdraws its routes when it stops.
     lab.apply(&peer("router", "holdTime: 1h"));
     restart(&lab, "n2");
-    routes_through(&lab, ADDRESS, &NODES[..2]);
+    await_next_hops(&lab, ADDRESS, &NODES[..2]);
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
-    routes_through(&lab, ADDRESS, &NODES[1..2]);
+    await_next_hops(&lab, ADDRESS, &NODES[1..2]);
 }
 
 const FRR: &str = "
@@ -220,6 +225,7 @@ fn frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
         "mount -t tmpfs tmpfs /var/tmp && install -d -o frr -g frr /run/frr && echo '{FRR}' >/run/frr/bgpd.conf &&
         /usr/lib/frr/zebra -d -f /dev/null && {start}"
     ));
+
     lab.pod("web", "n1", "app=web");
     let password = |text| {
         lab.apply(&format!(
@@ -227,18 +233,19 @@ fn frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
               type: kubernetes.io/basic-auth, stringData: {{password: {text}}}}}"
         ));
     };
+
     password("wrong");
     lab.apply(FRR_OBJECTS);
-    shows(
+    await_output(
         &lab,
         &["status"],
         &["[BgpSessionDown]", "BGP session with internal", "password"],
     );
     password("a-secret");
 
-    routes_through(&lab, "10.45.0.0/24", &NODES[..1]);
-    routes_through(&lab, "10.244.0.0/24", &NODES[..1]);
-    routes_through(&lab, "fd00:45::/120", &["fd00:172:30::11"]);
+    await_next_hops(&lab, "10.45.0.0/24", &NODES[..1]);
+    await_next_hops(&lab, "10.244.0.0/24", &NODES[..1]);
+    await_next_hops(&lab, "fd00:45::/120", &["fd00:172:30::11"]);
     let route = router.run("vtysh -c 'show bgp ipv4 10.45.0.0/24' -c 'show bgp ipv6 fd00:45::/120'");
     for attribute in ["localpref 250", "no-export", "4200000002"] {
         assert!(route.contains(attribute), "{route}");
@@ -259,10 +266,10 @@ fn frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
     );
 
     router.run("kill -KILL $(cat /run/frr/bgpd.pid)");
-    routes_through(&lab, "10.45.0.0/24", &[]);
+    await_next_hops(&lab, "10.45.0.0/24", &[]);
     router.run(start);
-    routes_through(&lab, "10.45.0.0/24", &NODES[..1]);
-    recovers(&lab);
+    await_next_hops(&lab, "10.45.0.0/24", &NODES[..1]);
+    await_healthy_status(&lab);
 }
 
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -307,10 +314,10 @@ fn routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
     lab.pod("web", "n1", "app=web");
     lab.apply(&format!("{OBJECTS}{peers}{}", peer("router", "holdTime: 9s")));
 
-    shows(&lab, &["status"], &["floods (172.30.0.100) is established"]);
-    shows(&lab, &["status"], &["garbage (172.30.0.100) is down"]);
-    shows(&lab, &["status"], &["hangs (172.30.0.100) is down"]);
-    routes_through(&lab, ADDRESS, &NODES[..1]);
+    await_output(&lab, &["status"], &["floods (172.30.0.100) is established"]);
+    await_output(&lab, &["status"], &["garbage (172.30.0.100) is down"]);
+    await_output(&lab, &["status"], &["hangs (172.30.0.100) is down"]);
+    await_next_hops(&lab, ADDRESS, &NODES[..1]);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
     let log = lab.lab(&["logs"], &["n1"]).out;
     let repeats = log.lines().filter(|line| line.contains("172.30.0.100:1790"));

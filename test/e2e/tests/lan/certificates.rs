@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{Lab, Machine, until};
 
-use crate::{kubectl, recovers, restart, shows};
+use crate::{await_healthy_status, await_output, kubectl, restart};
 
 const CA: &str = "172.30.0.100";
 const OBJECTS: &str = "
@@ -130,7 +130,7 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
     let pebble = Pebble::new(CA);
     let (lab, mut ca) = lab_with(&pebble);
     lab.apply(OBJECTS);
-    shows(
+    await_output(
         &lab,
         &["status"],
         &["[AcmeOrderFailed]", "Ingress default/shop", "cannot reach the CA"],
@@ -138,11 +138,11 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
 
     let root = pebble.start(&mut ca, "127.0.0.1:53", 86_400);
     ca.until(&curl(&root, "shop.test", 443), "web");
-    recovers(&lab);
+    await_healthy_status(&lab);
 
     lab.apply(MORE_OBJECTS);
     ca.until(&curl(&root, "door.test", 8443), "");
-    shows(
+    await_output(
         &lab,
         &["status"],
         &[
@@ -169,7 +169,7 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
              --annotation kubernetes.io/tls-acme=true"
             ),
         );
-        shows(&lab, &["status"], &[&format!("Ingress red/{class}"), reason]);
+        await_output(&lab, &["status"], &[&format!("Ingress red/{class}"), reason]);
     }
     assert_eq!(kubectl(&lab, "-n red get secrets -o name"), "");
 }
@@ -183,11 +183,13 @@ fn a_rate_limit_outlasts_a_restart_and_certificates_are_renewed() {
         "python3 -c '{RATE_LIMITER}' {certificate} {key} >/run/requests 2>/dev/null & ca=$!"
     ));
     ca.until("ss -Hltn sport = 14000", "LISTEN");
+
     lab.apply(OBJECTS);
     let limited = ["[AcmeOrderFailed]", "the CA limits the rate", "next attempt at"];
-    shows(&lab, &["status"], &limited);
+    await_output(&lab, &["status"], &limited);
+
     restart(&lab, "n1");
-    shows(&lab, &["status"], &limited);
+    await_output(&lab, &["status"], &limited);
     assert_eq!(
         ca.run("kill $ca; wait $ca 2>/dev/null; cat /run/requests"),
         "request"

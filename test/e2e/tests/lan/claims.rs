@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{Lab, Machine, until};
 
-use crate::{kubectl, restart, shows};
+use crate::{await_output, kubectl, restart};
 
 const NODE: &str = "172.30.0.11";
 const API: &str = "172.30.0.10";
@@ -46,11 +46,12 @@ fn address(lab: &Lab, namespace: &str) -> String {
     until("the Service has an address", || {
         let command =
             format!("-n {namespace} get service web -o jsonpath={{.status.loadBalancer.ingress[0].ip}}");
-        Some(kubectl(lab, &command)).filter(|address| !address.is_empty())
+        let address = kubectl(lab, &command);
+        (!address.is_empty()).then_some(address)
     })
 }
 
-fn has_event(lab: &Lab, namespace: &str, object: &str, text: &str) {
+fn await_event(lab: &Lab, namespace: &str, object: &str, text: &str) {
     until(&format!("{object} has the Event {text:?}"), || {
         kubectl(lab, &format!("-n {namespace} events --for {object}"))
             .contains(text)
@@ -83,6 +84,7 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
         "--agent-arg=--lan-zone=lab.test",
     ]);
     let mut client = Machine::of(&lab, "client");
+
     lab.apply(POOL);
     lab.apply(OBJECTS);
     for namespace in ["red", "blue"] {
@@ -92,15 +94,17 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
             &format!("-n {namespace} create service loadbalancer web --tcp 80"),
         );
     }
+
     let red = address(&lab, "red");
     let blue = address(&lab, "blue");
     assert!(!kubectl(&lab, "get services -A").contains(&format!("{API} ")));
-    has_event(
+    await_event(
         &lab,
         "metallb-system",
         "configmap/config",
         "is the address of the API",
     );
+
     let programmed = r#"{.status.conditions[?(@.type=="Programmed")].status} {.status.addresses[*].value}"#;
     until("the Gateway has its address", || {
         lab.value("gateway/door", programmed)
@@ -111,7 +115,7 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
     client.until(&resolve("shop.lab.test"), &blue);
     claim(&lab, "red", "shop.lab.test,red.lab.test");
     client.until(&resolve("red.lab.test"), &red);
-    has_event(&lab, "red", "service/web", "is held by Service blue/web");
+    await_event(&lab, "red", "service/web", "is held by Service blue/web");
 
     a_pool_with_the_api_address_is_rejected(&lab);
     a_second_address_of_the_node_is_reported(&lab, &blue);
@@ -121,11 +125,12 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
     restart(&lab, "n1");
     client.until(&resolve("red.lab.test"), &red);
     assert_eq!(client.run(&resolve("shop.lab.test")), blue);
-    shows(
+    await_output(
         &lab,
         &["status"],
         &["[LanNameConflict]", "is held by Service blue/web"],
     );
+
     let log = lab.lab(&["logs"], &["n1"]).text().to_string();
     let mut failures = log.lines().filter(|line| line.contains("sync failed"));
     assert!(
@@ -165,13 +170,13 @@ fn classes_and_port_forward(lab: &Lab, client: &mut Machine) {
     kubectl(lab, "create ingress blog --class nginx --rule blog.test/*=web:80");
     client.until(&get("blog.test"), "200");
     assert_eq!(client.run(&get("admin.test")), "404");
-    has_event(
+    await_event(
         lab,
         "default",
         "ingress/admin",
         "belongs to a second installation",
     );
-    shows(lab, &["status"], &["Ingress default/admin is not served"]);
+    await_output(lab, &["status"], &["Ingress default/admin is not served"]);
 
     kubectl(lab, "annotate ingressclass private svcnet.io/serve=true");
     client.until(&get("admin.test"), "200");
@@ -190,15 +195,15 @@ fn classes_and_port_forward(lab: &Lab, client: &mut Machine) {
 }
 
 /// The node also has the API's address and that of the cluster DNS, and announces others.
-fn a_second_address_of_the_node_is_reported(lab: &Lab, of_service: &str) {
-    let net = format!("{of_service}/32");
+fn a_second_address_of_the_node_is_reported(lab: &Lab, service_address: &str) {
+    let net = format!("{service_address}/32");
     assert!(lab.exec("n1", &["ip", "address", "add", &net, "dev", "lo"]).ok);
-    has_event(lab, "blue", "service/web", "is also the address of node");
+    await_event(lab, "blue", "service/web", "is also the address of node");
     assert_eq!(
         lab.value("node/n1", r"{.metadata.annotations.svcnet\.io/host-addresses}")
             .as_deref(),
-        Some(of_service)
+        Some(service_address)
     );
-    assert_eq!(address(lab, "blue"), of_service);
+    assert_eq!(address(lab, "blue"), service_address);
     assert!(lab.exec("n1", &["ip", "address", "del", &net, "dev", "lo"]).ok);
 }

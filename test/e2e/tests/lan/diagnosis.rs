@@ -7,7 +7,7 @@ use std::process::Child;
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, Machine, binary, until};
 
-use crate::{kubectl, shows, svcnet};
+use crate::{await_output, kubectl, svcnet};
 
 const ROUTED: &str = "
 {apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: routed, namespace: metallb-system},
@@ -67,7 +67,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 ";
 
-fn applies(lab: &Lab, object: &Value) {
+fn apply_until_accepted(lab: &Lab, object: &Value) {
     until("the object is accepted", || {
         lab.try_apply(&object.to_string()).ok.then_some(())
     });
@@ -76,7 +76,7 @@ fn applies(lab: &Lab, object: &Value) {
 /// Waits until `svcnet why` prints all of `parts`.
 #[track_caller]
 fn why(lab: &Lab, source: &str, target: &str, parts: &[&str]) {
-    shows(lab, &["why", source, target], parts);
+    await_output(lab, &["why", source, target], parts);
 }
 
 #[test]
@@ -259,14 +259,14 @@ fn status_knows_extensions_and_the_watch_agrees() {
     follows_custom_workloads(&lab);
     lab.apply(&format!("---{ENTRIES}"));
     lab.apply(SPLIT_CLAIM);
-    shows(&lab, &["status"], &["[ClaimSplit]"]);
+    await_output(&lab, &["status"], &["[ClaimSplit]"]);
     let stuck = [
         "[NamespaceStuck]",
         "namespace gone",
         "[DefinitionStuck]",
         "mall.test/keep",
     ];
-    shows(&lab, &["status"], &stuck);
+    await_output(&lab, &["status"], &stuck);
 
     let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]});
     let webhook = json!({
@@ -281,7 +281,7 @@ fn status_knows_extensions_and_the_watch_agrees() {
     lab.apply(&webhook.to_string());
 
     // An administrator's queries to agents skip webhooks.
-    let status = shows(&lab, &["status"], &["[WebhookDown]"]);
+    let status = await_output(&lab, &["status"], &["[WebhookDown]"]);
     assert!(!status.out.contains("[Agent"), "{}", status.out);
 
     // Those of a node do not.
@@ -293,7 +293,7 @@ fn status_knows_extensions_and_the_watch_agrees() {
         node["dataDir"].as_str().unwrap()
     );
     for arguments in [&["status", &as_node][..], &["status", "--node", "n2", &as_node]] {
-        let status = shows(&lab, arguments, &["the state is unknown"]);
+        let status = await_output(&lab, arguments, &["the state is unknown"]);
         assert!(!status.out.contains("AgentDown"), "{}", status.out);
     }
 }
@@ -313,21 +313,22 @@ fn start_deletions(lab: &Lab) {
     kubectl(lab, "delete namespace/gone crd/shops.old.test --wait=false");
 }
 
+fn shop(name: &str, size: u32) -> Value {
+    let spec = json!({"size": size, "template": {"metadata": {"labels": {"app": name}}}});
+    json!({"apiVersion": "mall.test/v1", "kind": "Shop", "metadata": {"name": name}, "spec": spec})
+}
+
 fn follows_custom_workloads(lab: &Lab) {
     lab.apply(SHOPS);
-    let shop = |name: &str, size: u32| {
-        let spec = json!({"size": size, "template": {"metadata": {"labels": {"app": name}}}});
-        json!({"apiVersion": "mall.test/v1", "kind": "Shop", "metadata": {"name": name}, "spec": spec})
-    };
-    applies(lab, &shop("idle", 0));
+    apply_until_accepted(lab, &shop("idle", 0));
     kubectl(lab, "create service clusterip idle --tcp 80");
-    shows(
+    await_output(
         lab,
         &["status"],
         &["its Shop idle is scaled to 0; kubectl -n default scale shop.mall.test/idle --replicas=1"],
     );
 
-    applies(lab, &shop("busy", 1));
+    apply_until_accepted(lab, &shop("busy", 1));
     let uid = lab.value("shops.mall.test/busy", "{.metadata.uid}").unwrap();
     let owner =
         json!({"apiVersion": "mall.test/v1", "kind": "Shop", "name": "busy", "uid": uid, "controller": true});

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use svcnet_e2e::{Lab, Upstream, until};
 
-use crate::{kubectl, recovers, shows};
+use crate::{await_healthy_status, await_output, kubectl};
 
 fn apply(lab: &Lab, overrides: &str) {
     let map = serde_json::json!({
@@ -15,7 +15,7 @@ fn apply(lab: &Lab, overrides: &str) {
 }
 
 #[track_caller]
-fn resolves(lab: &Lab, name: &str, expected: &[&str]) {
+fn await_resolution(lab: &Lab, name: &str, expected: &[&str]) {
     until(&format!("{name} resolves to {expected:?}"), || {
         (lab.dig("n2", &[name]) == expected).then_some(())
     });
@@ -25,21 +25,23 @@ fn resolves(lab: &Lab, name: &str, expected: &[&str]) {
 fn entries_apply_at_once_and_the_last_valid_ones_survive_a_restart() {
     let lab = Lab::up(&["--nodes=2", "--agent-arg=--upstream-dns=172.30.0.100:5399"]);
     let _upstream = Upstream::start(&lab, "git.corp.test.", Ipv4Addr::new(10, 0, 0, 7));
+
     apply(
         &lab,
         "hosts {\n192.168.1.20 nas.home.test\n}\nrewrite name api.test kubernetes.default.svc.cluster.local\ndnssec",
     );
-    resolves(&lab, "nas.home.test", &["192.168.1.20"]);
-    resolves(&lab, "api.test", &["10.96.0.1"]);
-    resolves(&lab, "git.corp.test", &["10.0.0.7"]);
+    await_resolution(&lab, "nas.home.test", &["192.168.1.20"]);
+    await_resolution(&lab, "api.test", &["10.96.0.1"]);
+    await_resolution(&lab, "git.corp.test", &["10.0.0.7"]);
+
     until("an Event names the line", || {
         let events = kubectl(&lab, "-n kube-system events --for configmap/coredns-custom");
         events.contains("a.override, line 5").then_some(())
     });
-    shows(&lab, &["status"], &["[DnsEntryIgnored]", "dnssec"]);
+    await_output(&lab, &["status"], &["[DnsEntryIgnored]", "dnssec"]);
 
     apply(&lab, "hosts {\n192.168.1.21 nas.home.test\n");
-    assert!(!shows(&lab, &["status"], &["[DnsEntriesInvalid]", "a.override, line 1"]).ok);
+    assert!(!await_output(&lab, &["status"], &["[DnsEntriesInvalid]", "a.override, line 1"]).ok);
     // The keeper serves them too.
     lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
     assert_eq!(lab.dig("n2", &["nas.home.test"]), ["192.168.1.20"]);
@@ -47,11 +49,11 @@ fn entries_apply_at_once_and_the_last_valid_ones_survive_a_restart() {
     lab.lab(&["node", "start"], &["n2"]).text();
     lab.lab(&["node", "stop"], &["n2", "--signal", "KILL"]).text();
     lab.lab(&["node", "start"], &["n2"]).text();
-    resolves(&lab, "nas.home.test", &["192.168.1.20"]);
+    await_resolution(&lab, "nas.home.test", &["192.168.1.20"]);
 
     kubectl(&lab, "-n kube-system delete configmap coredns-custom");
     until("the entry is gone", || {
         (lab.dig_status("n2", &["nas.home.test"]) == "SERVFAIL").then_some(())
     });
-    recovers(&lab);
+    await_healthy_status(&lab);
 }

@@ -31,7 +31,7 @@ fn svcnet(lab: &Lab, arguments: &[&str]) -> Ran {
 
 /// Waits until the output of a svcnet command on `n1` contains all of `parts`.
 #[track_caller]
-fn shows(lab: &Lab, arguments: &[&str], parts: &[&str]) -> Ran {
+fn await_output(lab: &Lab, arguments: &[&str], parts: &[&str]) -> Ran {
     until(&format!("svcnet {arguments:?} shows {parts:?}"), || {
         let ran = svcnet(lab, arguments);
         eprintln!("{}{}", ran.out, ran.err);
@@ -42,7 +42,7 @@ fn shows(lab: &Lab, arguments: &[&str], parts: &[&str]) -> Ran {
 
 /// Waits until `svcnet status` reports no error.
 #[track_caller]
-fn recovers(lab: &Lab) {
+fn await_healthy_status(lab: &Lab) {
     until("svcnet status succeeds", || {
         let ran = svcnet(lab, &["status"]);
         eprintln!("{}", ran.out);

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{Lab, Machine, until};
 
-use crate::{kubectl, recovers, shows};
+use crate::{await_healthy_status, await_output, kubectl};
 
 const OBJECTS: &str = "
 apiVersion: metallb.io/v1beta1
@@ -54,6 +54,7 @@ fn avahi_resolves_names_and_the_first_host_keeps_a_contested_one() {
     let [mut client, mut node] = ["client", "n2"].map(|member| Machine::of(&lab, member));
     start_avahi(&mut client, "nas");
     start_avahi(&mut node, "n2");
+
     lab.apply(OBJECTS);
     // The node that runs Avahi announces the addresses.
     kubectl(
@@ -65,13 +66,14 @@ fn avahi_resolves_names_and_the_first_host_keeps_a_contested_one() {
         &lab,
         "create ingress shop --rule shop.local/*=web:80 --rule nas.local/*=web:80",
     );
+
     let ingress = ingress_address(&lab);
-    shows(&lab, &["status"], &["n2: names published by mDNS on eth0: 2"]);
+    await_output(&lab, &["status"], &["n2: names published by mDNS on eth0: 2"]);
     client.until(&resolve("web.local"), "172.30.0.250");
     client.until(&resolve("shop.local"), &ingress);
     client.until(&resolve("n2.local"), "172.30.0.12");
 
-    shows(
+    await_output(
         &lab,
         &["status"],
         &[
@@ -94,7 +96,7 @@ sender.bind(("172.30.0.100", 0))
 random.seed(1)
 for _ in range(20000): sender.sendto(bytes(5) + random.randbytes(200), ("224.0.0.251", 5353))'"#,
     );
-    shows(&lab, &["status"], &["n2: names published by mDNS on eth0: 2"]);
+    await_output(&lab, &["status"], &["n2: names published by mDNS on eth0: 2"]);
     lab.lab(&["node", "cut"], &["n2"]).text();
     // A new daemon has an empty cache, and frees the name.
     client.run("kill $avahi; wait $avahi; :");
@@ -118,7 +120,7 @@ fn dnsmasq_forwards_the_lan_zone() {
     let server = until("the zone has an address", || {
         let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
         let address = lab.kubectl(&["-n", "kube-system", "get", "service", "lan-dns", "-o", path]);
-        Some(address.out).filter(|address| !address.is_empty())
+        (!address.out.is_empty()).then_some(address.out)
     });
 
     let mut router = Machine::of(&lab, "client");
@@ -138,5 +140,5 @@ fn dnsmasq_forwards_the_lan_zone() {
         let response = router.run(&format!("dig @{server} {outside}"));
         assert!(response.contains("status: REFUSED"), "{response}");
     }
-    recovers(&lab);
+    await_healthy_status(&lab);
 }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::{kubectl, recovers, restart, shows, svcnet};
+use crate::{await_healthy_status, await_output, kubectl, restart, svcnet};
 
 const POOL: &str = "---
 {apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system},
@@ -14,15 +14,15 @@ const POOL: &str = "---
 {apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: lan, namespace: metallb-system}}
 ";
 
-fn service(name: &str, port: u16, more: &str) -> String {
+fn service(name: &str, port: u16, extra_fields: &str) -> String {
     format!(
         "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
-          spec: {{type: LoadBalancer, selector: {{app: {name}}}, ports: [{{port: {port}, targetPort: 80}}], {more}}}}}"
+          spec: {{type: LoadBalancer, selector: {{app: {name}}}, ports: [{{port: {port}, targetPort: 80}}], {extra_fields}}}}}"
     )
 }
 
 #[track_caller]
-fn has_addresses(lab: &Lab, service: &str, expected: &str) {
+fn await_addresses(lab: &Lab, service: &str, expected: &str) {
     until(&format!("{service} has the addresses {expected}"), || {
         let addresses = lab.value(&format!("svc/{service}"), "{.status.loadBalancer.ingress[*].ip}")?;
         (addresses == expected).then_some(())
@@ -38,15 +38,15 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
         lab.pod(name, "n1", &format!("app={name}"));
     }
     lab.apply(&service("one", 8080, ""));
-    has_addresses(&lab, "one", "172.30.0.11");
+    await_addresses(&lab, "one", "172.30.0.11");
     for member in ["client", "n1", "two"] {
         lab.reaches(member, "http://172.30.0.11:8080", &["one"]);
     }
-    assert!(shows(&lab, &["why", "outside", "172.30.0.11:8080"], &["default/one"]).ok);
+    assert!(await_output(&lab, &["why", "outside", "172.30.0.11:8080"], &["default/one"]).ok);
 
     for (port, user) in [(8080, "the Service default/one"), (6443, ""), (2222, "")] {
         lab.apply(&service("two", port, ""));
-        shows(
+        await_output(
             &lab,
             &["status"],
             &[&format!("n1: port {port}/TCP is used by {user}")],
@@ -58,7 +58,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
 
     drop(program);
     svcnet(&lab, &["ports", "release", "2222"]).text();
-    has_addresses(&lab, "two", "172.30.0.11");
+    await_addresses(&lab, "two", "172.30.0.11");
     lab.reaches("client", "http://172.30.0.11:2222", &["two"]);
     kubectl(&lab, "delete service one");
     until("the port is closed", || {
@@ -66,7 +66,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
             .is_unreachable()
             .then_some(())
     });
-    recovers(&lab);
+    await_healthy_status(&lab);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
     lab.pod("web", "n2", "app=web");
     let class = "loadBalancerClass: svcnet.io/node";
     lab.apply(&service("web", 8080, class));
-    has_addresses(&lab, "web", "172.30.0.11 172.30.0.12");
+    await_addresses(&lab, "web", "172.30.0.11 172.30.0.12");
     lab.reaches("client", "http://172.30.0.11:8080", &["web"]);
 
     lab.apply(&service(
@@ -83,10 +83,10 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
         8080,
         &format!("{class}, externalTrafficPolicy: Local"),
     ));
-    has_addresses(&lab, "web", "172.30.0.12");
+    await_addresses(&lab, "web", "172.30.0.12");
     until("the pod sees the client's address", || {
-        let seen = lab.curl("client", "http://172.30.0.12:8080/clientip");
-        seen.out.starts_with("172.30.0.100:").then_some(())
+        let response = lab.curl("client", "http://172.30.0.12:8080/clientip");
+        response.out.starts_with("172.30.0.100:").then_some(())
     });
 
     lab.apply(&service(
@@ -95,7 +95,7 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
         &format!("{class}, externalTrafficPolicy: Cluster"),
     ));
     lab.lab(&["node", "cut"], &["n2"]).text();
-    has_addresses(&lab, "web", "172.30.0.11");
+    await_addresses(&lab, "web", "172.30.0.11");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn adding_the_flag_moves_no_service_off_its_pool_address() {
         .text();
     // The older Service would get the node's port first if it requested it.
     lab.apply(&service("new", 8080, ""));
-    has_addresses(&lab, "new", "172.30.0.11");
-    has_addresses(&lab, "old", "172.30.0.240");
+    await_addresses(&lab, "new", "172.30.0.11");
+    await_addresses(&lab, "old", "172.30.0.240");
     lab.reaches("client", "http://172.30.0.240:8080", &["old"]);
 }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::{kubectl, restart, shows, svcnet};
+use crate::{await_output, kubectl, restart, svcnet};
 
 fn service(name: &str, port: u16) -> String {
     format!(
@@ -38,7 +38,7 @@ fn listen(lab: &Lab, node: &str, address: &str) -> TcpListener {
 }
 
 #[track_caller]
-fn gets_connections(lab: &Lab, program: &TcpListener, url: &str) {
+fn await_connection(lab: &Lab, program: &TcpListener, url: &str) {
     until(&format!("the program gets the connections to {url}"), || {
         lab.exec(
             "client",
@@ -49,7 +49,7 @@ fn gets_connections(lab: &Lab, program: &TcpListener, url: &str) {
 }
 
 #[track_caller]
-fn has_event(lab: &Lab, kind: &str, text: &str) {
+fn await_event(lab: &Lab, kind: &str, text: &str) {
     let get =
         format!("get events --field-selector involvedObject.kind={kind} -o jsonpath={{.items[*].message}}");
     until(&format!("a {kind} has the Event: {text}"), || {
@@ -70,7 +70,7 @@ fn an_ingress_waits_for_a_service(lab: &Lab) {
     lab.apply(&service("proxy", 80));
     lab.reaches("client", "http://172.30.0.11", &["one"]);
     kubectl(lab, "create ingress two --rule=/*=two:80");
-    has_event(
+    await_event(
         lab,
         "Ingress",
         "Node n1: port 80/TCP is used by the Service default/proxy",
@@ -81,7 +81,7 @@ fn an_ingress_waits_for_a_service(lab: &Lab) {
 fn a_gateway_waits_for_a_program_that_has_stopped(lab: &Lab) {
     let program = listen(lab, "n1", "0.0.0.0:22");
     lab.apply(&gateway("one", 22));
-    has_event(lab, "Gateway", "port 22/TCP is used by ");
+    await_event(lab, "Gateway", "port 22/TCP is used by ");
     let refused = svcnet(lab, &["ports", "release", "22"]);
     assert!(
         !refused.ok && refused.err.contains("still listens"),
@@ -89,7 +89,7 @@ fn a_gateway_waits_for_a_program_that_has_stopped(lab: &Lab) {
     );
 
     drop(program);
-    has_event(
+    await_event(
         lab,
         "Gateway",
         "has stopped listening: to free it, run `svcnet ports release 22/TCP`",
@@ -107,7 +107,7 @@ fn an_older_gateway_waits_for_a_newer_one(lab: &Lab) {
         )?;
         message.contains("default/two claimed it first").then_some(())
     });
-    has_event(lab, "Gateway", "port 8080/TCP is used by the Gateway default/two");
+    await_event(lab, "Gateway", "port 8080/TCP is used by the Gateway default/two");
     lab.reaches("client", "http://172.30.0.11:8080", &["two"]);
 }
 
@@ -123,7 +123,7 @@ fn host_ports_and_node_ports_wait(lab: &Lab) {
           spec: {containers: [{name: web, image: nginx, ports: [{containerPort: 80, hostPort: 30080}]}]}}",
     );
     for kind in ["Service", "Pod"] {
-        has_event(
+        await_event(
             lab,
             kind,
             "Node n1: port 30080/TCP is used by the Service default/high",
@@ -142,7 +142,7 @@ fn host_ports_and_node_ports_wait(lab: &Lab) {
     until("the pod has its port", || is_served().then_some(()));
 
     let program = listen(lab, "n1", "0.0.0.0:30080");
-    gets_connections(lab, &program, "http://172.30.0.11:30080");
+    await_connection(lab, &program, "http://172.30.0.11:30080");
     drop(program);
     svcnet(lab, &["ports", "release", "30080"]).text();
     until("the pod has its port again", || is_served().then_some(()));
@@ -167,7 +167,7 @@ fn holders_and_programs_keep_their_ports_also_across_a_restart() {
         "6443/TCP * held svcnet's API server",
         "8080/TCP * held the Gateway default/two",
     ];
-    shows(&lab, &["ports"], &rows);
+    await_output(&lab, &["ports"], &rows);
     lab.reaches("client", "http://172.30.0.11", &["one"]);
     lab.reaches("client", "http://172.30.0.11:8080", &["two"]);
     drop(listen(&lab, "n1", "0.0.0.0:22"));
@@ -223,13 +223,13 @@ fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_
             .ok()
     });
     let program = listen(&lab, "n2", "100.64.0.2:2222");
-    gets_connections(&lab, &program, "http://100.64.0.2:2222");
+    await_connection(&lab, &program, "http://100.64.0.2:2222");
     lab.reaches("client", "http://100.64.0.1:2222", &["one"]);
     drop(program);
 
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
     let program = listen(&lab, "n2", "0.0.0.0:2222");
-    gets_connections(&lab, &program, "http://172.30.0.12:2222");
+    await_connection(&lab, &program, "http://172.30.0.12:2222");
 }
 
 #[test]
@@ -239,6 +239,7 @@ fn why_and_status_name_the_holders_of_ports() {
         listen(&lab, "n2", "0.0.0.0:80"),
         listen(&lab, "n2", "0.0.0.0:8084"),
     ];
+
     lab.pod("one", "n1", "app=one");
     kubectl(&lab, "expose pod one --port=80");
     kubectl(
@@ -251,13 +252,14 @@ fn why_and_status_name_the_holders_of_ports() {
         "{apiVersion: v1, kind: Pod, metadata: {name: host-port},
           spec: {nodeName: n2, containers: [{name: web, image: nginx, ports: [{containerPort: 80, hostPort: 8085}]}]}}",
     );
-    let why =
-        |target: &[&str], parts: &[&str]| shows(&lab, &[&["why", "172.30.0.100"], target].concat(), parts);
+    let why = |target: &[&str], parts: &[&str]| {
+        await_output(&lab, &[&["why", "172.30.0.100"], target].concat(), parts)
+    };
 
-    let of_ingress = "the ingress waits on n2: port 80/TCP is used by";
+    let ingress_message = "the ingress waits on n2: port 80/TCP is used by";
     why(
         &["http://shop.test", "--via=n2"],
-        &["verdict: fails", of_ingress, "svcnet ports"],
+        &["verdict: fails", ingress_message, "svcnet ports"],
     );
     why(&["http://shop.test", "--via=172.30.0.11"], &["verdict: works"]);
     why(&["172.30.0.11:6443"], &["verdict: works"]);
@@ -270,8 +272,8 @@ fn why_and_status_name_the_holders_of_ports() {
 
     why(&["172.30.0.12:8085"], &["verdict: works", "host port of"]);
     let _on_host_port = listen(&lab, "n2", "0.0.0.0:8085");
-    let of_pod = "the pod default/host-port waits on n2: port 8085/TCP is used by";
-    why(&["172.30.0.12:8085"], &["verdict: fails", of_pod]);
+    let pod_message = "the pod default/host-port waits on n2: port 8085/TCP is used by";
+    why(&["172.30.0.12:8085"], &["verdict: fails", pod_message]);
 
     let _on_node_port = listen(&lab, "n2", "0.0.0.0:30080");
     until("n2 has reserved the port", || {
@@ -282,14 +284,18 @@ fn why_and_status_name_the_holders_of_ports() {
         "{apiVersion: v1, kind: Service, metadata: {name: node-port},
           spec: {type: NodePort, selector: {app: one}, ports: [{port: 80, nodePort: 30080}]}}",
     );
-    let of_node_port = "a node port of the Service default/node-port waits on n2";
-    why(&["172.30.0.12:30080"], &["verdict: fails", of_node_port]);
+    let node_port_message = "a node port of the Service default/node-port waits on n2";
+    why(&["172.30.0.12:30080"], &["verdict: fails", node_port_message]);
 
-    let of_service = "[PortUnavailable] Warning: the Service default/web waits on n2";
-    let status = shows(&lab, &["status"], &[of_ingress, of_pod, of_node_port, of_service]);
+    let service_message = "[PortUnavailable] Warning: the Service default/web waits on n2";
+    let status = await_output(
+        &lab,
+        &["status"],
+        &[ingress_message, pod_message, node_port_message, service_message],
+    );
     assert!(status.ok, "{status:?}");
     assert!(
-        shows(
+        await_output(
             &lab,
             &["ports", "release", "6443"],
             &["held by svcnet's API server"]

@@ -25,8 +25,8 @@ const LIST: &str = "svcnet ports | tr -s ' '";
 
 /// Starts a machine with an empty /run, a new kernel state and a new boot ID. Only `disk` and the MAC address
 /// stay the same.
-fn boot(network: &mut Network, cable: &str, disk: &Path) -> Machine {
-    let mut machine = network.machine(cable, 11);
+fn boot(network: &mut Network, link_name: &str, disk: &Path) -> Machine {
+    let mut machine = network.machine(link_name, 11);
     machine.run(&format!(
         "hostname box && ip link set eth0 address 02:00:00:00:00:0b &&
         cat /proc/sys/kernel/random/uuid >/run/boot_id &&

@@ -2,48 +2,77 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use svcnet_e2e::{Lab, until};
 
-/// Protocol, port and address, as written in `docs/exposure.md`.
-type Socket = (String, u16, String);
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Socket {
+    protocol: String,
+    port: u16,
+    /// As written in `docs/exposure.md`.
+    address: String,
+}
 
-/// The rows of the page's first table: protocols, port range, address.
-fn documented() -> Vec<(Vec<String>, (u16, u16), String)> {
+/// A row of the first table in `docs/exposure.md`.
+struct Row {
+    protocols: Vec<String>,
+    ports: RangeInclusive<u16>,
+    address: String,
+}
+
+impl Row {
+    fn parse(line: &str) -> Self {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        let (first, last) = cells[2].split_once('-').unwrap_or((cells[2], cells[2]));
+        Self {
+            protocols: cells[1].split(", ").map(str::to_string).collect(),
+            ports: first.parse().unwrap()..=last.parse().unwrap(),
+            address: cells[3].to_string(),
+        }
+    }
+
+    fn matches(&self, socket: &Socket) -> bool {
+        self.protocols.contains(&socket.protocol)
+            && self.ports.contains(&socket.port)
+            && self.address == socket.address
+    }
+}
+
+fn documented_rows() -> Vec<Row> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/exposure.md");
     let page = fs::read_to_string(page).unwrap();
     let rows = page.lines().skip_while(|line| !line.starts_with("|---"));
     let rows = rows.skip(1).take_while(|line| line.starts_with('|'));
-    let row = |line: &str| {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let (first, last) = cells[2].split_once('-').unwrap_or((cells[2], cells[2]));
-        (
-            cells[1].split(", ").map(str::to_string).collect(),
-            (first.parse().unwrap(), last.parse().unwrap()),
-            cells[3].to_string(),
-        )
-    };
-    rows.map(row).collect()
+    rows.map(Row::parse).collect()
 }
 
 /// The sockets a node listens on; `ss` includes kernel sockets such as VXLAN's.
-fn listening(lab: &Lab, node: &str, address: &str) -> BTreeSet<Socket> {
+fn listening_sockets(lab: &Lab, node: &str, address: &str) -> BTreeSet<Socket> {
     let list = lab.exec(node, &["ss", "-H", "-l", "-n", "-t", "-u"]);
     let socket = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let (at, port) = words[4].rsplit_once(':').unwrap();
-        let at = match at.split('%').next().unwrap() {
+        let (host, port) = words[4].rsplit_once(':').unwrap();
+        let host = match host.split('%').next().unwrap() {
             "0.0.0.0" | "*" | "[::]" => "all",
             "127.0.0.1" | "[::1]" => "loopback",
             "10.96.0.10" => "cluster DNS",
             own if own == address => "node",
             other => other,
         };
-        (words[0].to_uppercase(), port.parse().unwrap(), at.to_string())
+        Socket {
+            protocol: words[0].to_uppercase(),
+            port: port.parse().unwrap(),
+            address: host.to_string(),
+        }
     };
     list.text().lines().map(socket).collect()
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
 #[test]
@@ -55,25 +84,23 @@ fn every_listening_socket_is_documented_and_what_a_node_remembers_is_private() {
          selector: {app: nginx}, ports: [{port: 80}]}\n---\napiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: \
          nginx}\nspec: {defaultBackend: {service: {name: nginx, port: {number: 80}}}}\n",
     );
-    let rows = documented();
-    let row_of = |(protocol, port, at): &Socket| {
-        rows.iter().position(|(protocols, (first, last), address)| {
-            protocols.contains(protocol) && (first..=last).contains(&port) && address == at
-        })
-    };
+
+    let rows = documented_rows();
+    let row_of = |socket: &Socket| rows.iter().position(|row| row.matches(socket));
     let nodes = [("n1", "172.30.0.11"), ("n2", "172.30.0.12")];
-    let mut told = String::new();
+    let mut last_reported = String::new();
+
     // Some sockets are open only briefly, and the Service's health check opens last.
     until("docs/exposure.md has a row for each socket, and no other", || {
-        let all = nodes.map(|(node, address)| listening(&lab, node, address));
+        let all = nodes.map(|(node, address)| listening_sockets(&lab, node, address));
         let all: BTreeSet<&Socket> = all.iter().flatten().collect();
         let undocumented: Vec<_> = all.iter().filter(|socket| row_of(socket).is_none()).collect();
         let found: BTreeSet<usize> = all.iter().filter_map(|socket| row_of(socket)).collect();
         let closed: Vec<_> = (0..rows.len()).filter(|row| !found.contains(row)).collect();
         let differences = format!("without a row: {undocumented:?}; rows without a socket: {closed:?}");
-        if told != differences {
+        if last_reported != differences {
             eprintln!("{differences}");
-            told = differences;
+            last_reported = differences;
         }
         (undocumented.is_empty() && closed.is_empty()).then_some(())
     });
@@ -89,12 +116,13 @@ fn every_listening_socket_is_documented_and_what_a_node_remembers_is_private() {
         .iter()
         .find(|member| member["name"] == "n2");
     let cache = Path::new(member.unwrap()["dataDir"].as_str().unwrap()).join("cache");
+
     let pods = until("the node has seen the pod", || {
         let pods = fs::read_to_string(cache.join("pods.journal")).ok()?;
         pods.contains("default/db").then_some(pods)
     });
     assert!(!pods.contains("hunter2"), "{pods}");
-    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+
     assert_eq!(mode(&cache), 0o700);
     for file in fs::read_dir(&cache).unwrap() {
         let path = file.unwrap().path();

@@ -104,12 +104,13 @@ fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_workin
     lab.pod("web", "n2", "app=web");
     assert!(lab.kubectl(&["expose", "pod", "web", "--port=80"]).ok);
     let url = format!("http://{}/", lab.cluster_ip("web"));
+
     lab.apply(&configuration("*", ""));
     let create = || lab.kubectl(&["create", "configmap", "settings"]);
     let refused = create();
     assert!(refused.err.contains("failed calling webhook"), "{}", refused.err);
 
-    let renewed = || {
+    let renew_time = || {
         let lease = [
             "-n",
             "kube-node-lease",
@@ -118,10 +119,13 @@ fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_workin
             "-o",
             "jsonpath={.spec.renewTime}",
         ];
-        Some(lab.kubectl(&lease)).filter(|ran| ran.ok).map(|ran| ran.out)
+        let output = lab.kubectl(&lease);
+        output.ok.then_some(output.out)
     };
-    let before = renewed().unwrap();
-    until("n2 renews its Lease", || renewed().filter(|time| *time != before));
+    let before = renew_time().unwrap();
+    until("n2 renews its Lease", || {
+        renew_time().filter(|time| *time != before)
+    });
 
     for verb in ["stop", "start"] {
         let ran = lab.lab(&["node", verb], &["n3"]);

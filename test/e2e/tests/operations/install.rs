@@ -33,7 +33,7 @@ fn host(lab: &Lab) -> Machine {
     host
 }
 
-fn has(host: &mut Machine, setting: &str) -> bool {
+fn has_setting(host: &mut Machine, setting: &str) -> bool {
     let config = host.run("cat /etc/svcnet/config.yaml");
     config.lines().any(|line| line == setting)
 }
@@ -46,12 +46,12 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     let main = |host: &mut Machine| host.run("cat /run/pids/main");
     let completion = "/usr/local/share/bash-completion/completions/svcnet";
 
-    let said = host.run("./install.sh server --dry-run");
-    assert!(said.contains("start svcnet-server"), "{said}");
+    let output = host.run("./install.sh server --dry-run");
+    assert!(output.contains("start svcnet-server"), "{output}");
     host.run("find /etc /opt /var/lib /usr/local/share | diff files -");
 
-    let said = host.run("./install.sh server --service-node-port-range 30000-31000 --node-ip 172.30.0.100");
-    assert!(said.contains("svcnet-server is ready"), "{said}");
+    let output = host.run("./install.sh server --service-node-port-range 30000-31000 --node-ip 172.30.0.100");
+    assert!(output.contains("svcnet-server is ready"), "{output}");
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
     let lease = svcnet_e2e::until("the controllers have a leader", || {
         let get = "KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get lease -n kube-system svcnet-controller";
@@ -65,8 +65,8 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     host.run(&format!("bash -c '. {completion}; complete -p svcnet'"));
     let first = main(&mut host);
 
-    let said = host.run("./install.sh server");
-    assert!(!said.contains("restarting"), "{said}");
+    let output = host.run("./install.sh server");
+    assert!(!output.contains("restarting"), "{output}");
     assert_eq!(main(&mut host), first);
 
     host.run("./install.sh server --cluster-domain home.arpa");
@@ -77,7 +77,7 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
         "node-name: \"box\"",
         "cni-conf-dir: \"/etc/cni/net.d\"",
     ] {
-        assert!(has(&mut host, setting), "{setting}");
+        assert!(has_setting(&mut host, setting), "{setting}");
     }
 
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl create service clusterip kept --tcp 80");
@@ -91,19 +91,19 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     host.run("svcnet upgrade --binary /run/bin/svcnet.old && cmp next /run/bin/svcnet");
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get service kept");
 
-    refusals(&mut host);
-    interrupted_upgrade(&mut host);
+    assert_invalid_requests_change_nothing(&mut host);
+    assert_interrupted_upgrade_rolls_back(&mut host);
 
     // The installed binary needs no script, and the script can repeat the removal.
     for command in ["svcnet uninstall", "./install.sh uninstall"] {
-        let said = host.run(command);
-        assert!(said.contains("no traces of it remain"), "{said}");
+        let output = host.run(command);
+        assert!(output.contains("no traces of it remain"), "{output}");
     }
     host.run("ip -o link | diff links - && nft list ruleset | diff rules - && find /etc /opt /var/lib /usr/local/share | diff files -");
 }
 
 /// Invalid requests change nothing.
-fn refusals(host: &mut Machine) {
+fn assert_invalid_requests_change_nothing(host: &mut Machine) {
     host.run("cp /etc/svcnet/config.yaml kept.yaml");
     for (command, reason) in [
         ("server --cluster-cidr 10.0.0.0/99", "--cluster-cidr"),
@@ -118,25 +118,25 @@ fn refusals(host: &mut Machine) {
             "nothing was changed",
         ),
     ] {
-        let (good, said) = host.try_run(&format!("./install.sh {command}"));
-        assert!(!good && said.contains(reason), "{command}: {said}");
+        let (succeeded, output) = host.try_run(&format!("./install.sh {command}"));
+        assert!(!succeeded && output.contains(reason), "{command}: {output}");
     }
     // A program that reads all settings, but fails to start.
     host.run(
         r#"printf '#!/bin/sh\ncase $1 in server) exit 1;; esac\nexec /run/built/next "$@"\n' >broken && chmod +x broken"#,
     );
-    let (good, said) =
+    let (succeeded, output) =
         host.try_run("SVCNET_BIN=$PWD/broken SVCNET_READY_TIMEOUT=3s ./install.sh server --disable dns");
     assert!(
-        !good && said.contains("the previous version and settings run again"),
-        "{said}"
+        !succeeded && output.contains("the previous version and settings run again"),
+        "{output}"
     );
     host.run("cmp next /run/bin/svcnet && cmp kept.yaml /etc/svcnet/config.yaml");
 }
 
 /// An upgrade to a broken version is killed, and leaves the service stopped. Its repetition still returns to
 /// the good version.
-fn interrupted_upgrade(host: &mut Machine) {
+fn assert_interrupted_upgrade_rolls_back(host: &mut Machine) {
     host.run(
         "setsid ./next install server --binary broken --disable dns >killed 2>&1 & installer=$!
         until grep -q restarting killed; do kill -0 $installer || break; sleep 0.1; done
@@ -145,10 +145,10 @@ fn interrupted_upgrade(host: &mut Machine) {
         systemctl stop svcnet-server; cmp broken /run/bin/svcnet",
     );
 
-    let (good, said) = host.try_run("./next upgrade --binary broken --ready-timeout 3s");
+    let (succeeded, output) = host.try_run("./next upgrade --binary broken --ready-timeout 3s");
     assert!(
-        !good && said.contains("the previous version and settings run again"),
-        "{said}"
+        !succeeded && output.contains("the previous version and settings run again"),
+        "{output}"
     );
     host.run("cmp next /run/bin/svcnet && cmp kept.yaml /etc/svcnet/config.yaml");
 }
@@ -171,21 +171,24 @@ fn a_package_starts_nothing_unasked_and_is_removed() {
         ip -o link >links; nft list ruleset >rules; find /etc /opt /usr/bin /usr/lib/systemd >files",
     );
     host.run("dpkg -i svcnet_*.deb");
-    let (is_running, said) = host.try_run("systemctl is-active svcnet-server");
-    assert!(!is_running, "{said}");
+    let (is_running, output) = host.try_run("systemctl is-active svcnet-server");
+    assert!(!is_running, "{output}");
 
     host.run(
         "svcnet config set server --node-name box --node-ip 172.30.0.100 && systemctl start svcnet-server",
     );
     host.run("svcnet wait --timeout 60s && KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
-    let (good, said) = host.try_run("./install.sh server");
-    assert!(!good && said.contains("installed as a package"), "{said}");
+    let (succeeded, output) = host.try_run("./install.sh server");
+    assert!(
+        !succeeded && output.contains("installed as a package"),
+        "{output}"
+    );
 
     // An upgrade keeps the settings and restarts the server.
     let main = host.run("cat /run/pids/main");
     host.run("dpkg -i svcnet_*.deb && svcnet wait --timeout 60s");
     assert_ne!(host.run("cat /run/pids/main"), main);
-    assert!(has(&mut host, "node-name: \"box\""));
+    assert!(has_setting(&mut host, "node-name: \"box\""));
 
     host.run("dpkg --remove svcnet && ls /var/lib/svcnet /etc/svcnet/config.yaml");
     host.run("ip -o link | diff links - && nft list ruleset | diff rules -");

@@ -39,13 +39,13 @@ fn restore(rules: &str) -> String {
 }
 
 /// Checks every traffic path to pods on the second and third node and to a Service in front of them.
-fn traffic_passes(lab: &Lab) {
+fn deploy_and_assert_traffic(lab: &Lab) {
     lab.web();
     lab.apply("{apiVersion: v1, kind: Service, metadata: {name: nginx}, spec: {selector: {app: nginx}, ports: [{port: 80}]}}");
-    every_way(lab);
+    assert_all_paths_work(lab);
 }
 
-fn every_way(lab: &Lab) {
+fn assert_all_paths_work(lab: &Lab) {
     let service = lab.cluster_ip("nginx");
     for (pod, other) in [("web1", "web2"), ("web2", "web1")] {
         let ip = lab.pod_ip(other);
@@ -70,22 +70,26 @@ fn pods_work_on_hosts_with_ufw_and_with_docker() {
     for node in ["n2", "n3"] {
         assert!(lab.lab(&["node", "stop"], &[node]).ok);
     }
-    let (mut ufw, mut docker) = (Machine::of(&lab, "n2"), Machine::of(&lab, "n3"));
+
+    let mut ufw = Machine::of(&lab, "n2");
+    let mut docker = Machine::of(&lab, "n3");
     ufw.run("ufw --force enable");
     docker.run(&restore(DOCKER));
     for node in ["n2", "n3"] {
         let started = lab.lab(&["node", "start"], &[node]);
         assert!(started.ok, "{started:?}");
     }
-    traffic_passes(&lab);
+
+    deploy_and_assert_traffic(&lab);
+
     // What ufw users do every day.
     ufw.run("ufw allow 22/tcp && ufw reload");
     docker.run("iptables-save | iptables-restore && iptables -S DOCKER-USER");
-    every_way(&lab);
+    assert_all_paths_work(&lab);
 }
 
 /// An agent that runs alongside firewalld detects it by its own probes.
-fn status_names_firewalld(lab: &Lab, node: &str) {
+fn assert_status_reports_firewalld(lab: &Lab, node: &str) {
     // The agent will not become ready, so do not wait for it.
     lab.lab(&["node", "start"], &["--no-wait", node]);
     let svcnet = binary();
@@ -102,12 +106,15 @@ fn obstacles_are_named_with_the_command_that_removes_them() {
     for node in ["n2", "n3"] {
         assert!(lab.lab(&["node", "stop"], &[node]).ok);
     }
-    let (mut firewalld, mut previous) = (Machine::of(&lab, "n2"), Machine::of(&lab, "n3"));
+
+    let mut firewalld = Machine::of(&lab, "n2");
+    let mut previous = Machine::of(&lab, "n3");
     firewalld.run(
         "dbus-daemon --system --fork --nopidfile; firewalld --nofork --nopid >/run/firewalld.log 2>&1 &
         for i in $(seq 600); do firewall-cmd --state && break; sleep 0.1; done",
     );
     previous.run(&restore(KUBE_PROXY));
+
     previous.run(
         "ip link del svcnet.1; ip link add flannel.1 type vxlan id 1 dstport 8472 local 172.30.0.13 dev eth0
         ip addr add 10.244.9.0/32 dev flannel.1
@@ -125,7 +132,8 @@ SYSTEMCTL
         # A stopped agent keeps its DNS socket for some seconds, for the next one.
         for i in $(seq 300); do systemctl start dnsmasq && break; sleep 0.1; done; test -s /run/dnsmasq.pid",
     );
-    status_names_firewalld(&lab, "n2");
+
+    assert_status_reports_firewalld(&lab, "n2");
     for (machine, expected) in [
         (&mut firewalld, &["firewalld"][..]),
         (
@@ -139,20 +147,22 @@ SYSTEMCTL
             ],
         ),
     ] {
-        let found = machine.check();
+        let report = machine.check();
         for what in expected {
-            assert!(found.text.contains(what), "{what}: {}", found.text);
+            assert!(report.text.contains(what), "{what}: {}", report.text);
         }
-        assert!(!found.fine, "{}", found.text);
-        for remedy in &found.remedies {
+        assert!(!report.fine, "{}", report.text);
+
+        for remedy in &report.remedies {
             machine.run(remedy);
         }
         // A running agent notices on its next probe.
         until("nothing is in the way", || machine.check().fine.then_some(()));
     }
+
     for node in ["n2", "n3"] {
         let started = lab.lab(&["node", "start"], &[node]);
         assert!(started.ok, "{started:?}");
     }
-    traffic_passes(&lab);
+    deploy_and_assert_traffic(&lab);
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use svcnet_e2e::{Lab, Ran, binary, svcnet, until};
 use svcnet_netlink::netns::OwnedNetNs;
 
-fn on(lab: &Lab, node: &str, arguments: &[&str]) -> Ran {
+fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> Ran {
     let binary = binary().to_string_lossy().into_owned();
     lab.exec(node, &[&[binary.as_str()], arguments].concat())
 }
@@ -24,24 +24,24 @@ const INPUT: &str = "add table inet wall; \
 /// A fault on a node, and how it is reported.
 struct Fault {
     node: &'static str,
-    make: &'static [&'static str],
-    named: &'static str,
+    command: &'static [&'static str],
+    expected: &'static str,
 }
 
 const FAULTS: [Fault; 3] = [
     Fault {
         node: "n1",
-        make: &["nft", FORWARD],
-        named: "ip other forward: policy drop",
+        command: &["nft", FORWARD],
+        expected: "ip other forward: policy drop",
     },
     Fault {
         node: "n2",
-        make: &["nft", INPUT],
-        named: "inet wall input: ",
+        command: &["nft", INPUT],
+        expected: "inet wall input: ",
     },
     Fault {
         node: "n3",
-        make: &[
+        command: &[
             "sh",
             "-c",
             // The older of two such routes wins, as when the bridge existed first: the agent adds its own
@@ -50,7 +50,7 @@ const FAULTS: [Fault; 3] = [
              ip link add cni0 type bridge && ip address add $net dev cni0 && ip link set cni0 up && \
              ip route delete $pods dev svcnet0 && ip route show $pods dev cni0 | grep -q .",
         ],
-        named: "ip link delete cni0",
+        expected: "ip link delete cni0",
     },
 ];
 
@@ -58,32 +58,35 @@ const FAULTS: [Fault; 3] = [
 fn obstacles_to_packets_are_named_until_removed() {
     let lab = Lab::up(&["--nodes", "4"]);
     lab.pod("web", "n4", "app=nginx");
+
     for node in ["n1", "n2", "n3"] {
         let pod = format!("visitor-{node}");
         lab.pod(&pod, node, "app=visitor");
         until(&format!("{node} finds nothing wrong"), || {
-            on(&lab, node, &["status"]).ok.then_some(())
+            svcnet_on(&lab, node, &["status"]).ok.then_some(())
         });
     }
+
     for fault in &FAULTS {
-        let made = lab.exec(fault.node, fault.make);
-        assert!(made.ok, "{made:?}");
+        let output = lab.exec(fault.node, fault.command);
+        assert!(output.ok, "{output:?}");
     }
-    for Fault { node, named, .. } in &FAULTS {
-        let status = until(&format!("status of {node} names {named}"), || {
-            let status = on(&lab, node, &["status"]);
-            status.out.contains(named).then_some(status)
+
+    for Fault { node, expected, .. } in &FAULTS {
+        let status = until(&format!("status of {node} names {expected}"), || {
+            let status = svcnet_on(&lab, node, &["status"]);
+            status.out.contains(expected).then_some(status)
         });
         assert!(!status.ok, "{status:?}");
         let ready = lab.exec(node, &["curl", "-s", "127.0.0.1:10249/readyz"]);
         assert!(
-            ready.out.contains("[-]probe failed") && ready.out.contains(named),
+            ready.out.contains("[-]probe failed") && ready.out.contains(expected),
             "{ready:?}"
         );
         // The first report may be about another node.
         until(&format!("`svcnet why` on {node} names it"), || {
-            let why = on(&lab, node, &["why", &format!("visitor-{node}"), "web:80"]);
-            (!why.ok && why.out.contains(named)).then_some(())
+            let why = svcnet_on(&lab, node, &["why", &format!("visitor-{node}"), "web:80"]);
+            (!why.ok && why.out.contains(expected)).then_some(())
         });
         until(&format!("the Node {node} reports it"), || {
             let message = lab.value(
@@ -91,16 +94,17 @@ fn obstacles_to_packets_are_named_until_removed() {
                 "{.status.conditions[?(@.type=='Ready')].message}",
             );
             message
-                .is_some_and(|message| message.contains(named))
+                .is_some_and(|message| message.contains(expected))
                 .then_some(())
         });
     }
-    let mut followed = BTreeSet::new();
+
+    let mut applied_remedies = BTreeSet::new();
     until("the remedies help", || {
-        let statuses = FAULTS.map(|fault| (fault.node, on(&lab, fault.node, &["status"])));
+        let statuses = FAULTS.map(|fault| (fault.node, svcnet_on(&lab, fault.node, &["status"])));
         for (node, status) in &statuses {
             for remedy in remedies(&status.out) {
-                if followed.insert((*node, remedy.to_string())) {
+                if applied_remedies.insert((*node, remedy.to_string())) {
                     let ran = lab.exec(node, &["sh", "-c", remedy]);
                     assert!(ran.ok, "{remedy}: {ran:?}");
                 }
@@ -108,6 +112,7 @@ fn obstacles_to_packets_are_named_until_removed() {
         }
         statuses.iter().all(|(_, status)| status.ok).then_some(())
     });
+
     for Fault { node, .. } in &FAULTS {
         let pod = format!("visitor-{node}");
         until(&format!("{pod} reaches the outside, and DNS over TCP"), || {
@@ -116,17 +121,18 @@ fn obstacles_to_packets_are_named_until_removed() {
             (outside.ok && lab.dig(&pod, &["+tcp", name]) == ["10.96.0.1"]).then_some(())
         });
     }
+
     // The nodes answer DNS, although the Service has no endpoints.
-    let elsewhere = on(&lab, "client", &["status"]);
+    let elsewhere = svcnet_on(&lab, "client", &["status"]);
     assert!(elsewhere.out.contains(", 0 with a problem"), "{elsewhere:?}");
     a_host_without_svcnet_names_the_lab();
 }
 
 /// The commands that `svcnet status` suggests for this host. Below the table are those for other nodes.
 fn remedies(status: &str) -> impl Iterator<Item = &str> {
-    let here = status.lines().take_while(|line| !line.starts_with("NODE "));
-    let named = here.filter_map(|line| line.split_once("; remedy: "));
-    named.map(|(_, remedy)| remedy.split(" (to keep it").next().unwrap_or(remedy))
+    let local_lines = status.lines().take_while(|line| !line.starts_with("NODE "));
+    let remedies = local_lines.filter_map(|line| line.split_once("; remedy: "));
+    remedies.map(|(_, remedy)| remedy.split(" (to keep it").next().unwrap_or(remedy))
 }
 
 fn a_host_without_svcnet_names_the_lab() {
@@ -139,8 +145,8 @@ fn a_host_without_svcnet_names_the_lab() {
         assert!(up.unwrap().success());
         svcnet(&nowhere)
     });
-    let said = ran.unwrap();
+    let result = ran.unwrap();
     let start = "svcnet: svcnet is not running on this host. There is a lab: svcnet lab exec ";
-    assert!(!said.ok && said.err.starts_with(start), "{said:?}");
-    assert_eq!(said.err.lines().count(), 1, "{said:?}");
+    assert!(!result.ok && result.err.starts_with(start), "{result:?}");
+    assert_eq!(result.err.lines().count(), 1, "{result:?}");
 }

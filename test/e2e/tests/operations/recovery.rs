@@ -28,8 +28,10 @@ fn a_deleted_node_registers_again_with_its_pods() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
     let url = format!("http://{}/", lab.pod_ip("web1"));
+
     let node = |path: &str| lab.value("node/n2", path);
     let before = [node("{.metadata.uid}"), node("{.spec.podCIDR}")];
+
     lab.kubectl(&["delete", "node", "n2"]).text();
     let after = until("the node has registered again, with a pod network", || {
         let after = [node("{.metadata.uid}"), node("{.spec.podCIDR}")];
@@ -66,22 +68,25 @@ fn a_killed_agent_breaks_no_connection() {
     let ip = lab.cluster_ip("nginx");
     let url = format!("http://{ip}/");
     lab.reaches("n2", &url, &["web1", "web2"]);
+
     let mut open = lab
         .exec_command("n2", &["nc", &ip, "80"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut ask = open.stdin.take().unwrap();
-    let mut answers = BufReader::new(open.stdout.take().unwrap());
+    let mut requests = open.stdin.take().unwrap();
+    let mut responses = BufReader::new(open.stdout.take().unwrap());
     let mut hostname = || {
-        ask.write_all(b"hostname\n").unwrap();
+        requests.write_all(b"hostname\n").unwrap();
         let mut line = String::new();
-        answers.read_line(&mut line).unwrap();
+        responses.read_line(&mut line).unwrap();
         line.trim().to_string()
     };
+
     let first = hostname();
     assert!(first.starts_with("web"), "{first}");
+
     let rules = lab.exec("n2", &["nft", "list", "ruleset"]).text().to_string();
     kill_and_start(&lab, "n2");
     assert_eq!(hostname(), first, "the open connection survives");
@@ -92,9 +97,11 @@ fn a_killed_agent_breaks_no_connection() {
         "the kernel state is unchanged"
     );
     assert_eq!(hostname(), first);
+
     // The restarted agent still follows changes.
     lab.pod("web3", "n1", "app=nginx");
     lab.reaches("n2", &url, &["web1", "web2", "web3"]);
+
     open.kill().unwrap();
     open.wait().unwrap();
 }
@@ -108,12 +115,14 @@ fn a_killed_server_loses_nothing() {
     lab.apply(NGINX);
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     lab.reaches("n3", &url, &["web1", "web2"]);
+
     for n in 0..20 {
         assert!(
             lab.kubectl(&["create", "configmap", &format!("kept-{n}"), "--from-literal=a=b"])
                 .ok
         );
     }
+
     let stop = lab.lab(&["node", "stop"], &["n1", "--signal", "KILL"]);
     assert!(stop.ok, "{stop:?}");
     for _ in 0..10 {
@@ -124,6 +133,7 @@ fn a_killed_server_loses_nothing() {
     }
     let ip = lab.cluster_ip_of_dns("n3", "nginx");
     assert!(url.contains(&ip), "names still resolve");
+
     // An agent that starts while the server is down works from its last known state.
     let before = log_lines(&lab, "n2").len();
     let stop = lab.lab(&["node", "stop"], &["n2", "--signal", "KILL", "--keep-pods"]);
@@ -134,12 +144,14 @@ fn a_killed_server_loses_nothing() {
     until("the name resolves on n2", || {
         (lab.cluster_ip_of_dns("n2", "nginx") == ip).then_some(())
     });
+
     // It reports the failure without repeating itself, although it retries dozens of times meanwhile.
     until("the agent has tried to connect 60 times", || {
         (failed_connections(&lab, "n2") >= failed_before + 60).then_some(())
     });
     let logged = log_lines(&lab, "n2");
     assert!(logged.len() - before < 50, "{:#?}", &logged[before..]);
+
     let start = lab.lab(&["node", "start"], &["n1"]);
     assert!(start.ok, "{start:?}");
     let kept = lab.kubectl(&["get", "configmap", "-o", "name"]);
@@ -157,6 +169,7 @@ fn a_cut_node_is_left_out_until_it_heals() {
     lab.apply(NGINX);
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     lab.reaches("n1", &url, &["web1", "web2"]);
+
     assert!(lab.lab(&["node", "cut"], &["n3"]).ok);
     until("n3 is not ready", || {
         let ready = lab.value("node/n3", "{.status.conditions[?(@.type==\"Ready\")].status}");
@@ -174,6 +187,7 @@ fn a_cut_node_is_left_out_until_it_heals() {
             .all(|_| lab.curl("n1", &url).out.trim() == "web1")
             .then_some(())
     });
+
     assert!(lab.lab(&["node", "heal"], &["n3"]).ok);
     lab.reaches("n1", &url, &["web1", "web2"]);
     lab.reaches("n3", &url, &["web1", "web2"]);
@@ -187,8 +201,10 @@ fn damage_by_other_programs_is_repaired() {
     lab.apply(NGINX);
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     lab.reaches("n2", &url, &["web1", "web2"]);
+
     assert!(lab.exec("n2", &["nft", "flush", "ruleset"]).ok);
     lab.reaches("n2", &url, &["web1", "web2"]);
+
     assert!(lab.exec("n2", &["ip", "link", "del", "svcnet.1"]).ok);
     lab.reaches("n2", &url, &["web1", "web2"]);
 }
@@ -198,16 +214,22 @@ fn damage_by_other_programs_is_repaired() {
 fn a_cloned_machine_waits_until_its_original_has_stopped() {
     let lab = Lab::up(&[]);
     assert!(lab.lab(&["node", "stop"], &["n3"]).ok);
+
     let clone = tempfile::tempdir().unwrap();
-    let at = |part: &str| clone.path().join(part).to_string_lossy().into_owned();
+    let clone_path = |part: &str| clone.path().join(part).to_string_lossy().into_owned();
     let original = format!("/run/svcnet/labs/{}/nodes/n2/data", lab.name());
     until("nothing changes while the data is copied", || {
-        let copied = Command::new("cp").args(["-aT", &original, &at("data")]).status();
+        let copied = Command::new("cp")
+            .args(["-aT", &original, &clone_path("data")])
+            .status();
         copied.unwrap().success().then_some(())
     });
-    std::fs::write(at("config.yaml"), "{}").unwrap();
+    std::fs::write(clone_path("config.yaml"), "{}").unwrap();
+
     let svcnet = binary().to_string_lossy().into_owned();
-    let (config, data, run) = (at("config.yaml"), at("data"), at("run"));
+    let config = clone_path("config.yaml");
+    let data = clone_path("data");
+    let run = clone_path("run");
     let arguments = [
         &svcnet,
         "agent",
@@ -223,11 +245,15 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
         "172.30.0.13",
     ];
     let start = || {
-        let log = std::fs::File::options().create(true).append(true).open(at("log"));
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(clone_path("log"));
         let mut command = lab.exec_command("n3", &arguments);
         command.stderr(log.unwrap()).spawn().unwrap()
     };
     let mut agent = start();
+
     // If the API answers late, its roles start, and it ends when it sees the other host. systemd would start
     // it again.
     let mut keep_running = || {
@@ -236,15 +262,16 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
         }
     };
     let address = || lab.value("node/n2", "{.status.addresses[0].address}");
-    let mut names_its_original = || {
+    let mut reports_conflict = || {
         keep_running();
         let status = lab.exec("n3", &[&svcnet, "status"]);
-        let named = status
+        let is_reported = status
             .out
             .contains("another host (172.30.0.12) runs as node \"n2\"");
-        named.then_some(status)
+        is_reported.then_some(status)
     };
-    let status = until("the clone names its original", &mut names_its_original);
+
+    let status = until("the clone names its original", &mut reports_conflict);
     assert!(!status.ok, "{status:?}");
     assert_eq!(address().as_deref(), Some("172.30.0.12"));
     let roles = lab.curl("n3", "http://127.0.0.1:10249/readyz").out;
@@ -257,7 +284,7 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
         let lease = ["get", "lease", "n2", "-n", "kube-node-lease"];
         lab.kubectl(&lease).ok.then_some(())
     });
-    until("the clone still waits", &mut names_its_original);
+    until("the clone still waits", &mut reports_conflict);
     assert_eq!(address().as_deref(), Some("172.30.0.12"));
 
     assert!(lab.lab(&["node", "stop"], &["n2", "--signal", "KILL"]).ok);
@@ -265,6 +292,7 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
         keep_running();
         (address().as_deref() == Some("172.30.0.13")).then_some(())
     });
+
     agent.kill().unwrap();
     agent.wait().unwrap();
 }

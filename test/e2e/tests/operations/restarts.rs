@@ -135,7 +135,7 @@ fn agent(lab: &Lab) -> Option<Pid> {
 
 /// Starts the agent of n2, and stops it while it waits for the keeper's sockets of the ingress.
 fn stop_during_takeover(lab: &Lab) {
-    // This function stands between both processes, to delay the reply.
+    // This function is a proxy between both processes, to delay the reply.
     let path = run_dir(lab).join("handover/ingress");
     let moved = path.with_extension("keeper");
     std::fs::rename(&path, &moved).unwrap();

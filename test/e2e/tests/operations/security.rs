@@ -33,8 +33,9 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
         "1",
         &format!("--server-arg=--audit-log-path={}", audit.display()),
     ]);
+
     let config = dir.path().join("alice.yaml");
-    let made = token(
+    let created = token(
         &lab,
         &[
             "create",
@@ -46,16 +47,19 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
             "kubeconfig",
         ],
     );
-    std::fs::write(&config, made.text()).unwrap();
+    std::fs::write(&config, created.text()).unwrap();
+
     let alice = |args: &[&str]| lab.kubectl(&[&["--kubeconfig", config.to_str().unwrap()], args].concat());
     assert!(alice(&["get", "nodes", "-o", "name"]).text().contains("node/"));
     assert_eq!(alice(&["auth", "can-i", "get", "secrets"]).out.trim(), "no");
     assert!(alice(&["auth", "whoami"]).text().contains("alice"));
+
     let refused = alice(&["create", "configmap", "m"]).err;
     assert!(
         refused.contains("User \"alice\" cannot create resource \"configmaps\" in API group \"\" in the namespace \"default\""),
         "{refused}"
     );
+
     let log = until("the refusal is in the audit log", || {
         let log = std::fs::read_to_string(&audit).ok()?;
         log.lines()
@@ -84,12 +88,14 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
         .unwrap()
         .to_string();
     let id = line.split_whitespace().next().unwrap();
+
     assert_eq!(token(&lab, &["revoke", id]).text(), format!("token/{id} revoked"));
     let refused = alice(&["get", "nodes"]).err;
     assert!(
         refused.contains("You must be logged in to the server"),
         "{refused}"
     );
+
     let wrong = token(&lab, &["create", "--role", "node"]).err;
     assert!(
         wrong.contains("node: Required value") && wrong.contains("--node NAME"),
@@ -126,6 +132,7 @@ fn a_revoked_certificate_is_refused_on_the_kubelet_port() {
         lab.exec("n1", &[&curl[..], &["https://127.0.0.1:10250/pods"]].concat())
             .out
     };
+
     let leaked = copy("leaked.pem");
     until("the port admits the administrator", || {
         (status(&leaked) == "200").then_some(())
@@ -143,12 +150,14 @@ fn a_revoked_certificate_is_refused_on_the_kubelet_port() {
 fn agents_outlive_their_certificates() {
     let lab = Lab::up(&["--nodes", "2", "--server-arg=--cluster-signing-duration=20s"]);
     lab.pod("web1", "n2", "app=nginx");
-    let begun = now();
+
+    let started = now();
     // By then everything signed when the lab came up has expired, and much of what was signed later.
     until("two certificate lifetimes have passed", || {
-        (now() > begun + 42).then_some(())
+        (now() > started + 42).then_some(())
     });
-    let renewed = || {
+
+    let renew_time = || {
         let time = lab.kubectl(&[
             "get",
             "lease",
@@ -160,10 +169,11 @@ fn agents_outlive_their_certificates() {
         ]);
         time.ok.then(|| time.out.trim().to_string())
     };
+
     // The server's own agent, n2's agent and the controllers all keep working.
-    let before = until("n2 has a Lease", renewed);
+    let before = until("n2 has a Lease", renew_time);
     until("n2 refreshes its Lease", || {
-        renewed().filter(|time| *time != before)
+        renew_time().filter(|time| *time != before)
     });
     for node in ["n1", "n2"] {
         let ready = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -171,6 +181,7 @@ fn agents_outlive_their_certificates() {
             lab.value(&format!("node/{node}"), ready).filter(|s| s == "True")
         });
     }
+
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\nspec: {selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
@@ -214,7 +225,7 @@ impl<'a> Agent<'a> {
     }
 
     /// Stores a token as `install.sh agent` does with SVCNET_TOKEN.
-    fn give(&self, token: &str) {
+    fn set_token(&self, token: &str) {
         let settings = fs::read_to_string(self.config()).unwrap();
         fs::write(self.config(), format!("{settings}token: \"{token}\"\n")).unwrap();
     }
@@ -246,8 +257,8 @@ impl<'a> Agent<'a> {
     }
 
     /// Waits until the agent renews its Lease: the server has accepted its certificate.
-    fn until_member(&self) {
-        let renewed = || {
+    fn await_lease_renewal(&self) {
+        let renew_time = || {
             let lease = [
                 "get",
                 "lease",
@@ -262,9 +273,9 @@ impl<'a> Agent<'a> {
                 .then(|| time.out.trim().to_string())
                 .filter(|time| !time.is_empty())
         };
-        let before = renewed();
+        let before = renew_time();
         until("the node renews its Lease", || {
-            renewed().filter(|time| Some(time) != before.as_ref())
+            renew_time().filter(|time| Some(time) != before.as_ref())
         });
     }
 }
@@ -280,6 +291,7 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
     let lab = Lab::up(&["--nodes", "1"]);
     let dir = tempfile::tempdir().unwrap();
     let mut agent = Agent::new(&lab, dir.path());
+
     let data = lab.state()["members"]
         .as_array()
         .unwrap()
@@ -289,7 +301,7 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
         .as_str()
         .unwrap()
         .to_string();
-    let of_server = fs::read_to_string(format!("{data}/token"))
+    let server_token = fs::read_to_string(format!("{data}/token"))
         .unwrap()
         .trim()
         .to_string();
@@ -297,20 +309,22 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
     let status = |member: &str| lab.exec(member, &[binary.to_str().unwrap(), "status"]);
 
     // As in clusters of earlier releases, with the token in the environment, which the agent cannot change.
-    agent.start(&[("SVCNET_TOKEN", &of_server)]);
-    agent.until_member();
+    agent.start(&[("SVCNET_TOKEN", &server_token)]);
+    agent.await_lease_renewal();
+
     let note = "Note: SVCNET_TOKEN (--token) still contains the server's own token";
     until("status names the token", || {
         status("client").out.contains(note).then_some(())
     });
-    let noted = status("n1");
+    let server_status = status("n1");
     assert!(
-        noted
+        server_status
             .out
             .contains("the server's own token, which admits any node: extra"),
-        "{noted:?}"
+        "{server_status:?}"
     );
     until("a note is no failure", || status("n1").ok.then_some(()));
+
     agent.stop();
 
     let revoked = token(&lab, &["revoke", "--node", "extra"]);
@@ -320,9 +334,10 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
         "{revoked:?}"
     );
     assert!(revoked.out.contains("kubectl delete node extra"), "{revoked:?}");
+
     // A new host of that name, with the token that admits any other node.
     fs::remove_dir_all(dir.path().join("data")).unwrap();
-    agent.give(&of_server);
+    agent.set_token(&server_token);
     agent.start(&[]);
     assert!(!agent.child.as_mut().unwrap().wait().unwrap().success());
     assert!(
@@ -340,15 +355,17 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
         "--description",
         "a\u{1b}[2Jb",
     ];
-    let own = token(&lab, &create).text().to_string();
+    let node_token = token(&lab, &create).text().to_string();
     let listed = token(&lab, &["list"]);
     assert!(listed.text().contains("a\\u{1b}[2Jb"), "{listed:?}");
+
     let settings = fs::read_to_string(agent.config())
         .unwrap()
-        .replace(&of_server, &own);
+        .replace(&server_token, &node_token);
     fs::write(agent.config(), settings).unwrap();
     agent.start(&[]);
-    agent.until_member();
+    agent.await_lease_renewal();
+
     let settings = fs::read_to_string(agent.config()).unwrap();
     assert!(
         settings.starts_with(Agent::COMMENT) && settings.contains("server: "),
@@ -357,16 +374,17 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
     assert!(!settings.contains("token"), "{settings}");
     assert!(agent.log().contains("removed the token from"), "{}", agent.log());
     assert!(!status("client").out.contains("Note:"));
+
     agent.stop();
     agent.start(&[]);
-    agent.until_member();
+    agent.await_lease_renewal();
     agent.stop();
 
     // Revoked again: a new token yields a new certificate, although the old one still exists.
     assert!(token(&lab, &["revoke", "--node", "extra"]).ok);
-    agent.give(token(&lab, &create).text());
+    agent.set_token(token(&lab, &create).text());
     agent.start(&[]);
-    agent.until_member();
+    agent.await_lease_renewal();
 }
 
 /// A heartbeat as any node could have sent it before heartbeats were authenticated: "this node has just
@@ -400,6 +418,7 @@ fn forged_heartbeats_take_no_address_from_a_node() {
          spec: {addresses: [172.30.0.240-172.30.0.250]}}\n\
          ---\n{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: p, namespace: metallb-system}}\n",
     );
+
     for node in ["n1", "n2"] {
         until("the node signs its heartbeats", || {
             lab.value(
@@ -408,29 +427,33 @@ fn forged_heartbeats_take_no_address_from_a_node() {
             )
         });
     }
+
     let announcer = || {
         let path = "jsonpath={.items[*].status.node}";
-        let shown = lab.kubectl(&["get", "servicel2statuses", "-n", "metallb-system", "-o", path]);
-        Some(shown.out.trim().to_string()).filter(|node| ["n1", "n2"].contains(&node.as_str()))
+        let output = lab.kubectl(&["get", "servicel2statuses", "-n", "metallb-system", "-o", path]);
+        let node = output.out.trim();
+        ["n1", "n2"].contains(&node).then(|| node.to_string())
     };
     let owner = until("a node announces the Service", announcer);
     let (other, from, to) = match owner.as_str() {
         "n1" => ("n2", "172.30.0.11", "172.30.0.12"),
         _ => ("n1", "172.30.0.12", "172.30.0.11"),
     };
+
     let metric = |name: &str| -> u64 {
         let metrics = lab.curl(other, "http://127.0.0.1:10249/metrics").out;
         let line = metrics.lines().find(|line| line.starts_with(name));
         line.and_then(|line| line.rsplit(' ').next()?.parse().ok())
             .unwrap_or_default()
     };
-    let silences = || {
+    let peer_down_count = || {
         lab.lab(&["logs"], &[other])
             .text()
             .matches("peer is down")
             .count()
     };
-    let before = silences();
+    let before = peer_down_count();
+
     // A pod's datagrams reach other nodes with the source address of the pod's node.
     let socket = NetNs::open(&lab.namespace(&owner)).unwrap();
     let socket = socket.run(|| UdpSocket::bind((from, 0)).unwrap()).unwrap();
@@ -442,8 +465,9 @@ fn forged_heartbeats_take_no_address_from_a_node() {
         }
         (metric(rejected) > 50).then_some(())
     });
+
     assert_eq!(
-        silences(),
+        peer_down_count(),
         before,
         "the node that spoke for itself was heard all the time"
     );

@@ -35,7 +35,7 @@ pub(crate) const FRONTENDS: [&str; 6] = [
     "[fd00:172:30::12]:8080",
 ];
 
-/// A tunnel that leads nowhere, beside default routes through the lab's client.
+/// A tunnel that drops all packets, beside default routes through the lab's client.
 pub(crate) const TUNNEL: &str = "
 ip route replace default via 172.30.0.100; ip -6 route replace default via fd00:172:30::100
 ip link add tun0 type veth peer name void; ip link set tun0 arp off up; ip link set void up";

@@ -17,7 +17,7 @@ const INGRESS: &str = "
 const OTHER_FRONTENDS: [&str; 3] = ["172.30.0.12:80", "[fd00:172:30::12]:80", "198.51.100.7:80"];
 
 /// The lab's client is the router of n2, and also the host behind it, at these addresses.
-const FAR: [&str; 2] = ["203.0.113.9", "2001:db8::9"];
+const REMOTE_ADDRESSES: [&str; 2] = ["203.0.113.9", "2001:db8::9"];
 const ROUTER: &str = "ip address add 203.0.113.9/32 dev lo; ip address add 2001:db8::9/128 dev lo
 ip route add 198.51.100.7 via 172.30.0.12";
 
@@ -55,14 +55,14 @@ fn replies_leave_through_the_link_of_the_request() {
         &[TUNNEL, TAILSCALE_LAN, "sysctl -qw net.ipv4.conf.all.rp_filter=1"].join("\n"),
     );
     await_replies(&lab, "no VPN");
-    assert_eq!(leftovers(&node), "1");
+    assert_eq!(uplink_state(&node), "1");
 
     for vpn in [OPENVPN, SPLIT_TUNNEL, TAILSCALE] {
         shell(&node, &vpn.replace("VERB", "add"));
         await_replies(&lab, vpn);
         shell(&node, &vpn.replace("VERB", "delete"));
         until("a host without a VPN has nothing for it", || {
-            (leftovers(&node) == "1").then_some(())
+            (uplink_state(&node) == "1").then_some(())
         });
     }
 
@@ -85,7 +85,7 @@ fn replies_leave_through_the_link_of_the_request() {
         )
     };
     until("the LAN reaches the host", || to_host(None));
-    assert!(to_host(FAR[0].parse().ok()).is_none());
+    assert!(to_host(REMOTE_ADDRESSES[0].parse().ok()).is_none());
 
     lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
     lab.lab(&["node", "start"], &["n2", "--agent-arg=--proxy-mode=userspace"])
@@ -94,16 +94,17 @@ fn replies_leave_through_the_link_of_the_request() {
 
     lab.lab(&["node", "stop"], &["n2"]).text();
     let config = data_dir(&lab, "n2").with_file_name("etc/config.yaml");
-    let (svcnet, config) = (binary(), config.to_string_lossy());
+    let svcnet = binary();
+    let config = config.to_string_lossy();
     lab.exec("n2", &[&svcnet.to_string_lossy(), "cleanup", "--config", &config])
         .text();
-    assert_eq!(leftovers(&node), "1");
+    assert_eq!(uplink_state(&node), "1");
 }
 
 fn await_replies(lab: &Lab, with: &str) {
     for to in FRONTENDS.iter().chain(&OTHER_FRONTENDS) {
         let to: SocketAddr = to.parse().unwrap();
-        let from: IpAddr = FAR[usize::from(to.is_ipv6())].parse().unwrap();
+        let from: IpAddr = REMOTE_ADDRESSES[usize::from(to.is_ipv6())].parse().unwrap();
         until(&format!("{to} replies with {with}"), || {
             responds(&lab.namespace("client"), Some(from), to).then_some(())
         });
@@ -111,7 +112,7 @@ fn await_replies(lab: &Lab, with: &str) {
 }
 
 /// The tables, rules and routes for uplinks, followed by the value of `rp_filter`.
-fn leftovers(node: &str) -> String {
+fn uplink_state(node: &str) -> String {
     let script = "{ nft list tables; for f in -4 -6; do ip $f rule; ip $f route show table all; done; } |
                   grep -E 'svcnet-uplinks|(lookup|table) 115[0-9]{3}( |$)' || true
                   sysctl -n net.ipv4.conf.all.rp_filter";

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use svcnet_e2e::{Lab, until};
 
-use crate::probe::{connect, echo, echoes};
+use crate::probe::{connect, echoes, start_echo_server};
 
-fn deny(what: &str) -> String {
+fn deny(policy_types: &str) -> String {
     format!(
         "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: deny}}, \
-         spec: {{podSelector: {{matchLabels: {{app: web}}}}, policyTypes: [{what}]}}}}"
+         spec: {{podSelector: {{matchLabels: {{app: web}}}}, policyTypes: [{policy_types}]}}}}"
     )
 }
 
@@ -23,10 +23,12 @@ fn an_established_connection_follows_a_change_of_policies() {
     ] {
         lab.pod(name, node, label);
     }
-    echo(&lab.namespace("web"), 7);
+
+    start_echo_server(&lab.namespace("web"), 7);
     let web: IpAddr = lab.pod_ip("web").parse().unwrap();
     let mut streams = ["near", "far", "n1"].map(|from| connect(&lab.namespace(from), (web, 7)).unwrap());
     assert!(streams.iter_mut().all(echoes));
+
     let [near, far, node] = &mut streams;
     lab.apply(&deny("Ingress"));
     for stream in [&mut *near, &mut *far] {
@@ -34,16 +36,19 @@ fn an_established_connection_follows_a_change_of_policies() {
         assert!(!echoes(stream), "and stays stalled");
     }
     assert!(echoes(node), "a pod's own node reaches it regardless of policies");
+
     // Each packet is checked against the current policies, so connections survive a mistaken policy.
     assert!(lab.kubectl(&["delete", "networkpolicy", "deny"]).ok);
     for stream in [near, far] {
         until("the connection resumes", || echoes(stream).then_some(()));
     }
+
     // The same for egress.
-    echo(&lab.namespace("far"), 7);
+    start_echo_server(&lab.namespace("far"), 7);
     let far: IpAddr = lab.pod_ip("far").parse().unwrap();
     let mut out = connect(&lab.namespace("web"), (far, 7)).unwrap();
     assert!(echoes(&mut out));
+
     lab.apply(&deny("Egress"));
     until("the outgoing connection stalls", || {
         (!echoes(&mut out)).then_some(())
@@ -55,28 +60,32 @@ fn a_pod_that_starts_is_isolated() {
     let lab = Lab::up(&[]);
     lab.apply(&deny("Ingress"));
     lab.pod("visitor", "n1", "app=visitor");
+
     // Polls as fast as possible from the moment the pod has an address: it must never answer.
     lab.pod_with("web", "n2", "app=web", &["--container-port", "80", "--no-wait"]);
     let url = || format!("http://{}/", lab.pod_ip("web"));
-    let never = |when: &str| {
+    let assert_blocked = |when: &str| {
         let url = url();
         for _ in 0..10 {
             let args = ["curl", "-s", "--connect-timeout", "0.2", "--noproxy", "*", &url];
             assert!(!lab.exec("visitor", &args).ok, "an answer {when}");
         }
     };
-    let ready = || {
+    let await_ready = || {
         until("it is ready, and its node reaches it", || {
             lab.curl("n2", &url()).ok.then_some(())
         });
     };
-    never("while it starts");
-    ready();
-    never("when it runs");
+
+    assert_blocked("while it starts");
+    await_ready();
+    assert_blocked("when it runs");
+
     assert!(lab.lab(&["node", "stop"], &["n2"]).ok);
     assert!(lab.lab(&["node", "start"], &["n2"]).ok);
-    ready();
-    never("after its node has restarted");
+    await_ready();
+    assert_blocked("after its node has restarted");
+
     assert!(lab.kubectl(&["delete", "networkpolicy", "deny"]).ok);
     lab.reaches("visitor", &url(), &["web"]);
 }

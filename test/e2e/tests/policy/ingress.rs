@@ -34,8 +34,8 @@ fn get(lab: &Lab, node: &str, host: &str) -> String {
         "-w",
         " %{http_code}",
     ];
-    let answer = lab.exec("client", &[&command[..], &["--resolve", &resolve, &url]].concat());
-    answer.out.split_whitespace().collect::<Vec<_>>().join(" ")
+    let response = lab.exec("client", &[&command[..], &["--resolve", &resolve, &url]].concat());
+    response.out.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -47,20 +47,21 @@ fn the_ingress_reaches_the_pods_that_let_it_in() {
     }
     let rules = ["near", "far"].map(|name| format!("--rule={name}.test/*={name}:80"));
     assert!(lab.kubectl(&["create", "ingress", "w", &rules[0], &rules[1]]).ok);
+
     // Each node is the pod's own for one request, and another one for the other.
-    let answers = |wanted: &dyn Fn(&str) -> String| {
+    let await_responses = |expected: &dyn Fn(&str) -> String| {
         for node in ["172.30.0.11", "172.30.0.12"] {
             for host in ["near", "far"] {
-                until(&format!("{host} at {node} answers {}", wanted(host)), || {
-                    (get(&lab, node, &format!("{host}.test")) == wanted(host)).then_some(())
+                until(&format!("{host} at {node} answers {}", expected(host)), || {
+                    (get(&lab, node, &format!("{host}.test")) == expected(host)).then_some(())
                 });
             }
         }
     };
-    answers(&|host| format!("{host} 200"));
+    await_responses(&|host| format!("{host} 200"));
 
     lab.apply(DENY);
-    answers(&|_| "503 Service Unavailable 503".to_string());
+    await_responses(&|_| "503 Service Unavailable 503".to_string());
     let why = || {
         lab.exec(
             "n1",
@@ -77,8 +78,9 @@ fn the_ingress_reaches_the_pods_that_let_it_in() {
     );
 
     lab.apply(ALLOW);
-    answers(&|host| format!("{host} 200"));
+    await_responses(&|host| format!("{host} 200"));
     assert!(why().ok);
+
     let direct = lab.exec(
         "n3",
         &[

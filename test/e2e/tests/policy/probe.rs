@@ -12,22 +12,22 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_netlink::netns::NetNs;
 use svcnet_policy::model;
 
-/// Time limit for replies in the first rounds. Late replies are asked for again, with a longer limit.
-const ROUND: Duration = Duration::from_millis(350);
+/// Time limit for replies in the first rounds. Late replies are requested again, with a longer limit.
+const INITIAL_TIMEOUT: Duration = Duration::from_millis(350);
 /// The limit doubles after this many rounds.
-const ROUNDS: u32 = 3;
+const ROUNDS_PER_DOUBLING: u32 = 3;
 /// The limit doubles at most this many times.
-const DOUBLED_MAX: u32 = 4;
+const DOUBLINGS_MAX: u32 = 4;
 const SCTP: i32 = 132;
 
-/// One question: does a packet from this pod reach that one?
+/// A connectivity check from one pod to one address and port of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Question {
+pub(crate) struct Probe {
     /// Index of the sending pod.
     pub(crate) from: usize,
     /// Index of the receiving pod.
     pub(crate) to: usize,
-    pub(crate) at: SocketAddr,
+    pub(crate) destination: SocketAddr,
     pub(crate) protocol: model::Protocol,
 }
 
@@ -38,15 +38,15 @@ pub(crate) struct Prober {
     sctp: [UdpSocket; 2],
 }
 
-enum Asked {
-    /// A connection attempt; whether the request was sent.
-    Tcp(Socket, bool),
+enum PendingProbe {
+    /// A connection attempt.
+    Tcp { socket: Socket, request_sent: bool },
     /// A datagram was sent; waiting for the reply.
     Udp(Socket),
     /// A packet was sent; waiting for it at the receiver.
     Sctp,
     /// The packet could not be sent.
-    Refused,
+    SendFailed,
 }
 
 impl Prober {
@@ -65,13 +65,13 @@ impl Prober {
         Self { ns, sctp }
     }
 
-    fn ask(&self, questions: &[Question]) -> Vec<Asked> {
-        let asked = self.ns.run(|| questions.iter().map(ask).collect());
-        asked.unwrap()
+    fn send_all(&self, probes: &[Probe]) -> Vec<PendingProbe> {
+        let pending = self.ns.run(|| probes.iter().map(send_probe).collect());
+        pending.unwrap()
     }
 
     /// The SCTP packets received so far: sender and destination port.
-    fn arrived(&self) -> HashSet<(IpAddr, u16)> {
+    fn received_sctp(&self) -> HashSet<(IpAddr, u16)> {
         let mut found = HashSet::new();
         for (socket, header) in self.sctp.iter().zip([20, 0]) {
             let mut buffer = [0; 256];
@@ -86,46 +86,57 @@ impl Prober {
     }
 }
 
-fn ask(question: &Question) -> Asked {
-    let domain = Domain::for_address(question.at);
-    let address = SockAddr::from(question.at);
-    let made = match question.protocol {
+fn send_probe(probe: &Probe) -> PendingProbe {
+    let domain = Domain::for_address(probe.destination);
+    let address = SockAddr::from(probe.destination);
+    let result = match probe.protocol {
         model::Protocol::Tcp => Socket::new(domain, Type::STREAM, Some(Protocol::TCP)).and_then(|socket| {
             socket.set_nonblocking(true)?;
             match socket.connect(&address) {
                 Err(error) if error.raw_os_error() != Some(nix::libc::EINPROGRESS) => Err(error),
-                _ => Ok(Asked::Tcp(socket, false)),
+                _ => Ok(PendingProbe::Tcp {
+                    socket,
+                    request_sent: false,
+                }),
             }
         }),
         model::Protocol::Udp => Socket::new(domain, Type::DGRAM, Some(Protocol::UDP)).and_then(|socket| {
             socket.set_nonblocking(true)?;
             socket.connect(&address)?;
             socket.send(b"hostname")?;
-            Ok(Asked::Udp(socket))
+            Ok(PendingProbe::Udp(socket))
         }),
         model::Protocol::Sctp => {
             Socket::new(domain, Type::RAW, Some(Protocol::from(SCTP))).and_then(|socket| {
-                let mut to = question.at;
+                let mut to = probe.destination;
                 to.set_port(0);
-                socket.send_to(&init(question.at.port()), &SockAddr::from(to))?;
-                Ok(Asked::Sctp)
+                socket.send_to(&sctp_init(probe.destination.port()), &SockAddr::from(to))?;
+                Ok(PendingProbe::Sctp)
             })
         }
     };
-    made.unwrap_or(Asked::Refused)
+    result.unwrap_or(PendingProbe::SendFailed)
 }
 
-/// Asks all questions in parallel, for the `number`th time; returns the answers in the same order.
-pub(crate) fn round(probers: &[Prober], questions: &[Question], number: u32) -> Vec<bool> {
-    let timeout = ROUND * (1 << (number / ROUNDS).min(DOUBLED_MAX));
-    probers.iter().for_each(|prober| _ = prober.arrived());
-    let mut asked: Vec<(Question, Asked)> = thread::scope(|scope| {
+/// Sends all probes in parallel, for the `number`th time; returns the results in the same order.
+pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> Vec<bool> {
+    let timeout = INITIAL_TIMEOUT * (1 << (number / ROUNDS_PER_DOUBLING).min(DOUBLINGS_MAX));
+    for prober in probers {
+        // Discards the packets of earlier rounds.
+        prober.received_sctp();
+    }
+
+    let mut pending: Vec<(Probe, PendingProbe)> = thread::scope(|scope| {
         let threads: Vec<_> = (0..probers.len())
             .map(|number| {
-                let own: Vec<Question> = questions.iter().filter(|q| q.from == number).copied().collect();
+                let own: Vec<Probe> = probes
+                    .iter()
+                    .filter(|probe| probe.from == number)
+                    .copied()
+                    .collect();
                 scope.spawn(move || {
-                    let asked = probers[number].ask(&own);
-                    own.into_iter().zip(asked).collect::<Vec<_>>()
+                    let pending = probers[number].send_all(&own);
+                    own.into_iter().zip(pending).collect::<Vec<_>>()
                 })
             })
             .collect();
@@ -134,48 +145,50 @@ pub(crate) fn round(probers: &[Prober], questions: &[Question], number: u32) -> 
             .flat_map(|thread| thread.join().unwrap())
             .collect()
     });
-    let mut answered: HashSet<Question> = HashSet::new();
-    let begin = Instant::now();
+
+    let mut reachable: HashSet<Probe> = HashSet::new();
+    let started = Instant::now();
     // Receivers see the senders' own addresses: no policy test involves translation.
     let sources: Vec<HashSet<IpAddr>> = (0..probers.len())
         .map(|number| {
-            questions
+            probes
                 .iter()
-                .filter(|q| q.to == number)
-                .map(|q| q.at.ip())
+                .filter(|probe| probe.to == number)
+                .map(|probe| probe.destination.ip())
                 .collect()
         })
         .collect();
-    while begin.elapsed() < timeout && !asked.is_empty() {
-        let arrived: Vec<HashSet<(IpAddr, u16)>> = probers.iter().map(Prober::arrived).collect();
-        for (question, asked) in &mut asked {
-            let yes = match asked {
-                Asked::Tcp(socket, sent) => is_answered(socket, sent),
-                Asked::Udp(socket) => {
+
+    while started.elapsed() < timeout && !pending.is_empty() {
+        let received_sctp: Vec<HashSet<(IpAddr, u16)>> = probers.iter().map(Prober::received_sctp).collect();
+        for (probe, pending) in &mut pending {
+            let is_reachable = match pending {
+                PendingProbe::Tcp { socket, request_sent } => has_response(socket, request_sent),
+                PendingProbe::Udp(socket) => {
                     matches!((&*socket).read(&mut [0; 64]), Ok(1..))
                 }
-                Asked::Sctp | Asked::Refused => arrived[question.to].iter().any(|(from, port)| {
-                    *port == question.at.port()
-                        && sources[question.from].contains(from)
-                        && from.is_ipv6() == question.at.is_ipv6()
-                }),
+                PendingProbe::Sctp | PendingProbe::SendFailed => {
+                    received_sctp[probe.to].iter().any(|(from, port)| {
+                        *port == probe.destination.port()
+                            && sources[probe.from].contains(from)
+                            && from.is_ipv6() == probe.destination.is_ipv6()
+                    })
+                }
             };
-            if yes {
-                answered.insert(*question);
+            if is_reachable {
+                reachable.insert(*probe);
             }
         }
-        asked.retain(|(question, _)| !answered.contains(question));
+        pending.retain(|(probe, _)| !reachable.contains(probe));
         thread::sleep(Duration::from_millis(5));
     }
-    questions
-        .iter()
-        .map(|question| answered.contains(question))
-        .collect()
+
+    probes.iter().map(|probe| reachable.contains(probe)).collect()
 }
 
 /// Whether a reply arrived; sends the request once connected. (A connection that only the relay accepted does
 /// not count.)
-fn is_answered(socket: &Socket, sent: &mut bool) -> bool {
+fn has_response(socket: &Socket, sent: &mut bool) -> bool {
     if !*sent && socket.peer_addr().is_ok() {
         *sent = socket.send(b"hostname\n").is_ok();
     }
@@ -184,9 +197,10 @@ fn is_answered(socket: &Socket, sent: &mut bool) -> bool {
 
 /// An SCTP packet with an INIT chunk (RFC 9260, 3.3.2), as a client's first packet; conntrack requires a
 /// valid checksum.
-fn init(port: u16) -> Vec<u8> {
+fn sctp_init(port: u16) -> Vec<u8> {
     static SOURCES: AtomicU16 = AtomicU16::new(0);
     let source = 40_000 + SOURCES.fetch_add(1, Ordering::Relaxed) % 20_000;
+
     let mut packet = Vec::new();
     packet.extend(source.to_be_bytes());
     packet.extend(port.to_be_bytes());
@@ -196,6 +210,7 @@ fn init(port: u16) -> Vec<u8> {
     packet.extend(65_536u32.to_be_bytes());
     packet.extend([0, 1, 0, 1]);
     packet.extend(1u32.to_be_bytes());
+
     let sum = crc32c(&packet);
     packet[8..12].copy_from_slice(&sum.to_le_bytes());
     packet
@@ -214,7 +229,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// An echo server in a namespace.
-pub(crate) fn echo(namespace: &str, port: u16) {
+pub(crate) fn start_echo_server(namespace: &str, port: u16) {
     let ns = NetNs::open(namespace).unwrap();
     let listener = ns
         .run(|| std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap())

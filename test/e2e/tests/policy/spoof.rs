@@ -7,26 +7,26 @@ use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 /// The packets dropped by one of the node's rules, identified by its comment.
-fn dropped(lab: &Lab, comment: &str) -> u64 {
+fn dropped_packets(lab: &Lab, comment: &str) -> u64 {
     let rules = lab.exec(
         "n1",
         &["nft", "-j", "list", "chain", "bridge", "svcnet-policy", "pod"],
     );
     let rules: serde_json::Value = serde_json::from_str(rules.text()).unwrap();
     let rules = rules["nftables"].as_array().unwrap();
-    let of = rules.iter().filter(|item| item["rule"]["comment"] == comment);
-    let counters = of.flat_map(|item| item["rule"]["expr"].as_array().unwrap());
+    let matching = rules.iter().filter(|item| item["rule"]["comment"] == comment);
+    let counters = matching.flat_map(|item| item["rule"]["expr"].as_array().unwrap());
     counters
         .filter_map(|expr| expr["counter"]["packets"].as_u64())
         .sum()
 }
 
 /// Repeats an attempt in a pod until that rule drops another packet.
-fn caught(lab: &Lab, what: &str, comment: &str, mut attempt: impl FnMut()) {
-    let before = dropped(lab, comment);
+fn await_drop(lab: &Lab, what: &str, comment: &str, mut attempt: impl FnMut()) {
+    let before = dropped_packets(lab, comment);
     until(&format!("{what} is caught"), || {
         attempt();
-        (dropped(lab, comment) > before).then_some(())
+        (dropped_packets(lab, comment) > before).then_some(())
     });
 }
 
@@ -47,15 +47,17 @@ fn a_pod_cannot_use_foreign_source_addresses() {
     let lab = Lab::up(&["--dual-stack"]);
     lab.pod("evil", "n1", "app=evil");
     lab.pod("victim", "n1", "app=victim");
+
     let victim = lab.pod_ip("victim");
     let victim6 = lab.value("pod/victim", "{.status.podIPs[1].ip}").unwrap();
     let gateway = format!("{}.1", victim.rsplit_once('.').unwrap().0);
     let evil = |line: &str| lab.exec("evil", &["sh", "-c", line]);
-    let node_knows = || {
+    let neighbour_table = || {
         lab.exec("n1", &["ip", "neigh", "show", "dev", "svcnet0"])
             .text()
             .to_string()
     };
+
     assert!(
         evil(&format!("ping -c 1 -W 5 {gateway}")).ok,
         "genuine packets pass"
@@ -63,50 +65,54 @@ fn a_pod_cannot_use_foreign_source_addresses() {
     assert!(lab.exec("n1", &["ping", "-c", "1", "-W", "5", &victim]).ok);
     assert!(lab.exec("n1", &["ping", "-c", "1", "-W", "5", &victim6]).ok);
 
-    caught(&lab, "a claim to an address by ARP", "everything else", || {
+    await_drop(&lab, "a claim to an address by ARP", "everything else", || {
         _ = evil(&format!("arping -c 1 -w 1 -i eth0 -U -S {victim} {victim}"));
     });
-    caught(&lab, "another's IPv4 address", "everything else", || {
+    await_drop(&lab, "another's IPv4 address", "everything else", || {
         _ = evil(&format!(
             "ip address replace {victim}/32 dev eth0; ping -c 1 -W 1 -I {victim} {gateway}"
         ));
     });
-    caught(&lab, "another's IPv6 address", "everything else", || {
+    await_drop(&lab, "another's IPv6 address", "everything else", || {
         _ = evil(&format!(
             "ip -6 address replace {victim6}/128 dev eth0 nodad; ping -c 1 -W 1 -I {victim6} ff02::1%eth0"
         ));
     });
+
     let ns = NetNs::open(&lab.namespace("evil")).unwrap();
     let send = |message: &[u8]| ns.run(|| icmpv6_to_all(message)).unwrap();
     // Type, code, checksum (filled in by the kernel), hop limit, flags, lifetimes.
     let router = [134, 0, 0, 0, 64, 0, 0x07, 0x08, 0, 0, 0, 0, 0, 0, 0, 0];
-    caught(
+    await_drop(
         &lab,
         "a router advertisement",
         "pods must not act as routers",
         || send(&router),
     );
+
     let mut neighbour = vec![136, 0, 0, 0, 0x20, 0, 0, 0];
     neighbour.extend(victim6.parse::<Ipv6Addr>().unwrap().octets());
-    caught(
+    await_drop(
         &lab,
         "a claim to an address by neighbour discovery",
         "spoofed neighbour advertisement",
         || send(&neighbour),
     );
 
-    let (known, mac) = (node_knows(), mac_of(&lab, "evil"));
+    let neighbours = neighbour_table();
+    let mac = mac_of(&lab, "evil");
     assert!(!mac.is_empty());
     for address in [&victim, &victim6] {
-        let line = known
+        let line = neighbours
             .lines()
             .find(|line| line.starts_with(&format!("{address} ")));
         assert!(
             line.is_none_or(|line| !line.contains(&mac)),
-            "{address} is taken over: {known}"
+            "{address} is taken over: {neighbours}"
         );
     }
-    caught(&lab, "spoofed MAC address", "spoofed MAC address", || {
+
+    await_drop(&lab, "spoofed MAC address", "spoofed MAC address", || {
         _ = evil(&format!(
             "ip link set eth0 address 0a:58:0a:f4:09:09; ping -c 1 -W 1 {gateway}"
         ));

@@ -23,10 +23,13 @@ fn policy_audit_shows_the_effect_of_a_policy() {
     );
     lab.pod("till", "n1", "app=till");
     lab.pod("spy", "n2", "app=spy");
+
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("policy.yaml");
     std::fs::write(&file, POLICY).unwrap();
-    let (svcnet, file) = (binary().display().to_string(), file.display().to_string());
+    let svcnet = binary().display().to_string();
+    let file = file.display().to_string();
+
     let web = lab.pod_ip("web");
     assert!(
         lab.curl("spy", &format!("http://{web}/")).ok,
@@ -40,6 +43,7 @@ fn policy_audit_shows_the_effect_of_a_policy() {
   default/spy, default/till -> default/web tcp 9100: ingress of default/only-till
 ";
     assert!(audit.out.starts_with(between), "{audit:?}");
+
     // Like the output of `helm template`, saved on Windows.
     let chart = format!("\u{feff}apiVersion: v1\nkind: Service\nmetadata: {{name: a}}\n---\n{POLICY}");
     std::fs::write(&file, chart.replace('\n', "\r\n")).unwrap();
@@ -57,6 +61,7 @@ fn policy_audit_shows_the_effect_of_a_policy() {
     assert_eq!(words, ["NAME", "POD-SELECTOR", "AGE", "only-till", "app=web"]);
     let described = lab.kubectl(&["describe", "networkpolicy", "only-till"]);
     assert!(described.text().contains("To Port: 80/TCP"), "{described:?}");
+
     until("the spy is blocked", || {
         lab.curl("spy", &format!("http://{web}/"))
             .is_unreachable()
@@ -76,6 +81,7 @@ fn policy_audit_shows_the_effect_of_a_policy() {
                 .contains("ok  policy    inferred   NetworkPolicies allow it to 1 of 1 endpoint\n"),
         "{why:?}"
     );
+
     let refused = lab.try_apply(&POLICY.replace("port: 80", "port: 0"));
     assert!(
         refused.err.contains(

@@ -10,7 +10,7 @@ use svcnet_policy::model::{ObjectKey, Policy, Protocol};
 use svcnet_policy::verdict::Target;
 use svcnet_policy::view::{PodFacts, View};
 
-use crate::probe::{Prober, Question, round};
+use crate::probe::{Probe, Prober, run_probes};
 
 pub(crate) const NAMESPACES: [&str; 3] = ["x", "y", "z"];
 const PODS: [&str; 3] = ["a", "b", "c"];
@@ -61,7 +61,7 @@ fn ports(number: usize) -> Value {
     all[number % all.len()].clone()
 }
 
-fn selected(number: usize) -> Value {
+fn pod_selector(number: usize) -> Value {
     let all = [
         json!({}),
         json!({"matchLabels": {"pod": "a"}}),
@@ -79,7 +79,7 @@ pub(crate) fn policy(number: usize, name: &str, namespace: &str) -> Value {
         rule[peers_name] = peers(number);
         json!([rule])
     };
-    let mut spec = json!({"podSelector": selected(number / 3)});
+    let mut spec = json!({"podSelector": pod_selector(number / 3)});
     let types = match number % 5 {
         0 | 1 => json!(["Ingress"]),
         2 => json!(["Egress"]),
@@ -95,25 +95,28 @@ pub(crate) fn policy(number: usize, name: &str, namespace: &str) -> Value {
     })
 }
 
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) lab: Lab,
     pub(crate) view: View,
     probers: Vec<Prober>,
-    pub(crate) questions: Vec<Question>,
+    pub(crate) probes: Vec<Probe>,
     pub(crate) pods: Vec<(ObjectKey, Vec<IpAddr>)>,
 }
 
-impl Stage {
-    /// Nine pods in a dual-stack lab, and the questions for each pair.
+impl Fixture {
+    /// Nine pods in a dual-stack lab, and the probes for each pair.
     pub(crate) fn new(lab: Lab) -> Self {
         let mut view = View::default();
         for namespace in NAMESPACES {
             // The third namespace has none of our labels.
-            let team = ("team".to_string(), namespace.to_string());
-            let labels: BTreeMap<_, _> = [team].into_iter().filter(|_| namespace != "z").collect();
+            let mut labels = BTreeMap::new();
+            if namespace != "z" {
+                labels.insert("team".to_string(), namespace.to_string());
+            }
             let metadata = json!({"name": namespace, "labels": labels});
             lab.apply(&json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}).to_string());
             view.namespaces.insert(namespace.to_string(), labels);
+
             for (pod, node) in PODS.iter().zip(["n1", "n2", "n3"]) {
                 // Pods of one namespace on three nodes, and pods of three namespaces on one node.
                 let name = format!("{namespace}{pod}");
@@ -126,11 +129,14 @@ impl Stage {
                 lab.pod_with(&name, node, &format!("pod={pod}"), &args.concat());
             }
         }
+
         let pods = pods(&lab, &mut view);
-        let prober = |(key, _): &(ObjectKey, Vec<IpAddr>)| Prober::new(&lab.namespace(&key.name));
         Self {
-            probers: pods.iter().map(prober).collect(),
-            questions: questions(&pods, &PORTS),
+            probers: pods
+                .iter()
+                .map(|(key, _)| Prober::new(&lab.namespace(&key.name)))
+                .collect(),
+            probes: probes(&pods, &PORTS),
             view,
             pods,
             lab,
@@ -138,50 +144,51 @@ impl Stage {
     }
 
     pub(crate) fn expected(&self) -> Vec<bool> {
-        let judge = |question: &Question| {
-            let of_family = |a: &&IpAddr| a.is_ipv6() == question.at.is_ipv6();
+        let is_allowed_by_policies = |probe: &Probe| {
+            let of_family = |a: &&IpAddr| a.is_ipv6() == probe.destination.is_ipv6();
             let [from, to] =
-                [question.from, question.to].map(|pod| *self.pods[pod].1.iter().find(of_family).unwrap());
+                [probe.from, probe.to].map(|pod| *self.pods[pod].1.iter().find(of_family).unwrap());
             let target = Target {
-                protocol: Some(question.protocol),
-                port: question.at.port(),
+                protocol: Some(probe.protocol),
+                port: probe.destination.port(),
             };
             self.view
                 .evaluate(self.view.end(from), self.view.end(to), target)
                 .is_allowed()
         };
-        self.questions.iter().map(judge).collect()
+        self.probes.iter().map(is_allowed_by_policies).collect()
     }
 
     /// Waits until the packets agree with the policies.
     pub(crate) fn check(&self, what: &str) {
         let expected = self.expected();
-        let mut wrong = Vec::new();
-        let tries = std::cell::Cell::new(0u32);
+        let mut mismatches = Vec::new();
+        let mut attempts = 0u32;
         let agrees = || {
-            let found = round(&self.probers, &self.questions, tries.get());
-            wrong = (0..found.len())
-                .filter(|at| found[*at] != expected[*at])
+            let observed = run_probes(&self.probers, &self.probes, attempts);
+            mismatches = (0..observed.len())
+                .filter(|index| observed[*index] != expected[*index])
                 .collect();
-            tries.set(tries.get() + 1);
-            if tries.get().is_multiple_of(10) {
-                let show = |at: &usize| {
-                    let question = self.questions[*at];
-                    let (from, to) = (&self.pods[question.from].0, &self.pods[question.to].0);
+            attempts += 1;
+            if attempts.is_multiple_of(10) {
+                let show = |index: &usize| {
+                    let probe = self.probes[*index];
+                    let from = &self.pods[probe.from].0;
+                    let to = &self.pods[probe.to].0;
                     format!(
                         "{from} -> {to} {} {}: should be {}",
-                        question.protocol, question.at, expected[*at]
+                        probe.protocol, probe.destination, expected[*index]
                     )
                 };
-                let lines: Vec<String> = wrong.iter().take(12).map(show).collect();
+                let lines: Vec<String> = mismatches.iter().take(12).map(show).collect();
                 eprintln!(
                     "{what}: {} of {} differ\n{}",
-                    wrong.len(),
-                    found.len(),
+                    mismatches.len(),
+                    observed.len(),
                     lines.join("\n")
                 );
             }
-            wrong.is_empty().then_some(())
+            mismatches.is_empty().then_some(())
         };
         until(&format!("{what}: packets agree with the policies"), agrees);
     }
@@ -227,53 +234,56 @@ fn pods(lab: &Lab, view: &mut View) -> Vec<(ObjectKey, Vec<IpAddr>)> {
 }
 
 /// From each pod to every other, at each of its addresses and ports.
-pub(crate) fn questions(pods: &[(ObjectKey, Vec<IpAddr>)], ports: &[(Protocol, u16)]) -> Vec<Question> {
-    let mut questions = Vec::new();
+pub(crate) fn probes(pods: &[(ObjectKey, Vec<IpAddr>)], ports: &[(Protocol, u16)]) -> Vec<Probe> {
+    let mut probes = Vec::new();
     for from in 0..pods.len() {
         for (to, (_, addresses)) in pods.iter().enumerate().filter(|(to, _)| *to != from) {
             for address in addresses {
-                questions.extend(ports.iter().map(|(protocol, port)| Question {
+                probes.extend(ports.iter().map(|(protocol, port)| Probe {
                     from,
                     to,
-                    at: SocketAddr::new(*address, *port),
+                    destination: SocketAddr::new(*address, *port),
                     protocol: *protocol,
                 }));
             }
         }
     }
-    questions
+    probes
 }
 
 #[test]
 fn every_pair_of_nine_pods_under_sixty_policies() {
-    let mut stage = Stage::new(Lab::up(&["--dual-stack"]));
-    stage.check("without a policy");
-    assert!(stage.expected().iter().all(|allowed| *allowed));
-    let mut allowed_sometimes = vec![false; stage.questions.len()];
+    let mut fixture = Fixture::new(Lab::up(&["--dual-stack"]));
+    fixture.check("without a policy");
+    assert!(fixture.expected().iter().all(|allowed| *allowed));
+
+    let mut allowed_sometimes = vec![false; fixture.probes.len()];
     let mut denied_sometimes = allowed_sometimes.clone();
     for first in (0..POLICIES).step_by(NAMESPACES.len()) {
-        let of = |(at, namespace): (usize, &&str)| policy(first + at, "t", namespace);
-        stage.apply(&NAMESPACES.iter().enumerate().map(of).collect::<Vec<_>>());
-        stage.check(&format!("policies {first} to {}", first + NAMESPACES.len() - 1));
-        for (at, allowed) in stage.expected().into_iter().enumerate() {
-            allowed_sometimes[at] |= allowed;
-            denied_sometimes[at] |= !allowed;
+        let policy_for = |(index, namespace): (usize, &&str)| policy(first + index, "t", namespace);
+        fixture.apply(&NAMESPACES.iter().enumerate().map(policy_for).collect::<Vec<_>>());
+        fixture.check(&format!("policies {first} to {}", first + NAMESPACES.len() - 1));
+        for (index, allowed) in fixture.expected().into_iter().enumerate() {
+            allowed_sometimes[index] |= allowed;
+            denied_sometimes[index] |= !allowed;
         }
     }
     assert!(
         allowed_sometimes.iter().all(|it| *it) && denied_sometimes.iter().all(|it| *it),
         "each answer is tested"
     );
+
     // Several policies allow the union of what each allows.
     let more = [
         policy(1, "more", "x"),
         policy(4, "more", "y"),
         policy(17, "more", "z"),
     ];
-    stage.apply(&more);
-    stage.check("two policies in each namespace");
-    let gone = stage.lab.kubectl(&["delete", "networkpolicies", "--all", "-A"]);
-    assert!(gone.ok, "{gone:?}");
-    stage.view.policies.clear();
-    stage.check("after all of them");
+    fixture.apply(&more);
+    fixture.check("two policies in each namespace");
+
+    let deleted = fixture.lab.kubectl(&["delete", "networkpolicies", "--all", "-A"]);
+    assert!(deleted.ok, "{deleted:?}");
+    fixture.view.policies.clear();
+    fixture.check("after all of them");
 }

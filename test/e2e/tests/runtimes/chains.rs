@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 use svcnet_e2e::chain::{Attached, Chain};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::site::Site;
+use crate::site::TestNode;
 
 /// svcnet first, followed by plugins that modify its result.
-fn chain(site: &Site, version: &str) -> Chain {
+fn chain(site: &TestNode, version: &str) -> Chain {
     let mut chain = Chain::of(&site.lab, "n1", version);
-    let ours = &mut chain.plugins[0];
+    let svcnet = &mut chain.plugins[0];
     // Here the other plugins provide these capabilities.
     for capability in ["portMappings", "bandwidth", "mac"] {
-        ours["capabilities"][capability] = false.into();
+        svcnet["capabilities"][capability] = false.into();
     }
     // `tuning` changes the container's MAC address, which ours does not know.
-    ours["macspoofchk"] = false.into();
+    svcnet["macspoofchk"] = false.into();
     chain.plugins.extend([
         json!({ "type": "tuning", "sysctl": { "net.ipv4.conf.eth0.arp_filter": "1" }, "capabilities": { "mac": true } }),
         json!({ "type": "portmap", "capabilities": { "portMappings": true } }),
@@ -30,7 +30,7 @@ fn chain(site: &Site, version: &str) -> Chain {
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn reference_plugins_work_behind_svcnet_in_each_version() {
-    let site = Site::up();
+    let site = TestNode::up();
     for version in ["0.3.1", "0.4.0", "1.0.0"] {
         let chain = chain(&site, version);
         let netns = OwnedNetNs::unique("e2e-chain").unwrap();
@@ -42,6 +42,7 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
                 "ingressRate": 40_000_000, "ingressBurst": 8_000_000, "egressRate": 20_000_000, "egressBurst": 8_000_000,
             },
         });
+
         let result = chain
             .add(&container)
             .unwrap_or_else(|error| panic!("{version}: {error}"));
@@ -52,22 +53,25 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
             .unwrap()
             .trim_end_matches("/32")
             .to_string();
+
         let mut serve = Command::new("busybox");
         serve.args(["nc", "-l", "-p", "80", "-e", "/bin/echo", "hello"]);
         let mut server = netns.run(|| serve.spawn()).unwrap().unwrap();
-        let got = svcnet_e2e::until("the host port answers", || {
-            let got = site.lab.exec("client", &["nc", "-w", "5", "172.30.0.11", "8083"]);
-            got.out.contains("hello").then_some(got.out)
+        let response = svcnet_e2e::until("the host port answers", || {
+            let response = site.lab.exec("client", &["nc", "-w", "5", "172.30.0.11", "8083"]);
+            response.out.contains("hello").then_some(response.out)
         });
-        assert_eq!(got, "hello\n");
+        assert_eq!(response, "hello\n");
         let _ = server.kill();
         server.wait().unwrap();
-        let shown = site.run(Command::new("tc").args(["qdisc", "show"])).out;
+
+        let qdiscs = site.run(Command::new("tc").args(["qdisc", "show"])).out;
         assert!(
-            shown.contains("rate 40Mbit") && shown.contains("rate 20Mbit"),
-            "{shown}"
+            qdiscs.contains("rate 40Mbit") && qdiscs.contains("rate 20Mbit"),
+            "{qdiscs}"
         );
         assert!(site.lab.exec("n1", &["ping", "-c", "1", "-W", "5", &address]).ok);
+
         if version != "0.3.1" {
             // portmap 1.1.1 also looks for its IPv4 rules in ip6tables, and never finds them there.
             for plugin in chain.plugins.iter().filter(|p| p["type"] != "portmap") {
@@ -75,6 +79,7 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
                 checked.unwrap_or_else(|error| panic!("{version}, {}: {error}", plugin["type"]));
             }
         }
+
         chain
             .del(&container, &result)
             .unwrap_or_else(|error| panic!("{version}: {error}"));
@@ -88,11 +93,12 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn svcnet_works_behind_a_reference_plugin() {
-    let site = Site::up();
+    let site = TestNode::up();
     let mut chain = Chain::of(&site.lab, "n1", "1.0.0");
     chain.plugins.insert(0, json!({ "type": "loopback" }));
     let netns = OwnedNetNs::unique("e2e-chain").unwrap();
     let container = Attached::pod("behind", netns.path());
+
     let result = chain.add(&container).unwrap();
     let names = result["interfaces"]
         .as_array()
@@ -101,11 +107,15 @@ fn svcnet_works_behind_a_reference_plugin() {
         .map(|i| i["name"].as_str().unwrap());
     let names: Vec<&str> = names.collect();
     assert_eq!((names[0], names[1], names[3]), ("lo", "svcnet0", "eth0"));
-    let of_eth0 = |ip: &&Value| ip["interface"] == 3;
     assert!(
-        result["ips"].as_array().unwrap().iter().any(|ip| of_eth0(&ip)),
+        result["ips"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|ip| ip["interface"] == 3),
         "{result}"
     );
+
     chain.check(&container, &result).unwrap();
     chain.del(&container, &result).unwrap();
     assert!(site.leases().is_empty());

@@ -11,10 +11,10 @@ use svcnet_e2e::{Ran, until};
 
 use crate::image;
 use crate::messages::SandboxList;
-use crate::site::Site;
+use crate::site::TestNode;
 
 pub(crate) struct Containerd<'a> {
-    site: &'a Site,
+    site: &'a TestNode,
     child: Child,
     runtime: Runtime,
     tokio: tokio::runtime::Runtime,
@@ -22,7 +22,7 @@ pub(crate) struct Containerd<'a> {
 
 impl<'a> Containerd<'a> {
     /// Starts containerd and imports the image.
-    pub(crate) fn start(site: &'a Site) -> Self {
+    pub(crate) fn start(site: &'a TestNode) -> Self {
         let config = site.path("containerd.toml");
         let socket = site.runtime_socket();
         let text = format!(
@@ -40,6 +40,7 @@ impl<'a> Containerd<'a> {
             site.conf_dir(),
         );
         fs::write(&config, text).unwrap();
+
         let log = fs::File::create(site.path("containerd.log")).unwrap();
         let mut command = Command::new("containerd");
         command.args(["-c".as_ref(), config.as_os_str()]);
@@ -48,6 +49,7 @@ impl<'a> Containerd<'a> {
             .stdout(log.try_clone().unwrap())
             .stderr(log);
         let child = site.node.run(|| command.spawn()).unwrap().unwrap();
+
         let containerd = Self {
             site,
             child,
@@ -57,7 +59,8 @@ impl<'a> Containerd<'a> {
                 .build()
                 .unwrap(),
         };
-        let image = image::make(&site.path(""));
+
+        let image = image::build(&site.path(""));
         until("containerd has imported the image", || {
             let import = containerd.ctr(&["images", "import", image.to_str().unwrap()]);
             import.ok.then_some(())
@@ -115,15 +118,17 @@ impl Drop for Containerd<'_> {
                 lines[lines.len().saturating_sub(15)..].join("\n")
             );
         }
+
         self.remove_all();
         let pid = Pid::from_raw(i32::try_from(self.child.id()).unwrap_or_default());
         let _ = kill(pid, Signal::SIGTERM);
         let _ = self.child.wait();
+
         // Namespaces of sandboxes that could not be removed.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let ours = self.site.path("");
+        let scratch_dir = self.site.path("");
         for path in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
-            if path.starts_with(&*ours.to_string_lossy()) {
+            if path.starts_with(&*scratch_dir.to_string_lossy()) {
                 let _ = Command::new("umount").arg(path).status();
             }
         }

@@ -1,5 +1,6 @@
 //! Pods as a kubelet makes them: sandboxes through the CRI of containerd.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use svcnet_e2e::until;
@@ -10,7 +11,7 @@ use crate::messages::{
     ContainerConfig, CreateContainer, ExecSync, ExecSyncResponse, Id, Metadata, PortMapping, RunPodSandbox,
     SandboxConfig, SandboxStatusResponse,
 };
-use crate::site::Site;
+use crate::site::TestNode;
 
 /// The node's address, as other hosts in the lab see it.
 const NODE: &str = "172.30.0.11";
@@ -20,14 +21,15 @@ struct Sandbox {
     config: SandboxConfig,
 }
 
+fn string_map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs
+        .iter()
+        .map(|(k, v)| ((*k).to_string(), (*v).to_string()))
+        .collect()
+}
+
 /// A sandbox with labels, which the plugin does not receive, annotations, which it does, and a host port.
 fn sandbox(containerd: &Containerd<'_>, name: &str, host_port: i32, annotations: &[(&str, &str)]) -> Sandbox {
-    let texts = |pairs: &[(&str, &str)]| {
-        pairs
-            .iter()
-            .map(|(k, v)| ((*k).to_string(), (*v).to_string()))
-            .collect()
-    };
     let config = SandboxConfig {
         metadata: Some(Metadata {
             name: name.to_string(),
@@ -40,10 +42,11 @@ fn sandbox(containerd: &Containerd<'_>, name: &str, host_port: i32, annotations:
             container_port: 80,
             host_port,
         }],
-        labels: texts(&[("app", "web")]),
-        annotations: texts(annotations),
+        labels: string_map(&[("app", "web")]),
+        annotations: string_map(annotations),
         linux: Some(()),
     };
+
     let request = RunPodSandbox {
         config: Some(config.clone()),
     };
@@ -104,8 +107,9 @@ fn exec(containerd: &Containerd<'_>, container: &str, command: &[&str]) -> Strin
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
-    let site = Site::up();
+    let site = TestNode::up();
     let containerd = Containerd::start(&site);
+
     let web = sandbox(
         &containerd,
         "web",
@@ -118,6 +122,7 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
         (leases.len(), leases[0]["addresses"][0].as_str()),
         (1, Some(address.as_str()))
     );
+
     web.container(
         &containerd,
         "server",
@@ -130,6 +135,7 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
         &["/bin/ip", "-4", "-o", "addr", "show", "eth0"],
     );
     assert!(addresses.contains(&format!("{address}/32")), "{addresses}");
+
     until("the server answers its neighbour container", || {
         let get = [
             "/bin/timeout",
@@ -142,12 +148,14 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
         ];
         (try_exec(&containerd, &second, &get).stdout == b"the box\n").then_some(())
     });
+
     for member in ["client", "n1"] {
-        let got = site.lab.curl(member, &format!("http://{NODE}:8080/index.html"));
-        assert_eq!(got.text(), "the box", "{member}");
+        let response = site.lab.curl(member, &format!("http://{NODE}:8080/index.html"));
+        assert_eq!(response.text(), "the box", "{member}");
     }
-    let got = site.lab.curl("n1", "http://127.0.0.1:8080/index.html");
-    assert_eq!(got.text(), "the box");
+    let response = site.lab.curl("n1", "http://127.0.0.1:8080/index.html");
+    assert_eq!(response.text(), "the box");
+
     // The runtime reports the labels once the sandbox runs. Those from the annotation are there before, and
     // stay.
     until("the pod has the runtime's labels", || {
@@ -159,16 +167,18 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
         Some("annotation")
     );
     assert_eq!(site.lab.value("pod/web", "{.status.podIP}"), Some(address));
+
     web.stop(&containerd);
-    site.is_empty_soon();
+    site.await_cleanup();
     until("its object is gone", || site.lab.is_gone("pod/web").then_some(()));
 }
 
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn sandboxes_end_without_the_agent_and_limits_are_measured() {
-    let site = Site::up();
+    let site = TestNode::up();
     let containerd = Containerd::start(&site);
+
     let limits = [
         ("kubernetes.io/ingress-bandwidth", "40M"),
         ("kubernetes.io/egress-bandwidth", "20M"),
@@ -180,11 +190,13 @@ fn sandboxes_end_without_the_agent_and_limits_are_measured() {
         "server",
         &["/bin/httpd", "-f", "-p", "80", "-h", "/tmp"],
     );
+
     let links = site.run(Command::new("tc").args(["qdisc", "show"])).out;
     assert!(
         links.contains("tbf") && links.contains("rate 40Mbit") && links.contains("rate 20Mbit"),
         "{links}"
     );
+
     // Egress: a file that takes four seconds at 20 Mbit/s, of which the burst saves one.
     let filled = slow.container(&containerd, "filler", &["/bin/sleep", "1000000"]);
     let fill = exec(&containerd, &filled, &["/bin/sh", "-c", "echo"]);
@@ -192,6 +204,7 @@ fn sandboxes_end_without_the_agent_and_limits_are_measured() {
     let big = site.path("big");
     std::fs::write(&big, vec![b'x'; 10_000_000]).unwrap();
     let state = site.path("containerd-state");
+
     let roots = Command::new("find")
         .arg(&state)
         .args(["-path", "*rootfs/tmp/index.html"])
@@ -200,6 +213,7 @@ fn sandboxes_end_without_the_agent_and_limits_are_measured() {
     for root in String::from_utf8(roots.stdout).unwrap().lines() {
         std::fs::copy(&big, root.replace("index.html", "big")).unwrap();
     }
+
     let url = format!("http://{address}/big");
     let get = [
         "curl",
@@ -212,17 +226,19 @@ fn sandboxes_end_without_the_agent_and_limits_are_measured() {
         "%{size_download} %{time_total}",
         &url,
     ];
-    let got = until("the download completes", || {
-        let got = site.lab.exec("n1", &get);
-        got.out.starts_with("10000000 ").then_some(got.out)
+    let response = until("the download completes", || {
+        let response = site.lab.exec("n1", &get);
+        response.out.starts_with("10000000 ").then_some(response.out)
     });
-    let seconds: f64 = got.split_whitespace().nth(1).unwrap().parse().unwrap();
+
+    let seconds: f64 = response.split_whitespace().nth(1).unwrap().parse().unwrap();
     let megabits = 80.0 / seconds;
     println!("10 MB out of a container limited to 20 Mbit/s: {seconds:.2} s, {megabits:.1} Mbit/s");
     // At most 20 Mbit/s after the initial burst of one second.
-    assert!(seconds > 2.8, "{got}");
+    assert!(seconds > 2.8, "{response}");
+
     site.stop_agent();
     slow.stop(&containerd);
     site.start_agent();
-    site.is_empty_soon();
+    site.await_cleanup();
 }

@@ -1,29 +1,25 @@
 //! `ctr run --cni`: containers without pods, in a process's namespace.
 
-use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
 
 use svcnet_e2e::until;
 
 use crate::containerd::Containerd;
 use crate::image;
-use crate::site::Site;
+use crate::site::TestNode;
 
 /// ctr only looks in fixed directories: a private mount namespace provides them.
-pub(crate) fn ctr_run(site: &Site, containerd: &Containerd<'_>, args: &[&str]) -> Command {
-    let mut script = Vec::new();
+pub(crate) fn ctr_run(site: &TestNode, containerd: &Containerd<'_>, args: &[&str]) -> Command {
+    let mut script = String::new();
     for (from, to) in [
         (site.conf_dir(), "/etc/cni/net.d"),
         (site.bin_dir(), "/opt/cni/bin"),
     ] {
-        script.extend_from_slice(b"mkdir -p ");
-        script.extend_from_slice(to.as_bytes());
-        script.extend_from_slice(b" && mount --bind ");
-        script.extend_from_slice(from.as_os_str().as_bytes());
-        script.extend_from_slice(format!(" {to} && ").as_bytes());
+        let from = from.to_str().unwrap();
+        script += &format!("mkdir -p {to} && mount --bind {from} {to} && ");
     }
-    script.extend_from_slice(b"exec \"$@\"");
-    let script = String::from_utf8(script).unwrap();
+    script += "exec \"$@\"";
+
     let ctr = containerd.ctr_command();
     let mut command = Command::new("unshare");
     command
@@ -39,9 +35,10 @@ pub(crate) fn ctr_run(site: &Site, containerd: &Containerd<'_>, args: &[&str]) -
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn ctr_containers_get_addresses_and_give_them_back() {
-    let site = Site::up();
+    let site = TestNode::up();
     let containerd = Containerd::start(&site);
-    let shown = site.run(&mut ctr_run(
+
+    let output = site.run(&mut ctr_run(
         &site,
         &containerd,
         &[
@@ -56,8 +53,9 @@ fn ctr_containers_get_addresses_and_give_them_back() {
             "eth0",
         ],
     ));
-    assert!(shown.text().contains("inet 10.244.0."), "{shown:?}");
-    site.is_empty_soon();
+    assert!(output.text().contains("inet 10.244.0."), "{output:?}");
+    site.await_cleanup();
+
     // A detached container: when it ends, `ctr` does not call the plugin.
     let detached = site.run(&mut ctr_run(
         &site,
@@ -65,16 +63,18 @@ fn ctr_containers_get_addresses_and_give_them_back() {
         &["-d", image::NAME, "two", "/bin/sleep", "1000000"],
     ));
     detached.text();
+
     let lease = &site.leases()[0];
     assert!(lease["netns"].as_str().unwrap().starts_with("/proc/"), "{lease}");
     let address = lease["addresses"][0].as_str().unwrap().to_string();
     let ping = site.lab.exec("n1", &["ping", "-c", "1", "-W", "5", &address]);
     assert!(ping.ok, "{ping:?}");
+
     containerd.ctr(&["task", "kill", "-s", "KILL", "two"]).text();
     until("the task has ended", || {
         let deleted = containerd.ctr(&["task", "delete", "two"]);
         (deleted.ok || deleted.err.contains("not found")).then_some(())
     });
     containerd.ctr(&["containers", "delete", "two"]).text();
-    site.is_empty_soon();
+    site.await_cleanup();
 }

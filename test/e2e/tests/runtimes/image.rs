@@ -10,7 +10,7 @@ use serde_json::json;
 pub(crate) const NAME: &str = "svcnet.test/box:1";
 
 /// Writes the image into a directory, in the format of `docker save`.
-pub(crate) fn make(dir: &Path) -> PathBuf {
+pub(crate) fn build(dir: &Path) -> PathBuf {
     let root = dir.join("root");
     fs::create_dir_all(root.join("bin")).unwrap();
     fs::create_dir_all(root.join("tmp")).unwrap();
@@ -20,6 +20,7 @@ pub(crate) fn make(dir: &Path) -> PathBuf {
         symlink("busybox", root.join("bin").join(applet)).unwrap();
     }
     fs::write(root.join("tmp/index.html"), "the box\n").unwrap();
+
     run(Command::new("tar").args([
         "-C",
         text(&root),
@@ -31,6 +32,7 @@ pub(crate) fn make(dir: &Path) -> PathBuf {
     ]));
     let digest = run(Command::new("sha256sum").arg(dir.join("layer.tar")));
     let digest = digest.split_whitespace().next().unwrap();
+
     // Sandboxes run this image too, so its default command must not exit.
     let config = json!({
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
@@ -41,6 +43,7 @@ pub(crate) fn make(dir: &Path) -> PathBuf {
     fs::write(dir.join("config.json"), config.to_string()).unwrap();
     let manifest = json!([{ "Config": "config.json", "RepoTags": [NAME], "Layers": ["layer.tar"] }]);
     fs::write(dir.join("manifest.json"), manifest.to_string()).unwrap();
+
     let image = dir.join("image.tar");
     let files = ["manifest.json", "config.json", "layer.tar"];
     run(Command::new("tar")

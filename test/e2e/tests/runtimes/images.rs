@@ -9,19 +9,19 @@ use svcnet_e2e::{Ran, binary, until};
 
 use crate::containerd::Containerd;
 use crate::ctr::ctr_run;
-use crate::site::Site;
+use crate::site::TestNode;
 
 const SVCNET: &str = concat!("docker.io/library/svcnet:", env!("CARGO_PKG_VERSION"));
 
 /// Builds all images into a folder.
-fn build(site: &Site, folder: &str) -> PathBuf {
+fn build(site: &TestNode, folder: &str) -> PathBuf {
     let program = site.path("svcnet");
     if !program.exists() {
         // Debug information would take most of the image.
-        succeed(Command::new("strip").arg("-o").arg(&program).arg(binary()));
+        run_checked(Command::new("strip").arg("-o").arg(&program).arg(binary()));
     }
     let folder = site.path(folder);
-    succeed(
+    run_checked(
         Command::new("../../images/build")
             .arg("--output")
             .arg(&folder)
@@ -30,7 +30,7 @@ fn build(site: &Site, folder: &str) -> PathBuf {
     folder
 }
 
-fn succeed(command: &mut Command) -> Ran {
+fn run_checked(command: &mut Command) -> Ran {
     let ran = Ran::from(command.output().unwrap());
     assert!(ran.ok, "{command:?}: {ran:?}");
     ran
@@ -46,7 +46,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn import(site: &Site, containerd: &Containerd<'_>) {
+fn import(site: &TestNode, containerd: &Containerd<'_>) {
     for file in files(&build(site, "images")) {
         let import = containerd.ctr(&[
             "images",
@@ -62,9 +62,10 @@ fn import(site: &Site, containerd: &Containerd<'_>) {
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn images_are_reproducible_and_run_in_containerd() {
-    let site = Site::up();
+    let site = TestNode::up();
     let containerd = Containerd::start(&site);
     import(&site, &containerd);
+
     let again = files(&build(&site, "again"));
     for (one, two) in files(&site.path("images")).iter().zip(&again) {
         assert!(
@@ -72,6 +73,7 @@ fn images_are_reproducible_and_run_in_containerd() {
             "{one:?} differs"
         );
     }
+
     let run = ctr_run(
         &site,
         &containerd,
@@ -81,33 +83,35 @@ fn images_are_reproducible_and_run_in_containerd() {
     .unwrap();
     let version = Ran::from(run);
     assert!(version.text().starts_with("svcnet "), "{version:?}");
+
     // The image's own command, as its unprivileged user.
     let app = ["-d", "--env", "HOSTNAME=web", "docker.io/library/myapp:v2", "web"];
     site.run(&mut ctr_run(&site, &containerd, &app)).text();
     let address = site.leases()[0]["addresses"][0].as_str().unwrap().to_string();
     until("the container answers with its version and name", || {
-        let got = site.lab.curl("n1", &format!("http://{address}:8080/"));
-        (got.ok && got.out.contains("v2") && got.out.contains("web")).then_some(())
+        let response = site.lab.curl("n1", &format!("http://{address}:8080/"));
+        (response.ok && response.out.contains("v2") && response.out.contains("web")).then_some(())
     });
+
     // As process 1 of its container, it ends on a signal that it handles itself.
     containerd.ctr(&["task", "kill", "-s", "TERM", "web"]).text();
     until("the container has ended", || {
         containerd.ctr(&["task", "delete", "web"]).ok.then_some(())
     });
     containerd.ctr(&["containers", "delete", "web"]).text();
-    site.is_empty_soon();
+    site.await_cleanup();
 }
 
 /// A host on the lab's segment whose programs run in a container.
 struct Host<'a> {
-    site: &'a Site,
+    site: &'a TestNode,
     containerd: &'a Containerd<'a>,
     name: &'static str,
 }
 
 impl<'a> Host<'a> {
     fn start(
-        site: &'a Site,
+        site: &'a TestNode,
         containerd: &'a Containerd<'a>,
         number: u8,
         name: &'static str,
@@ -120,7 +124,8 @@ impl<'a> Host<'a> {
             ip -n {lan} link set {name} master lan up && ip -n {netns} link set lo up && ip -n {netns} link set eth0 up &&
             ip -n {netns} address add 172.30.0.{number}/24 dev eth0 && ip -n {netns} route add default via 172.30.0.100"
         );
-        succeed(Command::new("sh").args(["-c", &script]));
+        run_checked(Command::new("sh").args(["-c", &script]));
+
         let network = format!("network:/run/netns/{netns}");
         let mut args = vec![
             "run",
@@ -135,6 +140,7 @@ impl<'a> Host<'a> {
         args.extend(role);
         args.extend(["--node-name", name]);
         containerd.ctr(&args).text();
+
         Self {
             site,
             containerd,
@@ -160,9 +166,10 @@ impl Drop for Host<'_> {
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn three_containers_are_a_cluster() {
-    let site = Site::up();
+    let site = TestNode::up();
     let containerd = Containerd::start(&site);
     import(&site, &containerd);
+
     let server = Host::start(&site, &containerd, 21, "c1", &["server"]);
     let token = |node: &str| {
         until("the server creates tokens", || {
@@ -175,6 +182,7 @@ fn three_containers_are_a_cluster() {
         let role = ["agent", "--server", "https://172.30.0.21:6443", "--token", &token];
         Host::start(&site, &containerd, number, name, &role)
     });
+
     until("three nodes are ready, and packets pass between them", || {
         let status = server.svcnet(&["status", "--output", "json"]);
         let report: Value = serde_json::from_str(&status.out).ok()?;

@@ -11,7 +11,7 @@ use svcnet_e2e::until;
 
 use crate::containerd::Containerd;
 use crate::image;
-use crate::site::Site;
+use crate::site::TestNode;
 
 /// Kernel parameters that a kubelet would change for the whole machine. It sees files with its values in
 /// their place.
@@ -22,13 +22,13 @@ const KERNEL_PARAMETERS: [(&str, &str); 3] = [
 ];
 
 struct Kubelet<'a> {
-    site: &'a Site,
+    site: &'a TestNode,
     child: Child,
 }
 
 impl<'a> Kubelet<'a> {
     /// Starts a kubelet with the agent's identity, in a mount namespace of its own.
-    fn start(site: &'a Site) -> Self {
+    fn start(site: &'a TestNode) -> Self {
         let program = std::env::var("KUBELET").expect("KUBELET names the program");
         let config = json!({
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -48,6 +48,7 @@ impl<'a> Kubelet<'a> {
             "protectKernelDefaults": true,
         });
         fs::write(site.path("kubelet.json"), config.to_string()).unwrap();
+
         let root = site.path("kubelet");
         // Mounts below `root` reach the runtime, and those over the kernel parameters stay in the kubelet's
         // namespace.
@@ -58,6 +59,7 @@ impl<'a> Kubelet<'a> {
             script += &format!("mount --bind {} /proc/sys/{name}\n", file.display());
         }
         script += "exec \"$@\"";
+
         for dir in [&root, &site.path("static")] {
             fs::create_dir_all(dir).unwrap();
         }
@@ -65,6 +67,7 @@ impl<'a> Kubelet<'a> {
         let share = format!("mount --bind {0} {0} && mount --make-shared {0}", root.display());
         let shared = Command::new("sh").args(["-c", &share]).status().unwrap();
         assert!(shared.success());
+
         let log = File::create(site.path("kubelet.log")).unwrap();
         let mut command = Command::new("unshare");
         command
@@ -153,9 +156,10 @@ spec: {selector: {app: web}, ports: [{port: 80, targetPort: http}]}
 #[test]
 #[ignore = "needs a kubelet: test/runtimes/run"]
 fn a_kubelet_runs_pods_that_name_no_node() {
-    let site = Site::up();
+    let site = TestNode::up();
     let containerd = Containerd::start(&site);
     let kubelet = Kubelet::start(&site);
+
     until("the kubelet owns the node", || {
         let version = site.lab.value("node/n1", "{.status.nodeInfo.kubeletVersion}")?;
         let ready = r#"{.status.conditions[?(@.type=="Ready")].reason}"#;
@@ -166,18 +170,20 @@ fn a_kubelet_runs_pods_that_name_no_node() {
         site.lab.value("csinode/n1", "{.metadata.name}").as_deref(),
         Some("n1")
     );
+
     let applied = site.lab.try_apply(&MANIFEST.replace("IMAGE", image::NAME));
     assert!(
         applied.ok && !applied.err.contains("runs no containers"),
         "{applied:?}"
     );
+
     let address = site.lab.cluster_ip("web");
     let get = |path: &str| {
         let url = format!("http://{address}/{path}");
-        let got = site
+        let response = site
             .lab
             .exec("n1", &["curl", "-sf", "--noproxy", "*", "-m", "5", &url]);
-        got.ok.then_some(got.out)
+        response.ok.then_some(response.out)
     };
     assert_eq!(
         until("the Service answers", || get("site/index.html")),
@@ -185,11 +191,12 @@ fn a_kubelet_runs_pods_that_name_no_node() {
     );
     assert_eq!(get("all/key").as_deref(), Some("s3cret"));
     assert_eq!(get("all/labels").as_deref(), Some("app=\"web\""));
+
     // The agent's own pods, such as the ingress, are not the kubelet's.
-    let ours = site
+    let events = site
         .lab
         .kubectl(&["get", "events", "-n", "ingress-nginx", "-o", "name"]);
-    assert!(!ours.out.contains("ingress-nginx-controller-n1"), "{ours:?}");
+    assert!(!events.out.contains("ingress-nginx-controller-n1"), "{events:?}");
 
     let static_pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "fixed"},
@@ -204,12 +211,14 @@ fn a_kubelet_runs_pods_that_name_no_node() {
         let phase = site.lab.value("pod/fixed-n1", "{.status.phase}");
         (source.as_deref() == Some("file") && phase.as_deref() == Some("Running")).then_some(())
     });
+
     fs::remove_file(site.path("static/fixed.json")).unwrap();
     site.lab.kubectl(&["delete", "pod", "web"]).text();
     until("the pods are gone", || {
-        let left = site.lab.kubectl(&["get", "pods", "-o", "name"]).out;
-        (left.trim().is_empty() && site.leases().is_empty()).then_some(())
+        let remaining = site.lab.kubectl(&["get", "pods", "-o", "name"]).out;
+        (remaining.trim().is_empty() && site.leases().is_empty()).then_some(())
     });
+
     drop(kubelet);
     drop(containerd);
 }

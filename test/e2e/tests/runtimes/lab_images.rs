@@ -9,7 +9,7 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::image;
 
-/// An engine with a storage of its own, in a network without a way out.
+/// An engine with a storage of its own, in a network without external connectivity.
 struct Engine {
     variables: Vec<(&'static str, String)>,
     network: NetNs,
@@ -53,6 +53,7 @@ fn real_images_run(engine: &Engine, flag: &str) {
     let lab = engine.lab(flag);
     let kubectl = |line: &str| lab.kubectl(&line.split(' ').collect::<Vec<_>>());
     let name = image::NAME;
+
     kubectl(&format!(
         "create deployment web --image={name} --replicas=2 -- httpd -f -h /tmp"
     ))
@@ -63,6 +64,7 @@ fn real_images_run(engine: &Engine, flag: &str) {
     until("the Service answers with the image's file", || {
         (kubectl("exec client -- timeout 2 wget -qO- http://web").out == "the box\n").then_some(())
     });
+
     assert_eq!(
         kubectl("exec client -- cat /proc/1/cmdline").text(),
         "/bin/sleep\x001000000\0"
@@ -71,6 +73,7 @@ fn real_images_run(engine: &Engine, flag: &str) {
         !kubectl("exec client -- cat /usr/bin/env").ok,
         "the host's programs"
     );
+
     let write = [
         "exec",
         "client",
@@ -134,10 +137,11 @@ fn pods_run_images_of_podman() {
         ]
     });
     let built = tempfile::tempdir().unwrap();
-    let image = image::make(built.path());
+    let image = image::build(built.path());
     engine
         .run(Command::new("podman").args(["load", "-i"]).arg(image))
         .text();
+
     real_images_run(&engine, "--containers");
     let mounted = engine.run(Command::new("podman").args(["image", "mount"]));
     assert_eq!(mounted.text().trim(), "");
@@ -151,6 +155,7 @@ fn pods_run_images_of_containerd() {
     let dir = engine.scratch.path().to_path_buf();
     let config = "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n";
     fs::write(dir.join("config.toml"), config).unwrap();
+
     let mut daemon = Command::new("containerd");
     for (flag, name) in [
         ("-c", "config.toml"),
@@ -162,11 +167,13 @@ fn pods_run_images_of_containerd() {
     }
     let daemon = engine.network.run(|| daemon.stderr(Stdio::null()).spawn());
     engine.daemon = Some(daemon.unwrap().unwrap());
-    let image = image::make(&dir);
+
+    let image = image::build(&dir);
     until("containerd takes the image", || {
         let import = engine.run(Command::new("ctr").args(["images", "import"]).arg(&image));
         import.ok.then_some(())
     });
+
     real_images_run(&engine, "--containers=containerd");
     let snapshots = engine.run(Command::new("ctr").args(["snapshots", "list"]));
     assert!(!snapshots.text().contains("View"), "{snapshots:?}");

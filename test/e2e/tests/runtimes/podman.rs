@@ -6,14 +6,14 @@ use std::process::Command;
 use svcnet_e2e::{Ran, until};
 
 use crate::image;
-use crate::site::Site;
+use crate::site::TestNode;
 
 struct Podman<'a> {
-    site: &'a Site,
+    site: &'a TestNode,
 }
 
 impl<'a> Podman<'a> {
-    fn new(site: &'a Site) -> Self {
+    fn new(site: &'a TestNode) -> Self {
         let config = format!(
             "[network]\nnetwork_backend = \"cni\"\ncni_plugin_dirs = [{:?}]\nnetwork_config_dir = {:?}\n\
              [engine]\nruntime = \"runc\"\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"file\"\n\
@@ -24,8 +24,9 @@ impl<'a> Podman<'a> {
         fs::write(site.path("containers.conf"), config).unwrap();
         let policy = r#"{"default": [{"type": "insecureAcceptAnything"}]}"#;
         fs::write(site.path("policy.json"), policy).unwrap();
+
         let podman = Self { site };
-        let image = image::make(&site.path(""));
+        let image = image::build(&site.path(""));
         let policy = site.path("policy.json");
         podman
             .run(&[
@@ -42,12 +43,12 @@ impl<'a> Podman<'a> {
     fn run(&self, args: &[&str]) -> Ran {
         let mut command = Command::new("podman");
         command.env("CONTAINERS_CONF", self.site.path("containers.conf"));
-        let places = [
+        let directories = [
             ("--root", "podman-root"),
             ("--runroot", "podman-run"),
             ("--tmpdir", "podman-tmp"),
         ];
-        for (flag, name) in places {
+        for (flag, name) in directories {
             command.arg(flag).arg(self.site.path(name));
         }
         self.site
@@ -64,8 +65,9 @@ impl Drop for Podman<'_> {
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn podman_publishes_ports_and_asks_for_addresses() {
-    let site = Site::up();
+    let site = TestNode::up();
     let podman = Podman::new(&site);
+
     let web = [
         "run",
         "-d",
@@ -92,15 +94,17 @@ fn podman_publishes_ports_and_asks_for_addresses() {
     podman
         .run(&[&web[..], &["/bin/httpd", "-f", "-p", "80", "-h", "/tmp"]].concat())
         .text();
+
     let lease = &site.leases()[0];
     assert_eq!(lease["addresses"][0], "10.244.0.99");
     assert_eq!(lease["runtime"]["mac"], "02:11:22:33:44:55");
     for member in ["client", "n1"] {
         until(&format!("{member} is answered"), || {
-            let got = site.lab.curl(member, "http://172.30.0.11:8082/index.html");
-            (got.ok && got.out == "the box\n").then_some(())
+            let response = site.lab.curl(member, "http://172.30.0.11:8082/index.html");
+            (response.ok && response.out == "the box\n").then_some(())
         });
     }
+
     until("the API knows the container", || {
         let ip = site.lab.value("pod/web", "{.status.podIP}");
         (ip.as_deref() == Some("10.244.0.99")).then_some(())
@@ -114,6 +118,7 @@ fn podman_publishes_ports_and_asks_for_addresses() {
             .is_some_and(|a| a.split(',').any(|name| name == "front")),
         "{aliases:?}"
     );
+
     podman.run(&["rm", "-f", "-t", "0", "web"]).text();
-    site.is_empty_soon();
+    site.await_cleanup();
 }

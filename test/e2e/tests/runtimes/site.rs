@@ -9,14 +9,14 @@ use svcnet_e2e::chain::dir;
 use svcnet_e2e::{Lab, Ran, until};
 use svcnet_netlink::netns::NetNs;
 
-pub(crate) struct Site {
+pub(crate) struct TestNode {
     pub(crate) lab: Lab,
     pub(crate) node: NetNs,
     scratch: tempfile::TempDir,
     run_dir: PathBuf,
 }
 
-impl Site {
+impl TestNode {
     pub(crate) fn up() -> Self {
         Self::up_with(&[])
     }
@@ -26,12 +26,14 @@ impl Site {
         let lab = Lab::up(&[&["--nodes", "1", "--agent-arg=--lab-pods="], args].concat());
         let scratch = tempfile::Builder::new().prefix("svcnet-site").tempdir().unwrap();
         let node = NetNs::open(&lab.namespace("n1")).unwrap();
+
         let run_dir = dir(&lab, "n1", "runDir");
         let etc = run_dir.with_file_name("etc").join("cni");
         until("the agent has installed the plugin and its configuration", || {
             let all = ["net.d/10-svcnet.conflist", "bin/svcnet-cni", "bin/loopback"];
             all.iter().all(|file| etc.join(file).exists()).then_some(())
         });
+
         Self {
             lab,
             node,
@@ -94,7 +96,7 @@ impl Site {
         found
     }
 
-    pub(crate) fn is_empty_soon(&self) {
+    pub(crate) fn await_cleanup(&self) {
         until("nothing is left on the node", || {
             let links = self.run(Command::new("ip").args(["-br", "link"])).out;
             let tables = self.run(Command::new("nft").args(["list", "tables"])).out;

@@ -1,4 +1,4 @@
-//! An agent is connected to one server, and a client asks it through another.
+//! An agent is connected to one server, and a client queries it through another.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::process::Server;
 use crate::shared::until;
 
 /// What the agent of `n1` runs on, with a token of that server.
-async fn agent_of(server: &Server) -> Context {
+async fn agent_context(server: &Server) -> Context {
     let mut command = svcnet_e2e::command();
     command.args([
         "token",
@@ -44,27 +44,31 @@ async fn agent_of(server: &Server) -> Context {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_server_leads_to_an_agent() {
     let etcd = Etcd::start().await;
-    let args = Server::on(&etcd, "a-secret-of-our-own");
+    let args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     let mut two = Server::new(&etcd.file("two"), "two", &args);
     let servers = [Agents::new(one.start().await), Agents::new(two.start().await)];
-    let (context, routes) = (agent_of(&one).await, Routes::default());
+
+    let context = agent_context(&one).await;
+    let routes = Routes::default();
     // Larger than all buffers on the way.
-    let answer = "n1".repeat(200_000);
-    let own = answer.clone();
-    routes.add("/inspect/name", move |NoParameters {}| Ok(own.clone()));
+    let body = "n1".repeat(200_000);
+    let served_body = body.clone();
+    routes.add("/inspect/name", move |NoParameters {}| Ok(served_body.clone()));
     let agent = tokio::spawn(stand_by(context, routes));
-    let ask = async |agents: &Agents| agents.get::<String>("n1", "/inspect/name").await;
+
+    let query = async |agents: &Agents| agents.get::<String>("n1", "/inspect/name").await;
     until("the other server finds the agent", async || {
-        ask(&servers[1]).await.is_ok()
+        query(&servers[1]).await.is_ok()
     })
     .await;
-    for got in join_all(servers.iter().cycle().take(8).map(ask)).await {
-        assert!(got.unwrap() == answer);
+    for response in join_all(servers.iter().cycle().take(8).map(query)).await {
+        assert!(response.unwrap() == body);
     }
+
     agent.abort();
     for agents in &servers {
-        let is_gone = async || matches!(ask(agents).await, Err(AskError::NoAgent { .. }));
+        let is_gone = async || matches!(query(agents).await, Err(AskError::NoAgent { .. }));
         until("the agent is reported as gone", is_gone).await;
     }
 }

@@ -23,44 +23,45 @@ use crate::shared::until;
 
 /// An informer's state, built from its events.
 #[derive(Debug, Default)]
-struct Seen {
+struct InformerState {
     /// Names and their objects' revisions.
-    now: BTreeMap<String, String>,
+    objects: BTreeMap<String, String>,
     /// The list in progress.
     listed: BTreeMap<String, String>,
     lists: u32,
     /// Changes received as single events.
-    told: BTreeSet<(String, String)>,
+    changes: BTreeSet<(String, String)>,
 }
 
-impl Seen {
-    fn take(&mut self, event: Event<ConfigMap>) {
-        let of = |map: &ConfigMap| {
-            let meta = &map.metadata;
-            (meta.name.clone().unwrap(), meta.resource_version.clone().unwrap())
-        };
+fn name_and_revision(map: &ConfigMap) -> (String, String) {
+    let meta = &map.metadata;
+    (meta.name.clone().unwrap(), meta.resource_version.clone().unwrap())
+}
+
+impl InformerState {
+    fn apply(&mut self, event: Event<ConfigMap>) {
         match event {
             Event::Init => self.listed.clear(),
-            Event::InitApply(map) => self.listed.extend([of(&map)]),
+            Event::InitApply(map) => self.listed.extend([name_and_revision(&map)]),
             Event::InitDone => {
-                self.now = std::mem::take(&mut self.listed);
+                self.objects = std::mem::take(&mut self.listed);
                 self.lists += 1;
             }
             Event::Apply(map) => {
-                let (name, revision) = of(&map);
+                let (name, revision) = name_and_revision(&map);
                 assert!(
-                    self.told.insert((name.clone(), revision.clone())),
+                    self.changes.insert((name.clone(), revision.clone())),
                     "{name} {revision} twice"
                 );
-                self.now.insert(name, revision);
+                self.objects.insert(name, revision);
             }
             Event::Delete(map) => {
-                let (name, revision) = of(&map);
+                let (name, revision) = name_and_revision(&map);
                 assert!(
-                    self.told.insert((name.clone(), revision)),
+                    self.changes.insert((name.clone(), revision)),
                     "{name} is deleted twice"
                 );
-                self.now.remove(&name);
+                self.objects.remove(&name);
             }
         }
     }
@@ -87,46 +88,57 @@ fn compact(etcd: &Etcd, revision: &str) {
     assert!(ran.text().contains("revision"), "{ran:?}");
 }
 
+fn maps(client: kube::Client) -> Api<ConfigMap> {
+    Api::<ConfigMap>::namespaced(client, "default")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_and_pages_recover_after_etcd_compacts() {
     let mut etcd = Etcd::start().await;
-    let args = Server::on(&etcd, "a-secret-of-our-own");
+    let args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     let mut two = Server::new(&etcd.file("two"), "two", &args);
-    let maps = |client: kube::Client| Api::<ConfigMap>::namespaced(client, "default");
-    let (first, second) = (maps(one.start().await), maps(two.start().await));
+    let first = maps(one.start().await);
+    let second = maps(two.start().await);
+
     let post = PostParams::default();
     for turn in 0..10 {
         first.create(&post, &map(&format!("m{turn}"))).await.unwrap();
     }
+
     let selected = ListParams::default().labels("test=compacted");
     let page = first.list(&selected.clone().limit(4)).await.unwrap();
     let token = page.metadata.continue_.clone().unwrap();
     let listed = page.metadata.resource_version.clone().unwrap();
+
     let watched = first
         .watch(&WatchParams::default().labels("test=compacted"), &listed)
         .await
         .unwrap();
     let mut watched = Box::pin(watched);
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let (informed, of_first) = (seen.clone(), first.clone());
+
+    let state = Arc::new(Mutex::new(InformerState::default()));
+    let informer_state = state.clone();
+    let informer_api = first.clone();
     let informer = tokio::spawn(async move {
-        let events = watcher(of_first, watcher::Config::default().labels("test=compacted"));
+        let events = watcher(informer_api, watcher::Config::default().labels("test=compacted"));
         let mut events = Box::pin(events);
         // The watcher retries by itself after an error.
         while let Some(event) = events.next().await {
             if let Ok(event) = event {
-                informed.lock().unwrap().take(event);
+                informer_state.lock().unwrap().apply(event);
             }
         }
     });
+
     until("the informer has seen all objects", async || {
-        seen.lock().unwrap().now.len() == 10
+        state.lock().unwrap().objects.len() == 10
     })
     .await;
+
     first.create(&post, &map("told")).await.unwrap();
     until("the informer gets a change", async || {
-        seen.lock().unwrap().told.len() == 1
+        state.lock().unwrap().changes.len() == 1
     })
     .await;
 
@@ -139,6 +151,7 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
         second.list(&ListParams::default()).await.is_ok()
     })
     .await;
+
     for turn in 0..5 {
         let patch = Patch::Merge(json!({"data": {"x": "y"}}));
         second
@@ -148,11 +161,12 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
     }
     second.delete("m9", &DeleteParams::default()).await.unwrap();
     second.create(&post, &map("new")).await.unwrap();
+
     let all = second.list(&selected).await.unwrap();
     compact(&etcd, all.metadata.resource_version.as_ref().unwrap());
     kill(pid, Signal::SIGCONT).unwrap();
 
-    let gone = async {
+    let watch_error_code = async {
         loop {
             match watched
                 .try_next()
@@ -167,19 +181,21 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
             }
         }
     };
-    assert_eq!(tokio::time::timeout(SOON, gone).await.unwrap(), 410);
+    assert_eq!(tokio::time::timeout(SOON, watch_error_code).await.unwrap(), 410);
+
     let next = |token: &str| selected.clone().limit(4).continue_token(token);
     let path = "/api/v1/namespaces/default/configmaps?labelSelector=test%3Dcompacted&limit=4";
     let request = http::Request::get(format!("{path}&continue={token}"))
         .body(Body::empty())
         .unwrap();
-    let answer = first.clone().into_client().send(request).await.unwrap();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    let response = first.clone().into_client().send(request).await.unwrap();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     let expired: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(
         (&expired["code"], &expired["reason"]),
         (&json!(410), &json!("Expired"))
     );
+
     // As the message says, the list can be continued from the token's position at the current revision.
     let fresh = expired["metadata"]["continue"]
         .as_str()
@@ -191,24 +207,19 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
         .filter_map(|m| m.metadata.name.clone())
         .collect();
     assert_eq!(names, ["m4", "m5", "m6", "m7"]);
-    let wanted: BTreeMap<String, String> = all
-        .items
-        .iter()
-        .map(|m| {
-            let meta = &m.metadata;
-            (meta.name.clone().unwrap(), meta.resource_version.clone().unwrap())
-        })
-        .collect();
+
+    let expected: BTreeMap<String, String> = all.items.iter().map(name_and_revision).collect();
     until("the informer has caught up", async || {
-        seen.lock().unwrap().now == wanted
+        state.lock().unwrap().objects == expected
     })
     .await;
+
     // New changes still arrive, once each.
     first.create(&post, &map("last")).await.unwrap();
     until("the informer keeps receiving changes", async || {
-        seen.lock().unwrap().now.contains_key("last")
+        state.lock().unwrap().objects.contains_key("last")
     })
     .await;
-    assert_eq!(seen.lock().unwrap().lists, 2, "it has listed again exactly once");
+    assert_eq!(state.lock().unwrap().lists, 2, "it has listed again exactly once");
     informer.abort();
 }

@@ -10,28 +10,32 @@ use kube::Api;
 use kube::api::ListParams;
 
 use crate::etcd::{Etcd, SOON};
-use crate::load::{Load, Told};
+use crate::load::{Load, WriteLog};
 use crate::process::Server;
 use crate::shared::until;
 
 /// Kills the server in each round; with an etcd, the two in turn.
-async fn survives(mut server: Server, mut etcd: Option<Etcd>, kills: usize) {
+async fn run_kill_rounds(mut server: Server, mut etcd: Option<Etcd>, kills: usize) {
     let mut client = server.start().await;
-    let told = Arc::new(Told::default());
-    let mut last = 0;
+    let writes = Arc::new(WriteLog::default());
+    let mut last_revision = 0;
+
     for round in 0..kills {
-        let load = Load::begin(&client, &told, &format!("r{round}"));
+        let load = Load::start(&client, &writes, &format!("r{round}"));
+
         // Kill in the middle of writing, after a different number of responses each time.
-        let (begun, wanted) = (told.acknowledged.load(Ordering::Relaxed), 20 + round * 37 % 60);
+        let initial_count = writes.acknowledged.load(Ordering::Relaxed);
+        let write_count = 20 + round * 37 % 60;
         let deadline = Instant::now() + SOON;
-        while told.acknowledged.load(Ordering::Relaxed) < begun + wanted {
+        while writes.acknowledged.load(Ordering::Relaxed) < initial_count + write_count {
             assert!(Instant::now() < deadline, "no answers: {}", server.log());
             tokio::time::sleep(std::time::Duration::from_micros(500)).await;
         }
+
         match &mut etcd {
             Some(etcd) if round % 2 == 1 => {
                 etcd.kill();
-                load.end().await;
+                load.stop().await;
                 etcd.restart().await;
                 let services: Api<Service> = Api::namespaced(client.clone(), "default");
                 until("the server is back at etcd", async || {
@@ -41,15 +45,16 @@ async fn survives(mut server: Server, mut etcd: Option<Etcd>, kills: usize) {
             }
             _ => {
                 server.kill();
-                load.end().await;
+                load.stop().await;
                 client = server.start().await;
             }
         }
-        let revision = told.holds(&client).await;
-        assert!(revision > last, "round {round}: revisions go back");
-        last = revision;
+
+        let revision = writes.verify(&client).await;
+        assert!(revision > last_revision, "round {round}: revisions go back");
+        last_revision = revision;
         if round % 20 == 19 {
-            told.clear(&client).await;
+            writes.clear(&client).await;
         }
     }
 }
@@ -58,19 +63,19 @@ async fn survives(mut server: Server, mut etcd: Option<Etcd>, kills: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_killed_under_load_loses_nothing_and_allocates_nothing_twice() {
     let dir = tempfile::tempdir().unwrap();
-    survives(Server::new(dir.path(), "one", &[]), None, kills(10)).await;
+    run_kill_rounds(Server::new(dir.path(), "one", &[]), None, kill_count(10)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_killed_under_load_on_etcd_or_its_etcd_loses_nothing() {
     let etcd = Etcd::start().await;
-    let args = Server::on(&etcd, "a-secret-of-our-own");
+    let args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     let server = Server::new(&etcd.file("one"), "one", &args);
-    survives(server, Some(etcd), kills(6)).await;
+    run_kill_rounds(server, Some(etcd), kill_count(6)).await;
 }
 
-fn kills(usual: usize) -> usize {
+fn kill_count(default: usize) -> usize {
     std::env::var("SVCNET_STORE_KILLS")
         .ok()
-        .map_or(usual, |count| count.parse().unwrap())
+        .map_or(default, |count| count.parse().unwrap())
 }

@@ -1,5 +1,5 @@
 //! One of two servers dies, or its host's address changes, in a network namespace with its own addresses:
-//! agents switch to the other server, and the Service `kubernetes` leads to the live servers at their current
+//! agents switch to the other server, and the Service `kubernetes` routes to the live servers at their current
 //! addresses.
 
 use std::collections::BTreeSet;
@@ -57,8 +57,8 @@ impl Agent {
     /// The number of Services that its proxy has programmed, once it reports one.
     pub(crate) async fn services() -> Option<u32> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 10_249)).await.ok()?;
-        let ask = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        stream.write_all(ask).await.ok()?;
+        let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        stream.write_all(request).await.ok()?;
         let mut text = String::new();
         stream.read_to_string(&mut text).await.ok()?;
         let line = text
@@ -76,24 +76,22 @@ impl Drop for Agent {
 }
 
 /// The addresses behind the Service `kubernetes`, if its Endpoints and EndpointSlice agree.
-pub(crate) async fn behind_kubernetes(client: &kube::Client) -> Option<BTreeSet<String>> {
+pub(crate) async fn kubernetes_endpoints(client: &kube::Client) -> Option<BTreeSet<String>> {
     let endpoints: Api<Endpoints> = Api::namespaced(client.clone(), "default");
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
-    let (endpoints, slice) = (
-        endpoints.get("kubernetes").await.ok()?,
-        slices.get("kubernetes").await.ok()?,
-    );
+    let endpoints = endpoints.get("kubernetes").await.ok()?;
+    let slice = slices.get("kubernetes").await.ok()?;
     let subsets = endpoints.subsets.unwrap_or_default().into_iter();
-    let classic: BTreeSet<String> = subsets
+    let endpoint_addresses: BTreeSet<String> = subsets
         .flat_map(|s| s.addresses.unwrap_or_default())
         .map(|a| a.ip)
         .collect();
     let slice = slice.endpoints.unwrap_or_default().into_iter();
     let slice: BTreeSet<String> = slice.flat_map(|e| e.addresses).collect();
-    (classic == slice).then_some(slice)
+    (endpoint_addresses == slice).then_some(slice)
 }
 
-pub(crate) async fn service(client: &kube::Client, name: &str) {
+pub(crate) async fn create_service(client: &kube::Client, name: &str) {
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
     let service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
     services
@@ -102,7 +100,7 @@ pub(crate) async fn service(client: &kube::Client, name: &str) {
         .unwrap();
 }
 
-pub(crate) async fn renewed(client: &kube::Client, node: &str) -> Option<jiff::Timestamp> {
+pub(crate) async fn renew_time(client: &kube::Client, node: &str) -> Option<jiff::Timestamp> {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
     Some(leases.get(node).await.ok()?.spec?.renew_time?.0)
 }
@@ -115,63 +113,66 @@ pub(crate) fn server(etcd: &Etcd, name: &str, host: u8) -> Server {
 }
 
 /// All servers use one port, as in production: an EndpointSlice has the same port for all of its addresses.
-pub(crate) fn arguments(etcd: &Etcd, further: &[&str]) -> Vec<String> {
-    let mut args = Server::on(etcd, "a-secret-of-our-own");
+pub(crate) fn arguments(etcd: &Etcd, extra_args: &[&str]) -> Vec<String> {
+    let mut args = Server::etcd_args(etcd, "a-secret-of-our-own");
     args.extend(
         ["--secure-port", "6443"]
             .iter()
-            .chain(further)
+            .chain(extra_args)
             .map(ToString::to_string),
     );
     args
 }
 
-/// Waits until the Service leads to exactly these addresses.
-pub(crate) async fn until_behind(what: &str, client: &kube::Client, wanted: &[&String]) {
-    let wanted: BTreeSet<String> = wanted.iter().map(ToString::to_string).collect();
+/// Waits until the Service routes to exactly these addresses.
+pub(crate) async fn await_endpoints(what: &str, client: &kube::Client, expected: &[&String]) {
+    let expected: BTreeSet<String> = expected.iter().map(ToString::to_string).collect();
     until(what, async || {
-        behind_kubernetes(client).await.as_ref() == Some(&wanted)
+        kubernetes_endpoints(client).await.as_ref() == Some(&expected)
     })
     .await;
 }
 
-async fn dies() {
+async fn server_failure_scenario() {
     let etcd = Etcd::start().await;
-    let (mut one, mut two) = (server(&etcd, "one", 1), server(&etcd, "two", 2));
+    let mut one = server(&etcd, "one", 1);
+    let mut two = server(&etcd, "two", 2);
     one.start().await;
     let client = two.start().await;
-    let (first, second) = (address(1), address(2));
-    until_behind("kubernetes leads to both servers", &client, &[&first, &second]).await;
 
-    let (dir, both) = (
-        etcd.file("agents"),
-        format!("https://{first}:6443,https://{second}:6443"),
-    );
+    let first = address(1);
+    let second = address(2);
+    await_endpoints("kubernetes leads to both servers", &client, &[&first, &second]).await;
+
+    let dir = etcd.file("agents");
+    let both = format!("https://{first}:6443,https://{second}:6443");
     let agent = Agent::start(&dir, "n9", &both, &one.token());
     until("the agent's node has registered", async || {
-        renewed(&client, "n9").await.is_some()
+        renew_time(&client, "n9").await.is_some()
     })
     .await;
-    service(&client, "before").await;
-    let mut known = 0;
+
+    create_service(&client, "before").await;
+    let mut service_count = 0;
     until("the agent has programmed the Services", async || {
-        known = Agent::services().await.unwrap_or_default();
+        service_count = Agent::services().await.unwrap_or_default();
         // `kubernetes`, `kube-dns` and this one.
-        known == 3
+        service_count == 3
     })
     .await;
 
     one.kill();
-    let at = renewed(&client, "n9").await;
-    service(&client, "after").await;
+    let last_renewal = renew_time(&client, "n9").await;
+    create_service(&client, "after").await;
     until("the agent gets new Services from the other server", async || {
-        Agent::services().await == Some(known + 1)
+        Agent::services().await == Some(service_count + 1)
     })
     .await;
     until("its Lease is renewed at the other server", async || {
-        renewed(&client, "n9").await > at
+        renew_time(&client, "n9").await > last_renewal
     })
     .await;
+
     // Another agent joins while the first server in its list is down.
     drop(agent);
     let _agent = Agent::start(&dir, "n10", &both, &two.token());
@@ -180,9 +181,10 @@ async fn dies() {
         nodes.get("n10").await.is_ok()
     })
     .await;
-    until_behind("kubernetes leads only to the live server", &client, &[&second]).await;
+
+    await_endpoints("kubernetes leads only to the live server", &client, &[&second]).await;
     one.start().await;
-    until_behind("kubernetes leads to both again", &client, &[&first, &second]).await;
+    await_endpoints("kubernetes leads to both again", &client, &[&first, &second]).await;
 }
 
 /// Runs `ip` in this thread's namespace.
@@ -191,35 +193,40 @@ pub(crate) fn ip(words: &str) {
     assert!(status.success(), "ip {words}");
 }
 
-async fn moves() {
-    let (first, second, elsewhere) = (address(1), address(2), address(22));
+async fn address_change_scenario() {
+    let first = address(1);
+    let second = address(2);
+    let new_address = address(22);
     ip("link add e0 type veth peer name e1");
     ip("link set e1 up");
     ip("link set e0 up");
     ip(&format!("address add {second}/24 dev e0"));
+
     let etcd = Etcd::start().await;
     let mut one = server(&etcd, "one", 1);
     let client = one.start().await;
+
     // The server must publish the address that it is reached at, not those it listens on.
     let args = arguments(&etcd, &["--bind-address", &format!("127.0.0.1,{second}")]);
-    let mut two = Server::new(&etcd.file("two"), "two", &args).finding_its_address();
+    let mut two = Server::new(&etcd.file("two"), "two", &args).with_address_detection();
     two.start().await;
-    until_behind("kubernetes leads to both servers", &client, &[&first, &second]).await;
+    await_endpoints("kubernetes leads to both servers", &client, &[&first, &second]).await;
 
-    ip(&format!("address add {elsewhere}/32 dev e0"));
+    ip(&format!("address add {new_address}/32 dev e0"));
     ip(&format!("address del {second}/24 dev e0"));
-    until_behind(
+    await_endpoints(
         "kubernetes leads to the server's new address",
         &client,
-        &[&first, &elsewhere],
+        &[&first, &new_address],
     )
     .await;
+
     two.kill();
-    until_behind("its address is removed", &client, &[&first]).await;
+    await_endpoints("its address is removed", &client, &[&first]).await;
 }
 
 /// Runs the test on a single thread in a namespace with these addresses, which its child processes inherit.
-pub(crate) fn within(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
+pub(crate) fn run_in_namespace(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
     let netns = OwnedNetNs::unique("servers").unwrap();
     let mut rtnl = Rtnl::open_in(&netns).unwrap();
     rtnl.set_loopback_up().unwrap();
@@ -227,6 +234,7 @@ pub(crate) fn within(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
         let net = format!("{}/32", address(*host)).parse().unwrap();
         rtnl.replace_address(Address { link: 1, net }).unwrap();
     }
+
     let inside = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -239,10 +247,10 @@ pub(crate) fn within(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
 
 #[test]
 fn agents_switch_servers_and_the_service_kubernetes_follows() {
-    within(&[1, 2, 9], dies);
+    run_in_namespace(&[1, 2, 9], server_failure_scenario);
 }
 
 #[test]
 fn the_service_kubernetes_follows_the_address_of_the_server() {
-    within(&[1], moves);
+    run_in_namespace(&[1], address_change_scenario);
 }

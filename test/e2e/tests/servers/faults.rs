@@ -12,11 +12,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::died::{
-    Agent, address, arguments, behind_kubernetes, ip, renewed, server, service, until_behind, within,
+    Agent, address, arguments, await_endpoints, create_service, ip, kubernetes_endpoints, renew_time,
+    run_in_namespace, server,
 };
 use crate::etcd::{Etcd, port};
 use crate::process::Server;
-use crate::shared::{holder, until};
+use crate::shared::{controller_leader, until};
 
 /// The mount point of a small disk, for the child process of a test.
 const SMALL_DISK: &str = "SVCNET_E2E_SMALL_DISK";
@@ -45,9 +46,9 @@ async fn until_ready(client: &kube::Client, node: &str) {
 /// down.
 async fn assert_stayed_ready(client: &kube::Client, node: &str) {
     for _ in 0..4 {
-        let before = renewed(client, node).await;
+        let before = renew_time(client, node).await;
         until("the node renews its Lease", async || {
-            renewed(client, node).await > before
+            renew_time(client, node).await > before
         })
         .await;
     }
@@ -60,22 +61,24 @@ async fn assert_stayed_ready(client: &kube::Client, node: &str) {
     until_ready(client, node).await;
 }
 
-async fn until_leads(client: &kube::Client, server: &str) {
+async fn await_leadership(client: &kube::Client, server: &str) {
     let prefix = format!("{server}_");
     until("the server runs the controllers", async || {
-        holder(client).await.starts_with(&prefix)
+        controller_leader(client).await.starts_with(&prefix)
     })
     .await;
 }
 
-async fn hangs() {
+async fn hung_server_scenario() {
     route_services();
     let etcd = Etcd::start().await;
-    let (mut one, mut two) = (server(&etcd, "one", 1), server(&etcd, "two", 2));
+    let mut one = server(&etcd, "one", 1);
+    let mut two = server(&etcd, "two", 2);
     let client = two.start().await;
-    until_leads(&client, "two").await;
+    await_leadership(&client, "two").await;
     one.start().await;
-    let (first, second) = (address(1), address(2));
+    let first = address(1);
+    let second = address(2);
 
     // The agent has to discover the second server.
     let dir = etcd.file("agents");
@@ -89,50 +92,52 @@ async fn hangs() {
     .await;
 
     one.signal(Signal::SIGSTOP);
-    service(&client, "late").await;
+    create_service(&client, "late").await;
     until("the agent's watches have moved", async || {
         Agent::services().await == Some(3)
     })
     .await;
-    until_behind("kubernetes routes only to the live server", &client, &[&second]).await;
+    await_endpoints("kubernetes routes only to the live server", &client, &[&second]).await;
     assert_stayed_ready(&client, "n9").await;
 
     one.signal(Signal::SIGCONT);
-    until_behind("kubernetes routes to both again", &client, &[&first, &second]).await;
+    await_endpoints("kubernetes routes to both again", &client, &[&first, &second]).await;
     one.stop();
-    assert_eq!(behind_kubernetes(&client).await, Some([second].into()));
+    assert_eq!(kubernetes_endpoints(&client).await, Some([second].into()));
 }
 
 #[test]
 fn agents_leave_a_hung_server_before_their_leases_expire() {
-    within(&[1, 2, 9], hangs);
+    run_in_namespace(&[1, 2, 9], hung_server_scenario);
 }
 
 /// Forwards connections to etcd. While `is_open` is false, it keeps them open and forwards nothing.
 async fn relay(port: u16, etcd: String, is_open: watch::Receiver<bool>) {
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-    while let Ok((mut near, _)) = listener.accept().await {
-        let mut far = TcpStream::connect(&etcd).await.unwrap();
+    while let Ok((mut downstream, _)) = listener.accept().await {
+        let mut upstream = TcpStream::connect(&etcd).await.unwrap();
         let mut is_open = is_open.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 _ = is_open.wait_for(|is_open| !is_open) => {}
-                _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
+                _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => return,
             }
             _ = is_open.wait_for(|is_open| *is_open).await;
         });
     }
 }
 
-async fn loses_etcd() {
+async fn etcd_outage_scenario() {
     route_services();
     let etcd = Etcd::start().await;
     let mut two = server(&etcd, "two", 2);
     let client = two.start().await;
-    until_leads(&client, "two").await;
+    await_leadership(&client, "two").await;
 
-    let (first, second, port) = (address(1), address(2), port::reserve().unwrap());
+    let first = address(1);
+    let second = address(2);
+    let port = port::reserve().unwrap();
     let with_agent = [
         "--disable-agent=false",
         "--disable",
@@ -142,6 +147,7 @@ async fn loses_etcd() {
     args.extend(with_agent.map(String::from));
     let endpoint = args.iter_mut().find(|arg| **arg == etcd.url()).unwrap();
     *endpoint = format!("https://127.0.0.1:{port}");
+
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     one.spawn();
     until("the server waits for etcd", async || {
@@ -170,7 +176,7 @@ async fn loses_etcd() {
     })
     .await;
     assert_eq!(status(&own, "/livez").await, 200);
-    until_behind("kubernetes routes only to the ready server", &client, &[&second]).await;
+    await_endpoints("kubernetes routes only to the ready server", &client, &[&second]).await;
     assert_stayed_ready(&client, "one").await;
 
     is_open.send_replace(true);
@@ -178,15 +184,15 @@ async fn loses_etcd() {
         status(&own, "/readyz").await == 200
     })
     .await;
-    until_behind("kubernetes routes to both again", &client, &[&first, &second]).await;
+    await_endpoints("kubernetes routes to both again", &client, &[&first, &second]).await;
 }
 
 #[test]
 fn a_server_without_etcd_waits_is_not_ready_and_its_agent_uses_another() {
-    within(&[1, 2], loses_etcd);
+    run_in_namespace(&[1, 2], etcd_outage_scenario);
 }
 
-async fn pauses() {
+async fn paused_server_scenario() {
     route_services();
     let dir = tempfile::tempdir().unwrap();
     let own = address(1);
@@ -211,7 +217,7 @@ async fn pauses() {
 
 #[test]
 fn a_paused_single_server_keeps_its_controllers_and_its_nodes() {
-    within(&[1, 9], pauses);
+    run_in_namespace(&[1, 9], paused_server_scenario);
 }
 
 /// Runs on the small disk, and does nothing by itself.

@@ -16,7 +16,7 @@ use kube::Api;
 use kube::api::{PostParams, WatchEvent, WatchParams};
 use serde_json::json;
 
-use crate::load::{Load, Told};
+use crate::load::{Load, WriteLog};
 use crate::process::Server;
 use crate::shared::until;
 
@@ -59,10 +59,8 @@ impl Members {
                  ip link add m{n}-$net type veth peer name eth$net netns m{n}; ip link set m{n}-$net master br$net up; \
                  ip -n m{n} address add 10.9.$net.{n}/24 dev eth$net; ip -n m{n} link set eth$net up; done"
             ));
-            let (client, peer) = (
-                format!("http://{}:2379", address(1, n)),
-                format!("http://{}:2380", address(2, n)),
-            );
+            let client = format!("http://{}:2379", address(1, n));
+            let peer = format!("http://{}:2380", address(2, n));
             Command::new("ip")
                 .args([
                     "netns",
@@ -97,17 +95,17 @@ impl Members {
     }
 
     /// Whether a member has a leader and answers.
-    fn is_well(member: u8) -> bool {
+    fn is_healthy(member: u8) -> bool {
         use std::io::{Read as _, Write as _};
         let address = SocketAddr::new(address(1, member), 2379);
         let Ok(mut stream) = TcpStream::connect_timeout(&address, Duration::from_secs(1)) else {
             return false;
         };
-        let mut answer = String::new();
+        let mut response = String::new();
         _ = stream.set_read_timeout(Some(Duration::from_secs(5)));
         _ = stream.write_all(b"GET /health HTTP/1.0\r\n\r\n");
-        _ = stream.read_to_string(&mut answer);
-        answer.contains(r#""health":"true""#)
+        _ = stream.read_to_string(&mut response);
+        response.contains(r#""health":"true""#)
     }
 
     /// Drops all peer traffic of a member, in both directions.
@@ -128,8 +126,12 @@ async fn child_cuts_members_off() {
     };
     let _members = Members::start(&dir);
     for member in 1..=MEMBERS {
-        until("the members find each other", async || Members::is_well(member)).await;
+        until("the members find each other", async || {
+            Members::is_healthy(member)
+        })
+        .await;
     }
+
     let endpoints: Vec<String> = (1..=MEMBERS)
         .map(|n| format!("http://{}:2379", address(1, n)))
         .collect();
@@ -141,8 +143,9 @@ async fn child_cuts_members_off() {
     ];
     let mut server = Server::new(&dir.join("one"), "one", &args.map(str::to_string));
     let client = server.start().await;
+
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
-    let told = Arc::new(Told::default());
+    let writes = Arc::new(WriteLog::default());
     let rounds = std::env::var("SVCNET_ETCD_CUTS").map_or(1, |count| count.parse().unwrap());
     for round in 0..rounds {
         // The server is connected to the first endpoint, and moves to the next one after each cut.
@@ -159,39 +162,45 @@ async fn child_cuts_members_off() {
             .await
             .unwrap()
             .boxed();
-        let load = Load::begin(&client, &told, &format!("r{round}"));
-        let many = async |what: &str| {
-            let begun = told.acknowledged.load(Ordering::Relaxed);
+
+        let load = Load::start(&client, &writes, &format!("r{round}"));
+        let await_writes = async |what: &str| {
+            let initial_count = writes.acknowledged.load(Ordering::Relaxed);
             until(what, async || {
-                told.acknowledged.load(Ordering::Relaxed) > begun + 50
+                writes.acknowledged.load(Ordering::Relaxed) > initial_count + 50
             })
             .await;
         };
-        many("writes are answered").await;
+        await_writes("writes are answered").await;
+
         Members::cut(member);
         until("the member notices that it is cut off", async || {
-            !Members::is_well(member)
+            !Members::is_healthy(member)
         })
         .await;
-        many("writes are answered while a member is cut off").await;
+        await_writes("writes are answered while a member is cut off").await;
+
         let name = format!("seen-{round}");
         let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
         until("a write is accepted", async || {
-            let made = maps.create(&PostParams::default(), &map).await;
-            made.is_ok() || maps.get(&name).await.is_ok()
+            let created = maps.create(&PostParams::default(), &map).await;
+            created.is_ok() || maps.get(&name).await.is_ok()
         })
         .await;
+
         loop {
             match watch.next().await.expect("the watch continues").unwrap() {
                 WatchEvent::Added(map) if map.metadata.name.as_ref() == Some(&name) => break,
                 _ => {}
             }
         }
-        load.end().await;
-        told.holds(&client).await;
+
+        load.stop().await;
+        writes.verify(&client).await;
+
         Members::heal(member);
-        until("the member is back", async || Members::is_well(member)).await;
-        told.clear(&client).await;
+        until("the member is back", async || Members::is_healthy(member)).await;
+        writes.clear(&client).await;
     }
     server.stop();
 }

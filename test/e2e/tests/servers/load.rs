@@ -14,17 +14,18 @@ const WRITERS: usize = 8;
 
 /// What the server allocated for a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct Allocation {
     address: String,
     port: i32,
 }
 
+/// The writes that the server has acknowledged.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct WriteLog {
     /// Services that must exist.
-    there: Mutex<BTreeMap<String, Given>>,
+    existing: Mutex<BTreeMap<String, Allocation>>,
     /// Services that must not exist.
-    gone: Mutex<BTreeSet<String>>,
+    deleted: Mutex<BTreeSet<String>>,
     /// Services that may exist or not: their deletion was not acknowledged.
     deleting: Mutex<BTreeSet<String>>,
     /// The highest acknowledged revision.
@@ -40,11 +41,13 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the writers. A write that fails because a server is down is followed by one with another name.
-    pub(crate) fn begin(client: &kube::Client, told: &Arc<Told>, prefix: &str) -> Self {
+    pub(crate) fn start(client: &kube::Client, writes: &Arc<WriteLog>, prefix: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for writer in 0..WRITERS {
-            let (client, told, stop) = (client.clone(), told.clone(), stop.clone());
+            let client = client.clone();
+            let writes = writes.clone();
+            let stop = stop.clone();
             let prefix = format!("{prefix}-{writer}");
             tasks.spawn(async move {
                 let services: Api<Service> = Api::namespaced(client, "default");
@@ -52,7 +55,7 @@ impl Load {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    if write(&services, &told, &format!("{prefix}-{turn}"), turn % 3 == 2)
+                    if write(&services, &writes, &format!("{prefix}-{turn}"), turn % 3 == 2)
                         .await
                         .is_none()
                     {
@@ -65,7 +68,7 @@ impl Load {
         Self { stop, tasks }
     }
 
-    pub(crate) async fn end(mut self) {
+    pub(crate) async fn stop(mut self) {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(task) = self.tasks.join_next().await {
             task.unwrap();
@@ -73,91 +76,109 @@ impl Load {
     }
 }
 
-/// Creates a Service, and deletes it again if `goes` is set. Returns `None` if the server gave no answer.
-async fn write(services: &Api<Service>, told: &Told, name: &str, goes: bool) -> Option<()> {
+/// Creates a Service, and deletes it again if `should_delete` is set. Returns `None` if the server did not respond.
+async fn write(services: &Api<Service>, writes: &WriteLog, name: &str, should_delete: bool) -> Option<()> {
     let service: Service = serde_json::from_value(json!({
         "metadata": {"name": name},
         "spec": {"type": "NodePort", "selector": {"app": name}, "ports": [{"port": 80}]},
     }))
     .unwrap();
-    let made = answered(services.create(&PostParams::default(), &service).await)?;
-    note(told, &made);
-    told.there.lock().unwrap().insert(name.to_string(), given(&made));
-    if !goes {
+
+    let created = response_if_available(services.create(&PostParams::default(), &service).await)?;
+    record_write(writes, &created);
+    writes
+        .existing
+        .lock()
+        .unwrap()
+        .insert(name.to_string(), allocation(&created));
+    if !should_delete {
         return Some(());
     }
-    told.deleting.lock().unwrap().insert(name.to_string());
-    told.there.lock().unwrap().remove(name);
-    answered(services.delete(name, &DeleteParams::default()).await)?;
-    told.deleting.lock().unwrap().remove(name);
-    told.gone.lock().unwrap().insert(name.to_string());
-    told.acknowledged.fetch_add(1, Ordering::Relaxed);
+
+    writes.deleting.lock().unwrap().insert(name.to_string());
+    writes.existing.lock().unwrap().remove(name);
+    response_if_available(services.delete(name, &DeleteParams::default()).await)?;
+    writes.deleting.lock().unwrap().remove(name);
+    writes.deleted.lock().unwrap().insert(name.to_string());
+    writes.acknowledged.fetch_add(1, Ordering::Relaxed);
     Some(())
 }
 
-fn note(told: &Told, made: &Service) {
-    let revision: u64 = made.metadata.resource_version.as_ref().unwrap().parse().unwrap();
-    let mut highest = told.revision.lock().unwrap();
+fn record_write(writes: &WriteLog, created: &Service) {
+    let revision: u64 = created
+        .metadata
+        .resource_version
+        .as_ref()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let mut highest = writes.revision.lock().unwrap();
     *highest = revision.max(*highest);
-    told.acknowledged.fetch_add(1, Ordering::Relaxed);
+    writes.acknowledged.fetch_add(1, Ordering::Relaxed);
 }
 
 /// The response, or `None` if the server is down. Panics on a rejected request: the fault is the test's or
 /// the server's.
-fn answered<T>(result: Result<T, kube::Error>) -> Option<T> {
+fn response_if_available<T>(result: Result<T, kube::Error>) -> Option<T> {
     match result {
-        Ok(answer) => Some(answer),
+        Ok(response) => Some(response),
         Err(kube::Error::Api(status)) if status.code < 500 => panic!("refused: {status:?}"),
         Err(_) => None,
     }
 }
 
-fn given(service: &Service) -> Given {
+fn allocation(service: &Service) -> Allocation {
     let spec = service.spec.as_ref().unwrap();
-    Given {
+    Allocation {
         address: spec.cluster_ip.clone().unwrap(),
         port: spec.ports.as_ref().unwrap()[0].node_port.unwrap(),
     }
 }
 
-impl Told {
+impl WriteLog {
     pub(crate) fn revision(&self) -> u64 {
         *self.revision.lock().unwrap()
     }
 
     /// Checks that every acknowledged write holds, and that nothing is allocated twice. Returns the list's
     /// revision. Writers may be running.
-    pub(crate) async fn holds(&self, client: &kube::Client) -> u64 {
+    pub(crate) async fn verify(&self, client: &kube::Client) -> u64 {
         let services: Api<Service> = Api::namespaced(client.clone(), "default");
-        let (there, gone) = (
-            self.there.lock().unwrap().clone(),
-            self.gone.lock().unwrap().clone(),
-        );
+        let existing = self.existing.lock().unwrap().clone();
+        let deleted = self.deleted.lock().unwrap().clone();
+
         let before = self.revision();
         let list = services.list(&ListParams::default()).await.unwrap();
-        let found: BTreeMap<String, Given> = list
+        let found: BTreeMap<String, Allocation> = list
             .items
             .iter()
             .filter(|s| s.spec.as_ref().unwrap().type_.as_deref() == Some("NodePort"))
-            .map(|s| (s.metadata.name.clone().unwrap(), given(s)))
+            .map(|s| (s.metadata.name.clone().unwrap(), allocation(s)))
             .collect();
-        for (name, given) in &there {
+
+        for (name, allocation) in &existing {
             // It may have been deleted since.
-            if self.there.lock().unwrap().contains_key(name) {
-                assert_eq!(found.get(name), Some(given), "{name} was acknowledged");
+            if self.existing.lock().unwrap().contains_key(name) {
+                assert_eq!(found.get(name), Some(allocation), "{name} was acknowledged");
             }
         }
-        for name in &gone {
+        for name in &deleted {
             assert!(!found.contains_key(name), "{name} was deleted");
         }
-        let (mut addresses, mut ports) = (BTreeSet::new(), BTreeSet::new());
-        for (name, given) in &found {
+
+        let mut addresses = BTreeSet::new();
+        let mut ports = BTreeSet::new();
+        for (name, allocation) in &found {
             assert!(
-                addresses.insert(&given.address),
-                "{name}: {given:?} is allocated twice"
+                addresses.insert(&allocation.address),
+                "{name}: {allocation:?} is allocated twice"
             );
-            assert!(ports.insert(given.port), "{name}: {given:?} is allocated twice");
+            assert!(
+                ports.insert(allocation.port),
+                "{name}: {allocation:?} is allocated twice"
+            );
         }
+
         let revision: u64 = list.metadata.resource_version.unwrap().parse().unwrap();
         assert!(revision >= before, "revisions go back");
         revision
@@ -171,10 +192,10 @@ impl Told {
             let name = service.metadata.name.unwrap();
             if name != "kubernetes" {
                 services.delete(&name, &DeleteParams::default()).await.unwrap();
-                self.gone.lock().unwrap().insert(name);
+                self.deleted.lock().unwrap().insert(name);
             }
         }
-        self.there.lock().unwrap().clear();
+        self.existing.lock().unwrap().clear();
         self.deleting.lock().unwrap().clear();
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct Server {
     name: String,
     port: u16,
     args: Vec<String>,
-    finds_its_address: bool,
+    detects_address: bool,
     controllers: bool,
     child: Option<Child>,
 }
@@ -36,15 +36,15 @@ impl Server {
             name: name.to_string(),
             port: port::reserve().unwrap(),
             args: args.to_vec(),
-            finds_its_address: false,
+            detects_address: false,
             controllers: true,
             child: None,
         }
     }
 
     /// Lets the server detect its address from a link, and follow changes.
-    pub(crate) fn finding_its_address(mut self) -> Self {
-        self.finds_its_address = true;
+    pub(crate) fn with_address_detection(mut self) -> Self {
+        self.detects_address = true;
         self
     }
 
@@ -55,7 +55,7 @@ impl Server {
     }
 
     /// Arguments of a server that uses a shared etcd.
-    pub(crate) fn on(etcd: &Etcd, token: &str) -> Vec<String> {
+    pub(crate) fn etcd_args(etcd: &Etcd, token: &str) -> Vec<String> {
         let file = |name: &str| etcd.file(name).display().to_string();
         let args = [
             ("--datastore-endpoint", etcd.url()),
@@ -76,7 +76,7 @@ impl Server {
             .open(self.dir.join("log"))
             .unwrap();
         let port = self.port.to_string();
-        let node_ip: &[&str] = if self.finds_its_address {
+        let node_ip: &[&str] = if self.detects_address {
             &[]
         } else {
             &["--node-ip", "127.0.0.1"]
@@ -124,10 +124,10 @@ impl Server {
             {
                 return client;
             }
-            let ended = self.child.as_mut().unwrap().try_wait().unwrap();
+            let exit_status = self.child.as_mut().unwrap().try_wait().unwrap();
             assert!(
-                ended.is_none() && Instant::now() < deadline,
-                "{ended:?}: {}",
+                exit_status.is_none() && Instant::now() < deadline,
+                "{exit_status:?}: {}",
                 self.log()
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -155,7 +155,7 @@ impl Server {
     }
 
     /// Waits until a server that must fail to start has exited, and returns its log.
-    pub(crate) fn until_refused(&mut self) -> String {
+    pub(crate) fn await_startup_failure(&mut self) -> String {
         let status = self.child.take().unwrap().wait().unwrap();
         assert!(!status.success());
         self.log()
@@ -189,7 +189,7 @@ impl Server {
     }
 
     /// An administrator's client for this server that fails over to the other one.
-    pub(crate) async fn client_of_both(&self, other: &Self) -> kube::Client {
+    pub(crate) async fn failover_client(&self, other: &Self) -> kube::Client {
         let own = fs::read_to_string(self.kubeconfig()).unwrap();
         let line = servers::lines(&self.url());
         let both = servers::lines(&format!("{},{}", self.url(), other.url()));

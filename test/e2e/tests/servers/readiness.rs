@@ -44,14 +44,18 @@ async fn until_live_but_not_ready(client: &kube::Client, reason: &str) {
     assert_eq!(get(client, "/livez").await, "200 ok");
 }
 
+fn thread_name(thread: &std::fs::DirEntry) -> String {
+    std::fs::read_to_string(thread.path().join("comm")).unwrap_or_default()
+}
+
 /// To the rest of the server, a writer that is stopped looks like one that waits in fsync(2).
 fn stop_writer(server: &Server) -> Child {
     let mut threads = std::fs::read_dir(format!("/proc/{}/task", server.pid()))
         .unwrap()
         .flatten();
-    let name =
-        |thread: &std::fs::DirEntry| std::fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
-    let writer = threads.find(|thread| name(thread) == "store-writer\n").unwrap();
+    let writer = threads
+        .find(|thread| thread_name(thread) == "store-writer\n")
+        .unwrap();
     let mut tracer = Command::new("python3")
         .args(["-c", STOP_THREAD])
         .arg(writer.file_name())
@@ -110,7 +114,7 @@ async fn a_server_whose_etcd_is_full_is_live_but_not_ready() {
     let mut server = Server::new(
         &etcd.file("one"),
         "one",
-        &Server::on(&etcd, "a-secret-of-our-own"),
+        &Server::etcd_args(&etcd, "a-secret-of-our-own"),
     );
     let client = server.start().await;
     until_ready(&client).await;

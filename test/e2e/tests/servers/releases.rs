@@ -21,10 +21,10 @@ use crate::process::Server;
 fn releases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../releases");
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut found: Vec<_> = entries.filter(|path| path.is_dir()).collect();
-    found.sort();
-    assert!(!found.is_empty());
-    found
+    let mut actual: Vec<_> = entries.filter(|path| path.is_dir()).collect();
+    actual.sort();
+    assert!(!actual.is_empty());
+    actual
 }
 
 fn unpack(archive: &Path, into: &Path) -> PathBuf {
@@ -42,9 +42,14 @@ fn unpack(archive: &Path, into: &Path) -> PathBuf {
 /// The release's objects, without the fields that `kubectl get` omits. The first releases have no
 /// `more.json`.
 fn objects(release: &Path) -> Vec<Value> {
-    let more = Some(release.join("more.json")).filter(|file| file.exists());
+    let mut files = vec![release.join("objects.json")];
+    let more = release.join("more.json");
+    if more.exists() {
+        files.push(more);
+    }
+
     let mut objects = Vec::new();
-    for file in [release.join("objects.json")].into_iter().chain(more) {
+    for file in files {
         let mut list: Value = serde_json::from_str(&fs::read_to_string(file).unwrap()).unwrap();
         objects.append(list["items"].as_array_mut().unwrap());
     }
@@ -74,52 +79,55 @@ fn path_of(object: &Value) -> String {
 
 /// Checks that the API serves every value that the sample records. An equal `resourceVersion` shows that an
 /// object was not rewritten.
-async fn compare(client: &kube::Client, wanted: &[Value]) {
-    for object in wanted {
+async fn compare(client: &kube::Client, expected: &[Value]) {
+    for object in expected {
         let path = path_of(object);
         let request = http::Request::get(&path).body(Vec::new()).unwrap();
-        let found: Result<Value, _> = client.request(request).await;
-        let found = found.unwrap_or_else(|error| panic!("{path}: {error}"));
+        let actual: Result<Value, _> = client.request(request).await;
+        let actual = actual.unwrap_or_else(|error| panic!("{path}: {error}"));
 
         if object["metadata"]["labels"]["kubernetes.io/bootstrapping"] == "rbac-defaults" {
             // The server updates its built-in roles. They may be rearranged, but must grant what they did.
-            assert_eq!(found["metadata"]["uid"], object["metadata"]["uid"], "{path}");
-            let lost: Vec<_> = rights(object).difference(&rights(&found)).cloned().collect();
+            assert_eq!(actual["metadata"]["uid"], object["metadata"]["uid"], "{path}");
+            let lost: Vec<_> = permissions(object)
+                .difference(&permissions(&actual))
+                .cloned()
+                .collect();
             assert!(lost.is_empty(), "{path} no longer grants {lost:?}");
         } else {
-            assert_contains(&found, object, &path);
+            assert_contains(&actual, object, &path);
         }
     }
 }
 
-fn assert_contains(found: &Value, wanted: &Value, path: &str) {
-    match (found, wanted) {
+fn assert_contains(actual: &Value, expected: &Value, path: &str) {
+    match (actual, expected) {
         (Value::Object(_), Value::Object(fields)) => {
             for (name, field) in fields {
-                assert_contains(&found[name], field, &format!("{path} {name}"));
+                assert_contains(&actual[name], field, &format!("{path} {name}"));
             }
         }
-        (Value::Array(found), Value::Array(wanted)) if found.len() == wanted.len() => {
-            for (at, (found, wanted)) in found.iter().zip(wanted).enumerate() {
-                assert_contains(found, wanted, &format!("{path} {at}"));
+        (Value::Array(actual), Value::Array(expected)) if actual.len() == expected.len() => {
+            for (index, (actual, expected)) in actual.iter().zip(expected).enumerate() {
+                assert_contains(actual, expected, &format!("{path} {index}"));
             }
         }
-        _ => assert_eq!(found, wanted, "{path}"),
+        _ => assert_eq!(actual, expected, "{path}"),
     }
 }
 
 /// Each combination of verb, group and resource, or of verb and URL, that a role's rules name.
-fn rights(role: &Value) -> BTreeSet<String> {
-    let mut rights = BTreeSet::new();
+fn permissions(role: &Value) -> BTreeSet<String> {
+    let mut permissions = BTreeSet::new();
     for rule in role.list("rules") {
         for verb in rule.list("verbs") {
-            rights.extend(
+            permissions.extend(
                 rule.list("nonResourceURLs")
                     .iter()
                     .map(|url| format!("{verb} {url}")),
             );
             for group in rule.list("apiGroups") {
-                rights.extend(
+                permissions.extend(
                     rule.list("resources")
                         .iter()
                         .map(|resource| format!("{verb} {group} {resource}")),
@@ -127,7 +135,7 @@ fn rights(role: &Value) -> BTreeSet<String> {
             }
         }
     }
-    rights
+    permissions
 }
 
 /// Runs kubectl with the token in a file.
@@ -179,6 +187,15 @@ fn assert_tokens_work(server: &Server, release: &Path) {
     }
 }
 
+/// The words of a line of `kubectl api-resources`.
+fn words(line: &str) -> BTreeSet<String> {
+    // Older versions of kubectl print lists in brackets.
+    line.split([' ', ',', '[', ']'])
+        .filter(|word| !word.is_empty())
+        .map(str::to_string)
+        .collect()
+}
+
 /// Every line of `resources.txt`, which is `kubectl api-resources -o wide`, is served with at least its short
 /// names, verbs and categories.
 fn assert_resources_are_served(server: &Server, release: &Path) {
@@ -192,13 +209,6 @@ fn assert_resources_are_served(server: &Server, release: &Path) {
         &release.join("viewer-token"),
         "api-resources -o wide --no-headers",
     );
-    let words = |line: &str| -> BTreeSet<String> {
-        // Older versions of kubectl print lists in brackets.
-        line.split([' ', ',', '[', ']'])
-            .filter(|word| !word.is_empty())
-            .map(str::to_string)
-            .collect()
-    };
     let served: Vec<_> = served.text().lines().map(words).collect();
     for line in fs::read_to_string(file).unwrap().lines() {
         assert!(
@@ -235,13 +245,13 @@ fn api(dir: &Path) -> Server {
 async fn the_data_of_each_release_is_opened_whole() {
     for release in releases() {
         let dir = tempfile::tempdir().unwrap();
-        let wanted = objects(&release);
+        let expected = objects(&release);
         let data = unpack(&release.join("data-n1.tar.gz"), dir.path());
         // Without controllers, which would change the objects: the nodes are down.
         let mut server = api(dir.path());
         let client = server.start().await;
-        let lasting: Vec<_> = wanted.iter().filter_map(unchanged_by_shutdown).collect();
-        compare(&client, &lasting).await;
+        let persistent: Vec<_> = expected.iter().filter_map(unchanged_by_shutdown).collect();
+        compare(&client, &persistent).await;
         extensions::assert_kept(&client, &release).await;
         assert_tokens_work(&server, &release);
         assert_resources_are_served(&server, &release);
@@ -253,10 +263,14 @@ async fn the_data_of_each_release_is_opened_whole() {
         let restored = svcnet(&["store", "restore", &snapshot, "--force", "--data-dir", &data]);
         assert!(restored.text().contains("objects restored"), "{restored:?}");
         let client = server.start().await;
-        compare(&client, &wanted).await;
+        compare(&client, &expected).await;
         extensions::assert_kept(&client, &release).await;
         assert_tokens_work(&server, &release);
     }
+}
+
+fn hex_digit(digit: u8) -> u8 {
+    u8::try_from(char::from(digit).to_digit(16).unwrap()).unwrap()
 }
 
 /// Copies the snapshot with another namespace, of the same length, in place of MetalLB's, and corrects the
@@ -264,17 +278,23 @@ async fn the_data_of_each_release_is_opened_whole() {
 fn with_pools_elsewhere(snapshot: &Path, into: &Path) {
     let mut bytes = fs::read(snapshot).unwrap();
     bytes.truncate(bytes.len() - 32);
-    let (home, elsewhere) = (b"metallb-system", b"metallb-tenant");
-    for at in 0..bytes.len() - home.len() {
-        if bytes[at..].starts_with(home) {
-            bytes[at..at + home.len()].copy_from_slice(elsewhere);
+
+    let original = b"metallb-system";
+    let replacement = b"metallb-tenant";
+    for index in 0..bytes.len() - original.len() {
+        if bytes[index..].starts_with(original) {
+            bytes[index..index + original.len()].copy_from_slice(replacement);
         }
     }
     fs::write(into, &bytes).unwrap();
+
     let summed = Command::new("sha256sum").arg(into).output().unwrap();
     let digits = &summed.stdout[..64];
-    let digit = |digit: u8| u8::try_from(char::from(digit).to_digit(16).unwrap()).unwrap();
-    bytes.extend(digits.chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])));
+    bytes.extend(
+        digits
+            .chunks(2)
+            .map(|pair| hex_digit(pair[0]) << 4 | hex_digit(pair[1])),
+    );
     fs::write(into, bytes).unwrap();
 }
 
@@ -290,9 +310,12 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
     let data = unpack(&release.join("data-n1.tar.gz"), dir.path());
     let snapshot = dir.path().join("snapshot");
     with_pools_elsewhere(&release.join("snapshot"), &snapshot);
-    let (data, snapshot) = (data.display().to_string(), snapshot.display().to_string());
+
+    let data = data.display().to_string();
+    let snapshot = snapshot.display().to_string();
     let restored = svcnet(&["store", "restore", &snapshot, "--force", "--data-dir", &data]);
     assert!(restored.ok, "{restored:?}");
+
     let mut server = Server::new(dir.path(), "n1", &[]);
     server.start().await;
     let config = server.kubeconfig().display().to_string();
@@ -306,6 +329,7 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
         let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
         kubectl(&format!("get service {service} -o {path}")).out
     };
+
     assert!(kubectl("create service loadbalancer later --tcp=80").ok);
     until("a new Service has an address of the pool", || {
         (address("later") == "172.30.0.201").then_some(())
@@ -314,6 +338,7 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
         let described = kubectl("-n metallb-tenant describe ipaddresspool p");
         described.out.contains("WrongNamespace").then_some(())
     });
+
     let manifest = dir.path().join("pool.yaml");
     let pool = "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\nmetadata: {name: p, namespace: metallb-system}\n\
                 spec: {addresses: [172.30.0.200-172.30.0.220]}\n";
@@ -321,6 +346,7 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
     let moved = kubectl(&format!("create -f {}", manifest.display()));
     assert!(moved.ok, "{moved:?}");
     assert!(kubectl("-n metallb-tenant delete ipaddresspool p").ok);
+
     until("the pool in its new place has both addresses", || {
         let path = "jsonpath={.status.assignedIPv4}";
         let assigned = kubectl(&format!("-n metallb-system get ipaddresspool p -o {path}"));
@@ -345,11 +371,13 @@ fn the_data_of_a_node_of_each_release_is_opened() {
                 .map(|object| object["metadata"]["name"].as_str().unwrap().to_string())
                 .collect()
         };
+
         let services: Vec<Service> = last_known(&data.join("cache"), &Scope::default())
             .unwrap()
             .unwrap();
-        let found = services.into_iter().map(|service| service.metadata.name.unwrap());
-        assert_eq!(found.collect::<BTreeSet<_>>(), names("Service"));
+        let actual = services.into_iter().map(|service| service.metadata.name.unwrap());
+        assert_eq!(actual.collect::<BTreeSet<_>>(), names("Service"));
+
         let nodes: Vec<Node> = last_known(&data.join("cache"), &Scope::default())
             .unwrap()
             .unwrap();
@@ -369,6 +397,7 @@ fn the_command_lines_of_each_release_are_understood() {
             commands.entry(command).or_default().extend(flags);
         }
         assert!(commands.len() > 20);
+
         for (command, flags) in commands {
             let help = svcnet(&[&command[..], &["--help"]].concat());
             let known: BTreeSet<&str> = help

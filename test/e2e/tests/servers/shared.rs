@@ -13,18 +13,18 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::etcd::{Etcd, SOON};
-use crate::load::{Load, Told};
+use crate::load::{Load, WriteLog};
 use crate::process::Server;
 
-pub(crate) async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SOON;
-    while !is().await {
+    while !condition().await {
         assert!(Instant::now() < deadline, "{what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-pub(crate) async fn holder(client: &kube::Client) -> String {
+pub(crate) async fn controller_leader(client: &kube::Client) -> String {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
     let lease = leases.get_opt("svcnet-controller").await.ok().flatten();
     lease.and_then(|l| l.spec?.holder_identity).unwrap_or_default()
@@ -33,55 +33,69 @@ pub(crate) async fn holder(client: &kube::Client) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_continue_at_the_other_server_when_one_dies() {
     let etcd = Etcd::start().await;
-    let args = Server::on(&etcd, "a-secret-of-our-own");
+    let args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     let mut two = Server::new(&etcd.file("two"), "two", &args);
+
     let first = one.start().await;
     until("a server runs the controllers", async || {
-        holder(&first).await.starts_with("one_")
+        controller_leader(&first).await.starts_with("one_")
     })
     .await;
     let second = two.start().await;
     assert_eq!(one.token(), two.token());
 
-    let told = Arc::new(Told::default());
-    let both = one.client_of_both(&two).await;
+    let writes = Arc::new(WriteLog::default());
+    let both = one.failover_client(&two).await;
     let loads = [
-        Load::begin(&both, &told, "both"),
-        Load::begin(&second, &told, "second"),
+        Load::start(&both, &writes, "both"),
+        Load::start(&second, &writes, "second"),
     ];
-    let many = |count| {
-        let told = told.clone();
+
+    let await_writes = |count| {
+        let writes = writes.clone();
         async move {
-            let begun = told.acknowledged.load(Ordering::Relaxed);
+            let initial_count = writes.acknowledged.load(Ordering::Relaxed);
             until("writes are answered", async || {
-                told.acknowledged.load(Ordering::Relaxed) > begun + count
+                writes.acknowledged.load(Ordering::Relaxed) > initial_count + count
             })
             .await;
         }
     };
-    many(200).await;
-    told.holds(&first).await;
+
+    await_writes(200).await;
+    writes.verify(&first).await;
+
     one.kill();
     // Clients that only know the other server would prove nothing: the clients of both must fail over and
     // create theirs.
-    many(200).await;
+    await_writes(200).await;
     for load in loads {
-        load.end().await;
+        load.stop().await;
     }
-    told.holds(&second).await;
-    let last = Load::begin(&both, &told, "late");
-    many(20).await;
-    last.end().await;
-    let revision = told.holds(&both).await;
+    writes.verify(&second).await;
+
+    let last = Load::start(&both, &writes, "late");
+    await_writes(20).await;
+    last.stop().await;
+    let revision = writes.verify(&both).await;
+
     until("the other server runs the controllers", async || {
-        holder(&second).await.starts_with("two_")
+        controller_leader(&second).await.starts_with("two_")
     })
     .await;
 
     // It comes back with the full state.
     let first = one.start().await;
-    assert!(told.holds(&first).await >= revision);
+    assert!(writes.verify(&first).await >= revision);
+}
+
+fn maps(client: &kube::Client) -> Api<ConfigMap> {
+    Api::<ConfigMap>::namespaced(client.clone(), "default")
+}
+
+fn secrets(client: &kube::Client) -> Api<Secret> {
+    Api::<Secret>::namespaced(client.clone(), "default")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,54 +104,62 @@ async fn servers_see_each_others_writes_at_once_and_share_keys_and_tokens() {
     let mut one = Server::new(
         &etcd.file("one"),
         "one",
-        &Server::on(&etcd, "a-secret-of-our-own"),
+        &Server::etcd_args(&etcd, "a-secret-of-our-own"),
     );
     let first = one.start().await;
+
     // Another cluster's token cannot decrypt its keys; a missing token yields a message that says where to
     // find it.
-    for (token, said) in [("another-one", "--token"), ("", "DATA-DIR/token")] {
-        let mut args = Server::on(&etcd, token);
+    for (token, message) in [("another-one", "--token"), ("", "DATA-DIR/token")] {
+        let mut args = Server::etcd_args(&etcd, token);
         if token.is_empty() {
             args.truncate(args.len() - 2);
         }
-        let mut stranger = Server::new(&etcd.file(&format!("stranger{token}")), "stranger", &args);
-        stranger.spawn();
-        let log = stranger.until_refused();
+        let mut unauthorized = Server::new(&etcd.file(&format!("stranger{token}")), "stranger", &args);
+        unauthorized.spawn();
+        let log = unauthorized.await_startup_failure();
         assert!(
-            log.contains(said) && log.contains("the cluster") | log.contains("a cluster"),
+            log.contains(message) && log.contains("the cluster") | log.contains("a cluster"),
             "{log}"
         );
     }
+
     // An agent's join token cannot decrypt the keys.
     let kubeconfig = one.kubeconfig().display().to_string();
-    let made = svcnet_e2e::svcnet(&["token", "create", "--role", "join", "--kubeconfig", &kubeconfig]);
-    let mut agent = Server::new(&etcd.file("agent"), "agent", &Server::on(&etcd, made.text()));
+    let created = svcnet_e2e::svcnet(&["token", "create", "--role", "join", "--kubeconfig", &kubeconfig]);
+    let mut agent = Server::new(
+        &etcd.file("agent"),
+        "agent",
+        &Server::etcd_args(&etcd, created.text()),
+    );
     agent.spawn();
-    let log = agent.until_refused();
+    let log = agent.await_startup_failure();
     assert!(
         log.contains("admits agents only") && log.contains("DATA-DIR/token"),
         "{log}"
     );
+
     // The full token works as well as the secret in it.
-    let mut two = Server::new(&etcd.file("two"), "two", &Server::on(&etcd, &one.token()));
+    let mut two = Server::new(&etcd.file("two"), "two", &Server::etcd_args(&etcd, &one.token()));
     let second = two.start().await;
 
-    let maps = |client: &kube::Client| Api::<ConfigMap>::namespaced(client.clone(), "default");
     let params = PostParams::default();
     for turn in 0..20 {
-        let (here, there) = if turn % 2 == 0 {
+        let (writer, reader) = if turn % 2 == 0 {
             (&first, &second)
         } else {
             (&second, &first)
         };
         let name = format!("m{turn}");
         let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
-        let made = maps(here).create(&params, &map).await.unwrap();
-        let seen = maps(there).get(&name).await.unwrap();
-        assert_eq!(seen.metadata.resource_version, made.metadata.resource_version);
+        let created = maps(writer).create(&params, &map).await.unwrap();
+        let seen = maps(reader).get(&name).await.unwrap();
+        assert_eq!(seen.metadata.resource_version, created.metadata.resource_version);
+
         // Patches without a resourceVersion never conflict, even while another client changes the object.
         let patch = |client: &kube::Client, key: &'static str| {
-            let (maps, name) = (maps(client), name.clone());
+            let maps = maps(client);
+            let name = name.clone();
             async move {
                 for value in 0..5 {
                     let patch = Patch::Merge(json!({"data": {key: value.to_string()}}));
@@ -145,14 +167,18 @@ async fn servers_see_each_others_writes_at_once_and_share_keys_and_tokens() {
                 }
             }
         };
-        tokio::join!(patch(here, "here"), patch(there, "there"));
-        let both = maps(here).get(&name).await.unwrap().data.unwrap();
+        tokio::join!(patch(writer, "here"), patch(reader, "there"));
+        let both = maps(writer).get(&name).await.unwrap().data.unwrap();
         assert_eq!((both["here"].as_str(), both["there"].as_str()), ("4", "4"));
-        maps(there).delete(&name, &DeleteParams::default()).await.unwrap();
-        assert!(maps(here).get_opt(&name).await.unwrap().is_none());
+
+        maps(reader)
+            .delete(&name, &DeleteParams::default())
+            .await
+            .unwrap();
+        assert!(maps(writer).get_opt(&name).await.unwrap().is_none());
     }
+
     // Both servers can read Secrets, with their shared key.
-    let secrets = |client: &kube::Client| Api::<Secret>::namespaced(client.clone(), "default");
     let secret: Secret =
         serde_json::from_value(json!({"metadata": {"name": "s"}, "stringData": {"a": "b"}})).unwrap();
     secrets(&first).create(&params, &secret).await.unwrap();
@@ -165,7 +191,7 @@ async fn servers_see_each_others_writes_at_once_and_share_keys_and_tokens() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_of_either_server_is_valid_at_the_other() {
     let etcd = Etcd::start().await;
-    let args = Server::on(&etcd, "a-secret-of-our-own");
+    let args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     let mut two = Server::new(&etcd.file("two"), "two", &args);
     // Both find no signing key, and make one.
@@ -177,13 +203,14 @@ async fn a_token_of_either_server_is_valid_at_the_other() {
             .create_token_request("default", &PostParams::default(), &request)
             .await
             .unwrap();
+
         let review = json!({"spec": {"token": issued.status.unwrap().token}});
         let reviews: Api<TokenReview> = Api::all(verifier.clone());
-        let answer = reviews
+        let response = reviews
             .create(&PostParams::default(), &serde_json::from_value(review).unwrap())
             .await
             .unwrap();
-        let user = answer.status.unwrap().user.unwrap();
+        let user = response.status.unwrap().user.unwrap();
         assert_eq!(
             user.username.as_deref(),
             Some("system:serviceaccount:default:default")
@@ -201,13 +228,13 @@ fn service(name: &str, spec: &Value) -> Service {
 }
 
 /// Creates a Service; returns its address, or the error message.
-async fn make(client: &kube::Client, name: &str, spec: Value) -> Result<String, String> {
+async fn try_create_service(client: &kube::Client, name: &str, spec: Value) -> Result<String, String> {
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
     match services
         .create(&PostParams::default(), &service(name, &spec))
         .await
     {
-        Ok(made) => Ok(made.spec.unwrap().cluster_ip.unwrap()),
+        Ok(created) => Ok(created.spec.unwrap().cluster_ip.unwrap()),
         Err(kube::Error::Api(status)) => Err(status.message),
         Err(error) => panic!("{error}"),
     }
@@ -216,7 +243,7 @@ async fn make(client: &kube::Client, name: &str, spec: Value) -> Result<String, 
 #[tokio::test(flavor = "multi_thread")]
 async fn allocations_at_one_server_hold_at_the_other() {
     let etcd = Etcd::start().await;
-    let mut args = Server::on(&etcd, "a-secret-of-our-own");
+    let mut args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     // Six addresses, two of which belong to `kubernetes` and `kube-dns`.
     args.extend([
         "--service-cluster-ip-range".to_string(),
@@ -225,13 +252,14 @@ async fn allocations_at_one_server_hold_at_the_other() {
     args.extend(["--cluster-dns".to_string(), "10.77.0.2".to_string()]);
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     let mut two = Server::new(&etcd.file("two"), "two", &args);
-    let (first, second) = (one.start().await, two.start().await);
+    let first = one.start().await;
+    let second = two.start().await;
     let post = PostParams::default();
 
     // A port taken at one server is taken at the other.
     let port = json!({"type": "NodePort", "nodePort": 30_100});
-    make(&first, "web", port.clone()).await.unwrap();
-    let refused = make(&second, "other", port).await.unwrap_err();
+    try_create_service(&first, "web", port.clone()).await.unwrap();
+    let refused = try_create_service(&second, "other", port).await.unwrap_err();
     assert!(
         refused.contains("provided port is already allocated"),
         "{refused}"
@@ -239,37 +267,45 @@ async fn allocations_at_one_server_hold_at_the_other() {
     // Once released at one server, it is free at the other.
     let services: Api<Service> = Api::namespaced(first.clone(), "default");
     services.delete("web", &DeleteParams::default()).await.unwrap();
-    let apart = json!({"type": "NodePort", "nodePort": 30_100, "clusterIP": "10.77.0.3"});
-    make(&second, "other", apart).await.unwrap();
+    let with_fixed_ip = json!({"type": "NodePort", "nodePort": 30_100, "clusterIP": "10.77.0.3"});
+    try_create_service(&second, "other", with_fixed_ip).await.unwrap();
 
     // More ports than etcd accepts operations in one transaction.
     let ports = (0..130).map(|i| json!({"name": format!("p{i}"), "port": 1000 + i, "nodePort": 31_000 + i}));
-    let many = json!({"metadata": {"name": "many"}, "spec": {
+    let multi_port = json!({"metadata": {"name": "many"}, "spec": {
         "type": "NodePort", "clusterIP": "10.77.0.4", "ports": ports.collect::<Vec<_>>(),
     }});
-    let many: Service = serde_json::from_value(many).unwrap();
-    services.create(&post, &many).await.unwrap();
+    let multi_port: Service = serde_json::from_value(multi_port).unwrap();
+    services.create(&post, &multi_port).await.unwrap();
+
     let port = json!({"type": "NodePort", "nodePort": 31_129, "clusterIP": "10.77.0.5"});
-    let refused = make(&second, "late", port.clone()).await.unwrap_err();
+    let refused = try_create_service(&second, "late", port.clone())
+        .await
+        .unwrap_err();
     assert!(
         refused.contains("provided port is already allocated"),
         "{refused}"
     );
+
     services.delete("many", &DeleteParams::default()).await.unwrap();
-    make(&second, "late", port).await.unwrap();
+    try_create_service(&second, "late", port).await.unwrap();
     services.delete("late", &DeleteParams::default()).await.unwrap();
 
     // The same for an address, and for an exhausted range.
-    let taken = make(&first, "a", json!({"clusterIP": "10.77.0.5"}))
+    let taken = try_create_service(&first, "a", json!({"clusterIP": "10.77.0.5"}))
         .await
         .unwrap();
-    let refused = make(&second, "b", json!({"clusterIP": taken})).await.unwrap_err();
+    let refused = try_create_service(&second, "b", json!({"clusterIP": taken}))
+        .await
+        .unwrap_err();
     assert!(refused.contains("provided IP is already allocated"), "{refused}");
     for turn in 0..2 {
-        make(&first, &format!("fill{turn}"), json!({})).await.unwrap();
+        try_create_service(&first, &format!("fill{turn}"), json!({}))
+            .await
+            .unwrap();
     }
     for client in [&first, &second] {
-        let refused = make(client, "full", json!({})).await.unwrap_err();
+        let refused = try_create_service(client, "full", json!({})).await.unwrap_err();
         assert!(refused.contains("failed to allocate"), "{refused}");
     }
 
@@ -280,34 +316,44 @@ async fn allocations_at_one_server_hold_at_the_other() {
         .create(&post, &serde_json::from_value(range).unwrap())
         .await
         .unwrap();
-    let drawn = make(&second, "drawn", json!({})).await.unwrap();
+    let drawn = try_create_service(&second, "drawn", json!({})).await.unwrap();
     assert!(drawn.starts_with("10.78.0."), "{drawn}");
 
     // An address that belongs to another object, here a Gateway, is never allocated to a Service.
     let addresses: Api<IPAddress> = Api::all(first.clone());
-    let theirs = if drawn == "10.78.0.6" {
+    let foreign_address = if drawn == "10.78.0.6" {
         "10.78.0.5"
     } else {
         "10.78.0.6"
     };
-    let foreign = json!({"metadata": {"name": theirs}, "spec": {"parentRef": {
+    let foreign = json!({"metadata": {"name": foreign_address}, "spec": {"parentRef": {
         "group": "gateway.networking.k8s.io", "resource": "gateways", "namespace": "edge", "name": "front",
     }}});
     addresses
         .create(&post, &serde_json::from_value(foreign).unwrap())
         .await
         .unwrap();
-    let wanted = json!({"clusterIP": theirs});
-    let refused = make(&second, "gateway", wanted.clone()).await.unwrap_err();
+    let spec_with_foreign_ip = json!({"clusterIP": foreign_address});
+    let refused = try_create_service(&second, "gateway", spec_with_foreign_ip.clone())
+        .await
+        .unwrap_err();
     assert!(refused.contains("provided IP is already allocated"), "{refused}");
-    addresses.delete(theirs, &DeleteParams::default()).await.unwrap();
-    make(&second, "gateway", wanted).await.unwrap();
+    addresses
+        .delete(foreign_address, &DeleteParams::default())
+        .await
+        .unwrap();
+    try_create_service(&second, "gateway", spec_with_foreign_ip)
+        .await
+        .unwrap();
 
     // A range is deleted once none of its addresses is in use, whichever server got the request.
-    let of_second: Api<ServiceCIDR> = Api::all(second.clone());
-    of_second.delete("more", &DeleteParams::default()).await.unwrap();
+    let second_ranges: Api<ServiceCIDR> = Api::all(second.clone());
+    second_ranges
+        .delete("more", &DeleteParams::default())
+        .await
+        .unwrap();
     assert!(
-        of_second
+        second_ranges
             .get("more")
             .await
             .unwrap()
@@ -330,24 +376,35 @@ async fn a_server_with_a_revoked_token_starts_as_long_as_it_has_the_clusters_key
     let mut one = Server::new(
         &etcd.file("one"),
         "one",
-        &Server::on(&etcd, "a-secret-of-our-own"),
+        &Server::etcd_args(&etcd, "a-secret-of-our-own"),
     );
     one.start().await;
     let old = one.token();
-    let mut two = Server::new(&etcd.file("two"), "two", &Server::on(&etcd, &old));
+    let mut two = Server::new(&etcd.file("two"), "two", &Server::etcd_args(&etcd, &old));
     two.start().await;
+
     let kubeconfig = one.kubeconfig().display().to_string();
     let revoked = svcnet_e2e::svcnet(&["token", "revoke", "server", "--kubeconfig", &kubeconfig]);
     assert!(revoked.ok, "{revoked:?}");
     let new = one.token();
     assert_ne!(new, old);
+
     // The only host whose file has the new token is lost.
     one.kill();
     std::fs::remove_dir_all(etcd.file("one")).unwrap();
     two.stop();
     two.start().await;
     assert_eq!(two.token(), new);
-    let mut stranger = Server::new(&etcd.file("stranger"), "stranger", &Server::on(&etcd, &old));
-    stranger.spawn();
-    assert!(stranger.until_refused().contains("the token cannot decrypt"));
+
+    let mut unauthorized = Server::new(
+        &etcd.file("stranger"),
+        "stranger",
+        &Server::etcd_args(&etcd, &old),
+    );
+    unauthorized.spawn();
+    assert!(
+        unauthorized
+            .await_startup_failure()
+            .contains("the token cannot decrypt")
+    );
 }

@@ -26,23 +26,29 @@ fn store(args: &[&str], data_dir: &Path, kubeconfig: &Path) -> Ran {
     command.env_remove("KUBECONFIG").output().unwrap().into()
 }
 
+fn revision(text: Option<String>) -> u64 {
+    text.unwrap().parse::<u64>().unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_a_running_server_comes_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::new(dir.path(), "one", &[]);
     let client = server.start().await;
+
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "default");
     let map: ConfigMap =
         serde_json::from_value(json!({"metadata": {"name": "a"}, "data": {"x": "y"}})).unwrap();
     let secret: Secret =
         serde_json::from_value(json!({"metadata": {"name": "s"}, "stringData": {"x": "y"}})).unwrap();
-    let kept = maps.create(&PostParams::default(), &map).await.unwrap();
+    let original = maps.create(&PostParams::default(), &map).await.unwrap();
     secrets.create(&PostParams::default(), &secret).await.unwrap();
 
     let data = server.data_dir();
     let kubeconfig = server.kubeconfig();
     let run = |args: &[&str]| store(args, &data, &kubeconfig);
+
     let file = dir.path().join("snapshot").display().to_string();
     assert!(run(&["snapshot", &file]).text().contains(&file));
     assert!(run(&["snapshot", &file]).err.contains("already exists"));
@@ -50,11 +56,13 @@ async fn a_snapshot_of_a_running_server_comes_back() {
         !std::fs::read(&file).unwrap().windows(4).any(|w| w == b"eQ=="),
         "the Secret's value"
     );
-    let told = run(&["check"]);
+
+    let report = run(&["check"]);
     assert!(
-        told.text().contains("configmaps") && told.text().contains("its datastore is sled"),
-        "{told:?}"
+        report.text().contains("configmaps") && report.text().contains("its datastore is sled"),
+        "{report:?}"
     );
+
     let refused = run(&["restore", &file]);
     assert!(!refused.ok && refused.err.contains("--force"), "{refused:?}");
     let refused = run(&["restore", &file, "--force"]);
@@ -67,7 +75,9 @@ async fn a_snapshot_of_a_running_server_comes_back() {
     server.kill();
     let checked = run(&["check"]);
     assert!(checked.text().contains("is intact"), "{checked:?}");
-    let (stopped, salvaged) = (dir.path().join("stopped"), dir.path().join("salvaged"));
+
+    let stopped = dir.path().join("stopped");
+    let salvaged = dir.path().join("salvaged");
     run(&[
         "snapshot",
         stopped.to_str().unwrap(),
@@ -81,42 +91,44 @@ async fn a_snapshot_of_a_running_server_comes_back() {
             .contains("nothing was lost")
     );
     assert!(std::fs::read(stopped).unwrap() == std::fs::read(salvaged).unwrap());
-    let cut = dir.path().join("cut").display().to_string();
+
+    let truncated = dir.path().join("cut").display().to_string();
     let bytes = std::fs::read(&file).unwrap();
-    std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
-    let refused = run(&["restore", &cut, "--force"]);
+    std::fs::write(&truncated, &bytes[..bytes.len() - 1]).unwrap();
+    let refused = run(&["restore", &truncated, "--force"]);
     assert!(
         !refused.ok && refused.err.contains("truncated or corrupted"),
         "{refused:?}"
     );
+
     let restored = run(&["restore", &file, "--force"]);
     assert!(restored.text().contains("objects restored"), "{restored:?}");
 
     let client = server.start().await;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     let secrets: Api<Secret> = Api::namespaced(client, "default");
-    assert_eq!(maps.get("a").await.unwrap(), kept);
+    assert_eq!(maps.get("a").await.unwrap(), original);
     assert_eq!(secrets.get("s").await.unwrap().data.unwrap()["x"].0, b"y");
     assert!(maps.get_opt("late").await.unwrap().is_none());
-    let revision = |text: Option<String>| text.unwrap().parse::<u64>().unwrap();
+
     let list = maps.list(&ListParams::default()).await.unwrap();
     assert!(revision(list.metadata.resource_version) > revision(late.metadata.resource_version));
 }
 
-fn files(dir: &Path, found: &mut BTreeMap<PathBuf, (u64, SystemTime)>) {
+fn collect_files(dir: &Path, found: &mut BTreeMap<PathBuf, (u64, SystemTime)>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
-        let about = entry.metadata().unwrap();
-        if about.is_dir() {
-            files(&entry.path(), found);
+        let metadata = entry.metadata().unwrap();
+        if metadata.is_dir() {
+            collect_files(&entry.path(), found);
         } else {
-            found.insert(entry.path(), (about.len(), about.modified().unwrap()));
+            found.insert(entry.path(), (metadata.len(), metadata.modified().unwrap()));
         }
     }
 }
 
 /// Bytes that a process has written to disk.
-fn written(pid: u32) -> u64 {
+fn bytes_written(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
     line.unwrap().parse().unwrap()
@@ -131,8 +143,8 @@ async fn an_idle_server_writes_nothing() {
     // left from the start is over after one quiet interval; a server that writes all the time never has one.
     let state = || {
         let mut found = BTreeMap::new();
-        files(&server.data_dir(), &mut found);
-        (found, written(server.pid()))
+        collect_files(&server.data_dir(), &mut found);
+        (found, bytes_written(server.pid()))
     };
     for _ in 0..5 {
         let before = state();
@@ -145,15 +157,20 @@ async fn an_idle_server_writes_nothing() {
 }
 
 /// What a restored server must have in common with the original.
-async fn holds(client: &kube::Client, kept: &ConfigMap, web: &str) {
+async fn assert_restored(client: &kube::Client, original: &ConfigMap, web: &str) {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "default");
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
+
     let map = maps.get("a").await.unwrap();
-    assert_eq!((&map.data, &map.metadata.uid), (&kept.data, &kept.metadata.uid));
+    assert_eq!(
+        (&map.data, &map.metadata.uid),
+        (&original.data, &original.metadata.uid)
+    );
     assert_eq!(secrets.get("s").await.unwrap().data.unwrap()["x"].0, b"y");
-    let there = services.get("web").await.unwrap().spec.unwrap();
-    assert_eq!(there.cluster_ip.as_deref(), Some(web));
+    let spec = services.get("web").await.unwrap().spec.unwrap();
+    assert_eq!(spec.cluster_ip.as_deref(), Some(web));
+
     // Allocations are restored too: the address is not given out again.
     let again = json!({"metadata": {"name": "again"}, "spec": {"clusterIP": web, "ports": [{"port": 80}]}});
     let again: Service = serde_json::from_value(again).unwrap();
@@ -170,6 +187,7 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
     let dir = etcd.file("one");
     let mut server = Server::new(&dir, "one", &[]);
     let client = server.start().await;
+
     let post = PostParams::default();
     let map: ConfigMap =
         serde_json::from_value(json!({"metadata": {"name": "a"}, "data": {"x": "y"}})).unwrap();
@@ -178,7 +196,8 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
     let web: Service =
         serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}))
             .unwrap();
-    let kept = Api::namespaced(client.clone(), "default")
+
+    let original = Api::namespaced(client.clone(), "default")
         .create(&post, &map)
         .await
         .unwrap();
@@ -191,12 +210,15 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         .await
         .unwrap();
     let web = web.spec.unwrap().cluster_ip.unwrap();
-    let (data, kubeconfig) = (server.data_dir(), server.kubeconfig());
+
+    let data = server.data_dir();
+    let kubeconfig = server.kubeconfig();
     let run = |args: &[&str]| store(args, &data, &kubeconfig);
     let from_sled = etcd.file("sled.snapshot").display().to_string();
     run(&["snapshot", &from_sled]).text();
+
     // A token is not an API object, but is part of the snapshot.
-    let made = svcnet_e2e::command()
+    let created = svcnet_e2e::command()
         .args([
             "token",
             "create",
@@ -208,20 +230,24 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         ])
         .arg(&kubeconfig)
         .output();
-    let viewer = Ran::from(made.unwrap()).text().to_string();
+    let viewer = Ran::from(created.unwrap()).text().to_string();
     let with_token = etcd.file("token.snapshot").display().to_string();
     run(&["snapshot", &with_token]).text();
+
     let token = server.token();
     server.stop();
 
-    let on_etcd = Server::on(&etcd, &token);
-    let there: Vec<&str> = on_etcd[..8].iter().map(String::as_str).collect();
-    let restore = |file: &str, force: &[&str]| run(&[&["restore", file][..], &there, force].concat());
+    let on_etcd = Server::etcd_args(&etcd, &token);
+    let datastore_args: Vec<&str> = on_etcd[..8].iter().map(String::as_str).collect();
+    let restore =
+        |file: &str, force: &[&str]| run(&[&["restore", file][..], &datastore_args, force].concat());
     let done = restore(&with_token, &[]);
     assert!(done.text().contains("objects restored to etcd"), "{done:?}");
+
     let mut server = Server::new(&dir, "one", &on_etcd);
     let client = server.start().await;
-    holds(&client, &kept, &web).await;
+    assert_restored(&client, &original, &web).await;
+
     let viewing = Command::new("kubectl")
         .args([
             "--kubeconfig",
@@ -241,20 +267,24 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         ])
         .output();
     assert_eq!(Ran::from(viewing.unwrap()).text(), "configmap/a");
+
     let refused = restore(&from_sled, &["--force"]);
     assert!(
         !refused.ok && refused.err.contains("servers are running on this etcd"),
         "{refused:?}"
     );
+
     // Back to the embedded store, with an object created meanwhile.
     let late: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "late"}})).unwrap();
     Api::namespaced(client, "default")
         .create(&post, &late)
         .await
         .unwrap();
+
     let from_etcd = etcd.file("etcd.snapshot").display().to_string();
     run(&["snapshot", &from_etcd]).text();
     server.stop();
+
     let refused = restore(&from_sled, &[]);
     assert!(!refused.ok && refused.err.contains("--force"), "{refused:?}");
     let forced = restore(&from_sled, &["--force"]);
@@ -262,12 +292,14 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
     let saved = lines.find_map(|line| line.strip_prefix("the replaced objects are now in the snapshot "));
     assert!(run(&["restore", saved.unwrap(), "--force"]).ok);
     assert!(run(&["restore", &from_etcd, "--force"]).ok);
+
     let mut server = Server::new(&dir, "one", &[]);
     let client = server.start().await;
-    holds(&client, &kept, &web).await;
+    assert_restored(&client, &original, &web).await;
     let maps: Api<ConfigMap> = Api::namespaced(client, "default");
     assert!(maps.get_opt("late").await.unwrap().is_some());
     server.stop();
+
     // The snapshot that was forced onto the etcd contains neither that object nor the token.
     let mut server = Server::new(&dir, "one", &on_etcd);
     let client = server.start().await;
@@ -281,17 +313,21 @@ async fn a_server_whose_store_is_missing_begins_no_new_cluster() {
     let mut server = Server::new(dir.path(), "one", &[]);
     server.start().await;
     server.stop();
-    let (store, away) = (server.data_dir().join("store"), dir.path().join("away"));
-    std::fs::rename(&store, &away).unwrap();
+
+    let store = server.data_dir().join("store");
+    let moved = dir.path().join("away");
+    std::fs::rename(&store, &moved).unwrap();
     // As where a disk is to be mounted.
     std::fs::create_dir(&store).unwrap();
+
     server.spawn();
-    let log = server.until_refused();
+    let log = server.await_startup_failure();
     assert!(
         log.contains("store is missing") && log.contains("--datastore-endpoint"),
         "{log}"
     );
+
     std::fs::remove_dir(&store).unwrap();
-    std::fs::rename(&away, &store).unwrap();
+    std::fs::rename(&moved, &store).unwrap();
     server.start().await;
 }

@@ -32,8 +32,11 @@ fn pods_answer_through_the_api(lab: &Lab) {
         lab.kubectl(&["get", "--raw", &path])
     };
     for service in ["services/nginx", "services/nginx:80"] {
-        let answer = until("a pod answers", || Some(get(service)).filter(|answer| answer.ok));
-        assert!(["web1", "web2"].contains(&answer.text()), "{answer:?}");
+        let response = until("a pod answers", || {
+            let response = get(service);
+            response.ok.then_some(response)
+        });
+        assert!(["web1", "web2"].contains(&response.text()), "{response:?}");
     }
     assert_eq!(get("pods/web2:80").text(), "web2");
     let refused = get("pods/web2:81");
@@ -41,6 +44,7 @@ fn pods_answer_through_the_api(lab: &Lab) {
         !refused.ok && refused.err.contains("error trying to reach service"),
         "{refused:?}"
     );
+
     // The server's certificate covers an address that came later.
     let address = ["ip", "address", "add", "172.30.0.77/24", "dev", "eth0"];
     assert!(lab.exec("n1", &address).ok);
@@ -51,30 +55,34 @@ fn pods_answer_through_the_api(lab: &Lab) {
     });
 }
 
+fn service_with_ip(name: &str, ip: &str) -> String {
+    format!(
+        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\
+             spec: {{clusterIP: {ip}, selector: {{app: nginx}}, ports: [{{port: 80}}]}}\n"
+    )
+}
+
 /// Scenario 7.
 #[test]
 fn a_chosen_cluster_ip_is_honoured_immutable_and_taken_once() {
     let lab = Lab::up(&["--nodes", "1"]);
-    let chosen = |name: &str, ip: &str| {
-        format!(
-            "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\
-             spec: {{clusterIP: {ip}, selector: {{app: nginx}}, ports: [{{port: 80}}]}}\n"
-        )
-    };
-    lab.apply(&chosen("nginx", "10.109.113.53"));
+    lab.apply(&service_with_ip("nginx", "10.109.113.53"));
     assert_eq!(lab.cluster_ip("nginx"), "10.109.113.53");
-    let changed = lab.try_apply(&chosen("nginx", "10.109.113.54"));
+
+    let changed = lab.try_apply(&service_with_ip("nginx", "10.109.113.54"));
     assert!(
         !changed.ok && changed.err.contains("may not change once set"),
         "{changed:?}"
     );
-    let taken = lab.try_apply(&chosen("other", "10.109.113.53"));
-    let words = "spec.clusterIPs: Invalid value: []string{\"10.109.113.53\"}: failed to allocate IP 10.109.113.53: \
+
+    let taken = lab.try_apply(&service_with_ip("other", "10.109.113.53"));
+    let message = "spec.clusterIPs: Invalid value: []string{\"10.109.113.53\"}: failed to allocate IP 10.109.113.53: \
                  provided IP is already allocated";
-    assert!(!taken.ok && taken.err.contains(words), "{taken:?}");
-    let outside = lab.try_apply(&chosen("outside", "192.168.7.7"));
-    let words = "provided IP is not in the valid range. The range of valid IPs is 10.96.0.0/12";
-    assert!(!outside.ok && outside.err.contains(words), "{outside:?}");
+    assert!(!taken.ok && taken.err.contains(message), "{taken:?}");
+
+    let outside = lab.try_apply(&service_with_ip("outside", "192.168.7.7"));
+    let message = "provided IP is not in the valid range. The range of valid IPs is 10.96.0.0/12";
+    assert!(!outside.ok && outside.err.contains(message), "{outside:?}");
 }
 
 /// Scenario 8.
@@ -85,14 +93,17 @@ fn a_service_follows_its_pods() {
     lab.apply(NGINX);
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     lab.reaches("n1", &url, &["web1", "web2"]);
+
     let before = lab.pod_ip("web1");
     assert!(lab.lab(&["pod", "rm"], &["web1"]).ok);
     lab.reaches("n1", &url, &["web2"]);
+
     lab.pod("web1", "n2", "app=nginx");
     assert_ne!(lab.pod_ip("web1"), before, "an address is not reused at once");
     lab.reaches("n1", &url, &["web1", "web2"]);
+
     // Scenario 5: which endpoints exist, and where.
-    let got = lab.kubectl(&["get", "endpoints", "nginx", "-o", "yaml"]);
+    let endpoints = lab.kubectl(&["get", "endpoints", "nginx", "-o", "yaml"]);
     for part in [
         "nodeName: n2",
         "nodeName: n3",
@@ -100,8 +111,13 @@ fn a_service_follows_its_pods() {
         "name: web1",
         "port: 80",
     ] {
-        assert!(got.text().contains(part), "{part} is not in {}", got.out);
+        assert!(
+            endpoints.text().contains(part),
+            "{part} is not in {}",
+            endpoints.out
+        );
     }
+
     // Without its selector the Service keeps its endpoints until a user writes others.
     let patch = |object: &str, patch: &str| {
         let ran = lab.kubectl(&["patch", object, "--type=merge", "-p", patch]);
@@ -112,6 +128,7 @@ fn a_service_follows_its_pods() {
     let next = format!("http://{}/", lab.cluster_ip("next"));
     lab.reaches("n1", &next, &["web1", "web2"]);
     lab.reaches("n1", &url, &["web1", "web2"]);
+
     let subsets = format!(
         r#"{{"subsets": [{{"addresses": [{{"ip": "{}"}}], "ports": [{{"port": 80}}]}}]}}"#,
         lab.pod_ip("web2")
@@ -126,10 +143,11 @@ fn session_affinity_keeps_a_client_on_one_pod() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(&NGINX.replace("spec:", "spec:\n  sessionAffinity: ClientIP"));
+
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     let first = until("the Service answers", || {
-        let answer = lab.curl("n1", &url);
-        answer.ok.then(|| answer.text().to_string())
+        let response = lab.curl("n1", &url);
+        response.ok.then(|| response.text().to_string())
     });
     for _ in 0..20 {
         assert_eq!(lab.curl("n1", &url).text(), first);
@@ -160,10 +178,11 @@ fn connections_without_endpoints_are_refused_not_dropped() {
     for member in ["n1", "n2", "visitor"] {
         // curl says "Couldn't connect" for a refusal and "timed out" for dropped packets.
         until("the connection is refused", || {
-            let answer = lab.curl(member, &url);
-            answer.err.contains("Couldn't connect to server").then_some(())
+            let response = lab.curl(member, &url);
+            response.err.contains("Couldn't connect to server").then_some(())
         });
     }
+
     lab.pod("web1", "n2", "app=nginx");
     lab.reaches("visitor", &url, &["web1"]);
 }
@@ -172,6 +191,7 @@ fn connections_without_endpoints_are_refused_not_dropped() {
 #[test]
 fn a_service_without_selector_leads_to_hand_made_endpoints() {
     let lab = Lab::up(&["--nodes", "2"]);
+
     // The client acts as the external database: it listens on its own address.
     let svcnet = svcnet_e2e::binary();
     let respond = ["pod", "respond", "--name", "database", "--container-port", "3306"];
@@ -179,15 +199,18 @@ fn a_service_without_selector_leads_to_hand_made_endpoints() {
         .exec_command("client", &[&[svcnet.to_str().unwrap()], &respond[..]].concat())
         .spawn()
         .unwrap();
+
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: db}\nspec: {ports: [{port: 3306}]}\n---\n\
          apiVersion: v1\nkind: Endpoints\nmetadata: {name: db}\n\
          subsets: [{addresses: [{ip: 172.30.0.100}], ports: [{port: 3306}]}]\n",
     );
     lab.pod("visitor", "n2", "app=visitor");
+
     let url = format!("http://{}:3306/", lab.cluster_ip("db"));
     lab.reaches("visitor", &url, &["database"]);
     lab.reaches("n1", &url, &["database"]);
+
     database.kill().unwrap();
     database.wait().unwrap();
 }
@@ -204,9 +227,10 @@ fn a_range_that_is_added_works_at_once() {
          apiVersion: v1\nkind: Service\nmetadata: {name: added}\n\
          spec: {clusterIP: 10.200.0.7, selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
+
     until("the address has its IPAddress", || {
-        let shown = lab.kubectl(&["get", "ipaddress", "10.200.0.7"]);
-        shown.out.contains("services/default/added").then_some(())
+        let output = lab.kubectl(&["get", "ipaddress", "10.200.0.7"]);
+        output.out.contains("services/default/added").then_some(())
     });
     for node in ["n1", "n2"] {
         until("the node has a route", || {
@@ -217,12 +241,14 @@ fn a_range_that_is_added_works_at_once() {
     for member in ["web1", "n1", "n2"] {
         lab.reaches(member, "http://10.200.0.7/", &["web1", "web2"]);
     }
+
     assert!(lab.kubectl(&["delete", "servicecidr", "more", "--wait=false"]).ok);
     until("the range reports why it is not deleted", || {
         let path = "{.status.conditions[0].reason}";
         (lab.value("servicecidr/more", path)? == "Terminating").then_some(())
     });
     lab.reaches("web1", "http://10.200.0.7/", &["web1", "web2"]);
+
     assert!(lab.kubectl(&["delete", "svc", "added"]).ok);
     until(
         "the range is deleted with its last address, and its route with it",

@@ -41,9 +41,9 @@ fn external_ip(lab: &Lab) -> String {
 }
 
 /// The MAC addresses that answer one ARP request from the client.
-fn owners(lab: &Lab, ip: &str) -> Vec<String> {
-    let asked = lab.exec("client", &["arping", "-c", "3", "-w", "3", "-I", "eth0", ip]);
-    let mut owners: Vec<String> = asked
+fn arp_responders(lab: &Lab, ip: &str) -> Vec<String> {
+    let output = lab.exec("client", &["arping", "-c", "3", "-w", "3", "-I", "eth0", ip]);
+    let mut arp_responders: Vec<String> = output
         .out
         .lines()
         .filter_map(|line| {
@@ -52,9 +52,9 @@ fn owners(lab: &Lab, ip: &str) -> Vec<String> {
         })
         .map(str::to_string)
         .collect();
-    owners.sort();
-    owners.dedup();
-    owners
+    arp_responders.sort();
+    arp_responders.dedup();
+    arp_responders
 }
 
 /// The node whose link has this MAC address.
@@ -67,7 +67,7 @@ fn node_of(lab: &Lab, mac: &str) -> String {
 
 /// The nodes that report that they announce the Service.
 fn announcers(lab: &Lab) -> Vec<String> {
-    let shown = lab.kubectl(&[
+    let output = lab.kubectl(&[
         "get",
         "servicel2statuses",
         "-n",
@@ -77,10 +77,10 @@ fn announcers(lab: &Lab) -> Vec<String> {
         "-o",
         "jsonpath={.items[*].status.node}",
     ]);
-    shown.out.split_whitespace().map(str::to_string).collect()
+    output.out.split_whitespace().map(str::to_string).collect()
 }
 
-fn with_pool() -> Lab {
+fn lab_with_pool() -> Lab {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(SERVICE);
@@ -96,11 +96,13 @@ fn an_address_from_the_pool_is_answered_by_one_node() {
     lab.apply(SERVICE);
     let pending = lab.kubectl(&["get", "svc", "nginx"]);
     assert!(pending.text().contains("<pending>"), "{pending:?}");
+
     lab.apply(POOL);
     let ip = external_ip(&lab);
     assert!(ip.starts_with("172.30.0.24"), "{ip}");
     lab.reaches("client", &format!("http://{ip}/"), &["web1", "web2"]);
-    let found = owners(&lab, &ip);
+
+    let found = arp_responders(&lab, &ip);
     assert_eq!(found.len(), 1, "exactly one node answers");
     let owner = node_of(&lab, &found[0]);
     until("the answering node reports that it announces", || {
@@ -108,20 +110,24 @@ fn an_address_from_the_pool_is_answered_by_one_node() {
     });
     lab.reaches("n1", &format!("http://{ip}/"), &["web1", "web2"]);
     lab.reaches("web1", &format!("http://{ip}/"), &["web1", "web2"]);
+
     let events = lab.kubectl(&["describe", "svc", "nginx"]);
     assert!(events.text().contains("Assigned IP"), "{events:?}");
+
     // The node still answers for the address, but does not reach the endpoints on other nodes.
     let firewall = "table inet e2e { chain in { type filter hook input priority 0; udp dport 8472 drop; }; }";
     assert!(lab.exec(&owner, &["nft", firewall]).ok);
     until("a node that is cut off leaves the address to another one", || {
-        let now = owners(&lab, &ip);
+        let now = arp_responders(&lab, &ip);
         (now.len() == 1 && now != found).then_some(())
     });
+
     assert!(lab.exec(&owner, &["nft", "delete table inet e2e"]).ok);
     lab.reaches("client", &format!("http://{ip}/"), &["web1", "web2"]);
+
     assert!(lab.kubectl(&["delete", "svc", "nginx"]).ok);
     until("no node answers for a released address", || {
-        owners(&lab, &ip).is_empty().then_some(())
+        arp_responders(&lab, &ip).is_empty().then_some(())
     });
     until("no node reports that it announces", || {
         announcers(&lab).is_empty().then_some(())
@@ -131,26 +137,29 @@ fn an_address_from_the_pool_is_answered_by_one_node() {
 /// Scenario 17, with the agent killed.
 #[test]
 fn another_node_takes_over_when_the_owner_dies() {
-    let lab = with_pool();
+    let lab = lab_with_pool();
     let ip = external_ip(&lab);
     let url = format!("http://{ip}/");
     lab.reaches("client", &url, &["web1", "web2"]);
-    let mac = until("one node answers", || owners(&lab, &ip).pop());
+    let mac = until("one node answers", || arp_responders(&lab, &ip).pop());
     let owner = node_of(&lab, &mac);
+
     // The Service keeps an endpoint: the owner's pods die with it, those on other nodes do not.
     assert!(lab.lab(&["node", "stop"], &[&owner, "--signal", "KILL"]).ok);
     assert!(lab.lab(&["node", "cut"], &[&owner]).ok);
     let died = Instant::now();
+
     until("the client is answered again", || {
-        let answer = lab.exec(
+        let response = lab.exec(
             "client",
             &["curl", "-sS", "--max-time", "0.3", "--noproxy", "*", &url],
         );
-        answer.ok.then_some(())
+        response.ok.then_some(())
     });
     eprintln!("answered again {:?} after the owner's death", died.elapsed());
+
     let mac = until("another node answers", || {
-        owners(&lab, &ip).into_iter().find(|other| *other != mac)
+        arp_responders(&lab, &ip).into_iter().find(|other| *other != mac)
     });
     let successor = node_of(&lab, &mac);
     assert_ne!(successor, owner);
@@ -159,10 +168,11 @@ fn another_node_takes_over_when_the_owner_dies() {
             (announcers(&lab) == [successor.as_str()]).then_some(())
         });
     }
+
     assert!(lab.lab(&["node", "heal"], &[&owner]).ok);
     assert!(lab.lab(&["node", "start"], &[&owner]).ok);
     until("one node answers after the return", || {
-        (owners(&lab, &ip).len() == 1).then_some(())
+        (arp_responders(&lab, &ip).len() == 1).then_some(())
     });
     lab.reaches("client", &url, &["web1", "web2"]);
 }
@@ -174,11 +184,13 @@ fn the_older_config_map_is_understood() {
     lab.pod("web1", "n2", "app=nginx");
     lab.apply(SERVICE);
     lab.apply(CONFIG_MAP);
+
     let ip = external_ip(&lab);
     assert!(ip.starts_with("172.30.0.23"), "{ip}");
     let url = format!("http://{ip}/");
     lab.reaches("client", &url, &["web1"]);
-    assert_eq!(owners(&lab, &ip).len(), 1);
+    assert_eq!(arp_responders(&lab, &ip).len(), 1);
+
     // One space too many: the ConfigMap itself shows the error, and Services keep their addresses.
     lab.apply(&CONFIG_MAP.replace("      protocol", "       protocol"));
     until("the ConfigMap reports its error", || {
@@ -188,7 +200,7 @@ fn the_older_config_map_is_understood() {
     lab.reaches("client", &url, &["web1"]);
 }
 
-const BY_CHOICE: &str = "
+const SELECTIVE_ADVERTISEMENT: &str = "
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool
 metadata: {name: first, namespace: metallb-system}
@@ -202,7 +214,7 @@ spec:
   preferredNodeSelectors: [{weight: 100, preference: {matchLabels: {role: edge}}}]
 ";
 
-fn on_n1(lab: &Lab, arguments: &[&str]) -> Ran {
+fn svcnet_on_n1(lab: &Lab, arguments: &[&str]) -> Ran {
     let binary = binary().to_string_lossy().into_owned();
     lab.exec("n1", &[&[binary.as_str()], arguments].concat())
 }
@@ -220,16 +232,17 @@ fn services_are_announced_by_choice() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
     lab.apply(SERVICE);
-    lab.apply(BY_CHOICE);
+    lab.apply(SELECTIVE_ADVERTISEMENT);
+
     let ip = external_ip(&lab);
     let url = format!("http://{ip}/");
     let why = format!("{ip}): the serviceSelectors of its pool's advertisements do not select the Service");
     until("the status explains why the Service is not announced", || {
-        let status = on_n1(&lab, &["status"]);
+        let status = svcnet_on_n1(&lab, &["status"]);
         status.out.contains(&why).then_some(())
     });
     assert!(
-        owners(&lab, &ip).is_empty(),
+        arp_responders(&lab, &ip).is_empty(),
         "no node answers for a private Service"
     );
     let response = lab.curl("client", &url);
@@ -237,15 +250,18 @@ fn services_are_announced_by_choice() {
         response.is_unreachable(),
         "a private Service is reached: {response:?}"
     );
-    let asked = on_n1(&lab, &["why", "172.30.0.9", "nginx:80"]);
-    assert!(asked.out.contains("the serviceSelectors of"), "{asked:?}");
+
+    let output = svcnet_on_n1(&lab, &["why", "172.30.0.9", "nginx:80"]);
+    assert!(output.out.contains("the serviceSelectors of"), "{output:?}");
+
     assert!(lab.kubectl(&["label", "svc", "nginx", "exposure=public"]).ok);
     lab.reaches("client", &url, &["web1"]);
+
     for (preferred, other) in [("n1", "n2"), ("n2", "n1")] {
         assert!(lab.kubectl(&["label", "node", other, "role-"]).ok);
         assert!(lab.kubectl(&["label", "node", preferred, "role=edge"]).ok);
         until("only the preferred node answers", || {
-            let found = owners(&lab, &ip);
+            let found = arp_responders(&lab, &ip);
             (found.len() == 1 && node_of(&lab, &found[0]) == preferred).then_some(())
         });
     }
@@ -257,35 +273,40 @@ fn services_are_announced_by_choice() {
 fn invalid_pools_are_refused() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
-    let refused = |range: &str, words: &str| {
+
+    let assert_rejected = |range: &str, message: &str| {
         let applied = lab.try_apply(&pool("second", "metallb-system", range));
-        assert!(!applied.ok && applied.err.contains(words), "{applied:?}");
+        assert!(!applied.ok && applied.err.contains(message), "{applied:?}");
     };
-    refused(
+    assert_rejected(
         "172.30.0.11-172.30.0.20",
         "contains nodeIp \"172.30.0.11\" of node \"n1\"",
     );
+
     let elsewhere = lab.try_apply(&pool("lan", "default", "172.30.0.200/30"));
     assert!(
         elsewhere.ok && elsewhere.err.contains("metallb-system"),
         "{elsewhere:?}"
     );
+
     lab.apply(SERVICE);
     until("status reports the pool's wrong namespace", || {
-        let status = on_n1(&lab, &["status"]);
+        let status = svcnet_on_n1(&lab, &["status"]);
         let why =
             "default/nginx has no LoadBalancer address: no pool can be used: IPAddressPool default/lan: ";
         status.out.contains(why).then_some(())
     });
+
     lab.apply(POOL);
-    refused("172.30.0.250-172.30.0.253", "of pool \"first\"");
+    assert_rejected("172.30.0.250-172.30.0.253", "of pool \"first\"");
     let ip = external_ip(&lab);
     assert!(ip.starts_with("172.30.0.24"), "{ip}");
     lab.reaches("client", &format!("http://{ip}/"), &["web1"]);
+
     let used = "{.status.assignedIPv4} {.status.availableIPv4}";
     until("the pool reports what is in use", || {
         let path = format!("jsonpath={used}");
-        let shown = lab.kubectl(&[
+        let output = lab.kubectl(&[
             "-n",
             "metallb-system",
             "get",
@@ -294,15 +315,16 @@ fn invalid_pools_are_refused() {
             "-o",
             &path,
         ]);
-        (shown.out == "1 10").then_some(())
+        (output.out == "1 10").then_some(())
     });
     let from = "{.metadata.annotations.metallb\\.io/ip-allocated-from-pool}";
     assert_eq!(lab.value("svc/nginx", from).as_deref(), Some("first"));
+
     let metrics = lab.curl("n1", "http://127.0.0.1:10249/metrics");
     for line in [
         "metallb_allocator_addresses_in_use_total{pool=\"first\"} 1",
         "metallb_allocator_addresses_total{pool=\"first\"} 11",
     ] {
-        assert!(metrics.out.lines().any(|there| there == line), "{line}");
+        assert!(metrics.out.lines().any(|metric| metric == line), "{line}");
     }
 }

@@ -25,6 +25,7 @@ fn a_service_has_its_names() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(NGINX);
+
     let ip = lab.cluster_ip("nginx");
     for member in ["n1", "n2", "web1"] {
         until(&format!("the name resolves on {member}"), || {
@@ -36,9 +37,11 @@ fn a_service_has_its_names() {
             .concat(),
         ip
     );
+
     assert_eq!(lab.dig("n1", &["-x", &ip]), ["nginx.default.svc.cluster.local."]);
     let srv = lab.dig("n1", &["SRV", "_http._tcp.nginx.default.svc.cluster.local"]);
     assert_eq!(srv, ["0 100 80 nginx.default.svc.cluster.local."]);
+
     assert_eq!(
         lab.dig_status("n1", &["AAAA", "nginx.default.svc.cluster.local"]),
         "NOERROR"
@@ -64,7 +67,7 @@ fn a_service_has_its_names() {
         "options ndots:5",
     ] {
         assert!(
-            resolv.text().lines().any(|have| have == line),
+            resolv.text().lines().any(|actual| actual == line),
             "{line:?} is not in {resolv:?}"
         );
     }
@@ -77,6 +80,7 @@ fn a_headless_service_is_its_ready_pods() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(&NGINX.replace("spec:", "spec:\n  clusterIP: None"));
+
     let name = "nginx.default.svc.cluster.local";
     let mut both = vec![lab.pod_ip("web1"), lab.pod_ip("web2")];
     both.sort();
@@ -85,20 +89,27 @@ fn a_headless_service_is_its_ready_pods() {
     });
     let srv = lab.dig("n1", &["SRV", &format!("_http._tcp.{name}")]);
     assert_eq!(srv.len(), 2, "{srv:?}");
+
     assert!(lab.lab(&["pod", "rm"], &["web1"]).ok);
-    let left = [lab.pod_ip("web2")];
+    let remaining = [lab.pod_ip("web2")];
     until("the name no longer resolves to the deleted pod", || {
-        (lab.dig("n1", &[name]) == left).then_some(())
+        (lab.dig("n1", &[name]) == remaining).then_some(())
     });
+
     let rules = lab.exec("n1", &["nft", "list", "ruleset"]);
     assert!(
         !rules.text().contains("default/nginx"),
         "nothing is programmed for a headless Service"
     );
+
     assert!(lab.lab(&["pod", "rm"], &["web2"]).ok);
     until("the name is gone with the last pod", || {
         (lab.dig_status("n1", &[name]) == "NXDOMAIN").then_some(())
     });
+}
+
+fn fqdn(alias: &str) -> String {
+    format!("{alias}.default.svc.cluster.local")
 }
 
 /// Additional pod names, which container runtimes pass through the CNI capability `aliases`.
@@ -113,27 +124,39 @@ fn a_pod_has_its_aliases_where_no_service_has_them() {
         let annotated = lab.kubectl(&["annotate", "pod", pod, aliases]);
         assert!(annotated.ok, "{annotated:?}");
     }
-    let (first, second) = (lab.pod_ip("web1"), lab.pod_ip("web2"));
+
+    let first = lab.pod_ip("web1");
+    let second = lab.pod_ip("web2");
     let mut both = vec![first.clone(), second];
     both.sort();
-    let name = |alias: &str| format!("{alias}.default.svc.cluster.local");
     until("one alias resolves to one pod, and the other to both", || {
-        let found = [lab.dig("n1", &[&name("db")]), lab.dig("web2", &[&name("store")])];
+        let found = [lab.dig("n1", &[&fqdn("db")]), lab.dig("web2", &[&fqdn("store")])];
         (found == [vec![first.clone()], both.clone()]).then_some(())
     });
+
     lab.apply(&NGINX.replace("name: nginx", "name: db"));
     let service = lab.cluster_ip("db");
     until("a Service overrides the alias", || {
-        (lab.dig("n1", &[&name("db")]) == [service.clone()]).then_some(())
+        (lab.dig("n1", &[&fqdn("db")]) == [service.clone()]).then_some(())
     });
+
     assert!(lab.kubectl(&["delete", "service", "db"]).ok);
     until("without the Service the alias resolves to the pod again", || {
-        (lab.dig("n1", &[&name("db")]) == [first.clone()]).then_some(())
+        (lab.dig("n1", &[&fqdn("db")]) == [first.clone()]).then_some(())
     });
+
     assert!(lab.lab(&["pod", "rm"], &["web1"]).ok);
     until("a deleted pod has no alias", || {
-        (lab.dig_status("n1", &[&name("db")]) == "NXDOMAIN").then_some(())
+        (lab.dig_status("n1", &[&fqdn("db")]) == "NXDOMAIN").then_some(())
     });
+}
+
+/// Runs a command in a network namespace, and returns its output.
+fn run(netns: &NetNs, command: &str) -> String {
+    let mut words = command.split(' ');
+    let mut command = Command::new(words.next().unwrap());
+    let output = netns.run(|| command.args(words).output().unwrap()).unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Scenarios 19 and 20. The upstream is a small name server on the host outside the cluster. That host's own
@@ -154,16 +177,19 @@ fn external_names_are_followed() {
          apiVersion: v1\nkind: Service\nmetadata: {name: alias, namespace: other}\n\
          spec: {type: ExternalName, externalName: nginx.default.svc.cluster.local}\n",
     );
+
     lab.assert_unset("svc/outside", "{.spec.clusterIP}");
     until("the CNAME to an outside name is followed", || {
         let lines = lab.dig("n2", &["outside.default.svc.cluster.local"]);
         (lines == ["192.0.2.80", "www.example.com."]).then_some(())
     });
+
     let ip = lab.cluster_ip("nginx");
     until("the CNAME to a cluster name is followed", || {
         let lines = lab.dig("n2", &["alias.other.svc.cluster.local"]);
         (lines == [ip.clone(), "nginx.default.svc.cluster.local.".to_string()]).then_some(())
     });
+
     assert_eq!(lab.dig("web1", &["www.example.com"]), ["192.0.2.80"]);
     assert_eq!(lab.dig_status("web1", &["nothing.example.com"]), "NXDOMAIN");
 
@@ -182,18 +208,12 @@ fn external_names_are_followed() {
             assert_eq!(from("172.30.0.101"), "NOERROR", "{name} {transport}: --dns-allow");
         }
     }
+
     // Also answered: containers on a network other than svcnet's, and any address of the host.
-    let (node, container) = (
-        NetNs::open(&lab.namespace("n2")).unwrap(),
-        OwnedNetNs::unique("dns-cont").unwrap(),
-    );
+    let node = NetNs::open(&lab.namespace("n2")).unwrap();
+    let container = OwnedNetNs::unique("dns-cont").unwrap();
     let path = container.path().file_name().unwrap().to_str().unwrap();
-    let run = |at: &NetNs, command: &str| {
-        let mut words = command.split(' ');
-        let mut command = Command::new(words.next().unwrap());
-        let output = at.run(|| command.args(words).output().unwrap()).unwrap();
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
+
     run(
         &node,
         &format!("ip link add c0 type veth peer name eth0 netns {path}"),
@@ -203,68 +223,72 @@ fn external_names_are_followed() {
     run(&container, "ip address add 192.168.77.2/24 dev eth0");
     run(&container, "ip link set eth0 up");
     run(&container, "ip route add default via 192.168.77.1");
-    for (at, from) in [(&*container, "192.168.77.2"), (&node, "192.168.77.1")] {
+
+    for (netns, from) in [(&*container, "192.168.77.2"), (&node, "192.168.77.1")] {
         let dig = format!("dig -b {from} @10.96.0.10 nginx.default.svc.cluster.local");
-        let answer = run(at, &dig);
-        assert!(answer.contains("status: NOERROR"), "{dig}: {answer}");
+        let response = run(netns, &dig);
+        assert!(response.contains("status: NOERROR"), "{dig}: {response}");
     }
 }
 
 const DNS: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 96, 0, 10), 53);
 /// `kubernetes.default.svc.cluster.local A`
-const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\
+const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\
     \x0akubernetes\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
 /// A lost query is never answered: this limit allows for a busy machine.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn ask_over_udp() -> io::Result<Vec<u8>> {
+fn query_over_udp() -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.set_read_timeout(Some(ANSWER_MAX))?;
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     socket.connect(DNS)?;
-    socket.send(QUESTION)?;
-    let mut answer = vec![0; 512];
-    let length = socket.recv(&mut answer)?;
-    answer.truncate(length);
-    Ok(answer)
+    socket.send(QUERY)?;
+    let mut response = vec![0; 512];
+    let length = socket.recv(&mut response)?;
+    response.truncate(length);
+    Ok(response)
 }
 
-fn ask_over_tcp() -> io::Result<Vec<u8>> {
+fn query_over_tcp() -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(DNS)?;
-    stream.set_read_timeout(Some(ANSWER_MAX))?;
-    stream.write_all(&[&(QUESTION.len() as u16).to_be_bytes(), QUESTION].concat())?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.write_all(&[&(QUERY.len() as u16).to_be_bytes(), QUERY].concat())?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; u16::from_be_bytes(length).into()];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 #[test]
 fn no_question_is_lost_while_an_agent_restarts() {
     let lab = Lab::up(&["--nodes", "2"]);
     let stop = Arc::new(AtomicBool::new(false));
-    let clients = [ask_over_udp, ask_over_tcp].map(|ask| {
-        let (netns, stop) = (NetNs::open(&lab.namespace("n2")).unwrap(), stop.clone());
+    let clients = [query_over_udp, query_over_tcp].map(|query| {
+        let netns = NetNs::open(&lab.namespace("n2")).unwrap();
+        let stop = stop.clone();
         std::thread::spawn(move || {
-            let asked = netns.run(|| {
+            let result = netns.run(|| {
                 let mut count = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    let answer = ask().map_err(|error| format!("question {count}: {error}"))?;
+                    let response = query().map_err(|error| format!("question {count}: {error}"))?;
                     // No error, and one address.
-                    if (answer[3] & 0xf, answer[7]) != (0, 1) {
-                        return Err(format!("question {count}: {answer:?}"));
+                    if (response[3] & 0xf, response[7]) != (0, 1) {
+                        return Err(format!("question {count}: {response:?}"));
                     }
                     count += 1;
                 }
                 Ok(count)
             });
-            asked.unwrap()
+            result.unwrap()
         })
     });
+
     for _ in 0..3 {
         assert!(lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).ok);
         assert!(lab.lab(&["node", "start"], &["n2"]).ok);
     }
+
     stop.store(true, Ordering::Relaxed);
     for client in clients {
         assert!(client.join().unwrap().unwrap() > 100);
@@ -279,10 +303,13 @@ fn pods_have_dns_where_another_program_has_port_53() {
     // A killed agent leaves the port to others.
     let stop = ["n2", "--keep-pods", "--signal", "KILL"];
     assert!(lab.lab(&["node", "stop"], &stop).ok);
+
     let netns = NetNs::open(&lab.namespace("n2")).unwrap();
     let others = netns.run(|| (UdpSocket::bind("0.0.0.0:53"), TcpListener::bind("0.0.0.0:53")));
     let (udp, tcp) = others.unwrap();
-    let (udp, _tcp) = (udp.unwrap(), tcp.unwrap());
+    let udp = udp.unwrap();
+    let _tcp = tcp.unwrap();
+
     assert!(lab.lab(&["node", "start"], &["n2"]).ok);
     for member in ["n2", "web2"] {
         for transport in ["+notcp", "+tcp"] {
@@ -292,9 +319,10 @@ fn pods_have_dns_where_another_program_has_port_53() {
             });
         }
     }
+
     let client = netns.run(|| UdpSocket::bind("127.0.0.1:0")).unwrap().unwrap();
     client.send_to(b"for the other one", "127.0.0.1:53").unwrap();
-    udp.set_read_timeout(Some(ANSWER_MAX)).unwrap();
+    udp.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
     assert_eq!(
         udp.recv(&mut [0; 64]).unwrap(),
         17,

@@ -15,10 +15,12 @@ fn a_node_port_answers_on_every_node() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(&service(""));
+
     let port = lab.value("svc/nginx", "{.spec.ports[0].nodePort}").unwrap();
     assert!((30000..=32767).contains(&port.parse::<u16>().unwrap()));
-    let shown = lab.kubectl(&["get", "svc", "nginx"]);
-    assert!(shown.text().contains(&format!("80:{port}/TCP")), "{shown:?}");
+    let output = lab.kubectl(&["get", "svc", "nginx"]);
+    assert!(output.text().contains(&format!("80:{port}/TCP")), "{output:?}");
+
     for node in ["172.30.0.11", "172.30.0.12", "172.30.0.13"] {
         lab.reaches("client", &format!("http://{node}:{port}/"), &["web1", "web2"]);
     }
@@ -36,13 +38,16 @@ fn the_range_is_kept_and_can_be_widened() {
         lab.value("svc/nginx", "{.spec.ports[0].nodePort}").as_deref(),
         Some("30078")
     );
+
     let other = |port: u16| service(&format!(", nodePort: {port}")).replace("name: nginx", "name: other");
     let taken = lab.try_apply(&other(30078));
-    let words = "spec.ports[0].nodePort: Invalid value: 30078: provided port is already allocated";
-    assert!(!taken.ok && taken.err.contains(words), "{taken:?}");
+    let message = "spec.ports[0].nodePort: Invalid value: 30078: provided port is already allocated";
+    assert!(!taken.ok && taken.err.contains(message), "{taken:?}");
+
     let outside = lab.try_apply(&other(33333));
-    let words = "Invalid value: 33333: provided port is not in the valid range. The range of valid ports is 30000-32767";
-    assert!(!outside.ok && outside.err.contains(words), "{outside:?}");
+    let message = "Invalid value: 33333: provided port is not in the valid range. The range of valid ports is 30000-32767";
+    assert!(!outside.ok && outside.err.contains(message), "{outside:?}");
+
     assert!(lab.lab(&["node", "stop"], &["n1"]).ok);
     let start = lab.lab(
         &["node", "start"],
@@ -72,9 +77,11 @@ fn udp_works_like_tcp() {
         "apiVersion: v1\nkind: Service\nmetadata: {name: echo}\nspec:\n  type: NodePort\n  selector: {app: echo}\n  \
          ports: [{name: tcp, port: 7000, protocol: TCP}, {name: udp, port: 7000, protocol: UDP}]\n",
     );
+
     let ports = lab.value("svc/echo", "{.spec.ports[*].nodePort}").unwrap();
     let (tcp, udp) = ports.split_once(' ').unwrap();
     assert_eq!(tcp, udp, "one number for both protocols of one port");
+
     let ip = lab.cluster_ip("echo");
     for (member, host, port) in [
         ("n1", ip.as_str(), "7000"),
@@ -83,10 +90,10 @@ fn udp_works_like_tcp() {
         ("client", "172.30.0.12", tcp),
     ] {
         for flags in ["-Nw2", "-uw1"] {
-            let ask = format!("echo hostname | nc {flags} {host} {port}");
+            let command = format!("echo hostname | nc {flags} {host} {port}");
             for pod in ["web1", "web2"] {
-                until(&format!("{pod} answers {member} on {ask}"), || {
-                    lab.exec(member, &["bash", "-c", &ask])
+                until(&format!("{pod} answers {member} on {command}"), || {
+                    lab.exec(member, &["bash", "-c", &command])
                         .out
                         .contains(pod)
                         .then_some(())

@@ -10,15 +10,16 @@ fn the_rules_are_readable_and_health_is_reported() {
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
          spec: {type: NodePort, selector: {app: nginx}, ports: [{name: http, port: 80}]}\n",
     );
+
     let ip = lab.cluster_ip("nginx");
     let web1 = lab.pod_ip("web1");
     for node in ["n1", "n2", "n3"] {
         until(&format!("the rules of {node} name the Service"), || {
             let rules = lab.exec(node, &["nft", "list", "ruleset"]);
-            let shown = [ip.as_str(), &web1, "default/nginx:http"]
+            let is_listed = [ip.as_str(), &web1, "default/nginx:http"]
                 .iter()
                 .all(|part| rules.text().contains(part));
-            shown.then_some(())
+            is_listed.then_some(())
         });
         let json = lab.exec(node, &["nft", "-j", "list", "ruleset"]);
         assert!(serde_json::from_str::<serde_json::Value>(json.text()).unwrap()["nftables"].is_array());
@@ -30,6 +31,7 @@ fn the_rules_are_readable_and_health_is_reported() {
             "{metrics:?}"
         );
     }
+
     assert!(lab.kubectl(&["delete", "svc", "nginx"]).ok);
     until("the Service is gone from the rules", || {
         let rules = lab.exec("n2", &["nft", "list", "ruleset"]);
@@ -48,23 +50,29 @@ fn source_addresses_are_kept_where_possible() {
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
          spec: {type: NodePort, externalTrafficPolicy: Local, selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
+
     let url = format!("http://{}/clientip", lab.cluster_ip("nginx"));
     lab.reaches("visitor", &url.replace("/clientip", "/"), &["web1"]);
-    let seen = lab.curl("visitor", &url);
+    let response = lab.curl("visitor", &url);
     assert!(
-        seen.text().starts_with(&format!("{}:", lab.pod_ip("visitor"))),
-        "{seen:?}"
+        response
+            .text()
+            .starts_with(&format!("{}:", lab.pod_ip("visitor"))),
+        "{response:?}"
     );
+
     lab.reaches("web1", &url.replace("/clientip", "/"), &["web1"]);
+
     let port = lab.value("svc/nginx", "{.spec.ports[0].nodePort}").unwrap();
-    let seen = until("the node with the pod answers", || {
-        let seen = lab.curl("client", &format!("http://172.30.0.12:{port}/clientip"));
-        seen.ok.then_some(seen)
+    let response = until("the node with the pod answers", || {
+        let response = lab.curl("client", &format!("http://172.30.0.12:{port}/clientip"));
+        response.ok.then_some(response)
     });
     assert!(
-        seen.text().starts_with("172.30.0.100:"),
-        "policy Local keeps the client's address: {seen:?}"
+        response.text().starts_with("172.30.0.100:"),
+        "policy Local keeps the client's address: {response:?}"
     );
+
     let elsewhere = lab.curl("client", &format!("http://172.30.0.13:{port}/"));
     assert!(
         !elsewhere.ok,

@@ -2,7 +2,7 @@
 //! time.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use svcnet_e2e::{Lab, binary, until};
@@ -49,6 +49,7 @@ fn the_config_map_switches_every_node_without_an_interruption() {
     lab.web();
     lab.pod("visitor", "n2", "app=visitor");
     lab.apply(NGINX);
+
     let ip = lab.cluster_ip("nginx");
     let url = format!("http://{ip}/");
     let port = lab.value("svc/nginx", "{.spec.ports[0].nodePort}").unwrap();
@@ -58,96 +59,113 @@ fn the_config_map_switches_every_node_without_an_interruption() {
     for node in ["n1", "n2", "n3"] {
         assert_eq!(is_nftables(&lab, node), Some(()), "the default");
     }
-    let (stop, asked) = (AtomicBool::new(false), AtomicUsize::new(0));
-    let without_pause = |from: &'static str, url: String| {
+
+    let stop = AtomicBool::new(false);
+    let request_count = AtomicUsize::new(0);
+    let request_until_stopped = |from: &'static str, url: String| {
         while !stop.load(Ordering::Relaxed) {
-            let answer = lab.curl(from, &url);
+            let response = lab.curl(from, &url);
             let at = jiff::Timestamp::now();
-            assert!(answer.out.starts_with("web"), "{at}: {from}: {answer:?}");
-            asked.fetch_add(1, Ordering::Relaxed);
+            assert!(response.out.starts_with("web"), "{at}: {from}: {response:?}");
+            request_count.fetch_add(1, Ordering::Relaxed);
         }
     };
+
     std::thread::scope(|threads| {
         let clients = [
-            threads.spawn(|| without_pause("visitor", url.clone())),
-            threads.spawn(|| without_pause("client", outside.clone())),
+            threads.spawn(|| request_until_stopped("visitor", url.clone())),
+            threads.spawn(|| request_until_stopped("client", outside.clone())),
         ];
-        let switched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| go_over(&lab, &ip, &url)));
+        let switched =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| switch_modes(&lab, &ip, &url)));
         stop.store(true, Ordering::Relaxed);
         for client in clients {
             client.join().expect("no connection fails");
         }
         switched.expect("the modes take turns");
     });
-    assert!(asked.load(Ordering::Relaxed) > 20);
+    assert!(request_count.load(Ordering::Relaxed) > 20);
 }
 
-fn go_over(lab: &Lab, ip: &str, url: &str) {
-    let mut open = lab
-        .exec_command("visitor", &["nc", ip, "80"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut ask = open.stdin.take().unwrap();
-    let mut answers = BufReader::new(open.stdout.take().unwrap());
-    let mut hostname = || {
-        ask.write_all(b"hostname\n").unwrap();
+/// An open connection from the pod `visitor` to the Service.
+struct Connection {
+    process: Child,
+    requests: ChildStdin,
+    responses: BufReader<ChildStdout>,
+}
+
+impl Connection {
+    fn open(lab: &Lab, ip: &str) -> Self {
+        let mut process = lab
+            .exec_command("visitor", &["nc", ip, "80"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        Self {
+            requests: process.stdin.take().unwrap(),
+            responses: BufReader::new(process.stdout.take().unwrap()),
+            process,
+        }
+    }
+
+    /// The name of the pod at the other end.
+    fn hostname(&mut self) -> String {
+        self.requests.write_all(b"hostname\n").unwrap();
         let mut line = String::new();
-        answers.read_line(&mut line).unwrap();
+        self.responses.read_line(&mut line).unwrap();
         line.trim().to_string()
-    };
-    let first = hostname();
+    }
+
+    fn close(mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+    }
+}
+
+fn switch_modes(lab: &Lab, ip: &str, url: &str) {
+    let mut translated = Connection::open(lab, ip);
+    let first = translated.hostname();
     assert!(first.starts_with("web"), "{first}");
+
     lab.set_proxy_mode("userspace");
     for node in ["n1", "n2", "n3"] {
         until(&format!("{node} uses relays"), || is_userspace(lab, node, ip));
     }
-    assert_eq!(hostname(), first, "a translated connection survives");
+    assert_eq!(translated.hostname(), first, "a translated connection survives");
     lab.reaches("n1", url, &["web1", "web2"]);
-    relays_are_seen(lab, ip);
-    let mut relayed = lab
-        .exec_command("visitor", &["nc", ip, "80"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut words = relayed.stdin.take().unwrap();
-    let mut replies = BufReader::new(relayed.stdout.take().unwrap());
-    let mut relayed_to = || {
-        words.write_all(b"hostname\n").unwrap();
-        let mut line = String::new();
-        replies.read_line(&mut line).unwrap();
-        line.trim().to_string()
-    };
-    let second = relayed_to();
+    assert_relays_are_reported(lab, ip);
+
+    let mut relayed = Connection::open(lab, ip);
+    let second = relayed.hostname();
     assert!(second.starts_with("web"), "{second}");
+
     lab.set_proxy_mode("");
     until("n1 uses nftables", || is_nftables(lab, "n1"));
     until("n2 uses nftables", || {
         tables(lab, "n2").contains("table ip svcnet\n").then_some(())
     });
-    assert_eq!(relayed_to(), second, "a relayed connection survives");
-    assert_eq!(hostname(), first);
+    assert_eq!(relayed.hostname(), second, "a relayed connection survives");
+    assert_eq!(translated.hostname(), first);
     lab.reaches("n1", url, &["web1", "web2"]);
-    relayed.kill().unwrap();
-    relayed.wait().unwrap();
+
+    relayed.close();
     until("n2 keeps nothing for connections that have ended", || {
         is_nftables(lab, "n2")
     });
     let arp = lab.exec("n2", &["sysctl", "-n", "net.ipv4.conf.all.arp_ignore"]);
     assert_eq!(arp.text(), "0");
-    open.kill().unwrap();
-    open.wait().unwrap();
+    translated.close();
 }
 
-fn relays_are_seen(lab: &Lab, ip: &str) {
+fn assert_relays_are_reported(lab: &Lab, ip: &str) {
     let binary = binary().to_string_lossy().into_owned();
     let svcnet = |arguments: &[&str]| lab.exec("n1", &[&[binary.as_str()], arguments].concat());
     until("nothing differs", || {
         let diff = svcnet(&["proxy", "diff"]);
         (diff.ok && diff.out.contains("the kernel is up to date:")).then_some(())
     });
+
     let ruleset = svcnet(&["proxy", "ruleset"]);
     assert!(
         ruleset.text().contains(&format!("listening: {ip}:80 tcp")),
@@ -165,6 +183,7 @@ fn an_unsupported_proxy_mode_falls_back() {
     lab.pod("web1", "n1", "app=nginx");
     lab.apply(NGINX);
     lab.reaches("n1", &format!("http://{}/", lab.cluster_ip("nginx")), &["web1"]);
+
     let message = until("the Node has the condition", || {
         lab.value(
             "node/n1",
@@ -180,11 +199,13 @@ fn an_unsupported_proxy_mode_falls_back() {
             .as_deref(),
         Some("False")
     );
+
     let describe = until("kubectl describe shows the Event", || {
         let text = lab.kubectl(&["describe", "node", "n1"]).out;
         text.contains("ProxyModeFallback").then_some(text)
     });
     assert!(describe.contains("using nftables"), "{describe}");
+
     let status = lab.exec("n1", &[&svcnet_e2e::binary().to_string_lossy(), "status"]);
     assert!(
         status
@@ -192,11 +213,13 @@ fn an_unsupported_proxy_mode_falls_back() {
             .contains("n1: proxy mode: asked for ipvs, using nftables"),
         "{status:?}"
     );
+
     let log = lab.lab(&["logs"], &["n1"]).out;
-    let said = log
+    let warnings = log
         .matches("this host does not support the configured proxy mode")
         .count();
-    assert_eq!(said, 1, "{log}");
+    assert_eq!(warnings, 1, "{log}");
+
     lab.set_proxy_mode("ipsv");
     until("the ConfigMap has an Event", || {
         let events = lab
@@ -205,6 +228,7 @@ fn an_unsupported_proxy_mode_falls_back() {
         (events.contains("InvalidProxyConfiguration") && events.contains("ipsv")).then_some(())
     });
     assert_eq!(is_nftables(&lab, "n1"), Some(()), "the last good mode stays");
+
     lab.set_proxy_mode("nftables");
     until("the requested mode is active", || {
         let status = lab.value("node/n1", "{.status.conditions[?(@.type==\"ProxyMode\")].status}");
@@ -225,6 +249,7 @@ fn health_endpoints_match_kube_proxy() {
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
          spec: {type: LoadBalancer, externalTrafficPolicy: Local, selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
+
     let port = until("a port for health checks", || {
         lab.value("svc/nginx", "{.spec.healthCheckNodePort}")
     });
@@ -236,27 +261,36 @@ fn health_endpoints_match_kube_proxy() {
         )
         .out
     };
-    let here = until("the node with the pod reports healthy", || {
-        let answer = check("172.30.0.12");
-        answer.starts_with("HTTP/1.1 200 ").then_some(answer)
-    });
-    assert!(here.contains("x-load-balancing-endpoint-weight: 1"), "{here}");
-    assert!(
-        here.contains("\"localEndpoints\":1") && here.contains("\"serviceProxyHealthy\":true"),
-        "{here}"
-    );
-    let elsewhere = until("the other node answers, too", || {
-        Some(check("172.30.0.11")).filter(|text| !text.is_empty())
+
+    let with_endpoint = until("the node with the pod reports healthy", || {
+        let response = check("172.30.0.12");
+        response.starts_with("HTTP/1.1 200 ").then_some(response)
     });
     assert!(
-        elsewhere.starts_with("HTTP/1.1 503 ") && elsewhere.contains("\"localEndpoints\":0"),
-        "{elsewhere}"
+        with_endpoint.contains("x-load-balancing-endpoint-weight: 1"),
+        "{with_endpoint}"
     );
+    assert!(
+        with_endpoint.contains("\"localEndpoints\":1")
+            && with_endpoint.contains("\"serviceProxyHealthy\":true"),
+        "{with_endpoint}"
+    );
+
+    let without_endpoint = until("the other node answers, too", || {
+        let response = check("172.30.0.11");
+        (!response.is_empty()).then_some(response)
+    });
+    assert!(
+        without_endpoint.starts_with("HTTP/1.1 503 ") && without_endpoint.contains("\"localEndpoints\":0"),
+        "{without_endpoint}"
+    );
+
     until("the node is eligible for load balancers", || {
         let healthz = lab.curl("client", "http://172.30.0.12:10256/healthz");
         let body: serde_json::Value = serde_json::from_str(healthz.text()).unwrap();
         (body["nodeEligible"] == true).then_some(())
     });
+
     assert!(
         lab.kubectl(&[
             "taint",
@@ -270,6 +304,7 @@ fn health_endpoints_match_kube_proxy() {
         let healthz = lab.curl("client", "http://172.30.0.12:10256/healthz");
         healthz.out.contains("\"nodeEligible\": false").then_some(())
     });
+
     assert!(
         lab.curl("client", "http://172.30.0.12:10256/livez")
             .text()
@@ -280,10 +315,11 @@ fn health_endpoints_match_kube_proxy() {
 
 fn metrics_are_named_as_kube_proxys(lab: &Lab) {
     // Metrics are updated after the change is programmed.
-    let lacking = "kubeproxy_sync_proxy_rules_no_local_endpoints_total{traffic_policy=\"external\"} 1";
+    let no_local_endpoints =
+        "kubeproxy_sync_proxy_rules_no_local_endpoints_total{traffic_policy=\"external\"} 1";
     let metrics = until("the Service without endpoints here is counted", || {
         let metrics = lab.curl("n1", "http://127.0.0.1:10249/metrics");
-        metrics.text().contains(lacking).then_some(metrics)
+        metrics.text().contains(no_local_endpoints).then_some(metrics)
     });
     for name in [
         "kubeproxy_sync_proxy_rules_duration_seconds",

@@ -62,8 +62,8 @@ fn a_lived_in_cluster_needs_no_ingress() {
 fn await_frontends(lab: &Lab) {
     for frontend in FRONTENDS {
         until(&format!("{frontend} answers"), || {
-            let answer = lab.curl("client", &format!("http://{frontend}/"));
-            (answer.out == "lived-in").then_some(())
+            let response = lab.curl("client", &format!("http://{frontend}/"));
+            (response.out == "lived-in").then_some(())
         });
     }
     await_site(lab, "front.lab.home.arpa", GATEWAY);
@@ -83,8 +83,8 @@ fn await_site(lab: &Lab, host: &str, address: &str) {
         format!("curl -svk --max-time 5 --noproxy * --resolve {host}:443:{address} https://{host}/");
     let words: Vec<&str> = command.split(' ').collect();
     until(&format!("{host} has its certificate"), || {
-        let answer = lab.exec("client", &words);
-        (answer.out == "lived-in" && answer.err.contains("Pebble")).then_some(())
+        let response = lab.exec("client", &words);
+        (response.out == "lived-in" && response.err.contains("Pebble")).then_some(())
     });
 }
 

@@ -173,10 +173,16 @@ fn connect_laptop(lab: &Lab) {
     lab.exec("client", &["sh", "-ec", &script]).text();
 }
 
+fn get(arguments: &str) -> String {
+    format!("{CURL} {arguments}")
+}
+
+fn dig(arguments: &str) -> String {
+    format!("{DIG} {arguments}")
+}
+
 fn checks(lab: &Lab, ingress: &str) -> Vec<Check> {
     let near = lab.pod_ip("near");
-    let get = |arguments: &str| format!("{CURL} {arguments}");
-    let dig = |arguments: &str| format!("{DIG} {arguments}");
     let private = format!("-H 'Host: private.test' -w ' %{{http_code}} %header{{x-team}}' {ingress}");
 
     vec![
@@ -328,10 +334,10 @@ fn while_querying_the_zone(lab: &Lab, work: impl FnOnce() + Send) {
 
     thread::scope(|scope| {
         let queries = scope.spawn(|| client.run(query_until_done).unwrap());
-        let worked = scope.spawn(work).join();
+        let work_result = scope.spawn(work).join();
         is_done.store(true, Ordering::Relaxed);
         queries.join().unwrap();
-        worked.unwrap();
+        work_result.unwrap();
     });
 }
 

@@ -1,4 +1,4 @@
-//! The ways to the picture, and what each user sees there.
+//! Access to the dashboard, and what each user may see there.
 
 use std::io::Write as _;
 
@@ -36,7 +36,7 @@ fn the_picture_is_reached_in_every_way() {
     lab.apply(OBJECTS);
     kubectl_proxy_serves_the_page(&lab);
     each_user_sees_what_the_api_allows(&lab);
-    svcnet_ui_wants_its_key(&lab);
+    svcnet_ui_requires_its_key(&lab);
     status_watches(&lab);
     the_host_reaches_the_lab_until_it_is_removed(&lab);
 }
@@ -44,17 +44,19 @@ fn the_picture_is_reached_in_every_way() {
 fn kubectl_proxy_serves_the_page(lab: &Lab) {
     let proxy = ["kubectl", "proxy", "--port=8001", "--api-prefix=/cluster/"];
     let proxy = Background::start(lab.exec_command("client", &proxy));
-    proxy.prints("Starting to serve");
+    proxy.await_line("Starting to serve");
+
     let mut browser = Browser::start(lab, "client");
     browser.open("http://127.0.0.1:8001/cluster/ui/");
-    browser.sees(".problems", "almost: hidden has app=crat");
+    browser.await_text(".problems", "almost: hidden has app=crat");
     browser.click(".problems a", "Why?");
-    browser.sees(".verdict.bad", "no pod in its namespace");
-    browser.sees("#cluster", "172.30.0.11");
+    browser.await_text(".verdict.bad", "no pod in its namespace");
+    browser.await_text("#cluster", "172.30.0.11");
+
     // Only the agents know this.
     browser.open("http://127.0.0.1:8001/cluster/ui#/nodes");
-    browser.sees(".matrix", "VXLAN");
-    browser.sees("main", "DNS entries from kube-system/coredns-custom");
+    browser.await_text(".matrix", "VXLAN");
+    browser.await_text("main", "DNS entries from kube-system/coredns-custom");
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
@@ -79,59 +81,75 @@ fn status_code(lab: &Lab, url: &str, headers: &[String]) -> String {
     ran.text().lines().last().unwrap().to_string()
 }
 
-fn each_user_sees_what_the_api_allows(lab: &Lab) {
-    let url = |path| format!("https://172.30.0.11:6443/ui/{path}");
-    let headers = |token: &str| {
-        [
-            format!("Authorization: Bearer {token}"),
-            "Svcnet-Page: none".to_string(),
-        ]
-    };
-    let stream =
-        |token: &str| Background::start(lab.exec_command("client", &curl(&url("changes"), &headers(token))));
-    assert_eq!(status_code(lab, &url(""), &[]), "401");
+fn ui_url(path: &str) -> String {
+    format!("https://172.30.0.11:6443/ui/{path}")
+}
 
-    let of_account = |name| lab.kubectl(&["create", "token", name]).text().to_string();
-    let nobody = of_account("default");
-    let refusal = stream(&nobody).prints("error");
+fn auth_headers(token: &str) -> [String; 2] {
+    [
+        format!("Authorization: Bearer {token}"),
+        "Svcnet-Page: none".to_string(),
+    ]
+}
+
+fn each_user_sees_what_the_api_allows(lab: &Lab) {
+    let stream = |token: &str| {
+        Background::start(lab.exec_command("client", &curl(&ui_url("changes"), &auth_headers(token))))
+    };
+    assert_eq!(status_code(lab, &ui_url(""), &[]), "401");
+
+    let account_token = |name| lab.kubectl(&["create", "token", name]).text().to_string();
+    let nobody = account_token("default");
+    let refusal = stream(&nobody).await_line("error");
     assert!(
         refusal.contains("cannot list resource") && !refusal.contains("cart"),
         "{refusal}"
     );
     let refusal = lab
-        .exec("client", &curl(&url("why?from=n1&to=cart:80"), &headers(&nobody)))
+        .exec(
+            "client",
+            &curl(&ui_url("why?from=n1&to=cart:80"), &auth_headers(&nobody)),
+        )
         .out;
     assert!(refusal.contains("cannot list resource"), "{refusal}");
 
-    let limited = stream(&of_account("limited"));
-    let picture = limited.prints("default/cart");
+    let limited = stream(&account_token("limited"));
+    let snapshot = limited.await_line("default/cart");
     assert!(
-        picture.contains("Not shown: pods is forbidden") && !picture.contains("hidden"),
-        "{picture}"
+        snapshot.contains("Not shown: pods is forbidden") && !snapshot.contains("hidden"),
+        "{snapshot}"
     );
 
-    limited.prints("require permission to list pods");
+    limited.await_line("require permission to list pods");
 
     let created = lab.exec(
         "n1",
         &["svcnet", "token", "create", "--role", "viewer", "--user", "alice"],
     );
     let token = created.text().lines().next().unwrap();
-    assert_eq!(status_code(lab, &url("changes"), &headers(token)[..1]), "403");
+    assert_eq!(
+        status_code(lab, &ui_url("changes"), &auth_headers(token)[..1]),
+        "403"
+    );
+
     let viewer = stream(token);
-    viewer.prints("almost: hidden has app=crat");
-    viewer.prints("requires permission for pods/portforward");
-    viewer.prints("Connections on n1, n2 are unknown: querying agents requires permission");
-    let seen = viewer.output.lock().unwrap().concat();
-    assert!(!seen.contains("VXLAN") && !seen.contains(r#""from":"#), "{seen}");
+    viewer.await_line("almost: hidden has app=crat");
+    viewer.await_line("requires permission for pods/portforward");
+    viewer.await_line("Connections on n1, n2 are unknown: querying agents requires permission");
+    let output = viewer.output.lock().unwrap().concat();
+    assert!(
+        !output.contains("VXLAN") && !output.contains(r#""from":"#),
+        "{output}"
+    );
+
     lab.exec("n1", &["svcnet", "token", "revoke", "--user", "alice"])
         .text();
-    viewer.prints("Unauthorized");
+    viewer.await_line("Unauthorized");
 }
 
-fn svcnet_ui_wants_its_key(lab: &Lab) {
+fn svcnet_ui_requires_its_key(lab: &Lab) {
     let server = Background::start(lab.exec_command("client", &["svcnet", "ui", "--port", "8002"]));
-    let address = server.prints("http://127.0.0.1:8002/#key=");
+    let address = server.await_line("http://127.0.0.1:8002/#key=");
     let key = format!("Svcnet-Page: {}", address.split_once("key=").unwrap().1);
     let why = "http://127.0.0.1:8002/why?from=n1&to=cart:80";
     assert_eq!(status_code(lab, why, std::slice::from_ref(&key)), "200");
@@ -140,6 +158,7 @@ fn svcnet_ui_wants_its_key(lab: &Lab) {
         status_code(lab, why, &[key, "Host: shop.test:8002".to_string()]),
         "403"
     );
+
     let second = lab.exec("client", &["svcnet", "ui", "--port", "8002"]);
     assert!(
         second.err.contains("cannot listen on 127.0.0.1:8002 (--port)"),
@@ -150,6 +169,7 @@ fn svcnet_ui_wants_its_key(lab: &Lab) {
 fn status_watches(lab: &Lab) {
     let lines = Background::start(lab.exec_command("client", &["svcnet", "status", "--watch"]));
     let json = Background::start(lab.exec_command("client", &["svcnet", "status", "-w", "-o", "json"]));
+
     let dir = tempfile::tempdir().unwrap();
     let recording = dir.path().join("screen");
     let in_terminal = [
@@ -165,14 +185,15 @@ fn status_watches(lab: &Lab) {
             screen().contains(text).then_some(())
         });
     };
-    lines.prints("problem  default/cart has no endpoints");
-    let begun: Value = serde_json::from_str(&json.prints("default/cart")).unwrap();
-    assert_eq!(begun["event"], "problem");
+
+    lines.await_line("problem  default/cart has no endpoints");
+    let first_event: Value = serde_json::from_str(&json.await_line("default/cart")).unwrap();
+    assert_eq!(first_event["event"], "problem");
     screen_shows("✕ default/cart has no endpoints");
 
     lab.kubectl(&["label", "--overwrite", "pod", "hidden", "app=cart"])
         .text();
-    lines.prints("ended    default/cart has no endpoints");
+    lines.await_line("ended    default/cart has no endpoints");
     screen_shows("1/1 on n2");
     terminal.process.stdin.as_mut().unwrap().write_all(b"q").unwrap();
     assert!(until("it has ended", || terminal.process.try_wait().unwrap()).success());
@@ -192,11 +213,13 @@ fn the_host_reaches_the_lab_until_it_is_removed(lab: &Lab) {
             .env("KUBECONFIG", dir.path().join("lab.yaml"));
         Ran::from(host.run(|| shell.output()).unwrap().unwrap())
     };
+
     on_host(r#"ip link set lo up; "$0" lab ui --lab "$1" >first & "$0" lab kubeconfig --lab "$1" >lab.yaml && wait $!"#).text();
     assert_eq!(
         on_host(r#""$0" lab ui --lab "$1""#).text(),
         on_host("cat first").text()
     );
+
     assert_eq!(
         on_host("kubectl config current-context").text(),
         format!("svcnet-{}", lab.name())
@@ -210,6 +233,7 @@ fn the_host_reaches_the_lab_until_it_is_removed(lab: &Lab) {
             .text()
             .contains("reaches hidden on n2")
     );
+
     assert_eq!(
         on_host("ss -Hltn | wc -l").text(),
         "2",

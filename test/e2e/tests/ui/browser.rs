@@ -13,7 +13,7 @@ const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run --di
 pub(crate) struct Browser {
     process: Child,
     commands: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
     last_id: u64,
     /// Of the only tab.
     session: Value,
@@ -35,15 +35,17 @@ impl Browser {
         let script = format!(
             "exec chromium {FLAGS} {sandbox} --user-data-dir=\"$0\" 3<&0 4>&1 </dev/null >/dev/null 2>&1"
         );
+
         let mut command = lab.exec_command(member, &["sh", "-c", &script, &profile.path().to_string_lossy()]);
         let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let mut browser = Self {
             commands: process.stdin.take().unwrap(),
-            answers: BufReader::new(process.stdout.take().unwrap()),
+            responses: BufReader::new(process.stdout.take().unwrap()),
             process,
             last_id: 0,
             session: Value::Null,
@@ -51,6 +53,7 @@ impl Browser {
             requested_urls: Vec::new(),
             _profile: profile,
         };
+
         let tab = browser.call("Target.createTarget", json!({"url": "about:blank"}));
         let attached = browser.call(
             "Target.attachToTarget",
@@ -73,9 +76,10 @@ impl Browser {
         self.commands
             .write_all(format!("{command}\0").as_bytes())
             .unwrap();
+
         loop {
             let mut bytes = Vec::new();
-            self.answers.read_until(0, &mut bytes).unwrap();
+            self.responses.read_until(0, &mut bytes).unwrap();
             assert_eq!(bytes.pop(), Some(0), "chromium has ended, or is not installed");
             let mut message: Value = serde_json::from_slice(&bytes).unwrap();
             let event = &message["params"];
@@ -117,7 +121,7 @@ impl Browser {
 
     /// Waits until an element that the selector matches contains the text.
     #[track_caller]
-    pub(crate) fn sees(&mut self, selector: &str, text: &str) {
+    pub(crate) fn await_text(&mut self, selector: &str, text: &str) {
         until(&format!("{selector} shows {text:?}"), || {
             self.texts(selector)
                 .iter()
@@ -127,7 +131,7 @@ impl Browser {
     }
 
     #[track_caller]
-    pub(crate) fn no_longer_sees(&mut self, selector: &str, text: &str) {
+    pub(crate) fn await_no_text(&mut self, selector: &str, text: &str) {
         until(&format!("no {selector} shows {text:?}"), || {
             self.texts(selector)
                 .iter()
@@ -140,7 +144,8 @@ impl Browser {
     /// moved meanwhile.
     #[track_caller]
     pub(crate) fn click(&mut self, selector: &str, text: &str) {
-        let (selector, text) = (json!(selector), json!(text));
+        let selector = json!(selector);
+        let text = json!(text);
         let script = format!(
             "{{
                 const target = [...document.querySelectorAll({selector})].find((e) => e.innerText.includes({text}));
@@ -196,15 +201,15 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        let has_ended = !matches!(self.process.try_wait(), Ok(None));
-        if std::thread::panicking() && !has_ended {
+        let has_exited = !matches!(self.process.try_wait(), Ok(None));
+        if std::thread::panicking() && !has_exited {
             eprintln!("--- the page:\n{:?}\n{:?}", self.texts("body"), self.errors);
         }
         // Unlike a signal, this also ends its children before their profile is removed.
         _ = self
             .commands
             .write_all(b"{\"id\": 0, \"method\": \"Browser.close\"}\0");
-        _ = std::io::copy(&mut self.answers, &mut std::io::sink());
+        _ = std::io::copy(&mut self.responses, &mut std::io::sink());
         _ = self.process.wait();
     }
 }

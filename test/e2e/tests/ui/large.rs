@@ -1,4 +1,4 @@
-//! Measures the page in the browser with 5,000 Services, 10,000 pods and 200 nodes.
+//! Measures the dashboard in the browser with 5,000 Services, 10,000 pods and 200 nodes.
 //!
 //! The objects are in a real API server. No agent runs for these nodes, so the browser is given their
 //! traffic. With `SVCNET_E2E_LARGE_DIR`, the server keeps them in that directory for the next run.
@@ -60,6 +60,7 @@ fn objects() -> [Vec<(String, Value)>; 2] {
             json!({"metadata": {"name": format!("team-{n}")}}),
         )
     });
+
     let mut all: Vec<(String, Value)> = Vec::new();
     for n in 0..NODES {
         let status = json!({
@@ -69,13 +70,17 @@ fn objects() -> [Vec<(String, Value)>; 2] {
         let node = json!({"metadata": {"name": format!("node-{n}")}, "spec": {"podCIDR": format!("10.244.{n}.0/24")}, "status": status});
         all.push(("/api/v1/nodes".to_string(), node));
     }
+
     for n in 0..SERVICES {
-        let (namespace, name) = (format!("namespaces/team-{}", n % NAMESPACES), format!("app-{n}"));
+        let namespace = format!("namespaces/team-{}", n % NAMESPACES);
+        let name = format!("app-{n}");
         let labels = json!({ "app": name });
+
         let mut endpoints = Vec::new();
-        for place in [2 * n, 2 * n + 1] {
-            let (pod, node) = (format!("{name}-{place}"), format!("node-{}", place % NODES));
-            let address = format!("10.244.{}.{}", place % NODES, place / NODES + 2);
+        for pod_index in [2 * n, 2 * n + 1] {
+            let pod = format!("{name}-{pod_index}");
+            let node = format!("node-{}", pod_index % NODES);
+            let address = format!("10.244.{}.{}", pod_index % NODES, pod_index / NODES + 2);
             let spec = json!({"nodeName": node, "containers": [{"name": "app", "image": "app"}]});
             let status = json!({"phase": "Running", "podIP": address, "conditions": [{"type": "Ready", "status": "True"}]});
             all.push((
@@ -86,15 +91,18 @@ fn objects() -> [Vec<(String, Value)>; 2] {
                 json!({"addresses": [address], "nodeName": node, "targetRef": {"kind": "Pod", "name": pod}}),
             );
         }
+
         let service =
             json!({"metadata": {"name": name}, "spec": {"selector": labels, "ports": [{"port": 80}]}});
         all.push((format!("/api/v1/{namespace}/services"), service));
+
         let metadata = json!({"name": name, "labels": {"kubernetes.io/service-name": name}});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": 80}]});
         all.push((
             format!("/apis/discovery.k8s.io/v1/{namespace}/endpointslices"),
             slice,
         ));
+
         if n < NAMESPACES {
             let spec = json!({"podSelector": {"matchLabels": labels}, "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}]});
             all.push((
@@ -126,17 +134,27 @@ async fn create(client: &kube::Client, collection: String, object: Value) {
     }
 }
 
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+}
+
 #[test]
 #[ignore = "a measurement: creating the objects takes minutes"]
 fn a_large_cluster_is_drawn_without_lag() {
     // Only for its namespace `client`.
     let lab = Lab::up(&["--nodes", "1"]);
     lab.lab(&["node", "stop"], &["n1"]).text();
+
     let temporary = tempfile::tempdir().unwrap();
     let dir = std::env::var_os("SVCNET_E2E_LARGE_DIR").map_or(temporary.path().into(), PathBuf::from);
     let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
     let is_loaded = dir.join("data").exists();
-    let (data, kubeconfig) = (path("data"), path("kubeconfig"));
+    let data = path("data");
+    let kubeconfig = path("kubeconfig");
+
     let server = [
         "svcnet",
         "apiserver",
@@ -150,22 +168,20 @@ fn a_large_cluster_is_drawn_without_lag() {
     let mut server = lab.exec_command("client", &server);
     server.env("SVCNET_CONFIG", "/dev/null");
     let server = Background::start(server);
-    server.prints("The API is served");
+    server.await_line("The API is served");
+
     let load = async {
         let client = svcnet_runtime::connect::client(kubeconfig.as_ref())
             .await
             .unwrap();
-        for stage in objects().into_iter().filter(|_| !is_loaded) {
-            let created = futures::stream::iter(stage)
-                .for_each_concurrent(32, |(path, object)| create(&client, path, object));
-            created.await;
+        if is_loaded {
+            return;
         }
-    };
-    let runtime = || {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap()
+        for stage in objects() {
+            futures::stream::iter(stage)
+                .for_each_concurrent(32, |(path, object)| create(&client, path, object))
+                .await;
+        }
     };
     NetNs::open(&lab.namespace("client"))
         .unwrap()
@@ -174,34 +190,34 @@ fn a_large_cluster_is_drawn_without_lag() {
 
     let page = Background::start(lab.exec_command("client", &["svcnet", "ui", "--kubeconfig", &kubeconfig]));
     let mut browser = Browser::start(&lab, "client");
-    let begun = Instant::now();
-    browser.open(&page.prints("http://"));
-    browser.sees("h1", "among 5,002 Services on 200 nodes");
-    println!("the first picture: {:.1} s", begun.elapsed().as_secs_f64());
+    let started = Instant::now();
+    browser.open(&page.await_line("http://"));
+    browser.await_text("h1", "among 5,002 Services on 200 nodes");
+    println!("the first picture: {:.1} s", started.elapsed().as_secs_f64());
     measure(&mut browser);
     assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+fn busy_seconds(browser: &mut Browser) -> f64 {
+    let metrics = browser.call("Performance.getMetrics", json!({}))["metrics"].take();
+    let mut all = metrics.as_array().unwrap().iter();
+    all.find(|metric| metric["name"] == "TaskDuration").unwrap()["value"]
+        .as_f64()
+        .unwrap()
 }
 
 /// Other load on the machine lengthens the time until a frame, but not the processor time of the page's
 /// thread.
 fn measure(browser: &mut Browser) {
     browser.call("Performance.enable", json!({"timeDomain": "threadTicks"}));
-    let busy_seconds = |browser: &mut Browser| {
-        let metrics = browser.call("Performance.getMetrics", json!({}))["metrics"].take();
-        let mut all = metrics.as_array().unwrap().iter();
-        all.find(|metric| metric["name"] == "TaskDuration").unwrap()["value"]
-            .as_f64()
-            .unwrap()
-    };
     for action in browser.evaluate(PREPARE).as_array().unwrap() {
         let before = busy_seconds(browser);
         let times = browser.evaluate(&format!("measure({action}, {REPEATS})"));
         let busy = (busy_seconds(browser) - before) * 1000.0 / REPEATS as f64;
-        let (median, longest, elements) = (
-            &times[REPEATS / 2],
-            &times[REPEATS - 1],
-            browser.evaluate("document.all.length"),
-        );
+
+        let median = &times[REPEATS / 2];
+        let longest = &times[REPEATS - 1];
+        let elements = browser.evaluate("document.all.length");
         println!(
             "{action}: {busy:.0} ms busy; drawn after {median} ms, at most {longest}; {elements} elements"
         );

@@ -1,4 +1,4 @@
-//! The page in a real browser, `svcnet status --watch`, and how the host reaches a lab.
+//! The dashboard in a real browser, `svcnet status --watch`, and how the host reaches a lab.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod access;
@@ -25,22 +25,21 @@ impl Background {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (lines, output) = (
-            BufReader::new(process.stdout.take().unwrap()).lines(),
-            Arc::new(Mutex::new(Vec::new())),
-        );
-        let read = Arc::clone(&output);
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let output = Arc::new(Mutex::new(Vec::new()));
+
+        let shared_output = Arc::clone(&output);
         std::thread::spawn(move || {
-            lines
-                .map_while(Result::ok)
-                .for_each(|line| read.lock().unwrap().push(line))
+            for line in lines.map_while(Result::ok) {
+                shared_output.lock().unwrap().push(line);
+            }
         });
         Self { process, output }
     }
 
     /// Waits for a line of its output that contains the text.
     #[track_caller]
-    fn prints(&self, text: &str) -> String {
+    fn await_line(&self, text: &str) -> String {
         until(&format!("a line contains {text:?}"), || {
             self.output
                 .lock()

@@ -1,4 +1,4 @@
-//! A user clicks and types through the page while pods, nodes and policies change.
+//! A user clicks and types through the dashboard while pods, nodes and policies change.
 
 use serde_json::json;
 use svcnet_e2e::{Lab, until};
@@ -50,6 +50,7 @@ fn the_page_follows_a_changing_cluster() {
     lab.web();
     lab.pod("cart1", "n1", "app=crat");
     lab.apply(&SHOP.replace("MARKUP", MARKUP).replace("SECRET", SECRET));
+
     // `client` stands for the host: its loopback has the page.
     let url = lab
         .exec("client", &["svcnet", "lab", "ui", "--lab", lab.name()])
@@ -75,32 +76,39 @@ fn the_page_follows_a_changing_cluster() {
 }
 
 fn a_problem_is_explained_and_ends(lab: &Lab, browser: &mut Browser) {
-    browser.sees("h1", "2 problems among");
-    browser.sees(".problems", "almost: cart1 has app=crat");
+    browser.await_text("h1", "2 problems among");
+    browser.await_text(".problems", "almost: cart1 has app=crat");
     let status = lab.exec("n1", &["svcnet", "status"]).out;
     let cause = browser.texts(".problems .fault .cause").remove(0);
     assert!(status.contains(&cause), "{cause:?} is not in {status}");
-    browser.sees(".problems .fault code", "ServiceNoEndpoints");
-    browser.sees(".lane:nth-child(3) .chip.bad", "cart");
-    browser.sees(".entrances .route", "shop.test/ at 172.30.0.240");
-    browser.sees(".entrances", MARKUP);
+    browser.await_text(".problems .fault code", "ServiceNoEndpoints");
+
+    browser.await_text(".lane:nth-child(3) .chip.bad", "cart");
+    browser.await_text(".entrances .route", "shop.test/ at 172.30.0.240");
+    browser.await_text(".entrances", MARKUP);
     assert_eq!(
         browser.evaluate("document.images.length + (window.injected ?? 0)"),
         0
     );
-    let picture = browser.evaluate("JSON.stringify(TABLES.map((name) => [...cluster[name]]))");
-    let picture = picture.as_str().unwrap();
+
+    let state = browser.evaluate("JSON.stringify(TABLES.map((name) => [...cluster[name]]))");
+    let state = state.as_str().unwrap();
     assert!(
-        picture.contains("default/web") && !picture.contains(SECRET),
-        "{picture}"
+        state.contains("default/web") && !state.contains(SECRET),
+        "{state}"
     );
 
     browser.click(".problems a", "Why?");
-    browser.sees(".verdict.bad", "no pod in its namespace has the labels app=cart");
+    browser.await_text(".verdict.bad", "no pod in its namespace has the labels app=cart");
     lab.kubectl(&["label", "--overwrite", "pod", "cart1", "app=cart"])
         .text();
-    browser.sees(".verdict.good", "Reaches cart1 on n1");
-    browser.sees("h1", "No problems");
+    browser.await_text(".verdict.good", "Reaches cart1 on n1");
+    browser.await_text("h1", "No problems");
+}
+
+/// The selector of a part of a Service's lane.
+fn lane(name: &str, part: &str) -> String {
+    format!(".lane[data-key='default/{name}'] {part}")
 }
 
 fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
@@ -108,19 +116,19 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     let requests = "for i in $(seq 900); do curl -s --noproxy '*' -m 2 -H 'Host: shop.test' 172.30.0.11 172.30.0.11:30080; sleep 0.2; done";
     let _load = Background::start(lab.exec_command("client", &["sh", "-c", requests]));
     let _open = Background::start(lab.exec_command("n2", &["nc", &lab.cluster_ip("cart"), "80"]));
-    let lane = |name: &str, part: &str| format!(".lane[data-key='default/{name}'] {part}");
-    browser.sees(&lane("cart", ".service"), "1 open");
-    browser.sees(&lane("web", ".entrances .row:first-child em"), "/s");
-    browser.sees(&lane("web", ".entrances .row:last-child em"), "/s");
-    browser.sees(&lane("web", ".endpoints em"), "/s");
+    browser.await_text(&lane("cart", ".service"), "1 open");
+    browser.await_text(&lane("web", ".entrances .row:first-child em"), "/s");
+    browser.await_text(&lane("web", ".entrances .row:last-child em"), "/s");
+    browser.await_text(&lane("web", ".endpoints em"), "/s");
 
     browser.click(&lane("web", ".entrances a"), "shop.test/");
-    browser.sees(".followed .detail", "From outside to http://shop.test/");
-    browser.sees(".followed .codes .good", "200");
+    browser.await_text(".followed .detail", "From outside to http://shop.test/");
+    browser.await_text(".followed .codes .good", "200");
     let command = "curl --connect-to ::172.30.0.240:80 http://shop.test/";
-    browser.sees(".followed .command", command);
+    browser.await_text(".followed .command", command);
     lab.exec("client", &["sh", "-c", &format!("{command} -sf --noproxy '*'")])
         .text();
+
     browser.call(
         "Browser.grantPermissions",
         json!({"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]}),
@@ -130,67 +138,70 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     until("the command is in the clipboard", || {
         (browser.evaluate("navigator.clipboard.readText()") == command).then_some(())
     });
-    browser.sees(".followed .verdict.good", "Works Reaches web");
+
+    browser.await_text(".followed .verdict.good", "Works Reaches web");
     browser.click(&lane("web", ".endpoints a"), "web2");
-    browser.sees(".followed .verdict.good", "web2 on n3");
+    browser.await_text(".followed .verdict.good", "web2 on n3");
 
     lab.pod("web3", "n1", "app=nginx");
-    browser.sees(&lane("web", ".endpoints"), "web3");
+    browser.await_text(&lane("web", ".endpoints"), "web3");
     lab.lab(&["pod", "rm"], &["web3"]).text();
-    browser.no_longer_sees(&lane("web", ".endpoints"), "web3");
+    browser.await_no_text(&lane("web", ".endpoints"), "web3");
     // Neither change has taken the focus away.
     assert!(browser.texts(":focus")[0].contains("web2"));
     browser.press("Escape");
-    browser.no_longer_sees(".detail", "");
+    browser.await_no_text(".detail", "");
+}
+
+fn select_namespace(browser: &mut Browser, text: &str) {
+    browser.evaluate(&format!(
+        "byId('namespace').value = {text:?}; byId('namespace').dispatchEvent(new Event('change'))"
+    ));
 }
 
 fn system_services_are_hidden(lab: &Lab, browser: &mut Browser) {
-    browser.sees("#cluster", &format!("lab {}", lab.name()));
-    browser.sees(".legend", "pods not ready");
-    browser.no_longer_sees(".service", "kube-dns");
+    browser.await_text("#cluster", &format!("lab {}", lab.name()));
+    browser.await_text(".legend", "pods not ready");
+    browser.await_no_text(".service", "kube-dns");
     browser.click(".hidden-note a", "Show all");
-    browser.sees(".entrances .chip", "LB 172.30.0.240:443 via n");
+    browser.await_text(".entrances .chip", "LB 172.30.0.240:443 via n");
 
-    let choose = |browser: &mut Browser, text: &str| {
-        browser.evaluate(&format!(
-            "byId('namespace').value = {text:?}; byId('namespace').dispatchEvent(new Event('change'))"
-        ));
-    };
-    choose(browser, "kube-system");
-    browser.no_longer_sees(".service", "cart");
+    select_namespace(browser, "kube-system");
+    browser.await_no_text(".service", "cart");
     browser.click("#tabs a", "Services");
-    browser.sees("a.name", "kube-dns");
+    browser.await_text("a.name", "kube-dns");
     assert_eq!(browser.texts("a.name"), ["kube-dns"]);
-    choose(browser, "All but system");
-    browser.no_longer_sees("a.name", "kube-dns");
+    select_namespace(browser, "All but system");
+    browser.await_no_text("a.name", "kube-dns");
 }
 
 fn the_keyboard_is_enough(browser: &mut Browser) {
     browser.press("2");
-    browser.sees("tbody tr", "2 of 2 ready");
+    browser.await_text("tbody tr", "2 of 2 ready");
     browser.type_text("/cart1");
-    browser.no_longer_sees("tbody tr", "2 of 2 ready");
+    browser.await_no_text("tbody tr", "2 of 2 ready");
     assert_eq!(browser.texts("a.name"), ["cart"]);
     browser.tab_to("a.name", "cart");
     browser.press("Enter");
-    browser.sees(".followed .verdict.good", "cart1 on n1");
+    browser.await_text(".followed .verdict.good", "cart1 on n1");
 
     browser.press("5");
-    browser.sees("#question:not([hidden])", "Explain a connection");
+    browser.await_text("#question:not([hidden])", "Explain a connection");
     browser.tab_to("input[name=from]", "");
     browser.type_text("cart1");
     browser.press("Tab");
     browser.type_text("web:99999");
     browser.press("Enter");
-    browser.sees(".verdict.bad", "is not a port");
+    browser.await_text(".verdict.bad", "is not a port");
+
     browser.evaluate("document.activeElement.select()");
     browser.type_text("web:80");
     browser.tab_to("button", "Check and probe");
     browser.press("Enter");
-    browser.sees(".steps .ok", "probe");
-    browser.sees(".verdict.good mark", "Works");
+    browser.await_text(".steps .ok", "probe");
+    browser.await_text(".verdict.good mark", "Works");
     for evidence in ["observed", "inferred"] {
-        browser.sees(".steps .evidence", evidence);
+        browser.await_text(".steps .evidence", evidence);
     }
 
     // The link holds the question, and not the key.
@@ -200,19 +211,19 @@ fn the_keyboard_is_enough(browser: &mut Browser) {
         "{link}"
     );
     browser.open(link.as_str().unwrap());
-    browser.sees(".verdict.good", "web1 on n2");
+    browser.await_text(".verdict.good", "web1 on n2");
 }
 
 fn policies_are_a_table(lab: &Lab, browser: &mut Browser) {
     browser.click("#tabs a", "Policies");
-    browser.sees("section", "No NetworkPolicies");
+    browser.await_text("section", "No NetworkPolicies");
     lab.apply(POLICY);
-    browser.sees(".matrix tr", "cart1 default tcp 80 ✓ all");
-    browser.sees(".matrix tr", "web1, web2 default ✓ all ✕ denied ✓ all");
+    browser.await_text(".matrix tr", "cart1 default tcp 80 ✓ all");
+    browser.await_text(".matrix tr", "web1, web2 default ✓ all ✕ denied ✓ all");
     browser.click(".matrix a", "denied");
-    browser.sees(".remark", "denied by default/cart-only");
+    browser.await_text(".remark", "denied by default/cart-only");
     browser.click(".remark a", "Why?");
-    browser.sees(".verdict.bad", "default/cart-only");
+    browser.await_text(".verdict.bad", "default/cart-only");
 }
 
 /// The policy admits `cart1` to `web`, but neither the ingress nor the other pod of `web`.
@@ -229,28 +240,27 @@ fn errors_and_drops_stand_out(lab: &Lab, browser: &mut Browser) {
     ];
 
     browser.click("#tabs a", "Network");
-    let lane = |part: &str| format!(".lane[data-key='default/web'] {part}");
-    browser.sees(&lane(".route.bad mark.bad"), "503");
-    browser.sees(&lane(".client.denied"), "ingress denied");
-    browser.sees(&lane(".client.denied"), "web1 denied");
-    browser.sees(&lane(".client:not(.denied)"), "cart1");
-    browser.sees(&lane(".endpoints .chip:has(.deny-mark)"), "web2");
+    browser.await_text(&lane("web", ".route.bad mark.bad"), "503");
+    browser.await_text(&lane("web", ".client.denied"), "ingress denied");
+    browser.await_text(&lane("web", ".client.denied"), "web1 denied");
+    browser.await_text(&lane("web", ".client:not(.denied)"), "cart1");
+    browser.await_text(&lane("web", ".endpoints .chip:has(.deny-mark)"), "web2");
 
     browser.press("t");
-    browser.sees(
+    browser.await_text(
         ".routes tr",
         "503 from the ingress, just now: NetworkPolicies deny",
     );
-    browser.sees(
+    browser.await_text(
         ".flows tr",
         "cart1 default web2 default 80 via Service default/web forwarded",
     );
-    browser.sees(
+    browser.await_text(
         ".flows tr",
         "web1 default web2 default 80 denied by default/cart-only (ingress)",
     );
     browser.click(".peers a", "cart1");
-    browser.no_longer_sees(".flows tr", "denied");
+    browser.await_no_text(".flows tr", "denied");
     assert_eq!(browser.texts(".gap"), [""; 0]);
 }
 
@@ -259,12 +269,12 @@ fn every_view_fits_a_phone(browser: &mut Browser) {
     browser.call("Emulation.setDeviceMetricsOverride", phone);
     for view in ["Network", "Traffic", "Services", "Nodes", "Policies", "Why"] {
         browser.click("#tabs a", view);
-        browser.sees("#tabs [aria-current]", view);
+        browser.await_text("#tabs [aria-current]", view);
         let excess =
             browser.evaluate("document.documentElement.scrollWidth - document.documentElement.clientWidth");
         assert_eq!(excess, 0, "{view}");
         if view == "Services" {
-            browser.sees("tbody tr", "any node :30080");
+            browser.await_text("tbody tr", "any node :30080");
         }
     }
     browser.call("Emulation.clearDeviceMetricsOverride", json!({}));
@@ -272,19 +282,19 @@ fn every_view_fits_a_phone(browser: &mut Browser) {
 
 fn a_lost_node_stands_out(lab: &Lab, browser: &mut Browser) {
     browser.click("#tabs a", "Nodes");
-    browser.sees(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 VXLAN MTU 1500");
+    browser.await_text(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 VXLAN MTU 1500");
     lab.lab(&["node", "cut"], &["n3"]).text();
-    browser.sees(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 ✕ unreachable");
+    browser.await_text(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 ✕ unreachable");
     browser.click("h1 a", "problem");
-    browser.sees(".problems .fault", "n3");
-    browser.sees(".gap", "Connections on n3 are unknown");
+    browser.await_text(".problems .fault", "n3");
+    browser.await_text(".gap", "Connections on n3 are unknown");
 }
 
 fn the_page_outlasts_the_server(lab: &Lab, browser: &mut Browser) {
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
-    browser.sees(".notice", "The API server is not responding");
+    browser.await_text(".notice", "The API server is not responding");
     lab.lab(&["node", "start"], &["n1", "--no-wait"]).text();
-    browser.no_longer_sees(".notice", "");
+    browser.await_no_text(".notice", "");
     lab.kubectl(&["delete", "service", "cart"]).text();
-    browser.sees(".lane[data-key='default/cart']", "does not exist");
+    browser.await_text(".lane[data-key='default/cart']", "does not exist");
 }

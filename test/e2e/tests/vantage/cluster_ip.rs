@@ -1,6 +1,6 @@
 //! ClusterIPs: balanced over all endpoints, policy `Local`, no endpoints, other ports.
 
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -25,19 +25,19 @@ spec: {ipFamilyPolicy: RequireDualStack, selector: {app: nobody}, ports: [{port:
 
 #[test]
 fn cluster_addresses() {
-    play(&Stage::up(&[]));
+    check_tables(&Fixture::up(&[]));
 }
 
 #[test]
 fn cluster_addresses_by_relays() {
-    play(&Stage::up_in("userspace", &[]));
+    check_tables(&Fixture::up_in("userspace", &[]));
 }
 
-fn play(stage: &Stage) {
-    stage.lab.apply(SERVICES);
+fn check_tables(fixture: &Fixture) {
+    fixture.lab.apply(SERVICES);
     // Pods keep their source address, except one that reaches itself; all others are masqueraded by the node
     // they came through.
-    stage.check(
+    fixture.check(
         "web",
         "
         near far | vip    | web2 kept, web3 kept
@@ -52,7 +52,7 @@ fn play(stage: &Stage) {
         ",
     );
     // With internalTrafficPolicy `Local`, traffic stays on the node that it enters.
-    stage.check(
+    fixture.check(
         "here",
         "
         near     | vip    | web2 kept
@@ -65,7 +65,7 @@ fn play(stage: &Stage) {
         client   | vip@n1 | dropped
         ",
     );
-    stage.check(
+    fixture.check(
         "nobody",
         "
         near far web2 n1 n2 | vip    | refused

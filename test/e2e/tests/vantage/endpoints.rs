@@ -8,14 +8,14 @@ use std::net::{IpAddr, TcpListener};
 use svcnet_e2e::{binary, until};
 
 use crate::probe::{self, Outcome, Transport};
-use crate::stage::{Family, Mode, Stage};
+use crate::stage::{Family, Fixture, Mode};
 
 const READY: &str = "{ready: true}";
 const DRAINING: &str = "{ready: false, serving: true, terminating: true}";
-const GONE: &str = "{ready: false, serving: false, terminating: true}";
+const TERMINATED: &str = "{ready: false, serving: false, terminating: true}";
 
 /// A Service without a selector, and slices with these endpoints: address, node, conditions.
-fn by_hand(name: &str, spec: &str, endpoints: &[(&[IpAddr], &str, &str)]) -> String {
+fn service_with_slices(name: &str, spec: &str, endpoints: &[(&[IpAddr], &str, &str)]) -> String {
     let mut manifest = format!(
         "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\
          spec: {{ipFamilyPolicy: RequireDualStack, ports: [{{port: 80}}]{spec}}}\n---\n"
@@ -49,23 +49,29 @@ fn slice(name: &str, service: &str, family: Family, port: u16, endpoints: &str) 
 /// KEP-1669, for each policy.
 #[test]
 fn terminating_endpoints() {
-    let stage = Stage::up(&[]);
-    let (web2, web3) = (stage.addresses("web2"), stage.addresses("web3"));
-    let of = |two, three| [(web2, "n2", two), (web3, "n3", three)];
+    let fixture = Fixture::up(&[]);
+    let web2 = fixture.addresses("web2");
+    let web3 = fixture.addresses("web3");
+    let endpoints = |two, three| [(web2, "n2", two), (web3, "n3", three)];
     let external_local = ", type: NodePort, externalTrafficPolicy: Local";
-    let manifest = by_hand("draining", ", type: NodePort", &of(DRAINING, READY))
-        + &by_hand("last", "", &of(DRAINING, DRAINING))
-        + &by_hand("last-serving", ", type: NodePort", &of(DRAINING, GONE))
-        + &by_hand("all-gone", "", &of(GONE, GONE))
-        + &by_hand("last-here", external_local, &of(DRAINING, READY))
-        + &by_hand(
+    let manifest = service_with_slices("draining", ", type: NodePort", &endpoints(DRAINING, READY))
+        + &service_with_slices("last", "", &endpoints(DRAINING, DRAINING))
+        + &service_with_slices(
+            "last-serving",
+            ", type: NodePort",
+            &endpoints(DRAINING, TERMINATED),
+        )
+        + &service_with_slices("all-gone", "", &endpoints(TERMINATED, TERMINATED))
+        + &service_with_slices("last-here", external_local, &endpoints(DRAINING, READY))
+        + &service_with_slices(
             "last-inside",
             ", internalTrafficPolicy: Local",
-            &of(DRAINING, READY),
+            &endpoints(DRAINING, READY),
         )
-        + &by_hand("gone-here", external_local, &of(GONE, READY));
-    stage.lab.apply(&manifest);
-    stage.check(
+        + &service_with_slices("gone-here", external_local, &endpoints(TERMINATED, READY));
+    fixture.lab.apply(&manifest);
+
+    fixture.check(
         "draining",
         "
         near far | vip | web3 kept
@@ -74,14 +80,16 @@ fn terminating_endpoints() {
         client   | n2  | web3 by n2
         ",
     );
-    stage.check(
+
+    fixture.check(
         "last",
         "
         near far | vip | web2 kept, web3 kept
         n1       | vip | web2 by n1, web3 by n1
         ",
     );
-    stage.check(
+
+    fixture.check(
         "last-serving",
         "
         near far | vip | web2 kept
@@ -89,8 +97,9 @@ fn terminating_endpoints() {
         client   | n1  | web2 by n1
         ",
     );
-    stage.check("all-gone", "near far n1 n2 | vip | refused");
-    stage.check(
+
+    fixture.check("all-gone", "near far n1 n2 | vip | refused");
+    fixture.check(
         "last-here",
         "
         client   | n2 | web2 kept
@@ -102,7 +111,8 @@ fn terminating_endpoints() {
         n2       | n2 | web2 by n2 | ipvs
         ",
     );
-    stage.check(
+
+    fixture.check(
         "last-inside",
         "
         near     | vip | web2 kept
@@ -111,7 +121,8 @@ fn terminating_endpoints() {
         far n1   | vip | dropped
         ",
     );
-    stage.check(
+
+    fixture.check(
         "gone-here",
         "
         client   | n2 | dropped
@@ -120,11 +131,19 @@ fn terminating_endpoints() {
     );
 }
 
+fn selector_service(name: &str, app: &str, extra_fields: &str) -> String {
+    format!(
+        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec: {{ipFamilyPolicy: RequireDualStack, \
+             selector: {{app: {app}}}, ports: [{{port: 80, targetPort: 80}}]{extra_fields}}}\n---\n"
+    )
+}
+
 /// An unready endpoint gets connections only if its Service says so.
 #[test]
 fn not_ready_and_shared_endpoints() {
-    let mut stage = Stage::up(&[]);
+    let mut fixture = Fixture::up(&[]);
     let program = binary().to_string_lossy().into_owned();
+
     // Nothing listens on port 81, so the pod never becomes ready.
     let half = [
         "--container-port",
@@ -143,27 +162,24 @@ fn not_ready_and_shared_endpoints() {
         "--container-port",
         "80",
     ];
-    stage
+    fixture
         .lab
         .pod_with("half", "n2", "app=half", &[&half[..], &respond].concat());
-    stage.note_pod("half");
-    stage
+    fixture.record_pod_addresses("half");
+
+    fixture
         .lab
         .pod_with("solo", "n2", "app=solo", &["--container-port", "80"]);
-    stage.note_pod("solo");
-    let service = |name: &str, app: &str, more: &str| {
-        format!(
-            "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec: {{ipFamilyPolicy: RequireDualStack, \
-             selector: {{app: {app}}}, ports: [{{port: 80, targetPort: 80}}]{more}}}\n---\n"
-        )
-    };
-    let manifest = service("half", "half", "")
-        + &service("half-published", "half", ", publishNotReadyAddresses: true")
-        + &service("one", "solo", "")
-        + &service("two", "solo", "");
-    stage.lab.apply(&manifest);
-    stage.check("half", "near far n1 n2 | vip | refused");
-    stage.check(
+    fixture.record_pod_addresses("solo");
+
+    let manifest = selector_service("half", "half", "")
+        + &selector_service("half-published", "half", ", publishNotReadyAddresses: true")
+        + &selector_service("one", "solo", "")
+        + &selector_service("two", "solo", "");
+    fixture.lab.apply(&manifest);
+
+    fixture.check("half", "near far n1 n2 | vip | refused");
+    fixture.check(
         "half-published",
         "
         near far | vip    | half kept
@@ -172,16 +188,17 @@ fn not_ready_and_shared_endpoints() {
         client   | vip@n2 | half by n2
         ",
     );
+
     // Two Services share an endpoint, and one is deleted: the other one is unaffected.
     for service in ["one", "two"] {
-        stage.check(service, SOLO);
+        fixture.check(service, SOLO);
     }
-    assert!(stage.lab.kubectl(&["delete", "service", "one"]).ok);
+    assert!(fixture.lab.kubectl(&["delete", "service", "one"]).ok);
     until("the other Service's rules are gone", || {
-        let rules = stage.lab.exec("n2", &["nft", "list", "ruleset"]);
+        let rules = fixture.lab.exec("n2", &["nft", "list", "ruleset"]);
         (!rules.text().contains("default/one")).then_some(())
     });
-    stage.check("two", SOLO);
+    fixture.check("two", SOLO);
 }
 
 const SOLO: &str = "
@@ -195,9 +212,9 @@ const SOLO: &str = "
 const PER_SLICE: u16 = 100;
 
 /// The addresses of the i-th slice's endpoints: the first two slices belong to web2, the third to web3.
-fn many(stage: &Stage, family: Family, slice: u16) -> Vec<IpAddr> {
+fn slice_addresses(fixture: &Fixture, family: Family, slice: u16) -> Vec<IpAddr> {
     let pod = if slice < 2 { "web2" } else { "web3" };
-    let first = family.pick(stage.addresses(pod)).unwrap();
+    let first = family.pick(fixture.addresses(pod)).unwrap();
     // Above the addresses that the pods in this lab have.
     let offset = 20 + slice % 2 * PER_SLICE;
     (0..PER_SLICE)
@@ -213,7 +230,8 @@ fn many(stage: &Stage, family: Family, slice: u16) -> Vec<IpAddr> {
 fn hundreds_of_endpoints() {
     // A few pods answer at hundreds of addresses that are not theirs, which the policy role would block as
     // spoofing.
-    let stage = Stage::up(&["--agent-arg=--disable=policy"]);
+    let fixture = Fixture::up(&["--agent-arg=--disable=policy"]);
+
     let mut manifest = "apiVersion: v1\nkind: Service\nmetadata: {name: many}\n\
         spec: {ipFamilyPolicy: RequireDualStack, ports: [{port: 80, targetPort: 9000}]}\n---\n"
         .to_string();
@@ -224,13 +242,14 @@ fn hundreds_of_endpoints() {
             } else {
                 ("web3", "n3")
             };
-            let addresses = many(&stage, family, number);
+            let addresses = slice_addresses(&fixture, family, number);
             let length = if family == Family::V4 { 32 } else { 128 };
             let lines = addresses.iter().map(|ip| {
                 format!("ip addr add {ip}/{length} dev eth0 $([ {length} = 128 ] && echo nodad)\n")
             });
-            let added = stage.lab.exec(pod, &["sh", "-ec", &lines.collect::<String>()]);
+            let added = fixture.lab.exec(pod, &["sh", "-ec", &lines.collect::<String>()]);
             assert!(added.ok, "{added:?}");
+
             let endpoints = addresses
                 .iter()
                 .map(|ip| format!("- {{addresses: ['{ip}'], nodeName: {node}, conditions: {READY}}}\n"));
@@ -238,71 +257,82 @@ fn hundreds_of_endpoints() {
             manifest += &slice(&name, "many", family, 9000, &endpoints.collect::<String>());
         }
     }
+
     for pod in ["web2", "web3"] {
-        tell_addresses(&stage, pod);
+        start_address_server(&fixture, pod);
     }
-    stage.lab.apply(&manifest);
+    fixture.lab.apply(&manifest);
+
     for family in Family::ALL {
-        let all: BTreeSet<IpAddr> = (0..3).flat_map(|number| many(&stage, family, number)).collect();
+        let all: BTreeSet<IpAddr> = (0..3)
+            .flat_map(|number| slice_addresses(&fixture, family, number))
+            .collect();
         for member in ["near", "n1"] {
             // Each connection picks one of 300 endpoints: with 1,500 connections, the chance to miss a given
             // one is below 1 %.
             until(
                 &format!("{member} reaches hundreds of endpoints over {family:?}"),
-                || (reached(&stage, member, family, 1500, &all)?.len() > 280).then_some(()),
+                || (reached_endpoints(&fixture, member, family, 1500, &all)?.len() > 280).then_some(()),
             );
         }
+
         let name = format!("many-{family:?}-1").to_lowercase();
-        assert!(stage.lab.kubectl(&["delete", "endpointslice", &name]).ok);
-        let left: BTreeSet<IpAddr> = [0, 2]
+        assert!(fixture.lab.kubectl(&["delete", "endpointslice", &name]).ok);
+        let remaining: BTreeSet<IpAddr> = [0, 2]
             .into_iter()
-            .flat_map(|number| many(&stage, family, number))
+            .flat_map(|number| slice_addresses(&fixture, family, number))
             .collect();
         until(
             &format!("no connection reaches a removed endpoint over {family:?}"),
-            || (reached(&stage, "near", family, 1000, &left)?.len() > 180).then_some(()),
+            || (reached_endpoints(&fixture, "near", family, 1000, &remaining)?.len() > 180).then_some(()),
         );
     }
 }
 
 /// The endpoints reached by this many connections; `None` if one fails or reaches any other endpoint.
-fn reached(
-    stage: &Stage,
+fn reached_endpoints(
+    fixture: &Fixture,
     member: &str,
     family: Family,
     count: usize,
-    of: &BTreeSet<IpAddr>,
+    allowed: &BTreeSet<IpAddr>,
 ) -> Option<BTreeSet<IpAddr>> {
-    let (to, mark) = stage.target(&stage.service("many"), family, "vip");
-    let seen_as = stage.kept(member);
-    let ask = || {
-        let mut reached = BTreeSet::new();
+    let (to, mark) = fixture.target(&fixture.service("many"), family, "vip");
+    let expected_sources = fixture.preserved_sources(member);
+    let send_request = || {
+        let mut reached_endpoints = BTreeSet::new();
         for _ in 0..count {
-            let Outcome::Answered { who, seen } = probe::ask(Transport::Tcp, to, mark, false) else {
+            let Outcome::Answered { responder, source } =
+                probe::send_request(Transport::Tcp, to, mark, false)
+            else {
                 return None;
             };
-            assert!(seen_as.contains(&seen), "{member} was seen as {seen}");
-            let who: IpAddr = who.parse().unwrap();
-            if !of.contains(&who) {
+            assert!(
+                expected_sources.contains(&source),
+                "{member} was seen as {source}"
+            );
+            let responder: IpAddr = responder.parse().unwrap();
+            if !allowed.contains(&responder) {
                 return None;
             }
-            reached.insert(who);
+            reached_endpoints.insert(responder);
         }
-        Some(reached)
+        Some(reached_endpoints)
     };
-    stage.netns(member).run(ask).unwrap()
+    fixture.netns(member).run(send_request).unwrap()
 }
 
 /// Answers on port 9000 of a pod with the address that was connected to, and the client's.
-fn tell_addresses(stage: &Stage, pod: &str) {
-    let listener = stage
+fn start_address_server(fixture: &Fixture, pod: &str) {
+    let listener = fixture
         .netns(pod)
         .run(|| TcpListener::bind("[::]:9000").unwrap())
         .unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             std::thread::spawn(move || {
-                let (own, peer) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+                let own = stream.local_addr().unwrap();
+                let peer = stream.peer_addr().unwrap();
                 let mut line = String::new();
                 if BufReader::new(&stream).read_line(&mut line).is_ok() {
                     // A client that disconnects early reports its own error.
@@ -313,20 +343,24 @@ fn tell_addresses(stage: &Stage, pod: &str) {
     });
 }
 
-/// `sessionAffinity: ClientIP`: a client keeps its endpoint, from any port, until the timeout.
-#[test]
-fn clients_with_affinity() {
-    let stage = Stage::up(&[]);
-    let service = |name: &str, seconds: u32| {
-        format!(
-            "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  type: LoadBalancer\n  \
+fn affinity_service(name: &str, seconds: u32) -> String {
+    format!(
+        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  type: LoadBalancer\n  \
              ipFamilyPolicy: RequireDualStack\n  sessionAffinity: ClientIP\n  \
              sessionAffinityConfig: {{clientIP: {{timeoutSeconds: {seconds}}}}}\n  selector: {{app: web}}\n  \
              ports: [{{port: 80}}]\n---\n"
-        )
-    };
-    stage.lab.apply(&(service("stay", 600) + &service("leave", 1)));
-    let answers = [
+    )
+}
+
+/// `sessionAffinity: ClientIP`: a client keeps its endpoint, from any port, until the timeout.
+#[test]
+fn clients_with_affinity() {
+    let fixture = Fixture::up(&[]);
+    fixture
+        .lab
+        .apply(&(affinity_service("stay", 600) + &affinity_service("leave", 1)));
+
+    let rows = [
         "near far | vip   | any: web2 kept, web3 kept",
         "n1       | vip   | any: web2 by n1, web3 by n1",
         "client   | n1    | any: web2 by n1, web3 by n1",
@@ -334,9 +368,11 @@ fn clients_with_affinity() {
         "client   | lb@n1 | any: web2 by n1, web3 by n1",
     ];
     for name in ["stay", "leave"] {
-        stage.check(name, &answers.join("\n"));
+        fixture.check(name, &rows.join("\n"));
     }
-    let (stay, leave) = (stage.service("stay"), stage.service("leave"));
+
+    let stay = fixture.service("stay");
+    let leave = fixture.service("leave");
     for family in Family::ALL {
         for (member, target) in [
             ("near", "vip"),
@@ -345,33 +381,38 @@ fn clients_with_affinity() {
             ("client", "n1"),
             ("client", "lb@n2"),
         ] {
-            let (to, mark) = stage.target(&stay, family, target);
-            let who = || who_answers(&stage, member, to, mark);
-            let first = who();
-            let others: Vec<String> = (0..25).map(|_| who()).filter(|next| *next != first).collect();
+            let (to, mark) = fixture.target(&stay, family, target);
+            let responder = || responding_pod(&fixture, member, to, mark);
+            let first = responder();
+            let others: Vec<String> = (0..25)
+                .map(|_| responder())
+                .filter(|next| *next != first)
+                .collect();
             assert_eq!(
                 others, [""; 0],
                 "{member} to {target} over {family:?} began with {first}"
             );
         }
-        if stage.mode == Mode::Ipvs {
+
+        if fixture.mode == Mode::Ipvs {
             // IPVS remembers a client as long as one of its connections lingers (two minutes in TIME_WAIT,
             // `tcp_timeouts` in ip_vs_proto_tcp.c) and checks again a minute later.
             continue;
         }
-        let (to, mark) = stage.target(&leave, family, "vip");
-        let first = who_answers(&stage, "near", to, mark);
+
+        let (to, mark) = fixture.target(&leave, family, "vip");
+        let first = responding_pod(&fixture, "near", to, mark);
         until("a client moves after the affinity timeout", || {
             std::thread::sleep(std::time::Duration::from_millis(1300));
-            (who_answers(&stage, "near", to, mark) != first).then_some(())
+            (responding_pod(&fixture, "near", to, mark) != first).then_some(())
         });
     }
 }
 
-fn who_answers(stage: &Stage, member: &str, to: std::net::SocketAddr, mark: u32) -> String {
-    let ask = || probe::ask(Transport::Tcp, to, mark, false);
-    match stage.netns(member).run(ask).unwrap() {
-        Outcome::Answered { who, .. } => who,
+fn responding_pod(fixture: &Fixture, member: &str, to: std::net::SocketAddr, mark: u32) -> String {
+    let send_request = || probe::send_request(Transport::Tcp, to, mark, false);
+    match fixture.netns(member).run(send_request).unwrap() {
+        Outcome::Answered { responder, .. } => responder,
         other => panic!("{member} to {to}: {other:?}"),
     }
 }

@@ -1,6 +1,6 @@
 //! Addresses reached from outside: LoadBalancer, source ranges, external IPs.
 
-use crate::stage::{EXTERNAL_IPS, Stage};
+use crate::stage::{EXTERNAL_IPS, Fixture};
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -66,9 +66,10 @@ spec:
 
 #[test]
 fn load_balancer_addresses() {
-    let stage = Stage::up(&[]);
-    stage.lab.apply(SERVICES);
-    stage.check(
+    let fixture = Fixture::up(&[]);
+    fixture.lab.apply(SERVICES);
+
+    fixture.check(
         "web",
         "
         client   | lb    | web2 by n1 n2 n3, web3 by n1 n2 n3
@@ -81,7 +82,8 @@ fn load_balancer_addresses() {
         n1       | lo    | web2 by n1, web3 by n1
         ",
     );
-    stage.check(
+
+    fixture.check(
         "here",
         "
         client   | lb    | any: web2 kept, web3 kept
@@ -97,7 +99,8 @@ fn load_balancer_addresses() {
         n2       | lb    | web2 by n2             | ipvs
         ",
     );
-    stage.check(
+
+    fixture.check(
         "nobody",
         "
         client           | lb@n1 | refused
@@ -105,9 +108,10 @@ fn load_balancer_addresses() {
         near far n1 n2   | lb    | refused
         ",
     );
-    source_ranges(&stage);
-    assert_eq!(stage.service("without-node-port").node_port, None);
-    stage.check(
+
+    check_source_ranges(&fixture);
+    assert_eq!(fixture.service("without-node-port").node_port, None);
+    fixture.check(
         "without-node-port",
         "
         client   | lb@n1 | web2 by n1, web3 by n1
@@ -117,9 +121,9 @@ fn load_balancer_addresses() {
     );
 }
 
-fn source_ranges(stage: &Stage) {
+fn check_source_ranges(fixture: &Fixture) {
     // The source ranges apply to LoadBalancer addresses only, not to the Service's other addresses.
-    stage.check(
+    fixture.check(
         "for-client",
         "
         client   | lb    | web2 by n1 n2 n3, web3 by n1 n2 n3
@@ -129,7 +133,7 @@ fn source_ranges(stage: &Stage) {
         client   | n2    | web2 by n2, web3 by n2
         ",
     );
-    stage.check(
+    fixture.check(
         "for-others",
         "
         client   | lb@n1 | dropped
@@ -139,7 +143,7 @@ fn source_ranges(stage: &Stage) {
         client   | n1    | web2 by n1, web3 by n1
         ",
     );
-    stage.check(
+    fixture.check(
         "for-n1",
         "
         n1          | lb    | web2 by n1, web3 by n1
@@ -149,27 +153,31 @@ fn source_ranges(stage: &Stage) {
     );
 }
 
+fn external_ip_service(name: &str, addresses: [&str; 2], port: u16, extra_fields: &str) -> String {
+    let [v4, v6] = addresses;
+    format!(
+        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  ipFamilyPolicy: RequireDualStack\n  \
+             externalIPs: ['{v4}', '{v6}']\n  selector: {{app: web}}\n  ports: [{{port: {port}, targetPort: 80}}]\n{extra_fields}---\n"
+    )
+}
+
 /// External IPs are accepted within a configured range only; node ports answer on some of a node's addresses.
 #[test]
 fn addresses_that_are_configured() {
     let [v4, v6] = EXTERNAL_IPS;
-    let stage = Stage::up(&[
+    let fixture = Fixture::up(&[
         &format!("--agent-arg=--external-ip-range={v4}/32,{v6}/128"),
         "--agent-arg=--nodeport-addresses=172.30.0.12/32,fd00:172:30::12/128,localhost",
     ]);
-    let service = |name: &str, [v4, v6]: [&str; 2], port: u16, more: &str| {
-        format!(
-            "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  ipFamilyPolicy: RequireDualStack\n  \
-             externalIPs: ['{v4}', '{v6}']\n  selector: {{app: web}}\n  ports: [{{port: {port}, targetPort: 80}}]\n{more}---\n"
-        )
-    };
+
     let local = "  type: NodePort\n  externalTrafficPolicy: Local\n";
-    let manifest = service("web", EXTERNAL_IPS, 80, "")
-        + &service("here", EXTERNAL_IPS, 8080, local)
+    let manifest = external_ip_service("web", EXTERNAL_IPS, 80, "")
+        + &external_ip_service("here", EXTERNAL_IPS, 8080, local)
         // The client's own addresses: external IPs that are not accepted are left to their owner.
-        + &service("beyond", ["172.30.0.100", "fd00:172:30::100"], 80, "");
-    stage.lab.apply(&manifest);
-    stage.check(
+        + &external_ip_service("beyond", ["172.30.0.100", "fd00:172:30::100"], 80, "");
+    fixture.lab.apply(&manifest);
+
+    fixture.check(
         "web",
         "
         client   | ext@n1 | web2 by n1, web3 by n1
@@ -180,7 +188,8 @@ fn addresses_that_are_configured() {
         n2       | ext    | web2 by n2, web3 by n2
         ",
     );
-    stage.check(
+
+    fixture.check(
         "here",
         "
         client   | ext@n1 | dropped
@@ -201,7 +210,8 @@ fn addresses_that_are_configured() {
         n2       | lo     | web2 by n2             | ipvs
         ",
     );
-    stage.check(
+
+    fixture.check(
         "beyond",
         "
         near far n1 n2 | ext | refused

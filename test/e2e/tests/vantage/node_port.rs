@@ -1,6 +1,6 @@
 //! Node ports: on every node and on its loopback, policy `Local`, no endpoints.
 
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -36,18 +36,18 @@ spec:
 
 #[test]
 fn node_ports() {
-    play(&Stage::up(&[]));
+    check_tables(&Fixture::up(&[]));
 }
 
 #[test]
 fn node_ports_by_relays() {
-    play(&Stage::up_in("userspace", &[]));
+    check_tables(&Fixture::up_in("userspace", &[]));
 }
 
-fn play(stage: &Stage) {
-    stage.lab.apply(SERVICES);
+fn check_tables(fixture: &Fixture) {
+    fixture.lab.apply(SERVICES);
     // A pod's traffic to another node leaves the pod network, and is masqueraded by the pod's own node.
-    stage.check(
+    fixture.check(
         "web",
         "
         client   | n1 | web2 by n1, web3 by n1
@@ -67,7 +67,7 @@ fn play(stage: &Stage) {
     // Outside clients keep their source address, and are served only by nodes with an endpoint; pods and
     // nodes reach any endpoint. IPVS has one list of endpoints for all clients: if any endpoint is local, all
     // clients use the local ones.
-    stage.check(
+    fixture.check(
         "here",
         "
         client   | n1 | dropped
@@ -92,7 +92,7 @@ fn play(stage: &Stage) {
         ",
     );
     for service in ["nobody", "nobody-here"] {
-        stage.check(
+        fixture.check(
             service,
             "
             client near far web2 n1 n2 | n1 | refused

@@ -10,7 +10,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait before a packet counts as dropped. A refusal comes without delay, from the same host or
 /// the next hop.
-const SILENCE: Duration = Duration::from_millis(1200);
+const DROP_TIMEOUT: Duration = Duration::from_millis(1200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
@@ -21,51 +21,59 @@ pub(crate) enum Transport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Answered {
-        who: String,
-        seen: IpAddr,
+        responder: String,
+        source: IpAddr,
     },
     Refused,
-    Silence,
+    TimedOut,
     /// The kernel rejected the datagram on output, which does not tell whether it would be refused or
     /// dropped.
-    Withheld,
+    SendRejected,
     Failed(String),
 }
 
 /// Sends a request from this thread's namespace. `mark` is the socket's firewall mark, 0 for none.
 /// `expects_silence` shortens the wait for a reply.
-pub(crate) fn ask(transport: Transport, to: SocketAddr, mark: u32, expects_silence: bool) -> Outcome {
-    let timeout = if expects_silence { SILENCE } else { TIMEOUT };
-    let asked = match transport {
-        Transport::Tcp => ask_tcp(to, mark, timeout),
-        Transport::Udp => ask_udp(to, mark, timeout),
+pub(crate) fn send_request(
+    transport: Transport,
+    to: SocketAddr,
+    mark: u32,
+    expects_silence: bool,
+) -> Outcome {
+    let timeout = if expects_silence { DROP_TIMEOUT } else { TIMEOUT };
+    let result = match transport {
+        Transport::Tcp => request_tcp(to, mark, timeout),
+        Transport::Udp => request_udp(to, mark, timeout),
     };
-    match asked {
-        Ok((who, seen)) => match seen.parse::<SocketAddr>() {
-            Ok(seen) => Outcome::Answered {
-                who,
-                seen: seen.ip().to_canonical(),
+
+    match result {
+        Ok((responder, source)) => match source.parse::<SocketAddr>() {
+            Ok(source) => Outcome::Answered {
+                responder,
+                source: source.ip().to_canonical(),
             },
-            Err(_) => Outcome::Failed(format!("{who} says that it saw {seen:?}")),
+            Err(_) => Outcome::Failed(format!("{responder} says that it saw {source:?}")),
         },
         Err(error) => match error.kind() {
             ErrorKind::ConnectionRefused => Outcome::Refused,
-            ErrorKind::PermissionDenied if transport == Transport::Udp => Outcome::Withheld,
-            ErrorKind::TimedOut | ErrorKind::WouldBlock => Outcome::Silence,
+            ErrorKind::PermissionDenied if transport == Transport::Udp => Outcome::SendRejected,
+            ErrorKind::TimedOut | ErrorKind::WouldBlock => Outcome::TimedOut,
             _ => Outcome::Failed(error.to_string()),
         },
     }
 }
 
-fn ask_tcp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
+fn request_tcp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
     if mark != 0 {
         socket.set_mark(mark)?;
     }
     socket.connect_timeout(&SockAddr::from(to), timeout)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
+
     let mut stream = std::net::TcpStream::from(socket);
     stream.write_all(b"hostname\nclientip\n")?;
+
     let mut text = String::new();
     let mut byte = [0];
     while text.matches('\n').count() < 2 {
@@ -82,18 +90,19 @@ fn ask_tcp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, 
 }
 
 /// Both requests use one socket: one flow, and so one endpoint.
-fn ask_udp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
+fn request_udp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
     let socket = Socket::new(Domain::for_address(to), Type::DGRAM, Some(Protocol::UDP))?;
     if mark != 0 {
         socket.set_mark(mark)?;
     }
     socket.connect(&SockAddr::from(to))?;
     socket.set_read_timeout(Some(timeout))?;
-    let word = |word: &str| -> io::Result<String> {
-        socket.send(word.as_bytes())?;
-        let mut answer = [0; 256];
-        let length = (&socket).read(&mut answer)?;
-        Ok(String::from_utf8_lossy(&answer[..length]).trim().to_string())
+
+    let exchange = |command: &str| -> io::Result<String> {
+        socket.send(command.as_bytes())?;
+        let mut response = [0; 256];
+        let length = (&socket).read(&mut response)?;
+        Ok(String::from_utf8_lossy(&response[..length]).trim().to_string())
     };
-    Ok((word("hostname")?, word("clientip")?))
+    Ok((exchange("hostname")?, exchange("clientip")?))
 }

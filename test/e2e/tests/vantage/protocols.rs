@@ -1,7 +1,7 @@
 //! UDP alongside TCP on the same port number.
 
 use crate::probe::Transport;
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -36,10 +36,10 @@ spec:
 
 #[test]
 fn two_protocols_on_one_port() {
-    let stage = Stage::up(&[]);
-    stage.lab.apply(SERVICES);
+    let fixture = Fixture::up(&[]);
+    fixture.lab.apply(SERVICES);
     for transport in [Transport::Udp, Transport::Tcp] {
-        stage.check_over(
+        fixture.check_over(
             transport,
             "web",
             "
@@ -56,7 +56,7 @@ fn two_protocols_on_one_port() {
             near n1  | vip:81 | refused
             ",
         );
-        stage.check_over(
+        fixture.check_over(
             transport,
             "here",
             "
@@ -72,7 +72,7 @@ fn two_protocols_on_one_port() {
             ",
         );
     }
-    stage.check_over(
+    fixture.check_over(
         Transport::Udp,
         "nobody",
         "

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_e2e::until;
 
-use crate::stage::{Family, Mode, Stage};
+use crate::stage::{Family, Fixture, Mode};
 use crate::table::Expected;
 
 const SERVICES: &str = "
@@ -46,21 +46,23 @@ const SCTP: u8 = 132;
 /// The port at which packets arrive in a pod.
 const TARGET_PORT: u16 = 3869;
 /// How long to wait before a packet counts as dropped.
-const SILENCE: Duration = Duration::from_millis(1200);
+const DROP_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Number of packets that must all be dropped.
 const DROPS: usize = 3;
 
 #[test]
 fn sctp_from_each_vantage() {
-    let stage = Stage::up(&[]);
-    stage.lab.apply(SERVICES);
-    let mut ports = 40_000;
+    let fixture = Fixture::up(&[]);
+    fixture.lab.apply(SERVICES);
+
+    let mut last_port = 40_000;
     let mut check = |service: &str, table: &str| {
         for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            row(&stage, service, line, &mut ports);
+            check_row(&fixture, service, line, &mut last_port);
         }
     };
-    if stage.mode == Mode::Userspace {
+
+    if fixture.mode == Mode::Userspace {
         // Userspace relays handle only TCP and UDP: the packet reaches the node itself, which does not speak
         // SCTP.
         return check("sctp", "near far | vip | refused\nclient | n1 | refused");
@@ -95,39 +97,42 @@ fn sctp_from_each_vantage() {
 }
 
 /// Checks a table line as in `table.rs`, one packet at a time.
-fn row(stage: &Stage, service: &str, line: &str, ports: &mut u16) {
+fn check_row(fixture: &Fixture, service: &str, line: &str, last_port: &mut u16) {
     let columns: Vec<&str> = line.split('|').map(str::trim).collect();
     let [vantages, target, outcome] = columns[..] else {
         panic!("not a row: {line:?}")
     };
-    let service = stage.service(service);
+
+    let service = fixture.service(service);
     for vantage in vantages.split_whitespace() {
         for family in Family::ALL {
-            let (to, mark) = stage.target(&service, family, target);
-            let ends = Ends::open(stage, vantage, to, mark);
+            let (to, mark) = fixture.target(&service, family, target);
+            let sockets = ProbeSockets::open(fixture, vantage, to, mark);
             let what = format!("{vantage} | {target} | {outcome} ({family:?}, SCTP to {to})");
-            let mut ask = || {
+            let mut probe = || {
                 // A new source port makes a new association, for which an endpoint is chosen again.
-                *ports += 1;
-                ends.ask(*ports)
+                *last_port += 1;
+                sockets.probe(*last_port)
             };
-            match stage.expected(vantage, family, outcome) {
-                Expected::Refused => until(&what, || (ask() == Outcome::Refused).then_some(())),
+            match fixture.expected(vantage, family, outcome) {
+                Expected::Refused => until(&what, || (probe() == Outcome::Refused).then_some(())),
                 Expected::Dropped => {
-                    until(&what, || (ask() == Outcome::Silence).then_some(()));
+                    until(&what, || (probe() == Outcome::TimedOut).then_some(()));
                     for _ in 0..DROPS {
-                        assert_eq!(ask(), Outcome::Silence, "{what}");
+                        assert_eq!(probe(), Outcome::TimedOut, "{what}");
                     }
                 }
-                Expected::Answers { by, .. } => {
-                    let mut missing: Vec<&String> = by.keys().collect();
+                Expected::Answers { sources_by_pod, .. } => {
+                    let mut missing: Vec<&String> = sources_by_pod.keys().collect();
                     until(&what, || {
-                        let Outcome::Reached { pod, source } = ask() else {
+                        let Outcome::Reached { pod, source } = probe() else {
                             return None;
                         };
-                        let right = by.get(pod).unwrap_or_else(|| panic!("{what}: {pod} got it"));
-                        let seen = source.is_none_or(|source| right.contains(&source));
-                        assert!(seen, "{what}: {pod} saw {source:?}, not one of {right:?}");
+                        let allowed = sources_by_pod
+                            .get(pod)
+                            .unwrap_or_else(|| panic!("{what}: {pod} got it"));
+                        let is_allowed = source.is_none_or(|source| allowed.contains(&source));
+                        assert!(is_allowed, "{what}: {pod} saw {source:?}, not one of {allowed:?}");
                         missing.retain(|name| *name != pod);
                         missing.is_empty().then_some(())
                     });
@@ -145,11 +150,11 @@ enum Outcome {
         source: Option<IpAddr>,
     },
     Refused,
-    Silence,
+    TimedOut,
 }
 
 /// Where packets leave, where they may arrive, and where errors return to.
-struct Ends {
+struct ProbeSockets {
     to: SocketAddr,
     from: Socket,
     errors: Socket,
@@ -158,8 +163,8 @@ struct Ends {
     pods: [(&'static str, Socket); 2],
 }
 
-impl Ends {
-    fn open(stage: &Stage, vantage: &str, to: SocketAddr, mark: u32) -> Self {
+impl ProbeSockets {
+    fn open(fixture: &Fixture, vantage: &str, to: SocketAddr, mark: u32) -> Self {
         let raw = |member: &str, protocol: u8| {
             let open = || {
                 Socket::new(
@@ -168,7 +173,7 @@ impl Ends {
                     Some(Protocol::from(i32::from(protocol))),
                 )
             };
-            let socket = stage.netns(member).run(open).unwrap().unwrap();
+            let socket = fixture.netns(member).run(open).unwrap().unwrap();
             socket.set_nonblocking(true).unwrap();
             socket
         };
@@ -180,7 +185,7 @@ impl Ends {
             to,
             from,
             errors: raw(vantage, if to.is_ipv4() { 1 } else { 58 }),
-            refusal: match (stage.mode, to.is_ipv4()) {
+            refusal: match (fixture.mode, to.is_ipv4()) {
                 // Protocol unreachable; unrecognized next header.
                 (Mode::Userspace, true) => [3, 2],
                 (Mode::Userspace, false) => [4, 1],
@@ -192,7 +197,7 @@ impl Ends {
         }
     }
 
-    fn ask(&self, source_port: u16) -> Outcome {
+    fn probe(&self, source_port: u16) -> Outcome {
         let packet = init(source_port, self.to.port());
         let sent = self
             .from
@@ -202,10 +207,11 @@ impl Ends {
             // from a drop.
             assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
         }
-        let begun = Instant::now();
-        while begun.elapsed() < SILENCE {
+
+        let started = Instant::now();
+        while started.elapsed() < DROP_TIMEOUT {
             for (pod, socket) in &self.pods {
-                while let Some(packet) = received(socket) {
+                while let Some(packet) = try_receive(socket) {
                     let (source, sctp) = without_header(&packet, self.to.is_ipv4());
                     // A node may have changed the source port; no other traffic uses this destination port.
                     if port(sctp, 2) == Some(TARGET_PORT) {
@@ -213,18 +219,18 @@ impl Ends {
                     }
                 }
             }
-            while let Some(packet) = received(&self.errors) {
-                if self.refuses(&packet, source_port) {
+            while let Some(packet) = try_receive(&self.errors) {
+                if self.is_refusal(&packet, source_port) {
                     return Outcome::Refused;
                 }
             }
             std::thread::sleep(Duration::from_millis(2));
         }
-        Outcome::Silence
+        Outcome::TimedOut
     }
 
     /// Whether this is the ICMP error for that packet.
-    fn refuses(&self, packet: &[u8], source_port: u16) -> bool {
+    fn is_refusal(&self, packet: &[u8], source_port: u16) -> bool {
         let v4 = self.to.is_ipv4();
         let (_, icmp) = without_header(packet, v4);
         let Some(quoted) = icmp.strip_prefix(&self.refusal).and_then(|rest| rest.get(6..)) else {
@@ -239,7 +245,7 @@ impl Ends {
     }
 }
 
-fn received(socket: &Socket) -> Option<Vec<u8>> {
+fn try_receive(socket: &Socket) -> Option<Vec<u8>> {
     let mut packet = [0; 512];
     let mut reader = socket;
     let length = reader.read(&mut packet).ok()?;
@@ -279,8 +285,12 @@ fn init(source_port: u16, destination_port: u16) -> Vec<u8> {
 }
 
 fn crc32c(bytes: &[u8]) -> u32 {
-    let step = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg());
-    !bytes
-        .iter()
-        .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))
+    let mut crc = u32::MAX;
+    for byte in bytes {
+        crc ^= u32::from(*byte);
+        for _ in 0..8 {
+            crc = (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg());
+        }
+    }
+    !crc
 }

@@ -75,7 +75,7 @@ impl Mode {
 }
 
 /// A dual-stack lab with the pods above.
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) lab: Lab,
     pub(crate) mode: Mode,
     /// Source addresses by which others see a member: a pod's and the client's own, and all of a node's.
@@ -91,16 +91,22 @@ pub(crate) struct Service {
     pub(crate) external_ips: Vec<IpAddr>,
 }
 
-impl Stage {
+fn ip_list(value: &serde_json::Value) -> Vec<IpAddr> {
+    let texts = value.as_array().into_iter().flatten();
+    texts.map(|ip| ip.as_str().unwrap().parse().unwrap()).collect()
+}
+
+impl Fixture {
     /// Brings the lab up in the proxy mode from the environment; `args` are additional arguments to `lab up`.
     pub(crate) fn up(args: &[&str]) -> Self {
-        let asked = svcnet_e2e::proxy_mode();
-        Self::up_in(asked.as_deref().unwrap_or("nftables"), args)
+        let requested = svcnet_e2e::proxy_mode();
+        Self::up_in(requested.as_deref().unwrap_or("nftables"), args)
     }
 
     pub(crate) fn up_in(mode: &str, args: &[&str]) -> Self {
         let lab = Lab::up_in(mode, &[&["--dual-stack"], args].concat());
         let mode = Mode::named(mode).unwrap();
+
         for (pod, node) in [("web2", "n2"), ("web3", "n3")] {
             let ports = ["--container-port", "80", "--container-port", "80/udp"];
             lab.pod_with(pod, node, "app=web", &ports);
@@ -108,26 +114,29 @@ impl Stage {
         lab.pod_with("near", "n2", "app=visitor", &[]);
         lab.pod_with("far", "n1", "app=visitor", &[]);
         lab.apply(POOL);
-        let mut stage = Self {
+
+        let mut fixture = Self {
             lab,
             mode,
             addresses: BTreeMap::new(),
         };
         for pod in ["web2", "web3", "near", "far"] {
-            stage.note_pod(pod);
+            fixture.record_pod_addresses(pod);
         }
+
         for (index, node) in NODES.into_iter().enumerate() {
-            let addresses = stage.node_addresses(node, index + 11);
-            stage.addresses.insert(node.to_string(), addresses);
-            stage.route_by_mark(index);
+            let addresses = fixture.node_addresses(node, index + 11);
+            fixture.addresses.insert(node.to_string(), addresses);
+            fixture.route_by_mark(index);
         }
+
         let client = ["172.30.0.100", "fd00:172:30::100"].map(|text| text.parse().unwrap());
-        stage.addresses.insert("client".to_string(), client.to_vec());
-        stage
+        fixture.addresses.insert("client".to_string(), client.to_vec());
+        fixture
     }
 
     /// Records the addresses of a pod that was started later.
-    pub(crate) fn note_pod(&mut self, pod: &str) {
+    pub(crate) fn record_pod_addresses(&mut self, pod: &str) {
         let addresses = until(&format!("{pod} has addresses of both families"), || {
             let text = self.lab.value(&format!("pod/{pod}"), "{.status.podIPs[*].ip}")?;
             let addresses: Vec<IpAddr> = text.split(' ').map(|ip| ip.parse().unwrap()).collect();
@@ -161,7 +170,8 @@ impl Stage {
 
     /// Routes the client's marked packets to Service addresses through the i-th node.
     fn route_by_mark(&self, index: usize) {
-        let (mark, host) = (index + 1, index + 11);
+        let mark = index + 1;
+        let host = index + 11;
         let table = 100 + mark;
         let mut script = String::new();
         for (family, via, ranges) in [
@@ -191,6 +201,7 @@ impl Stage {
                 script += &format!("ip {family} route add {range} via {via} table {table}\n");
             }
         }
+
         let ran = self.lab.exec("client", &["sh", "-ec", &script]);
         assert!(ran.ok, "{ran:?}");
     }
@@ -205,7 +216,7 @@ impl Stage {
 
     /// The source addresses that a pod may see for a member whose address must be kept. Userspace mode falls
     /// short only here: its relays always connect from their node's address.
-    pub(crate) fn kept(&self, member: &str) -> Vec<IpAddr> {
+    pub(crate) fn preserved_sources(&self, member: &str) -> Vec<IpAddr> {
         match self.mode {
             Mode::Nftables | Mode::Ipvs => self.addresses(member).to_vec(),
             Mode::Userspace => NODES
@@ -223,13 +234,9 @@ impl Stage {
     /// Reads a Service once it has all the addresses it should get.
     pub(crate) fn service(&self, name: &str) -> Service {
         until(&format!("{name} has all its addresses"), || {
-            let got = self.lab.kubectl(&["get", "service", name, "-o", "json"]);
-            let object: serde_json::Value = serde_json::from_str(got.text()).unwrap();
+            let output = self.lab.kubectl(&["get", "service", name, "-o", "json"]);
+            let object: serde_json::Value = serde_json::from_str(output.text()).unwrap();
             let spec = &object["spec"];
-            let list = |value: &serde_json::Value| -> Vec<IpAddr> {
-                let texts = value.as_array().into_iter().flatten();
-                texts.map(|ip| ip.as_str().unwrap().parse().unwrap()).collect()
-            };
             let ingress = object["status"]["loadBalancer"]["ingress"]
                 .as_array()
                 .into_iter()
@@ -239,11 +246,11 @@ impl Stage {
                 node_port: spec["ports"][0]["nodePort"]
                     .as_u64()
                     .and_then(|port| u16::try_from(port).ok()),
-                cluster_ips: list(&spec["clusterIPs"]),
+                cluster_ips: ip_list(&spec["clusterIPs"]),
                 load_balancer_ips: ingress
                     .map(|at| at["ip"].as_str().unwrap().parse().unwrap())
                     .collect(),
-                external_ips: list(&spec["externalIPs"]),
+                external_ips: ip_list(&spec["externalIPs"]),
             };
             let complete = spec["type"] != "LoadBalancer" || service.load_balancer_ips.len() == 2;
             complete.then_some(service)
@@ -253,21 +260,23 @@ impl Stage {
     /// Resolves a table's target, such as `vip`, `vip:81`, `n1`, `lo`, `lb@n2`, `ext:81@n1`, to an address
     /// and the firewall mark that routes there.
     pub(crate) fn target(&self, service: &Service, family: Family, text: &str) -> (SocketAddr, u32) {
-        let (at, through) = match text.split_once('@') {
-            Some((at, through)) => (at, Some(through)),
+        let (at, via) = match text.split_once('@') {
+            Some((at, via)) => (at, Some(via)),
             None => (text, None),
         };
         let (name, port) = match at.split_once(':') {
             Some((name, port)) => (name, Some(port.parse().unwrap())),
             None => (at, None),
         };
-        let mark = through.map_or(0, |node| NODES.iter().position(|n| *n == node).unwrap() + 1);
+
+        let mark = via.map_or(0, |node| NODES.iter().position(|n| *n == node).unwrap() + 1);
         let pick = |addresses: &[IpAddr]| {
             family
                 .pick(addresses)
                 .unwrap_or_else(|| panic!("no {family:?} {name}"))
         };
-        let (address, usual) = match name {
+
+        let (address, default_port) = match name {
             "vip" => (pick(&service.cluster_ips), Some(service.port)),
             "lb" => (pick(&service.load_balancer_ips), Some(service.port)),
             "ext" => (pick(&service.external_ips), Some(service.port)),
@@ -277,7 +286,9 @@ impl Stage {
             ),
             node => (pick(self.addresses(node)), service.node_port),
         };
-        let port = port.or(usual).unwrap_or_else(|| panic!("{text}: which port?"));
+        let port = port
+            .or(default_port)
+            .unwrap_or_else(|| panic!("{text}: which port?"));
         (SocketAddr::new(address, port), u32::try_from(mark).unwrap())
     }
 }

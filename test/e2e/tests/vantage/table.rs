@@ -14,24 +14,24 @@ use std::time::{Duration, Instant};
 use svcnet_netlink::netns::NetNs;
 
 use crate::probe::{self, Outcome, Transport};
-use crate::stage::{Family, Mode, Service, Stage};
+use crate::stage::{Family, Fixture, Mode, Service};
 
 /// How long a change may take to be programmed on every node.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests after which the absence of a wrong answer counts.
-const QUESTIONS: usize = 12;
+const REQUESTS_MIN: usize = 12;
 /// Requests within which every endpoint must have answered. With two endpoints, the chance to miss one is
 /// 2^-99.
-const QUESTIONS_MAX: usize = 100;
+const REQUESTS_MAX: usize = 100;
 
 /// Datagrams of which one must be refused: the kernel sends a host only about one ICMP error per second.
-const REFUSALS: usize = 10;
+const REFUSAL_ATTEMPTS: usize = 10;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Expected {
     /// The pods that answer, and the source addresses that each may see.
     Answers {
-        by: BTreeMap<String, Vec<IpAddr>>,
+        sources_by_pod: BTreeMap<String, Vec<IpAddr>>,
         all: bool,
     },
     Refused,
@@ -48,7 +48,7 @@ struct Case {
     expected: Expected,
 }
 
-impl Stage {
+impl Fixture {
     /// Checks a table over TCP.
     #[track_caller]
     pub(crate) fn check(&self, service: &str, table: &str) {
@@ -66,21 +66,23 @@ impl Stage {
             .flat_map(|line| self.cases(transport, service, &found, line))
             .collect();
         assert!(!cases.is_empty(), "an empty table");
-        let settled = in_parallel(&cases, Case::comes_true);
+
+        let initial_failures = in_parallel(&cases, Case::await_success);
         assert!(
-            settled.is_empty(),
+            initial_failures.is_empty(),
             "{} of {} rows never became true:\n{}",
-            settled.len(),
+            initial_failures.len(),
             cases.len(),
-            settled.join("\n")
+            initial_failures.join("\n")
         );
-        let stable = in_parallel(&cases, Case::holds);
+
+        let later_failures = in_parallel(&cases, Case::check_once);
         assert!(
-            stable.is_empty(),
+            later_failures.is_empty(),
             "{} of {} rows did not stay true:\n{}",
-            stable.len(),
+            later_failures.len(),
             cases.len(),
-            stable.join("\n")
+            later_failures.join("\n")
         );
     }
 
@@ -113,18 +115,18 @@ impl Stage {
 
     /// The families that a row applies to, from its last column; none if it is for other modes.
     fn families(&self, only: &str) -> Vec<Family> {
-        let (mut families, mut wanted) = (Family::ALL.to_vec(), true);
+        let mut families = Family::ALL.to_vec();
+        let mut applies = true;
         let mut words = only.split_whitespace();
         while let Some(word) = words.next() {
             match word {
                 "v4" => families = vec![Family::V4],
                 "v6" => families = vec![Family::V6],
-                "not" => wanted &= words.next().and_then(Mode::named).unwrap() != self.mode,
-                mode => wanted &= Mode::named(mode).unwrap() == self.mode,
+                "not" => applies &= words.next().and_then(Mode::named).unwrap() != self.mode,
+                mode => applies &= Mode::named(mode).unwrap() == self.mode,
             }
         }
-        families.retain(|_| wanted);
-        families
+        if applies { families } else { Vec::new() }
     }
 
     pub(crate) fn expected(&self, vantage: &str, family: Family, outcome: &str) -> Expected {
@@ -138,22 +140,23 @@ impl Stage {
         if outcome == "dropped" {
             return Expected::Dropped;
         }
+
         let only = |mut addresses: Vec<IpAddr>| {
             addresses.retain(|address| Family::of(*address) == family);
             addresses
         };
         let of_family = |member: &str| only(self.addresses(member).to_vec());
-        let by = outcome.split(',').map(|answer| {
+        let sources_by_pod = outcome.split(',').map(|answer| {
             let words: Vec<&str> = answer.split_whitespace().collect();
-            let seen = match words[1..] {
-                ["kept"] => only(self.kept(vantage)),
+            let source = match words[1..] {
+                ["kept"] => only(self.preserved_sources(vantage)),
                 ["by", ref nodes @ ..] => nodes.iter().flat_map(|node| of_family(node)).collect(),
                 _ => panic!("not an answer: {answer:?}"),
             };
-            (words[0].to_string(), seen)
+            (words[0].to_string(), source)
         });
         Expected::Answers {
-            by: by.collect(),
+            sources_by_pod: sources_by_pod.collect(),
             all,
         }
     }
@@ -165,67 +168,73 @@ fn in_parallel(cases: &[Case], check: impl Fn(&Case) -> Result<(), String> + Syn
         let check = &check;
         let run = |case| scope.spawn(move || check(case));
         let running: Vec<_> = cases.iter().map(|case| (case, run(case))).collect();
-        let ended = running
+        let results = running
             .into_iter()
             .map(|(case, thread)| (case, thread.join().unwrap()));
-        ended
+        results
             .filter_map(|(case, result)| Some(format!("  {}: {}", case.name, result.err()?)))
             .collect()
     })
 }
 
 impl Case {
-    fn comes_true(&self) -> Result<(), String> {
-        let begun = Instant::now();
+    fn await_success(&self) -> Result<(), String> {
+        let started = Instant::now();
         loop {
-            match self.holds() {
-                Err(why) if begun.elapsed() > TIMEOUT => return Err(why),
+            match self.check_once() {
+                Err(error) if started.elapsed() > TIMEOUT => return Err(error),
                 Err(_) => std::thread::sleep(Duration::from_millis(50)),
                 Ok(()) => return Ok(()),
             }
         }
     }
 
-    fn holds(&self) -> Result<(), String> {
-        self.netns.run(|| self.ask()).unwrap()
+    fn check_once(&self) -> Result<(), String> {
+        self.netns.run(|| self.check_here()).unwrap()
     }
 
-    fn ask(&self) -> Result<(), String> {
-        let limited = self.transport == Transport::Udp && matches!(self.expected, Expected::Refused);
-        let brief = limited || matches!(self.expected, Expected::Dropped);
-        let ask = || probe::ask(self.transport, self.to, self.mark, brief);
-        let (by, all) = match &self.expected {
-            Expected::Refused if limited => {
-                let mut asked = (1..REFUSALS).map(|_| ask());
-                let told = asked.find(|outcome| *outcome != Outcome::Silence);
-                return same(&told.unwrap_or_else(ask), &Outcome::Refused);
+    fn check_here(&self) -> Result<(), String> {
+        let is_rate_limited = self.transport == Transport::Udp && matches!(self.expected, Expected::Refused);
+        let expects_silence = is_rate_limited || matches!(self.expected, Expected::Dropped);
+        let send_request = || probe::send_request(self.transport, self.to, self.mark, expects_silence);
+
+        let (sources_by_pod, all) = match &self.expected {
+            Expected::Refused if is_rate_limited => {
+                let mut outcomes = (1..REFUSAL_ATTEMPTS).map(|_| send_request());
+                let first_reply = outcomes.find(|outcome| *outcome != Outcome::TimedOut);
+                return expect_outcome(&first_reply.unwrap_or_else(send_request), &Outcome::Refused);
             }
-            Expected::Refused => return same(&ask(), &Outcome::Refused),
-            Expected::Dropped => return same(&ask(), &Outcome::Silence),
-            Expected::Answers { by, all } => (by, *all),
+            Expected::Refused => return expect_outcome(&send_request(), &Outcome::Refused),
+            Expected::Dropped => return expect_outcome(&send_request(), &Outcome::TimedOut),
+            Expected::Answers { sources_by_pod, all } => (sources_by_pod, *all),
         };
-        let mut missing: Vec<&String> = by.keys().collect();
-        let begun = Instant::now();
-        for question in 0..QUESTIONS_MAX {
-            if question >= QUESTIONS {
+
+        let mut missing: Vec<&String> = sources_by_pod.keys().collect();
+        let started = Instant::now();
+        for request in 0..REQUESTS_MAX {
+            if request >= REQUESTS_MIN {
                 // Random pauses: two clients on one node in lockstep could each get the same round-robin
                 // endpoint for ever.
-                let out_of_step = begun.elapsed().subsec_nanos() % 20;
-                std::thread::sleep(Duration::from_millis(out_of_step.into()));
+                let jitter_ms = started.elapsed().subsec_nanos() % 20;
+                std::thread::sleep(Duration::from_millis(jitter_ms.into()));
             }
-            let outcome = ask();
-            let Outcome::Answered { who, seen } = &outcome else {
-                return Err(format!("{outcome:?} at question {question}"));
+
+            let outcome = send_request();
+            let Outcome::Answered { responder, source } = &outcome else {
+                return Err(format!("{outcome:?} at question {request}"));
             };
-            match by.get(who) {
-                None => return Err(format!("answered by {who}")),
-                Some(right) if !right.contains(seen) => {
-                    return Err(format!("{who} saw {seen}, which is not one of {right:?}"));
+            match sources_by_pod.get(responder) {
+                None => return Err(format!("answered by {responder}")),
+                Some(allowed) if !allowed.contains(source) => {
+                    return Err(format!(
+                        "{responder} saw {source}, which is not one of {allowed:?}"
+                    ));
                 }
-                Some(_) => missing.retain(|name| *name != who),
+                Some(_) => missing.retain(|name| *name != responder),
             }
+
             let enough = missing.is_empty() || !all;
-            if enough && question + 1 >= QUESTIONS {
+            if enough && request + 1 >= REQUESTS_MIN {
                 return Ok(());
             }
         }
@@ -233,8 +242,8 @@ impl Case {
     }
 }
 
-fn same(outcome: &Outcome, wanted: &Outcome) -> Result<(), String> {
-    if outcome == wanted || *outcome == Outcome::Withheld {
+fn expect_outcome(outcome: &Outcome, expected: &Outcome) -> Result<(), String> {
+    if outcome == expected || *outcome == Outcome::SendRejected {
         Ok(())
     } else {
         Err(format!("{outcome:?}"))

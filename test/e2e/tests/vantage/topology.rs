@@ -2,7 +2,7 @@
 
 use svcnet_e2e::until;
 
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -29,13 +29,14 @@ spec:
 /// web2 is in the zone `left` with n1 and n2, web3 in the zone `right` with n3.
 #[test]
 fn traffic_prefers_nearby_endpoints() {
-    let stage = Stage::up(&[]);
+    let fixture = Fixture::up(&[]);
     for (node, zone) in [("n1", "left"), ("n2", "left"), ("n3", "right")] {
         let label = format!("topology.kubernetes.io/zone={zone}");
-        assert!(stage.lab.kubectl(&["label", "node", node, &label]).ok);
+        assert!(fixture.lab.kubectl(&["label", "node", node, &label]).ok);
     }
-    stage.lab.apply(SERVICES);
-    stage.check(
+
+    fixture.lab.apply(SERVICES);
+    fixture.check(
         "zone",
         "
         near far | vip | web2 kept
@@ -46,8 +47,9 @@ fn traffic_prefers_nearby_endpoints() {
         client   | n3  | web3 by n3
         ",
     );
+
     // If the node has no endpoint of its own, the zone decides.
-    stage.check(
+    fixture.check(
         "node",
         "
         near     | vip | web2 kept
@@ -57,16 +59,18 @@ fn traffic_prefers_nearby_endpoints() {
         client   | n3  | web3 by n3
         ",
     );
+
     // A zone without endpoints uses all endpoints of the other zones.
-    assert!(stage.lab.lab(&["pod", "rm"], &["web3"]).ok);
+    assert!(fixture.lab.lab(&["pod", "rm"], &["web3"]).ok);
     until("the pod is no longer an endpoint", || {
-        let left = stage
+        let remaining = fixture
             .lab
             .value("endpoints/zone", "{.subsets[0].addresses[*].targetRef.name}")?;
-        (left == "web2").then_some(())
+        (remaining == "web2").then_some(())
     });
+
     for service in ["zone", "node"] {
-        stage.check(
+        fixture.check(
             service,
             "
             near far | vip | web2 kept

@@ -3,7 +3,7 @@
 use svcnet_e2e::{Lab, until};
 
 use crate::stream::assert_transfer;
-use crate::{get, path, reaches, restart, shell, status_says};
+use crate::{await_path, await_status_text, get, reaches, restart, shell};
 
 const NODES: [(&str, &str); 3] = [
     ("n1", "fd00:172:30::11"),
@@ -62,12 +62,14 @@ fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_re
         lab.pod_with(pod, node, "app=web", &["--container-port=80", &name]);
     }
     lab.apply(WEB);
+
     for member in ["web1", "web2", "web3", "n1", "n2", "n3"] {
         reaches(&lab, member, ("fd00:10:96::80", 80), &pods);
     }
     for port in [30080, 80] {
         reaches(&lab, "client", (NODES[0].1, port), &pods);
     }
+
     let name = [
         "dig",
         "@fd00:10:96::a",
@@ -76,15 +78,16 @@ fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_re
         "AAAA",
     ];
     assert_eq!(lab.exec("web3", &name).text(), "fd00:10:96::80");
-    status_says(&lab, "n2", "n1: direct to [fd00:172:30::11]:51820");
-    path(&lab, "n2", "n3", "relayed");
+
+    await_status_text(&lab, "n2", "n1: direct to [fd00:172:30::11]:51820");
+    await_path(&lab, "n2", "n3", "relayed");
     let web3 = lab.pod_ip("web3");
     assert_transfer(&lab, "web2", "web3", &web3);
     assert_transfer(&lab, "n1", "n3", NODES[2].1);
 
     lab.apply(POLICY);
     until("the policy shuts web1 out", || {
-        get(&lab, "web1", (&web3, 80), "/").is_none().then_some(())
+        get(&lab, "web1", &web3, 80, "/").is_none().then_some(())
     });
     reaches(&lab, "web2", (&web3, 80), &["web3"]);
 }

@@ -31,17 +31,16 @@ fn svcnet_on(lab: &Lab, node: &str, args: &[&str]) -> Ran {
 }
 
 /// The body of a response. The tests send hundreds of requests, too many to start curl for each.
-fn get(lab: &Lab, member: &str, (address, port): (&str, u16), path: &str) -> Option<String> {
-    let (to, timeout) = (
-        SocketAddr::new(address.parse().unwrap(), port),
-        Duration::from_secs(5),
-    );
+fn get(lab: &Lab, member: &str, address: &str, port: u16, path: &str) -> Option<String> {
+    let to = SocketAddr::new(address.parse().unwrap(), port);
+    let timeout = Duration::from_secs(5);
     let netns = NetNs::open(&lab.namespace(member)).unwrap();
     let mut stream = netns
         .run(|| TcpStream::connect_timeout(&to, timeout))
         .unwrap()
         .ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
+
     let request = format!("GET {path} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let response = std::io::read_to_string(stream).ok()?;
@@ -51,24 +50,25 @@ fn get(lab: &Lab, member: &str, (address, port): (&str, u16), path: &str) -> Opt
 /// Waits until each of these pods has answered a member at an address.
 #[track_caller]
 fn reaches(lab: &Lab, member: &str, to: (&str, u16), pods: &[impl AsRef<str>]) {
+    let (address, port) = to;
     let mut missing: Vec<&str> = pods.iter().map(AsRef::as_ref).collect();
     until(&format!("{member} reaches {missing:?} at {to:?}"), || {
-        let answer = get(lab, member, to, "/")?;
-        missing.retain(|pod| *pod != answer);
+        let response = get(lab, member, address, port, "/")?;
+        missing.retain(|pod| *pod != response);
         missing.is_empty().then_some(())
     });
 }
 
 /// WireGuard's part of a node's `/status`.
 fn status(lab: &Lab, node: &str) -> Value {
-    let status = get(lab, node, ("127.0.0.1", 10249), "/status").unwrap_or_default();
+    let status = get(lab, node, "127.0.0.1", 10249, "/status").unwrap_or_default();
     let status: Value = serde_json::from_str(&status).unwrap_or_default();
     status["overlay"]["facts"]["wireguard"].clone()
 }
 
 /// Waits for a path of this kind, and returns the peer's status.
 #[track_caller]
-fn path(lab: &Lab, from: &str, to: &str, kind: &str) -> Value {
+fn await_path(lab: &Lab, from: &str, to: &str, kind: &str) -> Value {
     until(&format!("the path from {from} to {to} is {kind}"), || {
         let peer = status(lab, from)["peers"][to].clone();
         (peer["path"]["kind"] == kind).then_some(peer)
@@ -77,20 +77,22 @@ fn path(lab: &Lab, from: &str, to: &str, kind: &str) -> Value {
 
 /// Waits until `svcnet status` on a node prints a text.
 #[track_caller]
-fn status_says(lab: &Lab, node: &str, text: &str) -> Ran {
+fn await_status_text(lab: &Lab, node: &str, text: &str) -> Ran {
     until(&format!("svcnet status on {node} says {text:?}"), || {
-        Some(svcnet_on(lab, node, &["status"])).filter(|status| status.out.contains(text))
+        let status = svcnet_on(lab, node, &["status"]);
+        status.out.contains(text).then_some(status)
     })
 }
 
 /// Starts the pod `webN` on each node `nN`, and their Service.
 fn start_pods(lab: &Lab, nodes: usize) -> Vec<String> {
-    let names = (1..=nodes).map(|number| {
+    let mut names = Vec::new();
+    for number in 1..=nodes {
         let name = format!("web{number}");
         lab.pod(&name, &format!("n{number}"), "app=web");
-        name
-    });
-    let names = names.collect();
+        names.push(name);
+    }
+
     lab.apply(SERVICE);
     names
 }
@@ -102,6 +104,7 @@ fn assert_matrix(lab: &Lab, pods: &[String]) {
             .unwrap()
     });
     let addresses: Vec<String> = addresses.collect();
+
     for from in pods.iter().flat_map(|pod| [pod.clone(), pod.replace("web", "n")]) {
         for (pod, addresses) in pods.iter().zip(&addresses) {
             for address in addresses.split(' ') {

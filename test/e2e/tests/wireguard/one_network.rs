@@ -11,8 +11,8 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Connection, Stream, assert_transfer};
 use crate::{
-    WIREGUARD, assert_matrix, path, reaches, replace_key, restart, shell, start_pods, status, status_says,
-    svcnet_on,
+    WIREGUARD, assert_matrix, await_path, await_status_text, reaches, replace_key, restart, shell,
+    start_pods, status, svcnet_on,
 };
 
 /// Counts what leaves a node for the other nodes or for pods, apart from WireGuard, heartbeats and replies of
@@ -41,7 +41,7 @@ endpoints: [{addresses: [172.30.0.13]}]
 ";
 
 /// Sends each kind of message of the protocol from the lab's client, which knows no key.
-fn assert_strangers_get_no_answer(lab: &Lab) {
+fn assert_unknown_peers_get_no_response(lab: &Lab) {
     let client = NetNs::open(&lab.namespace("client")).unwrap();
     let socket = client.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     for port in [51820, 51821] {
@@ -63,14 +63,14 @@ fn assert_nothing_leaves_without_the_device(lab: &Lab, node: &str, pod: &str) {
         echo secret | nc -u -w 1 {pod} 9 || true
         nft list table inet watch; nft list table ip svcnet-wireguard"
     );
-    let counted = shell(lab, node, &script);
+    let counters = shell(lab, node, &script);
     let is_zero = |rule: &str| {
-        let line = counted.lines().find(|line| line.contains(rule));
+        let line = counters.lines().find(|line| line.contains(rule));
         line.unwrap().contains("counter packets 0 ")
     };
     assert!(
         is_zero("51820") && !is_zero("would leave unencrypted"),
-        "{counted}"
+        "{counters}"
     );
 }
 
@@ -93,6 +93,7 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     let lab = Lab::up(&[&WIREGUARD[..], &["--dual-stack"]].concat());
     let pods = start_pods(&lab, 3);
     shell(&lab, "n2", CLEAR_TEXT);
+
     assert_matrix(&lab, &pods);
     for address in lab
         .value("pod/web3", "{.status.podIPs[*].ip}")
@@ -102,35 +103,38 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
         assert_transfer(&lab, "web2", "web3", address);
     }
     assert_transfer(&lab, "web2", "n3", "172.30.0.13");
-    let counted = shell(&lab, "n2", "nft list table inet watch");
-    assert!(counted.contains("counter packets 0 "), "{counted}");
+    let counters = shell(&lab, "n2", "nft list table inet watch");
+    assert!(counters.contains("counter packets 0 "), "{counters}");
+
     for from in ["client", "web2"] {
         reaches(&lab, from, ("172.30.0.11", 30080), &pods);
     }
+
     // An endpoint on the network of a third node.
     lab.apply(ON_HOST);
-    Connection::open(&lab, "web2", "172.30.0.11:30700", ("n3", 7000)).assert_works();
+    Connection::open(&lab, "web2", "172.30.0.11:30700", "n3", 7000).assert_works();
     assert!(!lab.exec("n2", &["ip", "link", "show", "svcnet.1"]).ok);
 
-    assert_strangers_get_no_answer(&lab);
+    assert_unknown_peers_get_no_response(&lab);
     let greeting = lab.lab(&["logs"], &["n1"]).out;
     assert!(
         greeting.contains("svcnet agent --overlay wireguard --server "),
         "{greeting}"
     );
 
-    let peer = path(&lab, "n2", "n3", "direct");
+    let peer = await_path(&lab, "n2", "n3", "direct");
     assert_eq!(
         (&peer["path"]["endpoint"], &peer["mtu"]),
         (&"172.30.0.13:51820".into(), &1420.into())
     );
-    let text = status_says(&lab, "n2", "n3: direct to 172.30.0.13:51820, handshake ");
+    let text = await_status_text(&lab, "n2", "n3: direct to 172.30.0.13:51820, handshake ");
     let is_in_kernel = status(&lab, "n2")["implementation"] == "kernel";
     assert_eq!(
         text.out.contains("userspace (no kernel module)"),
         !is_in_kernel,
         "{text:?}"
     );
+
     let why = svcnet_on(&lab, "n2", &["why", "web2", "web3:80"]);
     assert!(
         why.text().contains("in WireGuard, direct to 172.30.0.13:51820"),
@@ -140,10 +144,11 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     let streams = [("web2", "web3"), ("web1", "web2")].map(|(from, to)| Stream::start(&lab, from, to));
     for node in ["n2", "n1", "n2"] {
         replace_key(&lab, node);
-        streams.iter().for_each(Stream::flows);
+        streams.iter().for_each(Stream::await_progress);
     }
+
     restart(&lab, "n2", &[]);
-    path(&lab, "n2", "n3", "direct");
+    await_path(&lab, "n2", "n3", "direct");
     upgrade(&lab, "n2", is_in_kernel);
     streams.into_iter().for_each(Stream::assert_no_loss);
 
@@ -155,12 +160,12 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     assert_nothing_leaves_without_the_device(&lab, "n3", &lab.pod_ip("web2"));
     svcnet_on(&lab, "n3", &["cleanup"]).text();
     until("nothing of WireGuard is left on n3", || {
-        let left = shell(
+        let remaining = shell(
             &lab,
             "n3",
             "ip link; ip rule; ip -6 rule; nft list tables; ss -uln",
         );
-        (!left.contains("svcnet") && !left.contains("5182")).then_some(())
+        (!remaining.contains("svcnet") && !remaining.contains("5182")).then_some(())
     });
 }
 
@@ -180,7 +185,7 @@ fn block(lab: &Lab, member: &str, family: &str, hook: &str, packets: &str) {
 }
 
 #[track_caller]
-fn why_says(lab: &Lab, cause: &str) {
+fn assert_why_reports(lab: &Lab, cause: &str) {
     let why = svcnet_on(lab, "n2", &["why", "web2", "web3:80"]);
     let text = format!("not reached: n2 has no WireGuard path to n3: {cause}");
     assert!(!why.ok && why.out.contains(&text), "{why:?}");
@@ -188,12 +193,13 @@ fn why_says(lab: &Lab, cause: &str) {
 
 /// All nodes of a lab have one clock. So n3, which does not answer, seems to have announced a later time, and
 /// its agent corrects that.
-fn assert_clock_is_named(lab: &Lab) {
+fn assert_clock_skew_is_reported(lab: &Lab) {
     let announced = lab.value("node/n3", r"{.metadata.annotations.svcnet\.io/wireguard}");
     let mut announced: Value = serde_json::from_str(&announced.unwrap()).unwrap();
     announced["time"] = (announced["time"].as_i64().unwrap() + 3600).into();
     let later = format!("svcnet.io/wireguard={announced}");
     let cause = "its clock was set back by 3600 seconds";
+
     // n2 may read both changes at once.
     until("n2 blames the clock of n3", || {
         lab.kubectl(&["annotate", "--overwrite", "node", "n3", &later])
@@ -203,14 +209,16 @@ fn assert_clock_is_named(lab: &Lab) {
             status(lab, "n2").to_string().contains(cause)
         })
     });
-    status_says(lab, "n2", cause);
-    why_says(lab, cause);
+
+    await_status_text(lab, "n2", cause);
+    assert_why_reports(lab, cause);
 }
 
 #[test]
 fn blocked_ports_clocks_and_cloned_keys_are_named() {
     let lab = Lab::up(&WIREGUARD);
     let pods = start_pods(&lab, 3);
+
     // On the lab's switch and on the relay, so that n2 and n3 find no fault of their own, and stay ready.
     block(
         &lab,
@@ -219,28 +227,29 @@ fn blocked_ports_clocks_and_cloned_keys_are_named() {
         "forward",
         "ip saddr 172.30.0.12 ip daddr 172.30.0.13 udp dport 51820",
     );
-    path(&lab, "n2", "n3", "relayed");
-    status_says(&lab, "n2", "no answer from UDP 172.30.0.13:51820");
+    await_path(&lab, "n2", "n3", "relayed");
+    await_status_text(&lab, "n2", "no answer from UDP 172.30.0.13:51820");
     assert_transfer(&lab, "web2", "web3", &lab.pod_ip("web3"));
 
     block(&lab, "n1", "ip", "forward", "udp dport 51821");
-    path(&lab, "n2", "n3", "none");
-    why_says(
+    await_path(&lab, "n2", "n3", "none");
+    assert_why_reports(
         &lab,
         "no answer directly or through the relay n1: see svcnet status on n1",
     );
-    assert_clock_is_named(&lab);
+    assert_clock_skew_is_reported(&lab);
     shell(&lab, "n1", "nft delete table ip wall");
-    path(&lab, "n2", "n3", "relayed");
+    await_path(&lab, "n2", "n3", "relayed");
 
     block(&lab, "n3", "ip", "input", "udp dport 51820");
     shell(&lab, "lan", "nft delete table bridge wall");
-    let text = status_says(&lab, "n1", "n3: NO PATH");
+    let text = await_status_text(&lab, "n1", "n3: NO PATH");
     assert!(
         !text.ok && text.out.contains("a firewall or router blocks that port"),
         "{text:?}"
     );
-    status_says(&lab, "n2", "the relay n1 has no path to n3");
+
+    await_status_text(&lab, "n2", "the relay n1 has no path to n3");
     // It names the port, or the rule once n3 has found that.
     let why = svcnet_on(&lab, "n1", &["why", "web1", "web3:80"]);
     assert!(!why.ok && why.out.contains("51820"), "{why:?}");
@@ -249,15 +258,17 @@ fn blocked_ports_clocks_and_cloned_keys_are_named() {
         check.out.contains("path to n3") && check.out.contains("blocks that port"),
         "{check:?}"
     );
+
     shell(&lab, "n3", "nft delete table ip wall");
-    path(&lab, "n2", "n3", "direct");
+    await_path(&lab, "n2", "n3", "direct");
 
     // Of two nodes with one key, the older keeps it; n1 is the oldest.
     std::fs::copy(key_file(&lab, "n1"), key_file(&lab, "n3")).unwrap();
     restart(&lab, "n3", &[]);
-    status_says(&lab, "n3", "this node had the key of n1, as after cloning a disk");
+    await_status_text(&lab, "n3", "this node had the key of n1, as after cloning a disk");
     assert_ne!(status(&lab, "n3")["key"], status(&lab, "n1")["key"]);
     assert_matrix(&lab, &pods);
+
     let secret = std::fs::read_to_string(key_file(&lab, "n3")).unwrap();
     assert!(
         !lab.kubectl(&["get", "nodes", "-o", "json"])

@@ -11,7 +11,9 @@ use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::assert_transfer;
-use crate::{SERVICE_ADDRESS, WIREGUARD, path, reaches, shell, start_pods, status, status_says, svcnet_on};
+use crate::{
+    SERVICE_ADDRESS, WIREGUARD, await_path, await_status_text, reaches, shell, start_pods, status, svcnet_on,
+};
 
 /// A port on which a program of the host listens at all addresses, as sshd does.
 const HOST_PORT: u16 = 2222;
@@ -33,7 +35,8 @@ fn connect(lab: &Lab, device: &str, config: &str) {
             .unwrap()
             .replace(',', "")
     };
-    let (addresses, networks) = (field("Address = "), field("AllowedIPs = "));
+    let addresses = field("Address = ");
+    let networks = field("AllowedIPs = ");
     let script = format!(
         "wg setconf {device} /dev/stdin <<EOF\n{}\nEOF
         ip link set {device} mtu 1420 up
@@ -52,10 +55,12 @@ fn scan(code: &str) -> String {
     let rows = lines
         .flat_map(|line| ["█▀", "█▄"].map(|dark| line.chars().map(|c| dark.contains(c)).collect::<Vec<_>>()));
     let rows: Vec<Vec<bool>> = rows.collect();
+
     let mut image = format!("P5 {} {} 255\n", rows[0].len() * 4, rows.len() * 4).into_bytes();
     for row in rows.iter().flat_map(|row| [row; 4]) {
         image.extend(row.iter().flat_map(|is_dark| [if *is_dark { 0 } else { 255 }; 4]));
     }
+
     let mut file = tempfile::Builder::new().suffix(".pgm").tempfile().unwrap();
     file.write_all(&image).unwrap();
     let mut zbarimg = Command::new("zbarimg");
@@ -108,18 +113,21 @@ fn assert_nodes_cannot_admit_others(lab: &Lab) {
 fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "2"]].concat());
     start_pods(&lab, 2);
+
     let vpn = |args: &[&str]| svcnet_on(&lab, "n1", &[&["vpn"], args].concat());
     let config = scan(vpn(&["add", "anna", "-o", "qr"]).text());
     assert!(
         config.contains("DNS = 10.96.0.10, svc.cluster.local\n"),
         "{config}"
     );
+
     connect(&lab, &start_device(&lab, "vpn"), &config);
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
     assert_eq!(lab.cluster_ip_of_dns("client", "web"), "10.96.0.80");
     assert_transfer(&lab, "client", "web2", &lab.pod_ip("web2"));
-    status_says(&lab, "n1", "VPN client anna: from 172.30.0.100:");
-    let answers = |url: &str| {
+    await_status_text(&lab, "n1", "VPN client anna: from 172.30.0.100:");
+
+    let responds = |url: &str| {
         lab.exec("client", &["curl", "-sk", "-m", "1", "--noproxy", "*", url])
             .ok
     };
@@ -134,7 +142,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     for pod in ["web1", "web2"] {
         let url = format!("http://{}/", lab.pod_ip(pod));
         until(&format!("{pod} refuses the laptop"), || {
-            (!answers(&url)).then_some(())
+            (!responds(&url)).then_some(())
         });
     }
     policy("{ipBlock: {cidr: 10.244.255.254/32}}");
@@ -148,13 +156,16 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     );
     assert!(vpn(&["list"]).text().contains("anna   10.244.255.254   n1 "));
     assert_nodes_cannot_admit_others(&lab);
+
     // The key of the VPN outlasts that of its node.
     crate::replace_key(&lab, "n1");
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
+
     vpn(&["rm", "anna"]).text();
     until("the laptop is locked out", || {
-        (!answers("http://10.96.0.80/")).then_some(())
+        (!responds("http://10.96.0.80/")).then_some(())
     });
+
     vpn(&["rm", "ben"]).text();
     until("the VPN's port is closed", || {
         (!shell(&lab, "n1", "ss -uln").contains(":51822")).then_some(())
@@ -181,17 +192,16 @@ fn a_laptop_reaches_no_port_of_a_node() {
 
     // Each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast address, which
     // accepts no TCP.
-    let mut of_nodes = vec!["10.96.0.10".to_string()];
+    let mut node_addresses = vec!["10.96.0.10".to_string()];
     for cidr in values("nodes", "{.items[*].spec.podCIDRs[*]}") {
         let cidr: PodCidr = cidr.parse().unwrap();
-        let tunnel = Some(cidr.net().network()).filter(|address| address.is_ipv4());
-        of_nodes.extend(
-            tunnel
-                .into_iter()
-                .chain([cidr.gateway()])
-                .map(|address| address.to_string()),
-        );
+        let tunnel = cidr.net().network();
+        if tunnel.is_ipv4() {
+            node_addresses.push(tunnel.to_string());
+        }
+        node_addresses.push(cidr.gateway().to_string());
     }
+
     let _listeners = ["n1", "n2"].map(|node| {
         let netns = NetNs::open(&lab.namespace(node)).unwrap();
         netns
@@ -199,7 +209,7 @@ fn a_laptop_reaches_no_port_of_a_node() {
             .unwrap()
             .unwrap()
     });
-    for address in &of_nodes {
+    for address in &node_addresses {
         until(&format!("a pod reaches {address}"), || {
             accepts(&lab, "web1", address).then_some(())
         });
@@ -222,7 +232,7 @@ fn a_laptop_reaches_no_port_of_a_node() {
         assert_eq!(lab.cluster_ip_of_dns("client", "web"), SERVICE_ADDRESS.0);
 
         std::thread::scope(|threads| {
-            for address in of_nodes.iter().chain(&cluster_ips) {
+            for address in node_addresses.iter().chain(&cluster_ips) {
                 let lab = &lab;
                 threads
                     .spawn(move || assert!(!accepts(lab, "client", address), "{address} in mode {mode:?}"));
@@ -245,6 +255,7 @@ fn accepts(lab: &Lab, member: &str, address: &str) -> bool {
 fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "1", "--dual-stack"]].concat());
     lab.pod("web1", "n1", "app=web");
+
     let secret = shell(&lab, "client", "wg genkey");
     let data =
         json!({ "PublicKey": shell(&lab, "client", &format!("echo {secret} | wg pubkey")) }).to_string();
@@ -253,6 +264,7 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
             format!("ip -br {family} address show dev eth0 scope global | awk '{{print $3}}' | cut -d/ -f1");
         shell(&lab, "client", &script)
     };
+
     let prefix = "flannel.alpha.coreos.com";
     lab.apply(
         &json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "old", "annotations": {
@@ -262,32 +274,37 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
         } } })
         .to_string(),
     );
+
     let cidrs = |node: &str| {
         until("a node has pod CIDRs", || {
             lab.value(&format!("node/{node}"), "{.spec.podCIDRs[*]}")
         })
     };
-    let (ours, theirs) = (cidrs("old"), cidrs("n1"));
+    let flannel_cidrs = cidrs("old");
+    let svcnet_cidrs = cidrs("n1");
     let announced = |name: &str| {
         let path = format!("{{.metadata.annotations.{}/{name}}}", prefix.replace('.', "\\."));
         lab.value("node/n1", &path).unwrap()
     };
-    let ends = [
+
+    let tunnels = [
         ("backend-data", "public-ip", 51820),
         ("backend-v6-data", "public-ipv6", 51821),
     ];
-    for ((data, address, port), (ours, theirs)) in
-        ends.into_iter().zip(ours.split(' ').zip(theirs.split(' ')))
+    for ((data, address, port), (flannel_cidrs, svcnet_cidrs)) in tunnels
+        .into_iter()
+        .zip(flannel_cidrs.split(' ').zip(svcnet_cidrs.split(' ')))
     {
         let data: serde_json::Value = serde_json::from_str(&announced(data)).unwrap();
         assert_eq!(data["PublicKey"], status(&lab, "n1")["key"]);
         let endpoint = std::net::SocketAddr::new(announced(address).parse().unwrap(), port);
-        let own = ours.split('/').next().unwrap();
+        let own = flannel_cidrs.split('/').next().unwrap();
         let config = format!(
             "[Interface]\nPrivateKey = {secret}\nListenPort = {port}\nAddress = {own}\n[Peer]\nPublicKey = {}\n\
-             Endpoint = {endpoint}\nAllowedIPs = {theirs}",
+             Endpoint = {endpoint}\nAllowedIPs = {svcnet_cidrs}",
             data["PublicKey"].as_str().unwrap()
         );
+
         connect(&lab, &start_device(&lab, &format!("fl{}", port % 10)), &config);
         until("the address is usable", || {
             lab.exec("web1", &["ping", "-c", "1", "-W", "1", own])
@@ -296,5 +313,5 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
         });
         assert_transfer(&lab, "web1", "client", own);
     }
-    path(&lab, "n1", "old", "direct");
+    await_path(&lab, "n1", "old", "direct");
 }

@@ -22,7 +22,7 @@ fn a_node_stays_ready_when_pings_recover_before_the_service() {
     });
     let pods = lab.value("node/n2", "{.spec.podCIDR}").unwrap();
     let start = lab.lab(&["logs"], &["n2"]).out.len();
-    let logs = |text: &str| {
+    let await_log = |text: &str| {
         until(&format!("n2 logs {text:?}"), || {
             let log = lab.lab(&["logs"], &["n2"]).out.split_off(start);
             log.contains(text).then_some(log)
@@ -39,7 +39,7 @@ fn a_node_stays_ready_when_pings_recover_before_the_service() {
             &format!("{from_n2} tcp dport 6443 drop"),
         ],
     );
-    logs("n1 does not answer pings from the pod network");
+    await_log("n1 does not answer pings from the pod network");
 
     // Pings pass again, but the next Service probe loses its SYN and the retransmission.
     nft(
@@ -53,6 +53,6 @@ fn a_node_stays_ready_when_pings_recover_before_the_service() {
         (!nft(&lab, &[&format!("list chain {CHAIN}")]).contains("packets 0")).then_some(())
     });
 
-    let log = logs("the pod network recovered");
+    let log = await_log("the pod network recovered");
     assert!(!log.contains("cannot reach Services"), "{log}");
 }

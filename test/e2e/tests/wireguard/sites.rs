@@ -1,4 +1,4 @@
-//! Nodes behind routers that admit nothing from outside.
+//! Nodes behind NAT routers that accept no inbound connections.
 
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
@@ -7,7 +7,9 @@ use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Stream, assert_transfer};
-use crate::{assert_matrix, path, reaches, replace_key, restart, shell, start_pods, status, status_says};
+use crate::{
+    assert_matrix, await_path, await_status_text, reaches, replace_key, restart, shell, start_pods, status,
+};
 
 /// Leaves the server only the ports of the API and of WireGuard.
 const FIREWALL: &str = "nft -f - <<EOF
@@ -83,10 +85,9 @@ fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
         netns.run(|| TcpListener::bind("0.0.0.0:9100")).unwrap().unwrap()
     };
     let _in_shop = listen("n4");
-    let (pod, to) = (
-        NetNs::open(&lab.namespace("web2")).unwrap(),
-        "192.168.1.14:9100".parse().unwrap(),
-    );
+
+    let pod = NetNs::open(&lab.namespace("web2")).unwrap();
+    let to = "192.168.1.14:9100".parse().unwrap();
     let connects = || {
         pod.run(|| TcpStream::connect_timeout(&to, Duration::from_secs(1)))
             .unwrap()
@@ -110,32 +111,35 @@ fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
 fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     let lab = Lab::up(&["--site", "home=2", "--site", "shop=1"]);
     let pods = start_pods(&lab, 4);
+
     lab.apply(LOAD_BALANCER);
     reaches(&lab, "client", ("172.30.0.240", 80), &pods);
+
     shell(&lab, "n1", FIREWALL);
     assert_matrix(&lab, &pods);
     assert_kubelet_answers(&lab, "n4");
     assert_transfer(&lab, "n1", "n4", "192.168.1.14");
     assert_pods_reach_the_other_sites_host(&lab);
-    let endpoint = |from: &str, to: &str, prefix: &str| {
+
+    let await_endpoint = |from: &str, to: &str, prefix: &str| {
         until(&format!("{from} sends to {to} at {prefix}"), || {
-            let peer = path(&lab, from, to, "direct");
+            let peer = await_path(&lab, from, to, "direct");
             peer["path"]["endpoint"]
                 .as_str()?
                 .starts_with(prefix)
                 .then_some(())
         });
     };
-    endpoint("n2", "n3", "192.168.1.13:");
-    endpoint("n2", "n4", "172.30.0.102:");
-    endpoint("n4", "n3", "172.30.0.101:");
+    await_endpoint("n2", "n3", "192.168.1.13:");
+    await_endpoint("n2", "n4", "172.30.0.102:");
+    await_endpoint("n4", "n3", "172.30.0.101:");
 
     let neighbours = Stream::start(&lab, "web2", "web3");
     lab.lab(&["site", "renumber"], &["home"]).text();
     for (from, to) in [("n1", "n2"), ("n4", "n2"), ("n4", "n3")] {
-        endpoint(from, to, "172.30.0.121:");
+        await_endpoint(from, to, "172.30.0.121:");
     }
-    status_says(&lab, "n2", "behind NAT, seen as 172.30.0.121:");
+    await_status_text(&lab, "n2", "behind NAT, seen as 172.30.0.121:");
     assert_matrix(&lab, &pods);
     neighbours.assert_no_loss();
 }
@@ -144,13 +148,13 @@ fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
 fn a_strict_router_leaves_a_relayed_path_that_the_relay_cannot_read() {
     let lab = Lab::up(&["--dual-stack", "--site", "home=1", "--site", "shop=1,strict"]);
     let pods = start_pods(&lab, 3);
-    let peer = path(&lab, "n2", "n3", "relayed");
+    let peer = await_path(&lab, "n2", "n3", "relayed");
     assert_eq!(
         (&peer["path"]["relay"], &peer["mtu"]),
         (&"n1".into(), &1360.into())
     );
     assert_matrix(&lab, &pods);
-    status_says(&lab, "n3", "no direct path: NAT traversal to UDP");
+    await_status_text(&lab, "n3", "no direct path: NAT traversal to UDP");
 
     shell(&lab, "n1", FORWARDED);
     for address in lab
@@ -160,14 +164,15 @@ fn a_strict_router_leaves_a_relayed_path_that_the_relay_cannot_read() {
     {
         assert_transfer(&lab, "web2", "web3", address);
     }
-    let counted = shell(&lab, "n1", "nft list table inet watch");
-    assert_eq!(counted.matches("counter packets 0 ").count(), 1, "{counted}");
-    assert!(!counted.contains("51821 counter packets 0 "), "{counted}");
+
+    let counters = shell(&lab, "n1", "nft list table inet watch");
+    assert_eq!(counters.matches("counter packets 0 ").count(), 1, "{counters}");
+    assert!(!counters.contains("51821 counter packets 0 "), "{counters}");
 
     let stream = Stream::start(&lab, "web2", "web3");
     for node in ["n3", "n1", "n2"] {
         replace_key(&lab, node);
-        stream.flows();
+        stream.await_progress();
     }
     stream.assert_no_loss();
     assert!(status(&lab, "n3")["peers"]["n2"]["handshakeSecondsAgo"].is_u64());

@@ -12,15 +12,15 @@ use nix::sys::socket::{setsockopt, sockopt};
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-const PAUSE: Duration = Duration::from_millis(10);
+const SEND_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the last datagram may take.
-const LATE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Ends the stream of a test that hangs.
 const DATAGRAMS_MAX: u32 = 60_000;
 
 #[derive(Default)]
 struct Progress {
-    is_ended: AtomicBool,
+    is_stopped: AtomicBool,
     returned: AtomicU32,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn start(lab: &Lab, from: &str, to: &str) -> Self {
-        let [near, far] = [from, to].map(|pod| {
+        let [local, remote] = [from, to].map(|pod| {
             let address = (lab.pod_ip(pod), 0);
             let netns = NetNs::open(&lab.namespace(pod)).unwrap();
             let socket = netns.run(|| UdpSocket::bind(address)).unwrap().unwrap();
@@ -41,20 +41,21 @@ impl Stream {
             setsockopt(&socket, sockopt::RcvBufForce, &(4 << 20)).unwrap();
             socket
         });
-        near.connect(far.local_addr().unwrap()).unwrap();
+        local.connect(remote.local_addr().unwrap()).unwrap();
+
         let progress = Arc::<Progress>::default();
         let shared = progress.clone();
         let stream = Self {
             name: format!("{from} to {to}"),
             progress,
-            thread: thread::spawn(move || run(&near, &far, &shared)),
+            thread: thread::spawn(move || run(&local, &remote, &shared)),
         };
-        stream.flows();
+        stream.await_progress();
         stream
     }
 
     /// Waits for further datagrams to return.
-    pub(crate) fn flows(&self) {
+    pub(crate) fn await_progress(&self) {
         let returned = || self.progress.returned.load(Ordering::SeqCst);
         let before = returned();
         until(&format!("datagrams flow from {}", self.name), || {
@@ -64,31 +65,34 @@ impl Stream {
 
     #[track_caller]
     pub(crate) fn assert_no_loss(self) {
-        self.flows();
-        self.progress.is_ended.store(true, Ordering::SeqCst);
+        self.await_progress();
+        self.progress.is_stopped.store(true, Ordering::SeqCst);
         let lost = self.thread.join().unwrap();
         assert!(lost.is_empty(), "lost from {}: {lost:?}", self.name);
     }
 }
 
 /// Returns the numbers of the lost datagrams.
-fn run(near: &UdpSocket, far: &UdpSocket, progress: &Progress) -> BTreeSet<u32> {
-    let (mut missing, mut last_sent) = (BTreeSet::new(), Instant::now());
+fn run(local: &UdpSocket, remote: &UdpSocket, progress: &Progress) -> BTreeSet<u32> {
+    let mut missing = BTreeSet::new();
+    let mut last_sent = Instant::now();
+
     for number in 0..DATAGRAMS_MAX {
-        if !progress.is_ended.load(Ordering::SeqCst) {
+        if !progress.is_stopped.load(Ordering::SeqCst) {
             missing.insert(number);
             // An error reports an earlier datagram as undeliverable, and loses this one too.
-            _ = near.send(&number.to_be_bytes());
+            _ = local.send(&number.to_be_bytes());
             last_sent = Instant::now();
-        } else if missing.is_empty() || last_sent.elapsed() > LATE {
+        } else if missing.is_empty() || last_sent.elapsed() > TIMEOUT {
             break;
         }
-        thread::sleep(PAUSE);
+        thread::sleep(SEND_INTERVAL);
+
         let mut bytes = [0; 4];
-        while let Ok((_, from)) = far.recv_from(&mut bytes) {
-            _ = far.send_to(&bytes, from);
+        while let Ok((_, from)) = remote.recv_from(&mut bytes) {
+            _ = remote.send_to(&bytes, from);
         }
-        while near.recv(&mut bytes).is_ok() {
+        while local.recv(&mut bytes).is_ok() {
             missing.remove(&u32::from_be_bytes(bytes));
             progress.returned.fetch_add(1, Ordering::SeqCst);
         }
@@ -103,14 +107,16 @@ pub(crate) fn assert_transfer(lab: &Lab, from: &str, to: &str, address: &str) {
     let listener = to.run(|| TcpListener::bind((address, 0))).unwrap().unwrap();
     let target = listener.local_addr().unwrap();
     let mut sender = from
-        .run(|| TcpStream::connect_timeout(&target, LATE))
+        .run(|| TcpStream::connect_timeout(&target, TIMEOUT))
         .unwrap()
         .unwrap();
     let (mut receiver, _) = listener.accept().unwrap();
-    receiver.set_read_timeout(Some(4 * LATE)).unwrap();
+    receiver.set_read_timeout(Some(4 * TIMEOUT)).unwrap();
+
     let sent: Vec<u8> = (0..1u32 << 20).flat_map(u32::to_be_bytes).collect();
     let copy = sent.clone();
     thread::spawn(move || sender.write_all(&copy));
+
     let mut received = Vec::new();
     receiver.read_to_end(&mut received).unwrap();
     assert!(
@@ -128,12 +134,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to an address that leads to this port of the member `to`.
-    pub(crate) fn open(lab: &Lab, from: &str, through: &str, (to, port): (&str, u16)) -> Self {
-        let name = format!("{from} to {through}");
+    /// Connects to an address that forwards to this port of the member `to`.
+    pub(crate) fn open(lab: &Lab, from: &str, frontend: &str, to: &str, port: u16) -> Self {
+        let name = format!("{from} to {frontend}");
         let [from, to] = [from, to].map(|member| NetNs::open(&lab.namespace(member)).unwrap());
         let listener = to.run(|| TcpListener::bind(("::", port))).unwrap().unwrap();
-        let connect = || TcpStream::connect_timeout(&through.parse().unwrap(), LATE).ok();
+        let connect = || TcpStream::connect_timeout(&frontend.parse().unwrap(), TIMEOUT).ok();
         let client = until(&format!("{name} connects"), || from.run(connect).unwrap());
         let ends = [client, listener.accept().unwrap().0];
         Self { name, ends }
@@ -145,7 +151,7 @@ impl Connection {
         for (mut sender, mut receiver) in [(client, server), (server, client)] {
             // Several packets of the largest size.
             let mut bytes = [7; 5000];
-            receiver.set_read_timeout(Some(LATE)).unwrap();
+            receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
             let result = sender
                 .write_all(&bytes)
                 .and_then(|()| receiver.read_exact(&mut bytes));

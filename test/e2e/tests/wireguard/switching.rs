@@ -3,7 +3,7 @@
 use svcnet_e2e::{Lab, until};
 
 use crate::stream::{Connection, Stream, assert_transfer};
-use crate::{path, restart, shell, start_pods, status_says};
+use crate::{await_path, await_status_text, restart, shell, start_pods};
 
 const NODES: [&str; 3] = ["n2", "n1", "n3"];
 
@@ -18,7 +18,7 @@ fn translated_connections(lab: &Lab) -> [Connection; 4] {
         ("web2", "172.30.0.13:7000", "n3"),
         ("web2", "[fd00:172:30::13]:7000", "n3"),
     ]
-    .map(|(from, through, to)| Connection::open(lab, from, through, (to, 7000)))
+    .map(|(from, address, to)| Connection::open(lab, from, address, to, 7000))
 }
 
 fn switch(lab: &Lab, node: &str, mode: &str) {
@@ -38,11 +38,13 @@ fn wait_until_gone(lab: &Lab, text: &str) {
 fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     let lab = Lab::up(&["--dual-stack"]);
     start_pods(&lab, 3);
+
     // As on RHEL. While a pair switches, its two directions use different links.
     let filter = "cd /proc/sys/net/ipv4/conf; echo 1 > all/rp_filter; echo 2 > eth0/rp_filter";
     for node in NODES {
         shell(&lab, node, filter);
     }
+
     lab.kubectl(&["label", "pod", "web3", "echo=here"]).text();
     lab.apply(ECHO);
     let mut connections = Vec::from(translated_connections(&lab));
@@ -56,23 +58,25 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     };
 
     switch(&lab, "n2", "wireguard");
-    status_says(
+    await_status_text(
         &lab,
         "n2",
         "n3: NOT ENCRYPTED; it does not run with --overlay wireguard",
     );
-    status_says(
+    await_status_text(
         &lab,
         "n3",
         "NOT ENCRYPTED: n2 uses WireGuard, and this node does not: start it with --overlay wireguard",
     );
+
     switch(&lab, "n1", "wireguard");
-    path(&lab, "n2", "n1", "direct");
+    await_path(&lab, "n2", "n1", "direct");
     switch(&lab, "n3", "wireguard");
     wait_until_gone(&lab, "svcnet.1");
     until("n2 announces WireGuard to flannel", || {
         backend().filter(|backend| backend == "wireguard")
     });
+
     // These pods still have the larger MTU of VXLAN.
     assert_transfer(&lab, "web2", "web3", &lab.pod_ip("web3"));
     connections.extend(translated_connections(&lab));
@@ -80,9 +84,10 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
 
     for node in NODES {
         switch(&lab, node, "vxlan");
-        streams.iter().for_each(Stream::flows);
+        streams.iter().for_each(Stream::await_progress);
         connections.iter().for_each(Connection::assert_works);
     }
+
     wait_until_gone(&lab, "svcnet-w");
     assert_eq!(backend().as_deref(), Some("vxlan"));
     until("no node announces WireGuard", || {

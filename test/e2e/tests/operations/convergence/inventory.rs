@@ -37,14 +37,14 @@ pub(super) fn faults(namespace: &str, is_pod: bool) -> BTreeSet<Fault> {
         panic!("{output}");
     };
 
-    let is_ours = |link: &&Value| {
+    let is_managed = |link: &&Value| {
         let name = text(link, "ifname");
         let is_up = link["flags"].as_array().unwrap().contains(&"UP".into());
         is_up && name != "lo" && (is_pod || !FOREIGN_LINKS.contains(&name))
     };
     let mut inventory = Inventory {
         namespace,
-        links: links.iter().filter(is_ours).cloned().collect(),
+        links: links.iter().filter(is_managed).cloned().collect(),
         faults: BTreeSet::new(),
     };
     inventory.add_links();
@@ -109,7 +109,8 @@ impl Inventory<'_> {
         for link in links {
             let name = text(link, "ifname");
             for address in link["addr_info"].as_array().into_iter().flatten() {
-                let (local, length) = (text(address, "local"), &address["prefixlen"]);
+                let local = text(address, "local");
+                let length = &address["prefixlen"];
                 if self.owns(name, local) {
                     self.add(
                         "address",
@@ -124,7 +125,9 @@ impl Inventory<'_> {
     /// anycast routes, and the routes of bridge ports.
     fn add_routes(&mut self, family: &str, routes: &[Value]) {
         for route in routes {
-            let (to, link, protocol) = (text(route, "dst"), text(route, "dev"), text(route, "protocol"));
+            let to = text(route, "dst");
+            let link = text(route, "dev");
+            let protocol = text(route, "protocol");
             // `RTN_…`
             let kind = match text(route, "type") {
                 "" | "1" | "unicast" => "unicast",
@@ -133,8 +136,8 @@ impl Inventory<'_> {
                 "5" | "multicast" => "multicast",
                 _ => continue,
             };
-            let is_of_port = self.link(link).is_some_and(|link| link["master"].is_string());
-            if is_of_port || !has_own_protocol(route) && !self.owns(link, to) {
+            let is_bridge_port_route = self.link(link).is_some_and(|link| link["master"].is_string());
+            if is_bridge_port_route || !has_own_protocol(route) && !self.owns(link, to) {
                 continue;
             }
 
@@ -158,7 +161,8 @@ impl Inventory<'_> {
         // svcnet's rules select by source, those of the kernel and of the test's VPN do not.
         for rule in rules.iter().filter(|rule| rule["src"] != "all") {
             let length = rule["srclen"].as_u64().map(|length| format!("/{length}"));
-            let (from, table) = (text(rule, "src"), text(rule, "table"));
+            let from = text(rule, "src");
+            let table = text(rule, "table");
             let length = length.unwrap_or_default();
             self.add(
                 "rule",
@@ -169,14 +173,16 @@ impl Inventory<'_> {
 
     fn add_neighbours(&mut self, neighbours: &[Value], fdb: &[Value]) {
         for entry in neighbours {
-            let (address, link) = (text(entry, "dst"), text(entry, "dev"));
+            let address = text(entry, "dst");
+            let link = text(entry, "dev");
             self.add("neighbour", format!("ip neigh delete {address} dev {link}"));
         }
 
         for entry in fdb {
-            let (mac, link) = (text(entry, "mac"), text(entry, "ifname"));
-            let is_of_bridge = entry["master"] == link && entry["vlan"].is_null();
-            if entry["dst"].is_string() || is_of_bridge {
+            let mac = text(entry, "mac");
+            let link = text(entry, "ifname");
+            let is_bridge_entry = entry["master"] == link && entry["vlan"].is_null();
+            if entry["dst"].is_string() || is_bridge_entry {
                 self.add("FDB entry", format!("bridge fdb delete {mac} dev {link} self"));
             }
         }

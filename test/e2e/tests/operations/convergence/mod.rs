@@ -51,6 +51,17 @@ struct Node {
     paths: Vec<(String, SocketAddr)>,
 }
 
+/// The lines of the tables whose handles must survive a restart.
+fn stable_tables(tables: String) -> Vec<String> {
+    // The announcer writes its tables again, in one transaction.
+    let lines = tables.lines().filter(|line| !line.contains("svcnet-announcer"));
+    lines.map(str::to_string).collect()
+}
+
+fn http_address(address: &str) -> SocketAddr {
+    SocketAddr::new(address.parse::<IpAddr>().unwrap(), 80)
+}
+
 impl Node {
     fn start(args: &[&str]) -> Self {
         let lab = Lab::up(&[&["--nodes", "2", "--dual-stack"], args].concat());
@@ -60,8 +71,7 @@ impl Node {
 
         let addresses = |object: &str, path: &str| {
             let all = until("addresses are assigned", || lab.value(object, path));
-            let at = |address: &str| SocketAddr::new(address.parse::<IpAddr>().unwrap(), 80);
-            all.split(' ').map(at).collect::<Vec<_>>()
+            all.split(' ').map(http_address).collect::<Vec<_>>()
         };
         let pods = "{.status.podIPs[*].ip}";
         let paths = [
@@ -77,6 +87,7 @@ impl Node {
                     .to_vec(),
             ),
         ];
+
         let namespace = |member| {
             if member == "web2" {
                 pod.clone()
@@ -155,13 +166,15 @@ impl Node {
                 .or_default()
                 .push(fault);
         }
-        let has_all = std::env::var_os("SVCNET_E2E_ALL_FAULTS").is_some();
+
+        let applies_all_faults = std::env::var_os("SVCNET_E2E_ALL_FAULTS").is_some();
         let samples: Vec<&Fault> = kinds.values().map(|faults| sample(faults)).collect();
-        for fault in if has_all {
+        let single_faults = if applies_all_faults {
             all.iter().collect()
         } else {
             samples.clone()
-        } {
+        };
+        for fault in single_faults {
             println!("{}: {}", fault.namespace, fault.command);
             shell(&fault.namespace, &fault.command);
             self.await_repair(&all, &fault.command);
@@ -171,11 +184,12 @@ impl Node {
         let (links, others) = samples
             .into_iter()
             .partition(|fault| fault.kind.starts_with("link"));
-        for faults in if has_all {
+        let batches = if applies_all_faults {
             kinds.into_values().collect()
         } else {
             vec![others, links]
-        } {
+        };
+        for faults in batches {
             self.lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
             for fault in &faults {
                 println!("without the agent, {}: {}", fault.namespace, fault.command);
@@ -190,10 +204,9 @@ impl Node {
     fn restart_deletes_nothing(&self, all: &BTreeSet<Fault>) {
         // A table that is created again gets a new handle.
         let tables = || shell(&self.namespace, "nft -a list ruleset | grep ^table");
-        let (before, probe) = (
-            tables(),
-            shell(&self.namespace, "ip -o link show svcnet-probe | cut -d: -f1"),
-        );
+        let before = tables();
+        let probe = shell(&self.namespace, "ip -o link show svcnet-probe | cut -d: -f1");
+
         let topics = [
             Topic::Of(Group::Link),
             Topic::Of(Group::Address),
@@ -231,12 +244,7 @@ impl Node {
         };
         let lost: Vec<_> = listener.drain().unwrap().into_iter().filter(is_loss).collect();
         assert_eq!(lost, []);
-        let kept = |tables: String| -> Vec<String> {
-            // The announcer writes its tables again, in one transaction.
-            let lines = tables.lines().filter(|line| !line.contains("svcnet-announcer"));
-            lines.map(str::to_string).collect()
-        };
-        assert_eq!(kept(tables()), kept(before));
+        assert_eq!(stable_tables(tables()), stable_tables(before));
     }
 }
 

@@ -93,10 +93,8 @@ fn connect_vpn_client(lab: &Lab, release: &Path) {
         ip address add "$(sed -n 's/^Address = //p' "$2")" dev "$1"
         ip link set "$1" up
         for network in $(sed -n 's/^AllowedIPs = //p' "$2" | tr -d ,); do ip route replace "$network" dev "$1"; done"#;
-    let (device, config) = (
-        format!("old{}", std::process::id()),
-        release.join("vpn-client.conf"),
-    );
+    let device = format!("old{}", std::process::id());
+    let config = release.join("vpn-client.conf");
     lab.exec(
         "client",
         &["sh", "-ec", script, "sh", &device, config.to_str().unwrap()],
@@ -134,7 +132,8 @@ fn metrics(lab: &Lab) -> BTreeSet<String> {
 
 /// `COMMAND PATH` for each value in the output of the commands.
 fn json_keys(lab: &Lab) -> BTreeSet<String> {
-    let (program, mut keys) = (binary(), BTreeSet::new());
+    let program = binary();
+    let mut keys = BTreeSet::new();
     for (command, args) in COMMANDS {
         let mut line = vec![program.to_str().unwrap()];
         line.extend(args.split(' ').chain(["-o", "json"]));

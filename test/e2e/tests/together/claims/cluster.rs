@@ -8,7 +8,7 @@ use svcnet_e2e::{Lab, proxy_mode, until};
 use svcnet_netlink::netns::NetNs;
 
 use super::manifests::{POOLS, ZONE};
-use super::model::{Claim, Resource, Restart, Step, TENANTS, Tenant, Way};
+use super::model::{Claim, ClaimKind, Resource, Restart, Step, TENANTS, Tenant};
 use super::program::Program;
 use crate::{kubectl, svcnet};
 
@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     fn withdraw(&self, claim: Claim) {
-        if claim.way == Way::NameAnnotation {
+        if claim.kind == ClaimKind::NameAnnotation {
             self.act_as(claim.tenant, "apply", &[claim.tenant.older_service()]);
         } else {
             self.act_as(claim.tenant, "delete", &claim.manifests());

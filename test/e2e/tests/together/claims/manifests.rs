@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use super::model::{Claim, Resource, Tenant, Way};
+use super::model::{Claim, ClaimKind, Resource, Tenant};
 
 pub(super) const ZONE: &str = "lab.home.arpa";
 pub(super) const NAME: &str = "shop.lab.home.arpa";
@@ -61,6 +61,7 @@ impl Tenant {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": name}],
         });
+
         vec![namespace, binding]
     }
 
@@ -72,7 +73,7 @@ impl Tenant {
         vec![pod, object("v1", "Service", "web", &spec)]
     }
 
-    /// The Service that [`Way::NameAnnotation`] annotates.
+    /// The Service that [`ClaimKind::NameAnnotation`] annotates.
     pub(super) fn older_service(self) -> Value {
         let mut service = load_balancer("older", PORT);
         service["spec"]["loadBalancerIP"] = json!(self.addresses()[0]);
@@ -99,33 +100,33 @@ impl Claim {
         };
         let mut service = load_balancer(&name, port);
 
-        match self.way {
-            Way::NodeLoadBalancer => service["spec"]["loadBalancerClass"] = json!("svcnet.io/node"),
-            Way::LoadBalancerIp => service["spec"]["loadBalancerIP"] = json!(ADDRESS),
-            Way::AddressAnnotation => {
+        match self.kind {
+            ClaimKind::NodeLoadBalancer => service["spec"]["loadBalancerClass"] = json!("svcnet.io/node"),
+            ClaimKind::LoadBalancerIp => service["spec"]["loadBalancerIP"] = json!(ADDRESS),
+            ClaimKind::AddressAnnotation => {
                 service["metadata"]["annotations"] = json!({"metallb.io/loadBalancerIPs": ADDRESS});
             }
-            Way::NameAnnotation => {
+            ClaimKind::NameAnnotation => {
                 service = self.tenant.older_service();
                 service["metadata"]["annotations"] = json!({"svcnet.io/hostname": NAME});
             }
-            Way::HostPort => {
+            ClaimKind::HostPort => {
                 let port = json!({"containerPort": 80, "hostPort": port});
                 return vec![self.tenant.pod(&name, &port)];
             }
-            Way::Ingress => return vec![ingress(&name)],
-            Way::HttpListener
-            | Way::TcpListener
-            | Way::GatewayAddress
-            | Way::ListenerHostname
-            | Way::RouteHostname => return self.gateway_and_route(&name, port),
+            ClaimKind::Ingress => return vec![ingress(&name)],
+            ClaimKind::HttpListener
+            | ClaimKind::TcpListener
+            | ClaimKind::GatewayAddress
+            | ClaimKind::ListenerHostname
+            | ClaimKind::RouteHostname => return self.gateway_and_route(&name, port),
         }
         vec![service]
     }
 
     fn gateway_and_route(self, name: &str, port: u16) -> Vec<Value> {
-        let (protocol, route_kind) = match self.way {
-            Way::TcpListener => ("TCP", "TCPRoute"),
+        let (protocol, route_kind) = match self.kind {
+            ClaimKind::TcpListener => ("TCP", "TCPRoute"),
             _ => ("HTTP", "HTTPRoute"),
         };
         let mut gateway = json!({
@@ -142,9 +143,9 @@ impl Claim {
             Resource::Address => gateway["addresses"] = json!([{"value": ADDRESS}]),
             Resource::Name => gateway["addresses"] = json!([{"value": self.tenant.addresses()[1]}]),
         }
-        match self.way {
-            Way::ListenerHostname => gateway["listeners"][0]["hostname"] = json!(NAME),
-            Way::RouteHostname => route["hostnames"] = json!([NAME]),
+        match self.kind {
+            ClaimKind::ListenerHostname => gateway["listeners"][0]["hostname"] = json!(NAME),
+            ClaimKind::RouteHostname => route["hostnames"] = json!([NAME]),
             _ => {}
         }
 

@@ -64,9 +64,9 @@ fn run(resources: &[Resource]) {
 
     let mut contested_steps = 0;
     for index in 1..=steps {
-        let step = model.draw(&mut random);
+        let step = model.random_step(&mut random);
         println!("step {index}: {step:?}");
-        take(step, &mut cluster, &mut model, &prober, &sampler);
+        check_step(step, &mut cluster, &mut model, &prober, &sampler);
         println!("  {model}");
 
         if model.is_contested() {
@@ -77,17 +77,17 @@ fn run(resources: &[Resource]) {
 }
 
 /// Performs a step, and checks that only the holders before and after it have answered in the meantime.
-fn take(step: Step, cluster: &mut Cluster, model: &mut Model, prober: &Prober, sampler: &Sampler) {
-    let mut allowed = entitled(model);
+fn check_step(step: Step, cluster: &mut Cluster, model: &mut Model, prober: &Prober, sampler: &Sampler) {
+    let mut allowed = eligible_holders(model);
 
     cluster.perform(step);
     model.apply(step);
     for resource in model.resources() {
-        settle(resource, model, prober);
+        await_holder(resource, model, prober);
     }
     std::thread::sleep(WATCH_TIME);
 
-    for (resource, claimants) in entitled(model) {
+    for (resource, claimants) in eligible_holders(model) {
         allowed.entry(resource).or_default().extend(claimants);
     }
     for (resource, claimant) in sampler.take() {
@@ -100,29 +100,33 @@ fn take(step: Step, cluster: &mut Cluster, model: &mut Model, prober: &Prober, s
     }
 }
 
-fn entitled(model: &Model) -> BTreeMap<Resource, BTreeSet<Claimant>> {
+fn eligible_holders(model: &Model) -> BTreeMap<Resource, BTreeSet<Claimant>> {
     let resources = model.resources().into_iter();
     resources
-        .map(|resource| (resource, model.entitled(resource)))
+        .map(|resource| (resource, model.eligible_holders(resource)))
         .collect()
 }
 
 /// Waits until the resource's holder answers, or nothing does if it has none. The cluster may give a free
 /// resource to any waiting claim, so the model learns the new holder from the first answer.
-fn settle(resource: Resource, model: &mut Model, prober: &Prober) {
-    let entitled = model.entitled(resource);
+fn await_holder(resource: Resource, model: &mut Model, prober: &Prober) {
+    let eligible_holders = model.eligible_holders(resource);
     // Some claims cannot be granted without the API: a pod may have to be scheduled, for example.
-    let may_stay_free = entitled.is_empty() || (model.is_api_down && model.holder(resource).is_none());
+    let may_stay_free =
+        eligible_holders.is_empty() || (model.is_api_down && model.holder(resource).is_none());
 
-    let answer = until(&format!("one of {entitled:?} answers for {resource:?}"), || {
-        let answer = prober.probe(resource);
-        let is_settled = match answer {
-            Some(claimant) => entitled.contains(&claimant),
-            None => may_stay_free,
-        };
-        is_settled.then_some(answer)
-    });
-    if let Some(holder) = answer {
+    let responder = until(
+        &format!("one of {eligible_holders:?} answers for {resource:?}"),
+        || {
+            let responder = prober.probe(resource);
+            let is_settled = match responder {
+                Some(claimant) => eligible_holders.contains(&claimant),
+                None => may_stay_free,
+            };
+            is_settled.then_some(responder)
+        },
+    );
+    if let Some(holder) = responder {
         model.grant(resource, holder);
     }
 }

@@ -1,4 +1,4 @@
-//! Who is entitled to each resource, and the steps that can follow. Pure.
+//! The expected holder of each resource, and the steps that can follow. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,7 +28,7 @@ pub(super) const TENANTS: [Tenant; 3] = [Tenant::Red, Tenant::Green, Tenant::Blu
 
 /// The object, or the field, with which a tenant claims a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum ClaimKind {
     NodeLoadBalancer,
     HostPort,
     HttpListener,
@@ -55,7 +55,7 @@ pub(super) enum Claimant {
 pub(super) struct Claim {
     pub(super) resource: Resource,
     pub(super) tenant: Tenant,
-    pub(super) way: Way,
+    pub(super) kind: ClaimKind,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -86,7 +86,7 @@ struct State {
     is_reserved: bool,
     /// Whether an Ingress outside the model exists all the time, so that only Ingresses can use the port.
     belongs_to_ingress: bool,
-    claims: BTreeMap<Tenant, Way>,
+    claims: BTreeMap<Tenant, ClaimKind>,
 }
 
 #[derive(Debug)]
@@ -96,22 +96,30 @@ pub(super) struct Model {
 }
 
 impl Resource {
-    fn ways(self) -> &'static [Way] {
+    fn claim_kinds(self) -> &'static [ClaimKind] {
         match self {
             // HTTP listeners share this port with the Ingresses.
-            Self::Port(80) => &[Way::NodeLoadBalancer, Way::HostPort, Way::Ingress],
-            Self::Port(_) => &[
-                Way::NodeLoadBalancer,
-                Way::HostPort,
-                Way::HttpListener,
-                Way::TcpListener,
+            Self::Port(80) => &[
+                ClaimKind::NodeLoadBalancer,
+                ClaimKind::HostPort,
+                ClaimKind::Ingress,
             ],
-            Self::Address => &[Way::LoadBalancerIp, Way::AddressAnnotation, Way::GatewayAddress],
+            Self::Port(_) => &[
+                ClaimKind::NodeLoadBalancer,
+                ClaimKind::HostPort,
+                ClaimKind::HttpListener,
+                ClaimKind::TcpListener,
+            ],
+            Self::Address => &[
+                ClaimKind::LoadBalancerIp,
+                ClaimKind::AddressAnnotation,
+                ClaimKind::GatewayAddress,
+            ],
             Self::Name => &[
-                Way::NameAnnotation,
-                Way::Ingress,
-                Way::ListenerHostname,
-                Way::RouteHostname,
+                ClaimKind::NameAnnotation,
+                ClaimKind::Ingress,
+                ClaimKind::ListenerHostname,
+                ClaimKind::RouteHostname,
             ],
         }
     }
@@ -124,7 +132,7 @@ impl State {
             return true;
         }
 
-        let is_listener = |way: &Way| matches!(way, Way::HttpListener | Way::Ingress);
+        let is_listener = |kind: &ClaimKind| matches!(kind, ClaimKind::HttpListener | ClaimKind::Ingress);
         match self.holder {
             Some(Claimant::Tenant(tenant)) => is_listener(&self.claims[&tenant]),
             Some(Claimant::Program) => true,
@@ -159,14 +167,15 @@ impl Model {
     }
 
     /// The holder or, if the resource is free, all who wait for it.
-    pub(super) fn entitled(&self, resource: Resource) -> BTreeSet<Claimant> {
+    pub(super) fn eligible_holders(&self, resource: Resource) -> BTreeSet<Claimant> {
         let state = &self.states[&resource];
         match state.holder {
             Some(holder) => [holder].into(),
             None if state.is_reserved => BTreeSet::new(),
             None => {
                 let claims = state.claims.iter();
-                let eligible = claims.filter(|(_, way)| !state.belongs_to_ingress || **way == Way::Ingress);
+                let eligible =
+                    claims.filter(|(_, kind)| !state.belongs_to_ingress || **kind == ClaimKind::Ingress);
                 eligible.map(|(tenant, _)| Claimant::Tenant(*tenant)).collect()
             }
         }
@@ -186,7 +195,7 @@ impl Model {
 
     pub(super) fn apply(&mut self, step: Step) {
         match step {
-            Step::Claim(claim) => _ = self.state(claim.resource).claims.insert(claim.tenant, claim.way),
+            Step::Claim(claim) => _ = self.state(claim.resource).claims.insert(claim.tenant, claim.kind),
             Step::Withdraw(claim) => {
                 let state = self.state(claim.resource);
                 state.claims.remove(&claim.tenant);
@@ -211,13 +220,13 @@ impl Model {
         }
     }
 
-    pub(super) fn draw(&self, random: &mut Xoshiro256PlusPlus) -> Step {
+    pub(super) fn random_step(&self, random: &mut Xoshiro256PlusPlus) -> Step {
         loop {
             let resource = *self.resources().choose(random).unwrap();
             let step = match random.random_range(0..20) {
-                0..=12 => self.draw_for_tenant(resource, random),
-                13..=16 => self.draw_for_program(resource, random),
-                17..=18 => Some(self.draw_restart(random)),
+                0..=12 => self.random_tenant_step(resource, random),
+                13..=16 => self.random_program_step(resource, random),
+                17..=18 => Some(self.random_restart(random)),
                 _ if self.is_api_down => Some(Step::StartApi),
                 _ => Some(Step::StopApi),
             };
@@ -227,36 +236,36 @@ impl Model {
         }
     }
 
-    fn draw_for_tenant(&self, resource: Resource, random: &mut Xoshiro256PlusPlus) -> Option<Step> {
+    fn random_tenant_step(&self, resource: Resource, random: &mut Xoshiro256PlusPlus) -> Option<Step> {
         if self.is_api_down {
             return random.random_bool(0.2).then_some(Step::StartApi);
         }
 
         let claims = &self.states[&resource].claims;
         let tenant = *TENANTS.choose(random).unwrap();
-        if let Some(&way) = claims.get(&tenant) {
+        if let Some(&kind) = claims.get(&tenant) {
             let claim = Claim {
                 resource,
                 tenant,
-                way,
+                kind,
             };
             // A claim that has no competitor yet would prove nothing.
             return (claims.len() > 1).then_some(Step::Withdraw(claim));
         }
 
         // Ingresses share their ports and names, so two of them do not compete.
-        let way = *resource.ways().choose(random).unwrap();
-        if way == Way::Ingress && claims.values().any(|other| *other == way) {
+        let kind = *resource.claim_kinds().choose(random).unwrap();
+        if kind == ClaimKind::Ingress && claims.values().any(|other| *other == kind) {
             return None;
         }
         Some(Step::Claim(Claim {
             resource,
             tenant,
-            way,
+            kind,
         }))
     }
 
-    fn draw_for_program(&self, resource: Resource, random: &mut Xoshiro256PlusPlus) -> Option<Step> {
+    fn random_program_step(&self, resource: Resource, random: &mut Xoshiro256PlusPlus) -> Option<Step> {
         let Resource::Port(port) = resource else {
             return None;
         };
@@ -274,7 +283,7 @@ impl Model {
         Some(Step::StartProgram(port))
     }
 
-    fn draw_restart(&self, random: &mut Xoshiro256PlusPlus) -> Step {
+    fn random_restart(&self, random: &mut Xoshiro256PlusPlus) -> Step {
         let mut kinds = vec![Restart::Planned, Restart::Crash];
         // Pods do not start without the API.
         if !self.is_api_down {

@@ -26,7 +26,7 @@ pub(super) struct Prober {
 
 /// Probes all resources in the background, until it is dropped.
 pub(super) struct Sampler {
-    answers: Arc<Mutex<BTreeSet<(Resource, Claimant)>>>,
+    observations: Arc<Mutex<BTreeSet<(Resource, Claimant)>>>,
 }
 
 impl Prober {
@@ -48,28 +48,28 @@ impl Prober {
 
 impl Sampler {
     pub(super) fn start(prober: Prober, resources: &[Resource]) -> Self {
-        let answers = Arc::<Mutex<BTreeSet<_>>>::default();
-        let shared = Arc::downgrade(&answers);
+        let observations = Arc::<Mutex<BTreeSet<_>>>::default();
+        let shared = Arc::downgrade(&observations);
         let resources = resources.to_vec();
         std::thread::spawn(move || {
             for resource in resources.into_iter().cycle() {
-                let Some(answers) = shared.upgrade() else {
+                let Some(observations) = shared.upgrade() else {
                     return;
                 };
 
                 // The lock keeps a slow answer from being counted for the next step.
-                let mut answers = answers.lock().unwrap();
-                answers.extend(prober.probe(resource).map(|claimant| (resource, claimant)));
-                drop(answers);
+                let mut observations = observations.lock().unwrap();
+                observations.extend(prober.probe(resource).map(|claimant| (resource, claimant)));
+                drop(observations);
                 std::thread::sleep(SAMPLE_INTERVAL);
             }
         });
-        Self { answers }
+        Self { observations }
     }
 
     /// Who has answered for each resource since the last call.
     pub(super) fn take(&self) -> BTreeSet<(Resource, Claimant)> {
-        std::mem::take(&mut self.answers.lock().unwrap())
+        std::mem::take(&mut self.observations.lock().unwrap())
     }
 }
 
