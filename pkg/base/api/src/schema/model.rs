@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
 
 use serde::Deserialize;
+pub use svcnet_schema::Type;
 
 use super::SOURCES;
 use crate::kind::Kind;
@@ -17,30 +18,6 @@ const SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextension
 pub struct SchemaNode {
     model: &'static Model,
     slot: &'static SchemaUse,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum Type {
-    /// An object with known fields.
-    Object,
-    /// An object with arbitrary keys, such as labels.
-    Map,
-    List,
-    String,
-    /// Base64-encoded bytes.
-    Bytes,
-    /// RFC 3339.
-    Time,
-    Int32,
-    Int64,
-    Number,
-    Boolean,
-    IntOrString,
-    /// `500m`, `1Gi` or 2.
-    Quantity,
-    /// `x-kubernetes-preserve-unknown-fields` and managed fields.
-    #[default]
-    Any,
 }
 
 /// A use of a schema, with the properties that belong to the use rather than the type.

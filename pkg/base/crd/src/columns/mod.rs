@@ -8,9 +8,9 @@ use std::sync::Arc;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::columns::human_duration;
+use svcnet_schema::{go_float, go_json};
 
 use self::path::Path;
-use crate::schema::{go_float, go_json};
 
 /// Maximum length of a column's JSONPath, in bytes. The longest in popular charts has about 100.
 pub(crate) const PATH_BYTES_MAX: usize = path::BYTES_MAX;

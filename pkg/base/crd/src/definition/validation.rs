@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields, names};
+use svcnet_schema::{is_validated_format, kind_problem};
 
 use super::defaults::is_status_update;
 use super::parsed::{Names, is_established};
 use super::versions::{Versions, validate_name};
 use super::{approval, conversion, subschemas};
-use crate::schema::{is_validated_format, kind_problem};
 
 /// Maximum number of short names, of categories and of stored versions. Kubernetes has no limit.
 const NAMES_MAX: usize = 128;

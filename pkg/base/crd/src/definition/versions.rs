@@ -5,10 +5,11 @@
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields, names};
+use svcnet_schema::RegexBudget;
 
 use super::selectable;
 use crate::columns::PATH_BYTES_MAX;
-use crate::schema::{self, RegexBudget};
+use crate::schema::HOST;
 
 /// Kubernetes has no such limits. Popular charts have up to a dozen versions and 20 columns.
 const VERSIONS_MAX: usize = 64;
@@ -202,12 +203,13 @@ impl<'a> Versions<'a> {
             return;
         }
 
-        errors.extend(schema::check_within(
+        errors.extend(svcnet_schema::check(
             schema,
             old.map(schema_of),
             path,
             has_status,
             &self.regexes,
+            HOST,
         ));
     }
 

@@ -33,7 +33,7 @@ pub fn custom_schema(data: &[u8]) {
         assert_eq!(again, object, "defaulting is idempotent");
     }
     for part in [Part::Object, Part::Status] {
-        assert!(schema.validate(&object, input.get(2), part).len() <= super::limits::ERRORS_MAX);
+        assert!(schema.validate(&object, input.get(2), part).len() <= svcnet_schema::ERRORS_MAX);
     }
 }
 

@@ -1,79 +1,32 @@
-//! The structural schemas of CustomResourceDefinitions: validation of a schema, and pruning, defaulting and
-//! validation of custom resources. Results and messages are those of k8s.io/apiextensions-apiserver.
+//! The schemas of custom resources: those of `svcnet-schema`, with the metadata and time zones of `svcnet-api`.
 
-mod check;
-mod correlation;
-mod defaulting;
-mod embedded;
-mod formats;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod limits;
-mod lists;
-mod node;
-mod numbers;
-mod pruning;
-mod report;
-mod rules;
-mod shape;
+mod host;
 #[cfg(test)]
 mod tests;
-mod values;
-
-use std::sync::Arc;
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath};
+use svcnet_schema::RegexBudget;
+pub use svcnet_schema::{DefaultsTooLarge, Node, Part};
 
-pub use check::check;
-pub(crate) use check::check_within;
-pub use defaulting::DefaultsTooLarge;
-pub(crate) use embedded::kind_problem;
-pub(crate) use formats::is_validated_format;
-pub(crate) use limits::RegexBudget;
-pub use node::Node;
-pub(crate) use report::{go_float, go_json};
+pub(crate) use host::HOST;
 
-use report::{Location, Report};
-use shape::Shape;
-
-/// A compiled schema, without descriptions. Equal subtrees are stored once. Patterns and rules are compiled
-/// on first use.
-pub struct Schema {
-    root: Arc<Shape>,
-}
-
-/// The part of an object that a request writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
-    Object,
-    /// The `status` subresource.
-    Status,
-}
-
-impl std::fmt::Debug for Schema {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Schema").finish_non_exhaustive()
-    }
-}
+/// A compiled schema. Patterns and rules are compiled on first use.
+#[derive(Debug)]
+pub struct Schema(svcnet_schema::Schema);
 
 impl Schema {
     /// Compiles a schema that has passed [`check`].
     pub fn compile(open_api_v3: &Value) -> Result<Self, String> {
-        if !open_api_v3.is_object() {
-            return Err("the schema is not an object".to_string());
-        }
-        limits::check_size(open_api_v3).map_err(|error| error.to_string())?;
-
-        Ok(Self {
-            root: shape::build(open_api_v3),
-        })
+        svcnet_schema::Schema::compile(open_api_v3, HOST).map(Self)
     }
 
     /// Removes unknown fields, and nulls that are neither allowed nor replaced by a default. Returns the
     /// paths of the unknown fields. The root's `apiVersion`, `kind` and `metadata` are not changed.
     pub fn prune(&self, object: &mut Value) -> Vec<String> {
-        pruning::prune(&self.root, object)
+        self.0.prune(object)
     }
 
     /// Fills in defaults. It stops once they exceed the size of any object that can be stored.
@@ -83,7 +36,7 @@ impl Schema {
 
     /// Like [`Schema::default`], but returns an error if the defaults exceed the size limit.
     pub fn try_default(&self, object: &mut Value) -> Result<(), DefaultsTooLarge> {
-        defaulting::apply(&self.root, object)
+        self.0.default(object)
     }
 
     /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update, values
@@ -100,42 +53,21 @@ impl Schema {
         old: Option<&Value>,
         part: Part,
     ) -> (Vec<FieldError>, Vec<String>) {
-        let root = &*self.root;
-        let mut report = Report::default();
-        match (part, root.property("status"), new.get("status")) {
-            (Part::Object, ..) => values::validate(root, new, old, values::Subject::Object, &mut report),
-            (Part::Status, Some(shape), Some(status)) => {
-                let old = old.and_then(|old| old.get("status"));
-                values::validate(shape, status, old, values::Subject::Status, &mut report);
-            }
-            (Part::Status, ..) => {}
-        }
-
-        let depth = match part {
-            Part::Object => embedded::Depth::Contents,
-            Part::Status => embedded::Depth::Types,
-        };
-        embedded::validate_below(root, new, &Location::Root, depth, &mut report);
-
-        // An object that already has duplicates may keep them, and add more.
-        let duplicates = lists::validate(root, new);
-        if !duplicates.is_empty() && old.is_none_or(|old| lists::validate(root, old).is_empty()) {
-            report.extend(duplicates);
-        }
-
-        let mut warnings = Vec::new();
-        if root.has_rules && report.blocks_rules() {
-            let detail = "some validation rules were not checked because the object was invalid; correct the \
-                          existing errors to complete validation";
-            report.push(FieldError::invalid(FieldPath::new("<nil>"), Value::Null, detail));
-        } else if root.has_rules {
-            warnings = rules::validate_object(root, new, old, &mut report);
-        }
-
-        (report.into_errors(), warnings)
+        self.0.validate(new, old, part)
     }
 
     pub fn root(&self) -> Node<'_> {
-        Node::new(&self.root)
+        self.0.root()
     }
+}
+
+/// Validates one schema. `path` ends with `openAPIV3Schema`, and `old` is the stored schema
+/// of the same version: if it is equal, the cost of individual rules is not limited.
+pub fn check(
+    open_api_v3: &Value,
+    old: Option<&Value>,
+    path: &FieldPath,
+    has_status: bool,
+) -> Vec<FieldError> {
+    svcnet_schema::check(open_api_v3, old, path, has_status, &RegexBudget::default(), HOST)
 }

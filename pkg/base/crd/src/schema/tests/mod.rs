@@ -3,9 +3,13 @@
 
 use serde_json::{Value, json};
 use svcnet_api::{FieldError, FieldPath, Fields};
+use svcnet_schema::RegexBudget;
 
-use super::shape::{LIST_KEYS, LIST_TYPE, RULES};
-use super::{Part, RegexBudget, Schema, check, check_within, fuzzing};
+use super::{HOST, Part, Schema, check, fuzzing};
+
+const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
+const LIST_TYPE: &str = "x-kubernetes-list-type";
+const RULES: &str = "x-kubernetes-validations";
 
 const DEFINITIONS: &str = include_str!("definitions.jsonl");
 /// Each schema of `spec` is followed by its cases.
@@ -193,12 +197,13 @@ fn regular_expressions_cannot_take_unbounded_memory() {
             let regexes = RegexBudget::default();
             regexes.charge(246 << 20);
             let schema = with_spec(&json!({"type": "string", "maxLength": 9, keyword: list}));
-            texts(&check_within(
+            texts(&svcnet_schema::check(
                 &schema,
                 None,
                 &FieldPath::new("root"),
                 false,
                 &regexes,
+                HOST,
             ))
         };
         assert_eq!(errors(few), [""; 0]);
@@ -242,30 +247,6 @@ fn errors_do_not_repeat_large_values() {
 }
 
 #[test]
-fn a_pattern_counts_against_the_steps() {
-    let schema = Schema::compile(&with_spec(
-        &json!({"type": "string", "pattern": "[ab]{1000}[cd]"}),
-    ))
-    .unwrap();
-    let mut report = super::Report::default();
-    report.steps = super::limits::STEPS_MAX - 100_000;
-    let object = json!({"spec": "a".repeat(100_000)});
-    super::values::validate(
-        &schema.root,
-        &object,
-        None,
-        super::values::Subject::Object,
-        &mut report,
-    );
-    let errors = texts(&report.into_errors());
-    assert!(
-        errors[0].contains("more than 20000000 steps"),
-        "{:.100}",
-        errors[0]
-    );
-}
-
-#[test]
 fn alternatives_cannot_multiply_the_work_without_bound() {
     let item = json!({"type": "string", "allOf": vec![json!({"minLength": 1}); 20_000]});
     let schema = Schema::compile(&with_spec(&json!({"type": "array", "items": item}))).unwrap();
@@ -275,17 +256,6 @@ fn alternatives_cannot_multiply_the_work_without_bound() {
         errors.len() == 1 && errors[0].contains("more than 20000000 steps"),
         "{errors:?}"
     );
-}
-
-#[test]
-fn equal_subtrees_are_stored_once() {
-    let text =
-        |description: &str, max: u32| json!({"type": "string", "description": description, "maxLength": max});
-    let properties = json!({"a": text("A", 1), "b": text("B", 1), "c": text("A", 2)});
-    let schema = Schema::compile(&json!({"type": "object", "properties": properties})).unwrap();
-    let shape = |name| schema.root.property(name).unwrap();
-    assert!(std::ptr::eq(shape("a"), shape("b")));
-    assert!(!std::ptr::eq(shape("a"), shape("c")));
 }
 
 /// Combines the schemas and values of the tables, with parts swapped between them.

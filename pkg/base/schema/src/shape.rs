@@ -8,25 +8,26 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
-use svcnet_api::Fields;
 use svcnet_cel::{Pattern, Program, Type};
+use svcnet_model::Fields;
 use svcnet_sort::CompactSort;
 
-use super::formats::Format;
+use crate::formats::Format;
+use crate::host::Host;
 
-pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
-pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
-pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
-pub(super) const LIST_TYPE: &str = "x-kubernetes-list-type";
-pub(super) const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
-pub(super) const MAP_TYPE: &str = "x-kubernetes-map-type";
-pub(super) const RULES: &str = "x-kubernetes-validations";
+pub(crate) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+pub(crate) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+pub(crate) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+pub(crate) const LIST_TYPE: &str = "x-kubernetes-list-type";
+pub(crate) const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
+pub(crate) const MAP_TYPE: &str = "x-kubernetes-map-type";
+pub(crate) const RULES: &str = "x-kubernetes-validations";
 
 /// The fields that every resource has, whatever its schema says.
-pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+pub(crate) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum JsonType {
+pub(crate) enum JsonType {
     #[default]
     Unspecified,
     Array,
@@ -38,23 +39,21 @@ pub(super) enum JsonType {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ListType {
+pub(crate) enum ListType {
     Atomic,
     Set,
     Map,
 }
 
-#[derive(Default)]
-pub(super) enum Additional {
-    #[default]
+pub(crate) enum Additional {
     Unspecified,
     Allowed(bool),
     Schema(Arc<Shape>),
 }
 
 /// One node of a compiled schema.
-#[derive(Default)]
-pub(super) struct Shape {
+pub(crate) struct Shape {
+    pub host: &'static dyn Host,
     pub type_: JsonType,
     pub list_type: Option<ListType>,
     pub is_nullable: bool,
@@ -79,7 +78,7 @@ pub(super) struct Shape {
 
 /// The keywords that most nodes lack.
 #[derive(Default)]
-pub(super) struct Constraints {
+pub(crate) struct Constraints {
     pub default: Option<DefaultValue>,
     pub format_name: Box<str>,
     pub format: Option<Format>,
@@ -100,31 +99,31 @@ pub(super) struct Constraints {
     pub compiled: OnceLock<Option<Box<Compiled>>>,
 }
 
-pub(super) struct DefaultValue {
+pub(crate) struct DefaultValue {
     pub value: Value,
     /// The length of the value as JSON text.
     pub json_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Bound {
+pub(crate) struct Bound {
     pub limit: f64,
     pub is_exclusive: bool,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Range {
+pub(crate) struct Range {
     pub min: Option<i64>,
     pub max: Option<i64>,
 }
 
-pub(super) struct LazyPattern {
+pub(crate) struct LazyPattern {
     pub text: Box<str>,
     compiled: OnceLock<Result<Pattern, String>>,
 }
 
 /// An entry of `x-kubernetes-validations`. Absent texts are empty.
-pub(super) struct Rule {
+pub(crate) struct Rule {
     pub expression: Box<str>,
     pub message: Box<str>,
     pub message_expression: Box<str>,
@@ -133,33 +132,33 @@ pub(super) struct Rule {
     pub optional_old_self: Option<bool>,
 }
 
-pub(super) struct Compiled {
+pub(crate) struct Compiled {
     pub declared: Declared,
     /// One entry per rule.
     pub programs: Box<[Result<Programs, InvalidRule>]>,
 }
 
 /// The CEL type of a value.
-pub(super) struct Declared {
+pub(crate) struct Declared {
     pub type_: Type,
     pub json_bytes_min: u64,
 }
 
-pub(super) struct Programs {
+pub(crate) struct Programs {
     pub rule: Program,
     pub uses_old_self: bool,
     pub message: Option<Result<Program, InvalidRule>>,
 }
 
 /// A rule or `messageExpression` that does not compile.
-pub(super) struct InvalidRule {
+pub(crate) struct InvalidRule {
     pub detail: String,
     pub uses_old_self: bool,
 }
 
 /// A keyword that has subschemas.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keyword {
+pub(crate) enum Keyword {
     AdditionalProperties,
     Properties,
     Not,
@@ -173,14 +172,14 @@ pub(super) enum Keyword {
 
 /// The position of a subschema under its keyword.
 #[derive(Clone, Copy)]
-pub(super) enum Slot<'a> {
+pub(crate) enum Slot<'a> {
     Only,
     Name(&'a str),
     Index(usize),
 }
 
 impl InvalidRule {
-    pub(super) fn new(detail: impl Into<String>) -> Self {
+    pub(crate) fn new(detail: impl Into<String>) -> Self {
         Self {
             detail: detail.into(),
             uses_old_self: false,
@@ -202,7 +201,7 @@ impl Keyword {
         Self::Dependencies,
     ];
 
-    pub(super) fn is_junctor(self) -> bool {
+    pub(crate) fn is_junctor(self) -> bool {
         matches!(self, Self::AllOf | Self::AnyOf | Self::OneOf | Self::Not)
     }
 
@@ -237,11 +236,11 @@ impl JsonType {
         Self::String,
     ];
 
-    pub(super) fn names() -> [&'static str; 6] {
+    pub(crate) fn names() -> [&'static str; 6] {
         Self::NAMED.map(Self::name)
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Unspecified => "",
             Self::Array => "array",
@@ -255,7 +254,7 @@ impl JsonType {
 }
 
 impl Shape {
-    pub(super) fn property(&self, name: &str) -> Option<&Self> {
+    pub(crate) fn property(&self, name: &str) -> Option<&Self> {
         let at = self
             .properties
             .binary_search_by(|(own, _)| (**own).cmp(name))
@@ -264,7 +263,7 @@ impl Shape {
     }
 
     /// The schema of a map's values.
-    pub(super) fn values(&self) -> Option<&Self> {
+    pub(crate) fn values(&self) -> Option<&Self> {
         match &self.additional {
             Additional::Schema(shape) => Some(shape),
             _ => None,
@@ -272,24 +271,24 @@ impl Shape {
     }
 
     /// The schema of a property or of a map's value.
-    pub(super) fn child(&self, name: &str) -> Option<&Self> {
+    pub(crate) fn child(&self, name: &str) -> Option<&Self> {
         self.property(name).or_else(|| self.values())
     }
 
-    pub(super) fn constraints(&self) -> &Constraints {
+    pub(crate) fn constraints(&self) -> &Constraints {
         static NONE: OnceLock<Constraints> = OnceLock::new();
         self.constraints
             .as_deref()
             .unwrap_or_else(|| NONE.get_or_init(Constraints::default))
     }
 
-    pub(super) fn default_value(&self) -> Option<&Value> {
+    pub(crate) fn default_value(&self) -> Option<&Value> {
         let default = self.constraints.as_ref()?.default.as_ref()?;
         Some(&default.value)
     }
 
     /// The schemas of the properties, of a map's values and of a list's items.
-    pub(super) fn children(&self) -> impl Iterator<Item = &Self> {
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Self> {
         self.properties
             .iter()
             .map(|(_, shape)| &**shape)
@@ -332,30 +331,30 @@ impl Range {
     }
 
     /// The maximum, or 0 if it is negative.
-    pub(super) fn limit(self) -> Option<u64> {
+    pub(crate) fn limit(self) -> Option<u64> {
         self.max.map(|max| u64::try_from(max).unwrap_or_default())
     }
 
     /// The minimum, if `count` is below it.
-    pub(super) fn violated_min(self, count: usize) -> Option<i64> {
+    pub(crate) fn violated_min(self, count: usize) -> Option<i64> {
         self.min.filter(|min| (count as i64) < *min)
     }
 
     /// The maximum, if `count` is above it.
-    pub(super) fn violated_max(self, count: usize) -> Option<usize> {
+    pub(crate) fn violated_max(self, count: usize) -> Option<usize> {
         let max = self.max.filter(|max| count as i64 > *max)?;
         Some(usize::try_from(max).unwrap_or_default())
     }
 }
 
 impl LazyPattern {
-    pub(super) fn get(&self) -> &Result<Pattern, String> {
+    pub(crate) fn get(&self) -> &Result<Pattern, String> {
         self.compiled.get_or_init(|| Pattern::new(&self.text))
     }
 }
 
 impl Rule {
-    pub(super) fn parse(rule: &Value) -> Self {
+    pub(crate) fn parse(rule: &Value) -> Self {
         Self {
             expression: rule.text("rule").into(),
             message: rule.text("message").into(),
@@ -368,7 +367,7 @@ impl Rule {
 }
 
 /// The schemas directly within a schema, with their keywords, in the order in which Kubernetes validates them.
-pub(super) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<'_>, &Value)> {
+pub(crate) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<'_>, &Value)> {
     let mut found = Vec::new();
     for keyword in Keyword::ALL {
         match (keyword, &schema[keyword.name()]) {
@@ -393,13 +392,19 @@ pub(super) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<
 }
 
 /// Compiles a schema whose size has been checked.
-pub(super) fn build(schema: &Value) -> Arc<Shape> {
+pub(crate) fn build(schema: &Value, host: &'static dyn Host) -> Arc<Shape> {
+    let mut builder = Builder {
+        host,
+        shapes: HashMap::new(),
+        patterns: HashMap::new(),
+    };
+
     // The root is never shared: it is larger than each of its subtrees.
-    Builder::default().shape(schema)
+    builder.shape(schema)
 }
 
-#[derive(Default)]
 struct Builder<'a> {
+    host: &'static dyn Host,
     /// The shapes built so far, keyed by their keywords and the addresses of their children.
     shapes: HashMap<String, Arc<Shape>>,
     patterns: HashMap<&'a str, Arc<LazyPattern>>,
@@ -447,7 +452,7 @@ impl<'a> Builder<'a> {
             return shape.clone();
         }
 
-        let mut shape = structure(schema, &children);
+        let mut shape = structure(schema, &children, self.host);
         if has_constraints {
             shape.constraints = Some(Box::new(self.constraints(schema, &children)));
         }
@@ -504,7 +509,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-fn structure(schema: &Value, children: &[Child<'_>]) -> Shape {
+fn structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Host) -> Shape {
     let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
     for child in children {
         if child.keyword == Keyword::Properties
@@ -521,6 +526,7 @@ fn structure(schema: &Value, children: &[Child<'_>]) -> Shape {
         .find(|type_| type_.name() == schema.text("type"));
 
     Shape {
+        host,
         type_: type_.unwrap_or_default(),
         list_type: match schema.text(LIST_TYPE) {
             "atomic" => Some(ListType::Atomic),
@@ -540,7 +546,12 @@ fn structure(schema: &Value, children: &[Child<'_>]) -> Shape {
         },
         items: shapes_of(children, Keyword::Items).next(),
         required: texts(schema, "required"),
-        ..Shape::default()
+        has_defaults: false,
+        has_embedded: false,
+        has_unique_lists: false,
+        has_rules: false,
+        defaulted: Box::default(),
+        constraints: None,
     }
 }
 
@@ -558,4 +569,24 @@ fn texts(schema: &Value, keyword: &str) -> Box<[String]> {
         .filter_map(Value::as_str)
         .map(str::to_string)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn equal_subtrees_are_stored_once() {
+        let text = |description: &str, max: u32| json!({"type": "string", "description": description, "maxLength": max});
+        let properties = json!({"a": text("A", 1), "b": text("B", 1), "c": text("A", 2)});
+        let root = build(
+            &json!({"type": "object", "properties": properties}),
+            crate::STANDALONE,
+        );
+        let shape = |name| root.property(name).unwrap();
+        assert!(std::ptr::eq(shape("a"), shape("b")));
+        assert!(!std::ptr::eq(shape("a"), shape("c")));
+    }
 }

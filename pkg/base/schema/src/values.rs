@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use serde_json::{Map, Number, Value};
-use svcnet_api::{FieldError, FieldPath};
+use svcnet_model::{FieldError, FieldPath};
 use svcnet_regex::{OutOfSteps, Steps};
 
-use super::correlation::{OldItems, is_unchanged};
-use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, STEPS_MAX};
-use super::numbers::{self, Violation};
-use super::report::{Location, Report, bounded, bounded_value, go_json, go_quote, go_value, truncated};
-use super::shape::{Additional, JsonType, LazyPattern, Range, Shape};
+use crate::correlation::{OldItems, is_unchanged};
+use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, STEPS_MAX};
+use crate::numbers::{self, Violation};
+use crate::report::{Location, Report, bounded, bounded_value, go_json, go_quote, go_value, truncated};
+use crate::shape::{Additional, JsonType, LazyPattern, Range, Shape};
 
 /// The steps that an error counts as, in addition to its size.
 const ERROR_STEPS: usize = 10;
@@ -20,14 +20,14 @@ const BYTES_PER_STEP: usize = 16;
 const SEARCH_STEPS_PER_STEP: usize = 16;
 
 #[derive(Clone, Copy)]
-pub(super) enum Subject<'a> {
+pub(crate) enum Subject<'a> {
     Object,
     Status,
     /// A default in a schema. Kubernetes validates it with all formats, and without `x-kubernetes-int-or-string`.
     Default(&'a Location<'a>),
 }
 
-pub(super) fn validate(
+pub(crate) fn validate(
     shape: &Shape,
     new: &Value,
     old: Option<&Value>,
@@ -480,5 +480,30 @@ fn matches_entry(value: &Value, entry: &Value) -> bool {
         (Some(entry), _, Some(float)) => value.as_i64().unwrap_or(float as i64) == entry,
         (None, Some(entry), Some(float)) => entry == float,
         _ => !value.is_null() && entry == value,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{STANDALONE, shape};
+
+    #[test]
+    fn a_pattern_counts_against_the_steps() {
+        let spec = json!({"type": "string", "pattern": "[ab]{1000}[cd]"});
+        let root = shape::build(
+            &json!({"type": "object", "properties": {"spec": spec}}),
+            STANDALONE,
+        );
+        let mut report = Report::default();
+        report.steps = STEPS_MAX - 100_000;
+
+        let object = json!({"spec": "a".repeat(100_000)});
+        validate(&root, &object, None, Subject::Object, &mut report);
+
+        let error = report.into_errors()[0].to_string();
+        assert!(error.contains("more than 20000000 steps"), "{error:.100}");
     }
 }

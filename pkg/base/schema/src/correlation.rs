@@ -4,16 +4,16 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::shape::{ListType, Shape};
+use crate::shape::{ListType, Shape};
 
 /// The items of an old list, by key. Only the items of an `x-kubernetes-list-type: map` have counterparts.
-pub(super) struct OldItems<'a> {
+pub(crate) struct OldItems<'a> {
     keys: &'a [String],
     items: HashMap<Vec<&'a Value>, &'a Value>,
 }
 
 impl<'a> OldItems<'a> {
-    pub(super) fn new(list: &'a Shape, old: Option<&'a Value>) -> Self {
+    pub(crate) fn new(list: &'a Shape, old: Option<&'a Value>) -> Self {
         let mut found = Self {
             keys: &list.constraints().list_keys,
             items: HashMap::new(),
@@ -29,7 +29,7 @@ impl<'a> OldItems<'a> {
         found
     }
 
-    pub(super) fn get(&self, new: &'a Value) -> Option<&'a Value> {
+    pub(crate) fn get(&self, new: &'a Value) -> Option<&'a Value> {
         if self.items.is_empty() {
             return None;
         }
@@ -50,7 +50,7 @@ fn is_scalar(value: &Value) -> bool {
 
 /// Whether a value is unchanged, so that ratcheting tolerates its errors. The order of a map list is irrelevant.
 /// As in Kubernetes, an object with a field that has no schema counts as changed.
-pub(super) fn is_unchanged(shape: &Shape, new: &Value, old: &Value) -> bool {
+pub(crate) fn is_unchanged(shape: &Shape, new: &Value, old: &Value) -> bool {
     match (new, old, shape.items.as_deref()) {
         (Value::Object(new), Value::Object(old), _) => {
             new.len() == old.len()

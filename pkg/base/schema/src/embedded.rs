@@ -1,59 +1,25 @@
 //! Resources within a custom resource (`x-kubernetes-embedded-resource`).
 
-use serde_json::{Map, Value, json};
-use svcnet_api::kind::NameRule;
-use svcnet_api::{FieldError, FieldPath, Fields, Kind, names, registry, schema};
+use serde_json::{Map, Value};
+use svcnet_model::names::NameRule;
+use svcnet_model::{FieldError, FieldPath, Fields, names};
 
-use super::report::{Location, Report};
-use super::shape::Shape;
+use crate::host::Host;
+use crate::report::{Location, Report};
+use crate::shape::Shape;
 
 /// TotalAnnotationSizeLimitB: over all keys and values.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Depth {
+pub(crate) enum Depth {
     /// Checks only that `apiVersion`, `kind` and `metadata` can be decoded.
     Types,
     Contents,
 }
 
-/// A built-in kind through which to access the schema of ObjectMeta, which is the same for all of them.
-fn metadata_kind() -> Option<&'static Kind> {
-    registry::by_kind("v1", "ConfigMap")
-}
-
-/// Emulates decoding into ObjectMeta and encoding again, and returns the unknown fields, as in `metadata.foo`.
-/// Malformed metadata is left for validation to report.
-pub(super) fn coerce_metadata(metadata: &mut Value) -> Vec<String> {
-    let Some(kind) = metadata_kind() else {
-        return Vec::new();
-    };
-    let mut object = json!({});
-    object["metadata"] = if metadata.is_null() {
-        json!({})
-    } else {
-        metadata.take()
-    };
-
-    let found = schema::check(kind, &object);
-    if found.type_error.is_none() {
-        schema::prune(kind, &mut object);
-        if let Some(fields) = object["metadata"].as_object_mut() {
-            fields.retain(|name, value| match value {
-                Value::String(text) => !text.is_empty(),
-                Value::Array(items) => !items.is_empty(),
-                Value::Object(entries) => !entries.is_empty(),
-                _ => name != "generation" || *value != 0,
-            });
-        }
-    }
-
-    *metadata = object["metadata"].take();
-    found.unknown
-}
-
 /// Validates the embedded resources in a value, including the value itself.
-pub(super) fn validate(shape: &Shape, value: &Value, at: &Location<'_>, depth: Depth, report: &mut Report) {
+pub(crate) fn validate(shape: &Shape, value: &Value, at: &Location<'_>, depth: Depth, report: &mut Report) {
     if !shape.has_embedded || report.is_full() {
         return;
     }
@@ -61,12 +27,12 @@ pub(super) fn validate(shape: &Shape, value: &Value, at: &Location<'_>, depth: D
     if shape.is_embedded
         && let Value::Object(fields) = value
     {
-        validate_resource(fields, at, depth, report);
+        validate_resource(shape.host, fields, at, depth, report);
     }
     validate_below(shape, value, at, depth, report);
 }
 
-pub(super) fn validate_below(
+pub(crate) fn validate_below(
     shape: &Shape,
     value: &Value,
     at: &Location<'_>,
@@ -90,7 +56,8 @@ pub(super) fn validate_below(
     }
 }
 
-pub(super) fn validate_resource(
+pub(crate) fn validate_resource(
+    host: &dyn Host,
     fields: &Map<String, Value>,
     at: &Location<'_>,
     depth: Depth,
@@ -102,14 +69,8 @@ pub(super) fn validate_resource(
     let Some(metadata) = fields.get("metadata") else {
         return;
     };
-    let Some(kind) = metadata_kind() else { return };
 
-    if let Some(error) = schema::check(kind, &json!({"metadata": metadata})).type_error {
-        // Kubernetes decodes the metadata by itself, not as a field.
-        let detail =
-            error
-                .replacen(".metadata.", ".", 1)
-                .replacen("struct field ConfigMap.metadata", "value", 1);
+    if let Some(detail) = host.metadata_error(metadata) {
         report.invalid(at.child("metadata"), metadata, detail);
     } else if depth == Depth::Contents {
         let at = at.field("metadata");
@@ -148,7 +109,8 @@ fn api_version_problem(api_version: &str) -> Option<String> {
     Some(format!("unexpected GroupVersion string: {api_version}"))
 }
 
-pub(crate) fn kind_problem(kind: &str) -> Option<String> {
+/// Why a text is not valid as a `kind`, if it is not.
+pub fn kind_problem(kind: &str) -> Option<String> {
     let problems = names::dns_label_1035(&kind.to_lowercase());
     if problems.is_empty() {
         return None;

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
-use svcnet_api::Fields;
 use svcnet_cel::Pattern;
+use svcnet_model::Fields;
 
-use crate::schema::limits::{FAILED_REGEX_BYTES, RegexBudget};
-use crate::schema::report::{Location, Report};
-use crate::schema::shape::{
+use crate::limits::{FAILED_REGEX_BYTES, RegexBudget};
+use crate::report::{Location, Report};
+use crate::shape::{
     EMBEDDED, INT_OR_STRING, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot, subschemas,
 };
 

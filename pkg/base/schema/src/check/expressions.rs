@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 
 use serde_json::{Value, json};
-use svcnet_api::{FieldError, FieldPath, Fields};
+use svcnet_model::{FieldError, FieldPath, Fields};
 use svcnet_sort::CompactSort;
 
-use crate::schema::report::{Location, Report, go_json};
-use crate::schema::rules::{self, REQUEST_BYTES_MAX, field_path};
-use crate::schema::shape::{InvalidRule, RULES, Rule, Shape};
+use crate::report::{Location, Report, go_json};
+use crate::rules::{self, REQUEST_BYTES_MAX, field_path};
+use crate::shape::{InvalidRule, RULES, Rule, Shape};
 
 /// StaticEstimatedCostLimit
 const EXPRESSION_COST_MAX: u64 = 10_000_000;

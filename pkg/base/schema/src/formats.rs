@@ -3,12 +3,12 @@
 use std::net::Ipv6Addr;
 use std::sync::OnceLock;
 
-use svcnet_api::names;
-use svcnet_api::types::{GoDuration, legacy};
 use svcnet_cel::{Pattern, is_base64, is_date, is_uuid};
+use svcnet_model::names;
+use svcnet_model::types::{GoDuration, legacy};
 
 #[derive(Clone, Copy)]
-pub(super) struct Format(fn(&str) -> bool);
+pub(crate) struct Format(fn(&str) -> bool);
 
 /// Whether a text matches a constant pattern, which is compiled on first use.
 macro_rules! matches_pattern {
@@ -20,7 +20,7 @@ macro_rules! matches_pattern {
 }
 
 impl Format {
-    pub(super) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn named(name: &str) -> Option<Self> {
         Some(Self(match name.replace('-', "").as_str() {
             "bsonobjectid" => |text| text.len() == 24 && is_hex(text),
             "byte" => is_base64,
@@ -52,12 +52,12 @@ impl Format {
         }))
     }
 
-    pub(super) fn accepts(self, text: &str) -> bool {
+    pub(crate) fn accepts(self, text: &str) -> bool {
         self.0(text)
     }
 }
 
-pub(crate) fn is_validated_format(name: &str) -> bool {
+pub fn is_validated_format(name: &str) -> bool {
     Format::named(name).is_some()
 }
 

@@ -1,11 +1,11 @@
 //! The `fieldPath` of a rule: a relative JSON path such as `.spec.labels['a.b']`.
 
-use svcnet_api::FieldPath;
+use svcnet_model::FieldPath;
 
-use crate::schema::shape::Shape;
+use crate::shape::Shape;
 
 /// The path as errors print it, or `None` if it is malformed or not in the schema.
-pub(in crate::schema) fn resolve(mut shape: &Shape, mut text: &str) -> Option<FieldPath> {
+pub(crate) fn resolve(mut shape: &Shape, mut text: &str) -> Option<FieldPath> {
     let mut path = FieldPath::default();
     while !text.is_empty() {
         let (name, rest) = match text.strip_prefix("['") {

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
-use svcnet_api::{FieldError, Fields};
+use svcnet_model::{FieldError, Fields};
 
 use super::expressions::{self, Costs, Placement};
 use super::structural::is_set;
-use crate::schema::report::{Location, Report};
-use crate::schema::shape::{
+use crate::report::{Location, Report};
+use crate::shape::{
     EMBEDDED, JsonType, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, META_FIELDS, PRESERVE, Shape, Slot,
     subschemas,
 };

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::limits::DEFAULTS_BYTES_MAX;
-use super::shape::Shape;
+use crate::limits::DEFAULTS_BYTES_MAX;
+use crate::shape::Shape;
 
 /// Defaulting stopped at the size limit, so the object has only some of its defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl fmt::Display for DefaultsTooLarge {
 
 impl std::error::Error for DefaultsTooLarge {}
 
-pub(super) fn apply(shape: &Shape, value: &mut Value) -> Result<(), DefaultsTooLarge> {
+pub(crate) fn apply(shape: &Shape, value: &mut Value) -> Result<(), DefaultsTooLarge> {
     let mut bytes_left = DEFAULTS_BYTES_MAX;
     fill(shape, value, &mut bytes_left)
 }

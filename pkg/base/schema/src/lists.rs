@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use super::report::{Location, Report};
-use super::shape::{ListType, Shape};
+use crate::report::{Location, Report};
+use crate::shape::{ListType, Shape};
 
-pub(super) fn validate(shape: &Shape, object: &Value) -> Report {
+pub(crate) fn validate(shape: &Shape, object: &Value) -> Report {
     let mut report = Report::default();
     walk(shape, object, &Location::Root, &mut report);
     report

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::shape::{RULES, subschemas};
+use crate::shape::{RULES, subschemas};
 
 /// Levels of nested schemas. A level takes up to two of the 128 levels that the JSON parser accepts.
 const DEPTH_MAX: usize = 56;
@@ -14,25 +14,25 @@ const NODES_MAX: usize = 100_000;
 /// Schemas that rules can access, summed over the schemas that have rules. Each of those has its own CEL types.
 const RULE_SCOPE_MAX: usize = 500_000;
 /// Errors or warnings per request.
-pub(super) const ERRORS_MAX: usize = 100;
+pub const ERRORS_MAX: usize = 100;
 /// Longer paths, values and details are truncated in an error, because many errors can repeat the same text.
-pub(super) const ERROR_TEXT_BYTES_MAX: usize = 16 << 10;
+pub(crate) const ERROR_TEXT_BYTES_MAX: usize = 16 << 10;
 /// Paths of unknown fields per request.
-pub(super) const UNKNOWN_FIELDS_MAX: usize = 1000;
+pub(crate) const UNKNOWN_FIELDS_MAX: usize = 1000;
 /// Comparisons of a value with a schema, per request. `anyOf` and its relatives multiply them.
-pub(super) const STEPS_MAX: usize = 20_000_000;
+pub(crate) const STEPS_MAX: usize = 20_000_000;
 /// The JSON size of the defaults added to one object. A request has at most 3 MiB.
-pub(super) const DEFAULTS_BYTES_MAX: usize = 4 << 20;
+pub(crate) const DEFAULTS_BYTES_MAX: usize = 4 << 20;
 
 /// The compiled size of the regular expressions in patterns and rules. This bounds the time to check a
 /// definition, while `svcnet_regex` bounds the memory that the process retains for them.
 const REGEX_BYTES_MAX: usize = 256 << 20;
 /// The size that is charged for a regular expression that fails to compile. A failed compilation can be as
 /// expensive as the largest successful one.
-pub(super) const FAILED_REGEX_BYTES: usize = 8 << 20;
+pub(crate) const FAILED_REGEX_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
-pub(super) enum LimitExceeded {
+pub(crate) enum LimitExceeded {
     Depth,
     Nodes,
     RuleScope,
@@ -60,16 +60,17 @@ impl fmt::Display for LimitExceeded {
 
 /// Bounds the time that the regular expressions of one definition take.
 #[derive(Default)]
-pub(crate) struct RegexBudget {
+pub struct RegexBudget {
     spent_bytes: Cell<usize>,
 }
 
 impl RegexBudget {
-    pub(super) fn charge(&self, bytes: usize) {
+    /// Records the compiled size of a regular expression.
+    pub fn charge(&self, bytes: usize) {
         self.spent_bytes.set(self.spent_bytes.get().saturating_add(bytes));
     }
 
-    pub(super) fn check(&self) -> Result<(), LimitExceeded> {
+    pub(crate) fn check(&self) -> Result<(), LimitExceeded> {
         if self.spent_bytes.get() > REGEX_BYTES_MAX {
             return Err(LimitExceeded::RegexBytes);
         }
@@ -84,7 +85,7 @@ struct Pending<'a> {
     scopes: usize,
 }
 
-pub(super) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
+pub(crate) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
     let mut pending = vec![Pending {
         schema,
         depth: 1,

@@ -3,18 +3,18 @@
 use std::fmt::{self, Write as _};
 
 use serde_json::Value;
-use svcnet_api::field::Problem;
-use svcnet_api::{FieldError, FieldPath};
+use svcnet_model::field::Problem;
+use svcnet_model::{FieldError, FieldPath};
 use svcnet_sort::CompactSort;
 
-use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX};
-use super::shape::{Keyword, Shape, Slot};
+use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX};
+use crate::shape::{Keyword, Shape, Slot};
 
 /// Longer keys are truncated in paths, because each error below a key repeats it.
 const KEY_CHARS_MAX: usize = 1024;
 
 #[derive(Clone, Copy)]
-pub(super) enum Location<'a> {
+pub(crate) enum Location<'a> {
     Root,
     Field(&'a Location<'a>, &'a str),
     Key(&'a Location<'a>, &'a str),
@@ -25,7 +25,7 @@ pub(super) enum Location<'a> {
 
 /// The first [`ERRORS_MAX`] errors.
 #[derive(Default)]
-pub(super) struct Report {
+pub(crate) struct Report {
     errors: Vec<FieldError>,
     is_aborted: bool,
     /// The work that validation has taken so far.
@@ -33,23 +33,23 @@ pub(super) struct Report {
 }
 
 impl<'a> Location<'a> {
-    pub(super) fn field(&'a self, name: &'a str) -> Self {
+    pub(crate) fn field(&'a self, name: &'a str) -> Self {
         Self::Field(self, name)
     }
 
-    pub(super) fn index(&'a self, index: usize) -> Self {
+    pub(crate) fn index(&'a self, index: usize) -> Self {
         Self::Index(self, index)
     }
 
     /// A property of `parent`, or else an entry of its map.
-    pub(super) fn member(&'a self, parent: &Shape, name: &'a str) -> Self {
+    pub(crate) fn member(&'a self, parent: &Shape, name: &'a str) -> Self {
         match parent.values() {
             Some(_) => Self::Key(self, name),
             None => Self::Field(self, name),
         }
     }
 
-    pub(super) fn path(&self) -> FieldPath {
+    pub(crate) fn path(&self) -> FieldPath {
         match self {
             // Go prints the path of the whole object like this.
             Self::Root => FieldPath::new("<nil>"),
@@ -57,12 +57,12 @@ impl<'a> Location<'a> {
         }
     }
 
-    pub(super) fn child(&self, name: &str) -> FieldPath {
+    pub(crate) fn child(&self, name: &str) -> FieldPath {
         self.field(name).path()
     }
 
     /// The path as Kubernetes' pruning prints it: with the keys of maps as fields.
-    pub(super) fn dotted(&self) -> String {
+    pub(crate) fn dotted(&self) -> String {
         match *self {
             Self::Field(Self::Root, name) | Self::Key(Self::Root, name) => format!("{name:.KEY_CHARS_MAX$}"),
             Self::Field(parent, name) | Self::Key(parent, name) => {
@@ -92,52 +92,52 @@ impl fmt::Display for Location<'_> {
 }
 
 impl Report {
-    pub(super) fn push(&mut self, error: FieldError) {
+    pub(crate) fn push(&mut self, error: FieldError) {
         if !self.is_full() {
             self.errors.push(bounded(error));
         }
     }
 
     /// Adds an error after which validation does not continue.
-    pub(super) fn abort(&mut self, error: FieldError) {
+    pub(crate) fn abort(&mut self, error: FieldError) {
         self.push(error);
         self.is_aborted = true;
     }
 
-    pub(super) fn extend(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         for error in other.errors {
             self.push(error);
         }
         self.is_aborted |= other.is_aborted;
     }
 
-    pub(super) fn sort(&mut self) {
+    pub(crate) fn sort(&mut self) {
         self.errors.compact_sort_by_key(ToString::to_string);
     }
 
     /// Reports an empty text as required, and any other text as invalid.
-    pub(super) fn required_or_invalid(&mut self, path: FieldPath, text: &str, detail: &str) {
+    pub(crate) fn required_or_invalid(&mut self, path: FieldPath, text: &str, detail: &str) {
         match text {
             "" => self.required(path, detail),
             _ => self.invalid(path, &text.into(), detail),
         }
     }
 
-    pub(super) fn invalid(&mut self, path: FieldPath, value: &Value, detail: impl Into<String>) {
+    pub(crate) fn invalid(&mut self, path: FieldPath, value: &Value, detail: impl Into<String>) {
         if !self.is_full() {
             self.push(FieldError::invalid_struct(path, go_value(value), detail));
         }
     }
 
-    pub(super) fn required(&mut self, path: FieldPath, detail: &str) {
+    pub(crate) fn required(&mut self, path: FieldPath, detail: &str) {
         self.push(FieldError::required(path, detail));
     }
 
-    pub(super) fn forbidden(&mut self, path: FieldPath, detail: &str) {
+    pub(crate) fn forbidden(&mut self, path: FieldPath, detail: &str) {
         self.push(FieldError::forbidden(path, detail));
     }
 
-    pub(super) fn duplicate(&mut self, path: FieldPath, value: &Value) {
+    pub(crate) fn duplicate(&mut self, path: FieldPath, value: &Value) {
         self.push(FieldError {
             path,
             problem: Problem::DuplicateStruct(go_value(value)),
@@ -145,20 +145,20 @@ impl Report {
         });
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.errors.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.errors.is_empty()
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_aborted || self.errors.len() >= ERRORS_MAX
     }
 
     /// Whether the object may lack the types and size bounds that rules and their cost estimates rely on.
-    pub(super) fn blocks_rules(&self) -> bool {
+    pub(crate) fn blocks_rules(&self) -> bool {
         self.is_full()
             || self.errors.iter().any(|error| {
                 error.is_type_invalid()
@@ -172,13 +172,13 @@ impl Report {
             })
     }
 
-    pub(super) fn into_errors(self) -> Vec<FieldError> {
+    pub(crate) fn into_errors(self) -> Vec<FieldError> {
         self.errors
     }
 }
 
 /// Truncates the long parts of an error.
-pub(super) fn bounded(mut error: FieldError) -> FieldError {
+pub(crate) fn bounded(mut error: FieldError) -> FieldError {
     let path = error.path.to_string();
     if path.len() > ERROR_TEXT_BYTES_MAX {
         error.path = FieldPath::new(&truncated(path));
@@ -204,7 +204,7 @@ pub(super) fn bounded(mut error: FieldError) -> FieldError {
 }
 
 /// A copy of a small value, or the start of a large one as a string.
-pub(super) fn bounded_value(value: &Value) -> Value {
+pub(crate) fn bounded_value(value: &Value) -> Value {
     // Parsed objects take up to a hundred times the memory of their text.
     const STRUCTURED_BYTES_MAX: usize = 512;
 
@@ -220,7 +220,7 @@ pub(super) fn bounded_value(value: &Value) -> Value {
     }
 }
 
-pub(super) fn truncated(text: String) -> String {
+pub(crate) fn truncated(text: String) -> String {
     const ELLIPSIS: &str = "...";
 
     if text.len() <= ERROR_TEXT_BYTES_MAX {
@@ -232,7 +232,7 @@ pub(super) fn truncated(text: String) -> String {
 }
 
 /// Formats the value of a field error.
-pub(super) fn go_value(value: &Value) -> String {
+pub(crate) fn go_value(value: &Value) -> String {
     match value {
         Value::String(text) => go_quote(text),
         Value::Number(number) if !number.is_i64() => go_float(number.as_f64().unwrap_or_default()),
@@ -241,7 +241,7 @@ pub(super) fn go_value(value: &Value) -> String {
 }
 
 /// Go's JSON encoder escapes the special characters of HTML.
-pub(crate) fn go_json(value: &Value) -> String {
+pub fn go_json(value: &Value) -> String {
     value
         .to_string()
         .replace('<', "\\u003c")
@@ -250,7 +250,7 @@ pub(crate) fn go_json(value: &Value) -> String {
 }
 
 /// Go's `%q`.
-pub(super) fn go_quote(text: &str) -> String {
+pub(crate) fn go_quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {
         match c {
@@ -277,7 +277,7 @@ pub(super) fn go_quote(text: &str) -> String {
 }
 
 /// Go's `%v`.
-pub(crate) fn go_float(number: f64) -> String {
+pub fn go_float(number: f64) -> String {
     let scientific = format!("{number:e}");
     let (digits, exponent) = scientific.split_once('e').unwrap_or_default();
     match exponent.parse::<i32>() {

@@ -1,30 +1,31 @@
 //! Compiles and evaluates `x-kubernetes-validations`.
 
 mod declared;
-pub(super) mod field_path;
+pub(crate) mod field_path;
 
 use serde_json::Value;
-use svcnet_api::{FieldError, FieldPath};
 use svcnet_cel::{Budget, CompileError, Env, EvalError, Program, Type, Value as CelValue};
+use svcnet_model::{FieldError, FieldPath};
 
-pub(super) use declared::REQUEST_BYTES_MAX;
+pub(crate) use declared::REQUEST_BYTES_MAX;
 
-use super::correlation::{OldItems, is_unchanged};
-use super::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
-use super::report::{Location, Report, bounded};
-use super::shape::{Compiled, InvalidRule, Programs, Rule, Shape};
+use crate::correlation::{OldItems, is_unchanged};
+use crate::host::Host;
+use crate::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
+use crate::report::{Location, Report, bounded};
+use crate::shape::{Compiled, InvalidRule, Programs, Rule, Shape};
 
 /// MaxEvaluatedMessageExpressionSizeBytes
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 const NO_FURTHER_RULES: &str = "no further validation rules will be run";
 
 /// The rules of one node, compiled on first use. `None` if the node has no CEL type.
-pub(super) fn compiled(shape: &Shape, is_root: bool) -> Option<&Compiled> {
+pub(crate) fn compiled(shape: &Shape, is_root: bool) -> Option<&Compiled> {
     compiled_within(shape, is_root, &RegexBudget::default())
 }
 
 /// Compiles the rules of a whole schema, until the budget is exceeded.
-pub(super) fn compile_all(shape: &Shape, is_root: bool, regexes: &RegexBudget) {
+pub(crate) fn compile_all(shape: &Shape, is_root: bool, regexes: &RegexBudget) {
     if !shape.has_rules || regexes.check().is_err() {
         return;
     }
@@ -45,14 +46,19 @@ fn compiled_within<'a>(shape: &'a Shape, is_root: bool, regexes: &RegexBudget) -
         let programs = constraints
             .rules
             .iter()
-            .map(|rule| compile(rule, &declared.type_, regexes))
+            .map(|rule| compile(rule, &declared.type_, regexes, shape.host))
             .collect();
         Some(Box::new(Compiled { declared, programs }))
     });
     compiled.as_deref()
 }
 
-fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs, InvalidRule> {
+fn compile(
+    rule: &Rule,
+    type_: &Type,
+    regexes: &RegexBudget,
+    host: &dyn Host,
+) -> Result<Programs, InvalidRule> {
     regexes
         .check()
         .map_err(|error| InvalidRule::new(error.to_string()))?;
@@ -62,7 +68,7 @@ fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs,
         _ => type_.clone(),
     };
     let env = Env::kubernetes()
-        .time_zones(svcnet_api::types::time_zone)
+        .time_zones(host.time_zones())
         .variable("self", type_.clone())
         .variable("oldSelf", old_type);
 
@@ -109,7 +115,7 @@ fn compile_charged(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Pro
 }
 
 /// Evaluates all rules. Violations by unchanged values are returned as warnings instead of being reported.
-pub(super) fn validate_object(
+pub(crate) fn validate_object(
     root: &Shape,
     new: &Value,
     old: Option<&Value>,
@@ -128,7 +134,7 @@ pub(super) fn validate_object(
 }
 
 /// A default must be valid both when it stays the same and when it is new.
-pub(super) fn validate_default(
+pub(crate) fn validate_default(
     root: &Shape,
     shape: &Shape,
     at: &Location<'_>,

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use svcnet_cel::{ListKind, Type, escape};
 
-use crate::schema::shape::{Declared, JsonType, ListType, META_FIELDS, Shape};
+use crate::shape::{Declared, JsonType, ListType, META_FIELDS, Shape};
 
 /// The size of the largest request, which bounds everything that a schema does not.
-pub(in crate::schema) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
+pub(crate) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
 /// The size of the largest string or list, without the enclosing quotes or brackets.
 const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
 /// Object types are named after their paths. Beyond this length they are numbered.

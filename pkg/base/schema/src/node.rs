@@ -1,16 +1,40 @@
 //! Read access to a compiled schema, for server-side apply.
 
 use serde_json::Value;
-use svcnet_api::schema::Type;
 
-use super::shape::{JsonType, ListType, Shape};
+use crate::shape::{JsonType, ListType, Shape};
+
+/// The type of a value, in a built-in kind or in a custom resource.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Type {
+    /// An object with known fields.
+    Object,
+    /// An object with arbitrary keys, such as labels.
+    Map,
+    List,
+    String,
+    /// Base64-encoded bytes.
+    Bytes,
+    /// RFC 3339.
+    Time,
+    Int32,
+    Int64,
+    Number,
+    Boolean,
+    IntOrString,
+    /// `500m`, `1Gi` or 2.
+    Quantity,
+    /// `x-kubernetes-preserve-unknown-fields` and managed fields.
+    #[default]
+    Any,
+}
 
 /// The schema of a value within a custom resource.
 #[derive(Clone, Copy)]
 pub struct Node<'a>(&'a Shape);
 
 impl<'a> Node<'a> {
-    pub(super) fn new(shape: &'a Shape) -> Self {
+    pub(crate) fn new(shape: &'a Shape) -> Self {
         Self(shape)
     }
 

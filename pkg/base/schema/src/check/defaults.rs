@@ -1,14 +1,15 @@
 //! Each default must be valid, and must survive pruning.
 
 use serde_json::{Value, json};
-use svcnet_api::FieldError;
 use svcnet_cel::Budget;
+use svcnet_model::FieldError;
 
-use crate::schema::embedded::{self, Depth};
-use crate::schema::report::{Location, Report};
-use crate::schema::shape::{Keyword, META_FIELDS, Shape, Slot};
-use crate::schema::values::{self, Subject};
-use crate::schema::{pruning, rules};
+use crate::embedded::{self, Depth};
+use crate::host::Host;
+use crate::report::{Location, Report};
+use crate::shape::{Keyword, META_FIELDS, Shape, Slot};
+use crate::values::{self, Subject};
+use crate::{pruning, rules};
 
 pub(super) fn check(root: &Shape, at: &Location<'_>, report: &mut Report) {
     let mut checker = Checker {
@@ -72,9 +73,9 @@ impl Checker<'_> {
 
         let before = self.report.len();
         match (in_meta, default) {
-            (Some(position), _) => check_in_meta(default, position, at, self.report),
+            (Some(position), _) => check_in_meta(shape.host, default, position, at, self.report),
             (None, Value::Object(fields)) if is_root && !shape.is_embedded => {
-                embedded::validate_resource(fields, at, Depth::Contents, self.report);
+                embedded::validate_resource(shape.host, fields, at, Depth::Contents, self.report);
                 embedded::validate_below(shape, default, at, Depth::Contents, self.report);
             }
             (None, _) => embedded::validate(shape, default, at, Depth::Contents, self.report),
@@ -90,7 +91,13 @@ impl Checker<'_> {
 }
 
 /// Validates a resource that consists of just this default.
-fn check_in_meta(default: &Value, mut position: &Location<'_>, at: &Location<'_>, report: &mut Report) {
+fn check_in_meta(
+    host: &dyn Host,
+    default: &Value,
+    mut position: &Location<'_>,
+    at: &Location<'_>,
+    report: &mut Report,
+) {
     let mut resource = default.clone();
     loop {
         match *position {
@@ -114,7 +121,7 @@ fn check_in_meta(default: &Value, mut position: &Location<'_>, at: &Location<'_>
     fields.entry("kind").or_insert("Validation".into());
 
     let mut found = Report::default();
-    embedded::validate_resource(&fields, &Location::Root, Depth::Contents, &mut found);
+    embedded::validate_resource(host, &fields, &Location::Root, Depth::Contents, &mut found);
     if !found.is_empty() {
         let detail = format!(
             "must result in valid metadata: {}",

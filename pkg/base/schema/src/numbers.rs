@@ -4,27 +4,27 @@ use std::cmp::Ordering;
 
 use serde_json::Number;
 
-use super::report::go_float;
-use super::shape::{Bound, Constraints};
+use crate::report::go_float;
+use crate::shape::{Bound, Constraints};
 
 /// The largest integer that every JSON parser represents exactly.
-pub(super) const INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
+pub(crate) const INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
-pub(super) enum Violation {
+pub(crate) enum Violation {
     /// As in `should be less than 5`.
     Keyword(String),
     FactorNotPositive(String),
 }
 
 /// Tolerates the rounding errors of a division, as Kubernetes does.
-pub(super) fn is_integer(number: f64) -> bool {
+pub(crate) fn is_integer(number: f64) -> bool {
     let whole = number.trunc();
     number.abs() <= INTEGER_MAX
         && (number == whole || (whole > 0.0 && (number - whole) / (number + whole) < 1e-9))
 }
 
 /// Whether a number is too large for its type and format. The check of the type covers 64 bits.
-pub(super) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool {
+pub(crate) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool {
     let float = number.as_f64().unwrap_or_default();
     match (type_, format) {
         ("integer", "int32") => float < f64::from(i32::MIN) || float > f64::from(i32::MAX),
@@ -34,7 +34,7 @@ pub(super) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool
 }
 
 /// Checks `multipleOf`, `minimum` and `maximum`. For an integer, their values are truncated to integers first.
-pub(super) fn check(constraints: &Constraints, number: &Number) -> Vec<Violation> {
+pub(crate) fn check(constraints: &Constraints, number: &Number) -> Vec<Violation> {
     let integer = number.as_i64();
     let float = number.as_f64().unwrap_or_default();
 

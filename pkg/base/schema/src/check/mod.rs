@@ -6,12 +6,13 @@ mod keywords;
 mod structural;
 
 use serde_json::{Map, Value};
-use svcnet_api::{FieldError, FieldPath, Fields};
+use svcnet_model::{FieldError, FieldPath, Fields};
 
-use super::limits::{self, RegexBudget};
-use super::report::{Location, Report};
-use super::rules;
-use super::shape::{self, EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE};
+use crate::host::Host;
+use crate::limits::{self, RegexBudget};
+use crate::report::{Location, Report};
+use crate::rules;
+use crate::shape::{self, EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE};
 
 /// The keywords that a root with the `status` subresource may not have.
 const NOT_WITH_STATUS: [&str; 22] = [
@@ -40,23 +41,15 @@ const NOT_WITH_STATUS: [&str; 22] = [
 ];
 
 /// Validates one schema. `path` ends with `openAPIV3Schema`, and `old` is the stored schema
-/// of the same version: if it is equal, the cost of individual rules is not limited.
+/// of the same version: if it is equal, the cost of individual rules is not limited. The versions of a
+/// definition share `regexes`.
 pub fn check(
     open_api_v3: &Value,
     old: Option<&Value>,
     path: &FieldPath,
     has_status: bool,
-) -> Vec<FieldError> {
-    check_within(open_api_v3, old, path, has_status, &RegexBudget::default())
-}
-
-/// Like [`check`], with a budget that the versions of a definition share.
-pub(crate) fn check_within(
-    open_api_v3: &Value,
-    old: Option<&Value>,
-    path: &FieldPath,
-    has_status: bool,
     regexes: &RegexBudget,
+    host: &'static dyn Host,
 ) -> Vec<FieldError> {
     let base = path.to_string();
     let at = Location::Field(&Location::Root, &base);
@@ -73,7 +66,7 @@ pub(crate) fn check_within(
     }
 
     // Each stage relies on the one before it.
-    let root = shape::build(open_api_v3);
+    let root = shape::build(open_api_v3, host);
     let unsupported = structural::unsupported_keyword(open_api_v3);
     let mut structure = Report::default();
     if unsupported.is_none() {

@@ -3,14 +3,13 @@
 use serde_json::{Map, Value};
 use svcnet_sort::CompactSort;
 
-use super::embedded;
-use super::limits::UNKNOWN_FIELDS_MAX;
-use super::numbers::INTEGER_MAX;
-use super::report::{Location, truncated};
-use super::shape::{Additional, META_FIELDS, Shape};
+use crate::limits::UNKNOWN_FIELDS_MAX;
+use crate::numbers::INTEGER_MAX;
+use crate::report::{Location, truncated};
+use crate::shape::{Additional, META_FIELDS, Shape};
 
 /// Returns the paths of the unknown fields. The metadata of the root is left to the caller.
-pub(super) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
+pub(crate) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
     let mut pruner = Pruner::default();
     if let Value::Object(fields) = object {
         pruner.object(Some(shape), fields, &Location::Root, Mode::Root);
@@ -23,7 +22,7 @@ pub(super) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
 }
 
 /// Whether pruning would report a field outside of metadata.
-pub(super) fn has_unknown_fields(shape: &Shape, value: &Value, is_root: bool) -> bool {
+pub(crate) fn has_unknown_fields(shape: &Shape, value: &Value, is_root: bool) -> bool {
     let mut pruner = Pruner::default();
     match &mut value.clone() {
         Value::Object(fields) if is_root => pruner.object(Some(shape), fields, &Location::Root, Mode::Root),
@@ -102,9 +101,11 @@ impl Pruner {
             }
 
             if is_meta {
-                if name == "metadata" {
+                if name == "metadata"
+                    && let Some(shape) = shape
+                {
                     let capacity = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
-                    for path in embedded::coerce_metadata(value).into_iter().take(capacity) {
+                    for path in shape.host.coerce_metadata(value).into_iter().take(capacity) {
                         self.unknown_in_metadata
                             .push(truncated(at.field(&path).to_string()));
                     }
