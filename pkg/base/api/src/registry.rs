@@ -5,8 +5,7 @@ use serde_json::Value;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::kinds::event::view;
-use crate::rules::{Field, without_preexisting};
-use crate::wellknown::GROUP_GATEWAY;
+use crate::rules::without_preexisting;
 use crate::{kinds, metadata};
 
 pub use crate::kinds::priority_class::SYSTEM_PRIORITY_CLASSES;
@@ -38,23 +37,23 @@ static KINDS: [Kind; 75] = [
     kinds::bgp::COMMUNITY,
     kinds::bgp::PEER,
     kinds::gateway::gateway_class::KIND,
-    kinds::gateway::gateways::KIND,
-    kinds::gateway::listener_set::KIND,
-    kinds::gateway::http_route::KIND,
-    kinds::gateway::grpc_route::KIND,
-    kinds::gateway::tls_route::KIND,
-    kinds::gateway::port_route::TCP,
-    kinds::gateway::port_route::UDP,
-    kinds::gateway::reference_grant::KIND,
-    kinds::gateway::backend_tls_policy::KIND,
+    kinds::gateway::GATEWAY,
+    kinds::gateway::LISTENER_SET,
+    kinds::gateway::HTTP_ROUTE,
+    kinds::gateway::GRPC_ROUTE,
+    kinds::gateway::TLS_ROUTE,
+    kinds::gateway::TCP_ROUTE,
+    kinds::gateway::UDP_ROUTE,
+    kinds::gateway::REFERENCE_GRANT,
+    kinds::gateway::BACKEND_TLS_POLICY,
     kinds::gateway::gateway_class::KIND.older("v1beta1"),
-    kinds::gateway::gateways::KIND.older("v1beta1"),
-    kinds::gateway::http_route::KIND.older("v1beta1"),
-    kinds::gateway::reference_grant::KIND.older("v1beta1"),
-    kinds::gateway::grpc_route::KIND.older("v1alpha2"),
-    kinds::gateway::tls_route::KIND.older("v1alpha2"),
-    kinds::gateway::port_route::TCP.older("v1alpha2"),
-    kinds::gateway::port_route::UDP.older("v1alpha2"),
+    kinds::gateway::GATEWAY.older("v1beta1"),
+    kinds::gateway::HTTP_ROUTE.older("v1beta1"),
+    kinds::gateway::REFERENCE_GRANT.older("v1beta1"),
+    kinds::gateway::GRPC_ROUTE.older("v1alpha2"),
+    kinds::gateway::TLS_ROUTE.older("v1alpha2"),
+    kinds::gateway::TCP_ROUTE.older("v1alpha2"),
+    kinds::gateway::UDP_ROUTE.older("v1alpha2"),
     kinds::event::view::KIND,
     kinds::service_account::KIND,
     kinds::workloads::replication_controller::KIND,
@@ -101,19 +100,9 @@ impl Kind {
             metadata::validate(self, new, old)
         };
 
-        errors.extend(without_preexisting(self.validate_content(new, old), || {
-            old.map_or_else(Vec::new, |old| self.validate_content(old, Some(old)))
+        errors.extend(without_preexisting((self.validate)(new, old), || {
+            old.map_or_else(Vec::new, |old| (self.validate)(old, Some(old)))
         }));
-        errors
-    }
-
-    fn validate_content(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = (self.validate)(new, old);
-        if self.group == GROUP_GATEWAY && !self.is_view() {
-            errors.extend(kinds::conditions::validate_gateway_status(&Field::of(
-                new, "status",
-            )));
-        }
         errors
     }
 

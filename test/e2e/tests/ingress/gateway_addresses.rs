@@ -40,7 +40,7 @@ kind: Gateway
 metadata: {name: a-typo}
 spec:
   gatewayClassName: svcnet
-  infrastructure: {labels: {team: not a value}}
+  infrastructure: {annotations: {service.beta.kubernetes.io/load-balancer-source-ranges: not a range}}
   listeners: [{name: http, port: 8081, protocol: HTTP}]
 ---
 apiVersion: gateway.networking.k8s.io/v1

@@ -1,5 +1,5 @@
-//! Validates lists of `metav1.Condition`. kube-apiserver does so for PodDisruptionBudgets, and the schemas of
-//! the Gateway API have the same rules. The conditions of Services, ServiceCIDRs and workloads are stored
+//! Validates lists of `metav1.Condition`. kube-apiserver does so for PodDisruptionBudgets, and the schema of
+//! GatewayClass has the same rules. The conditions of Services, ServiceCIDRs and workloads are stored
 //! unchecked.
 
 use std::collections::HashSet;
@@ -43,28 +43,6 @@ pub(super) fn validate(conditions: &Field<'_>) -> Vec<FieldError> {
         ] {
             if field.text().len() > max {
                 errors.push(FieldError::too_long(field.path, max));
-            }
-        }
-    }
-
-    errors
-}
-
-/// All conditions in the status of an object of the Gateway API. Unlike Go's types, its schemas require
-/// `message`.
-pub(crate) fn validate_gateway_status(status: &Field<'_>) -> Vec<FieldError> {
-    let mut lists = vec![status.get("conditions")];
-    for name in ["listeners", "parents", "ancestors"] {
-        lists.extend(status.get(name).items().map(|item| item.get("conditions")));
-    }
-
-    let mut errors = Vec::new();
-    for list in lists {
-        errors.extend(validate(&list));
-        for condition in list.items() {
-            let message = condition.get("message");
-            if !message.is_set() {
-                errors.push(message.required(""));
             }
         }
     }

@@ -68,6 +68,7 @@ impl Kind {
         columns: &[NAME, AGE],
         default: |_, _| {},
         validate: |_, _| Vec::new(),
+        evaluates_schema: false,
         usage: None,
         volatile: false,
         lost_on_restart: |_, _| true,

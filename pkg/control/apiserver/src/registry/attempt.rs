@@ -90,7 +90,8 @@ impl<'a> Attempt<'a> {
         // Heartbeats and leader elections are not offloaded, so that they do not queue behind other work. A
         // matching policy offloads them only if it has yet to be compiled.
         let is_intercepted = self.chain.is_some() && !request.kind.volatile;
-        is_intercepted || self.custom.is_some() || rules::is_definition(request.kind)
+        let has_schema = self.custom.is_some() || request.kind.evaluates_schema;
+        is_intercepted || has_schema || rules::is_definition(request.kind)
     }
 
     /// Whether the write may wait for a webhook.

@@ -1,11 +1,15 @@
 //! GatewayClass: the controller that implements Gateways.
+//!
+//! This kind is validated without its schema. Every cluster has a GatewayClass, and one without Gateways
+//! should not load the CEL compiler.
 
 use serde_json::{Value, json};
 
-use super::references::condition_status;
+use super::condition_status;
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
+use crate::kinds::conditions;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields, check_text};
 
@@ -69,6 +73,16 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if parameters.is_set() {
         errors.extend(parameters.get("kind").check_required(names::path_segment));
         errors.extend(parameters.get("name").check_required(names::path_segment));
+    }
+
+    let conditions = Field::of(new, "status").get("conditions");
+    errors.extend(conditions::validate(&conditions));
+    // Unlike Go's type, the schema requires a message.
+    for condition in conditions.items() {
+        let message = condition.get("message");
+        if !message.is_set() {
+            errors.push(message.required(""));
+        }
     }
 
     errors

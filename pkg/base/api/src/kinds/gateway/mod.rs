@@ -1,99 +1,192 @@
-//! The kinds of the Gateway API (gateway.networking.k8s.io), with the defaults and rules of their
-//! CustomResourceDefinitions.
+//! The kinds of the Gateway API (gateway.networking.k8s.io). The schemas of upstream's
+//! CustomResourceDefinitions default and validate them, and each is compiled when its kind is first written.
 
-pub(crate) mod backend_tls_policy;
-pub(crate) mod filters;
 pub(crate) mod gateway_class;
-pub(crate) mod gateways;
-pub(crate) mod grpc_route;
-pub(crate) mod http_route;
-pub(crate) mod listener_set;
-pub(crate) mod port_route;
-pub(crate) mod reference_grant;
-pub(crate) mod references;
-pub(crate) mod tls_route;
+#[cfg(test)]
+mod tests;
 
-use serde_json::{Map, Value};
+use std::io;
+use std::sync::LazyLock;
 
+use flate2::read::GzDecoder;
+use serde_json::{Value, json};
+use svcnet_schema::{Part, STANDALONE, Schema};
+
+use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
-use crate::gateway::GROUP;
-use crate::names;
-use crate::rules::{Checks as _, Field};
+use crate::kind::{Column, Kind};
+use crate::rules::Fields;
 
-/// A field path and its default. `[]` after a name selects every item of the list.
-pub(super) type FieldDefault = (&'static str, fn() -> Value);
+/// A line `KIND SCHEMA` for each kind, written by `openapi/gateway_rules.py`.
+static SCHEMAS: &[u8] = include_bytes!("../../../openapi/gateway-rules.gz");
 
-/// Sets missing fields. Missing parent objects are not created.
-pub(super) fn set_defaults(object: &mut Value, defaults: &[FieldDefault]) {
-    for (path, value) in defaults {
-        set_default(object, path, *value);
-    }
-}
-
-fn set_default(object: &mut Value, path: &str, default: fn() -> Value) {
-    let Some(fields) = object.as_object_mut() else {
-        return;
-    };
-    let Some((name, rest)) = path.split_once('.') else {
-        return insert(fields, path, default);
-    };
-
-    match name.strip_suffix("[]") {
-        None => {
-            if let Some(child) = fields.get_mut(name) {
-                set_default(child, rest, default);
-            }
+/// The kind with this name, with the defaults and validation of its schema.
+macro_rules! from_schema {
+    ($kind:literal) => {{
+        static SCHEMA: LazyLock<Schema> = LazyLock::new(|| compile($kind));
+        Kind {
+            kind: $kind,
+            default: |new, _| default(&SCHEMA, new),
+            validate: |new, old| validate(&SCHEMA, new, old),
+            evaluates_schema: true,
+            ..Kind::GATEWAY_API
         }
-        Some(list) => {
-            let items = fields.get_mut(list).and_then(Value::as_array_mut);
-            for item in items.into_iter().flatten() {
-                set_default(item, rest, default);
-            }
-        }
-    }
+    }};
 }
 
-fn insert(fields: &mut Map<String, Value>, name: &str, default: fn() -> Value) {
-    if fields.get(name).is_none_or(Value::is_null) {
-        fields.insert(name.to_string(), default());
-    }
+pub(crate) const GATEWAY: Kind = Kind {
+    plural: "gateways",
+    singular: "gateway",
+    short_names: &["gtw"],
+    columns: &GATEWAY_COLUMNS,
+    ..from_schema!("Gateway")
+};
+
+pub(crate) const LISTENER_SET: Kind = Kind {
+    plural: "listenersets",
+    singular: "listenerset",
+    short_names: &["lset"],
+    columns: &LISTENER_SET_COLUMNS,
+    ..from_schema!("ListenerSet")
+};
+
+pub(crate) const HTTP_ROUTE: Kind = Kind {
+    plural: "httproutes",
+    singular: "httproute",
+    columns: &ROUTE_COLUMNS,
+    ..from_schema!("HTTPRoute")
+};
+
+pub(crate) const GRPC_ROUTE: Kind = Kind {
+    plural: "grpcroutes",
+    singular: "grpcroute",
+    columns: &ROUTE_COLUMNS,
+    ..from_schema!("GRPCRoute")
+};
+
+pub(crate) const TLS_ROUTE: Kind = Kind {
+    plural: "tlsroutes",
+    singular: "tlsroute",
+    columns: &ROUTE_COLUMNS,
+    ..from_schema!("TLSRoute")
+};
+
+pub(crate) const TCP_ROUTE: Kind = Kind {
+    plural: "tcproutes",
+    singular: "tcproute",
+    ..from_schema!("TCPRoute")
+};
+
+pub(crate) const UDP_ROUTE: Kind = Kind {
+    plural: "udproutes",
+    singular: "udproute",
+    ..from_schema!("UDPRoute")
+};
+
+pub(crate) const REFERENCE_GRANT: Kind = Kind {
+    plural: "referencegrants",
+    singular: "referencegrant",
+    short_names: &["refgrant"],
+    status: false,
+    ..from_schema!("ReferenceGrant")
+};
+
+pub(crate) const BACKEND_TLS_POLICY: Kind = Kind {
+    plural: "backendtlspolicies",
+    singular: "backendtlspolicy",
+    short_names: &["btlspolicy"],
+    ..from_schema!("BackendTLSPolicy")
+};
+
+const GATEWAY_COLUMNS: [Column; 5] = [
+    NAME,
+    column("Class", "The GatewayClass.", |gateway, _| {
+        json!(gateway["spec"].text("gatewayClassName"))
+    }),
+    column(
+        "Address",
+        "The addresses that clients connect to.",
+        |gateway, _| {
+            let addresses: Vec<&str> = gateway["status"]
+                .list("addresses")
+                .iter()
+                .map(|address| address.text("value"))
+                .collect();
+            json!(addresses.join(","))
+        },
+    ),
+    column(
+        "Programmed",
+        "Whether the listeners are programmed.",
+        |gateway, _| condition_status(&gateway["status"], "Programmed"),
+    ),
+    AGE,
+];
+
+const LISTENER_SET_COLUMNS: [Column; 4] = [
+    NAME,
+    column(
+        "Accepted",
+        "Whether the Gateway has accepted the listeners.",
+        |set, _| condition_status(&set["status"], "Accepted"),
+    ),
+    column("Programmed", "Whether the listeners are programmed.", |set, _| {
+        condition_status(&set["status"], "Programmed")
+    }),
+    AGE,
+];
+
+const ROUTE_COLUMNS: [Column; 3] = [
+    NAME,
+    column(
+        "Hostnames",
+        "The hostnames that the route matches.",
+        |route, _| super::l2_advertisement::as_json(&route["spec"]["hostnames"]),
+    ),
+    AGE,
+];
+
+/// The status of a condition, for a column.
+fn condition_status(status: &Value, condition: &str) -> Value {
+    status
+        .list("conditions")
+        .iter()
+        .find(|found| found["type"] == condition)
+        .map_or(Value::Null, |found| found["status"].clone())
 }
 
-/// `a.test` or `*.a.test`
-pub(super) fn host_name(host: &str) -> Vec<String> {
-    if host.starts_with('*') {
-        names::wildcard_subdomain(host)
-    } else {
-        names::dns_subdomain(host)
-    }
+fn source(kind: &str) -> Option<Value> {
+    let text = io::read_to_string(GzDecoder::new(SCHEMAS)).ok()?;
+    let (_, schema) = text
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .find(|(name, _)| *name == kind)?;
+    serde_json::from_str(schema).ok()
 }
 
-pub(super) fn check_hostnames(spec: &Field<'_>) -> Vec<FieldError> {
-    let hostnames = spec.get("hostnames");
-    let mut errors = check_count(&hostnames, 16);
-    for hostname in hostnames.items() {
-        errors.extend(hostname.check(host_name));
-        errors.extend(hostname.check_no_address());
-    }
+#[expect(clippy::expect_used, reason = "the input is part of the binary")]
+fn compile(kind: &str) -> Schema {
+    let source = source(kind).expect("invariant: the kind has a schema");
+    Schema::compile(&source, STANDALONE).expect("invariant: own schemas compile")
+}
 
+fn default(schema: &Schema, object: &mut Value) {
+    // Defaults only reach the size limit in lists that are far too long, which validation rejects.
+    _ = schema.default(object);
+}
+
+fn with_defaults(schema: &Schema, object: &Value) -> Value {
+    let mut object = object.clone();
+    default(schema, &mut object);
+    object
+}
+
+fn validate(schema: &Schema, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    // Rules rely on the defaults, of which an earlier release may have stored fewer.
+    let new = with_defaults(schema, new);
+    let old = old.map(|old| with_defaults(schema, old));
+
+    // A write to the status leaves the rest unchanged, so ratcheting tolerates the errors there.
+    let (errors, _) = schema.validate(&new, old.as_ref(), Part::Object);
     errors
-}
-
-pub(super) fn check_count(list: &Field<'_>, max: usize) -> Vec<FieldError> {
-    list.check_count(max).into_iter().collect()
-}
-
-/// The error for a cross-field rule, in kube-apiserver's format.
-pub(super) fn rule_violation(object: &Field<'_>, rule: &str) -> FieldError {
-    let type_ = if object.value.is_array() {
-        "array"
-    } else {
-        "object"
-    };
-    FieldError::invalid(object.path.clone(), type_, rule)
-}
-
-/// Whether a reference points to a Gateway. Its `group` and `kind` are always set, because both have defaults.
-pub(super) fn is_gateway(reference: &Field<'_>) -> bool {
-    reference.get("group").text() == GROUP && reference.get("kind").text() == "Gateway"
 }
