@@ -69,7 +69,7 @@ impl Host {
         }
         for path in self.referenced_files()? {
             if path.is_file() {
-                items.add(&absolute(&path)?, Class::Named)?;
+                items.add(&absolute(&path)?, Class::Referenced)?;
             } else {
                 warnings.push(format!(
                     "the settings name {}, which is not a file",
@@ -135,7 +135,7 @@ impl Host {
         if Path::new(SETTINGS_DIR).exists() {
             for entry in fs::read_dir(SETTINGS_DIR).with_context(|| format!("list {SETTINGS_DIR}"))? {
                 let entry = entry?;
-                // Drafts and the leftovers of an interrupted restore are hidden.
+                // Temporary files and the leftovers of an interrupted restore are hidden.
                 if !entry.file_name().as_encoded_bytes().starts_with(b".") {
                     paths.insert(entry.path());
                 }
@@ -205,8 +205,8 @@ impl Items {
             .try_exists()
             .with_context(|| format!("inspect {}", path.display()))?;
         // Skip special files: `--config /dev/null` means that there are no settings.
-        let is_content = exists && (path.is_file() || path.is_dir());
-        if !is_content || self.0.iter().any(|item| path.starts_with(&item.path)) {
+        let is_file_or_directory = exists && (path.is_file() || path.is_dir());
+        if !is_file_or_directory || self.0.iter().any(|item| path.starts_with(&item.path)) {
             return Ok(());
         }
 
@@ -275,6 +275,7 @@ mod tests {
 
         fs::write(dir.path().join(volumes::RECORD_FILE), "{").unwrap();
         assert!(host.volume_record(true, &mut warnings).is_err());
+
         host.volume_record(false, &mut warnings).unwrap();
         assert_eq!(warnings.len(), 1);
     }

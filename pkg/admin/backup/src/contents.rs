@@ -68,7 +68,8 @@ pub(crate) enum Class {
     /// The configuration file, an entry of [`SETTINGS_DIR`], or the manifests folder.
     Settings,
     /// A file elsewhere that the settings refer to, such as a CA certificate. Other programs may use it too.
-    Named,
+    #[serde(rename = "named")]
+    Referenced,
     Volume,
     /// A snapshot, from which the embedded store is created.
     Store,
@@ -80,12 +81,12 @@ impl Contents {
     /// Validates the paths: each item must be at a location from which `svcnet backup` saves its class.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         for path in [&self.data_dir, &self.config_file] {
-            ensure!(is_normal(path), "it contains the unsafe path {path:?}");
+            ensure!(is_safe_path(path), "it contains the unsafe path {path:?}");
         }
 
         let mut paths = BTreeSet::new();
         for item in &self.items {
-            let is_valid = is_normal(&item.path) && self.has_expected_path(item);
+            let is_valid = is_safe_path(&item.path) && self.has_expected_path(item);
             let is_unique = paths.insert(item.path.as_path());
             ensure!(
                 is_valid && is_unique,
@@ -115,7 +116,7 @@ impl Contents {
                     || item.parent() == Path::new(SETTINGS_DIR)
                     || *path == self.data_dir.join(MANIFESTS)
             }
-            Class::Named => true,
+            Class::Referenced => true,
             Class::Volume => is_volume(path),
             Class::Store => *path == self.data_dir.join(STORE),
             Class::SnapshotForEtcd => *path == self.data_dir.join(SNAPSHOT_FOR_ETCD),
@@ -137,7 +138,7 @@ pub(crate) fn is_volume(path: &Path) -> bool {
 }
 
 /// Whether a path is absolute, is not the root, and has neither `..` nor control characters.
-fn is_normal(path: &Path) -> bool {
+fn is_safe_path(path: &Path) -> bool {
     let mut components = path.components();
     components.next() == Some(Component::RootDir)
         && path.file_name().is_some()

@@ -50,15 +50,15 @@ pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Res
 pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow::Result<(u64, Vec<String>)> {
     contents.check().context("this backup could not be restored")?;
     let file = std::path::absolute(file)?;
-    let draft = svcnet_files::draft(&file);
-    let output = create_draft(&draft).with_context(|| format!("create {}", file.display()))?;
+    let temp_path = svcnet_files::draft(&file);
+    let output = create_temp_file(&temp_path).with_context(|| format!("create {}", file.display()))?;
 
-    let written = pack(&output, &draft, contents, snapshot).and_then(|packed| {
-        svcnet_files::rename(&draft, &file)?;
+    let written = pack(&output, &temp_path, contents, snapshot).and_then(|packed| {
+        svcnet_files::rename(&temp_path, &file)?;
         Ok(packed)
     });
     if written.is_err() {
-        _ = fs::remove_file(&draft);
+        _ = fs::remove_file(&temp_path);
     }
 
     written.with_context(|| {
@@ -71,19 +71,19 @@ pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow
 
 /// Creates the temporary file. Replaces one that a killed process left, but fails if a running process holds
 /// its lock.
-fn create_draft(draft: &Path) -> anyhow::Result<File> {
-    if draft.symlink_metadata().is_ok_and(|found| found.is_file())
-        && let Err(TryLockError::WouldBlock) = File::open(draft)?.try_lock()
+fn create_temp_file(path: &Path) -> anyhow::Result<File> {
+    if path.symlink_metadata().is_ok_and(|found| found.is_file())
+        && let Err(TryLockError::WouldBlock) = File::open(path)?.try_lock()
     {
         bail!("another `svcnet backup` is writing it");
     }
-    svcnet_files::remove(draft)?;
+    svcnet_files::remove(path)?;
 
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(svcnet_files::PRIVATE)
-        .open(draft)?;
+        .open(path)?;
     // Not all file systems have locks.
     _ = file.try_lock();
 
@@ -102,9 +102,11 @@ fn pack(
     let mut packer = Packer::new(writer, &output.metadata()?);
     for item in &contents.items {
         match item.class {
-            Class::Identity | Class::Settings | Class::Named => packer.tree(&item.path, Links::Follow)?,
-            Class::Volume => packer.tree(&item.path, Links::Keep)?,
-            Class::Store | Class::SnapshotForEtcd => packer.bytes("snapshot", snapshot)?,
+            Class::Identity | Class::Settings | Class::Referenced => {
+                packer.write_tree(&item.path, Links::Follow)?
+            }
+            Class::Volume => packer.write_tree(&item.path, Links::Keep)?,
+            Class::Store | Class::SnapshotForEtcd => packer.write_bytes("snapshot", snapshot)?,
         }
     }
 

@@ -30,7 +30,7 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const SUFFIX: &str = ".snapshot";
 /// The schedule is checked at least this often, because timers do not follow steps of the wall clock.
 const SLEEP_MAX: Duration = Duration::from_secs(600);
-const RETRY_FIRST: Duration = Duration::from_secs(2);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const LAST_SUCCESS: &str = "svcnet_snapshot_last_success_timestamp_seconds";
 const FAILURES: &str = "svcnet_snapshot_failures_total";
 
@@ -112,7 +112,7 @@ impl ScheduledSnapshots {
     async fn run_schedule(&self) {
         metrics::gauge!(LAST_SUCCESS).set(0.0);
         metrics::counter!(FAILURES).increment(0);
-        let mut backoff = Backoff::new(RETRY_FIRST, SLEEP_MAX);
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, SLEEP_MAX);
         let mut last = None;
 
         loop {
@@ -164,7 +164,10 @@ impl Job {
     fn run(&self, last: Option<Timestamp>, now: Timestamp) -> (Option<Timestamp>, anyhow::Result<()>) {
         let last = match last {
             Some(last) if last <= now => Some(last),
-            _ => self.existing(now).ok().and_then(|times| times.last().copied()),
+            _ => self
+                .snapshot_times(now)
+                .ok()
+                .and_then(|times| times.last().copied()),
         };
         if self.time_to_next(last, now) > Duration::ZERO {
             return (last, self.delete_old(now));
@@ -195,16 +198,16 @@ impl Job {
             .with_context(|| format!("create {}", self.directory.display()))?;
 
         // All temporary files have the same name, so that crashes leave at most one.
-        let draft = self.directory.join(format!(".{}draft", self.prefix));
-        svcnet_files::remove(&draft).with_context(|| format!("remove {}", draft.display()))?;
+        let temp_path = self.directory.join(format!(".{}draft", self.prefix));
+        svcnet_files::remove(&temp_path).with_context(|| format!("remove {}", temp_path.display()))?;
 
-        let pieces = (self.source)().map_err(anyhow::Error::msg)?;
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
+        let chunks = (self.source)().map_err(anyhow::Error::msg)?;
+        let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         space::require(&self.directory, bytes)?;
 
         let path = self.path(now);
-        let written = write_file(&draft, &pieces).and_then(|()| svcnet_files::rename(&draft, &path));
-        _ = fs::remove_file(&draft);
+        let written = write_file(&temp_path, &chunks).and_then(|()| svcnet_files::rename(&temp_path, &path));
+        _ = fs::remove_file(&temp_path);
         written.with_context(|| format!("write {}", path.display()))?;
 
         tracing::info!(file = %path.display(), bytes, "saved a snapshot");
@@ -213,7 +216,7 @@ impl Job {
 
     fn delete_old(&self, now: Timestamp) -> anyhow::Result<()> {
         let times = self
-            .existing(now)
+            .snapshot_times(now)
             .with_context(|| format!("list {}", self.directory.display()))?;
         for time in times.into_iter().rev().skip(self.retention.get()) {
             let path = self.path(time);
@@ -225,7 +228,7 @@ impl Job {
 
     /// The times of this server's snapshots. Snapshots dated in the future are neither counted nor deleted,
     /// because either their time or the clock may be wrong.
-    fn existing(&self, now: Timestamp) -> io::Result<BTreeSet<Timestamp>> {
+    fn snapshot_times(&self, now: Timestamp) -> io::Result<BTreeSet<Timestamp>> {
         let mut times = BTreeSet::new();
         let entries = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(times),
@@ -258,7 +261,7 @@ impl Job {
     }
 }
 
-fn write_file(path: &Path, pieces: &[Bytes]) -> io::Result<()> {
+fn write_file(path: &Path, chunks: &[Bytes]) -> io::Result<()> {
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -266,7 +269,7 @@ fn write_file(path: &Path, pieces: &[Bytes]) -> io::Result<()> {
         .open(path)?;
 
     let mut writer = BufWriter::new(&file);
-    pieces.iter().try_for_each(|piece| writer.write_all(piece))?;
+    chunks.iter().try_for_each(|chunk| writer.write_all(chunk))?;
     writer.flush()?;
     file.sync_all()
 }
@@ -295,7 +298,7 @@ mod tests {
         last.unwrap().to_string()
     }
 
-    fn names(directory: &Path) -> BTreeSet<String> {
+    fn file_names(directory: &Path) -> BTreeSet<String> {
         let entries = fs::read_dir(directory).unwrap();
         entries
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -306,6 +309,7 @@ mod tests {
     fn missed_runs_are_made_up_once() {
         let dir = tempfile::tempdir().unwrap();
         let job = job(&dir.path().join("snapshots"));
+
         assert_eq!(start(&job, "2026-03-01T09:30:00.5Z"), "2026-03-01T09:30:00Z");
         assert_eq!(start(&job, "2026-03-01T11:59:59Z"), "2026-03-01T09:30:00Z");
         assert_eq!(start(&job, "2026-03-09T08:00:00Z"), "2026-03-09T08:00:00Z");
@@ -331,7 +335,7 @@ mod tests {
         for name in old.iter().map(String::as_str).chain(foreign) {
             fs::write(dir.path().join(name), "").unwrap();
         }
-        let before = names(dir.path());
+        let before = file_names(dir.path());
 
         let failing = Job {
             source: Box::new(|| Err("no key".to_string())),
@@ -340,19 +344,23 @@ mod tests {
         let (last, result) = failing.run(None, "2026-03-01T00:00:00Z".parse().unwrap());
         assert_eq!(result.unwrap_err().to_string(), "no key");
         assert_eq!(last.unwrap().to_string(), "2026-01-03T00:00:00Z");
-        assert_eq!(names(dir.path()), before);
+        assert_eq!(file_names(dir.path()), before);
 
         start(&job(dir.path()), "2026-03-01T00:00:00Z");
-        let after = names(dir.path());
+        let after = file_names(dir.path());
         assert_eq!(Vec::from_iter(before.difference(&after)), [&old[0], &old[1]]);
+    }
+
+    fn parse_error(text: &str) -> String {
+        text.parse::<Schedule>().unwrap_err()
     }
 
     #[test]
     fn schedules_that_never_fire_are_refused() {
         assert_eq!("off".parse(), Ok(Schedule(None)));
         assert!("0 0 29 2 *".parse::<Schedule>().is_ok());
-        let refusal = |text: &str| text.parse::<Schedule>().unwrap_err();
-        assert!(refusal("0 0 30 2 *").contains("matches no date"));
-        assert!(refusal("daily").contains("expected exactly 5 fields"));
+
+        assert!(parse_error("0 0 30 2 *").contains("matches no date"));
+        assert!(parse_error("daily").contains("expected exactly 5 fields"));
     }
 }

@@ -26,7 +26,7 @@ pub(crate) async fn take(host: &Host) -> anyhow::Result<Vec<u8>> {
         Err(OpenError::Locked { .. }) => query(host)
             .await
             .context("get the objects from the running server"),
-        pieces => Ok(pieces?.concat()),
+        chunks => Ok(chunks?.concat()),
     }
 }
 
@@ -55,14 +55,14 @@ async fn query(host: &Host) -> anyhow::Result<Vec<u8>> {
 /// of another could not be restored.
 fn require_same_cluster(host: &Host) -> anyhow::Result<()> {
     let path = host.data_dir.join("pki/ca.crt");
-    let authority = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+    let ca_pem = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
     let clusters = kubeconfig::read(&host.kubeconfig)?.clusters;
 
     let is_trusted = clusters
         .into_iter()
         .filter_map(|named| named.cluster?.certificate_authority_data)
         .filter_map(|data| STANDARD.decode(data).ok())
-        .any(|pem| pem.trim_ascii() == authority.trim_ascii());
+        .any(|pem| pem.trim_ascii() == ca_pem.trim_ascii());
     ensure!(
         is_trusted,
         "{} is not the kubeconfig of the server in {}: pass that with --kubeconfig-out",

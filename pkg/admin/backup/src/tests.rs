@@ -29,7 +29,7 @@ impl Fixture {
         for (path, file, class) in [
             ("data/agent", "data/agent/kubeconfig.yaml", Class::Identity),
             ("config.yaml", "config.yaml", Class::Settings),
-            ("ssl/ca.crt", "ssl/ca.crt", Class::Named),
+            ("ssl/ca.crt", "ssl/ca.crt", Class::Referenced),
             ("volumes/pvc-1_a_b", "volumes/pvc-1_a_b/db", Class::Volume),
         ] {
             fs::create_dir_all(old.join(file).parent().unwrap()).unwrap();
@@ -54,33 +54,40 @@ impl Fixture {
         Self { dir, contents }
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    fn path(&self, path: &str) -> PathBuf {
         self.dir.path().join(path)
     }
 
     /// Where a file of the old host is restored.
     fn restored(&self, path: &str) -> PathBuf {
-        self.at("new")
-            .join(self.at("old").join(path).strip_prefix("/").unwrap())
+        self.path("new")
+            .join(self.path("old").join(path).strip_prefix("/").unwrap())
     }
 
-    fn put(&self, path: &str, content: &str) {
+    fn write_restored(&self, path: &str, content: &str) {
         fs::create_dir_all(self.restored(path).parent().unwrap()).unwrap();
         fs::write(self.restored(path), content).unwrap();
     }
 
+    fn read_restored(&self, path: &str) -> String {
+        fs::read_to_string(self.restored(path)).unwrap()
+    }
+
+    fn restored_paths(&self) -> Vec<PathBuf> {
+        describe_tree(&self.path("new")).into_keys().collect()
+    }
+
     fn back_up(&self) -> Vec<String> {
-        create::write(&self.at("backup"), &self.contents, b"not a snapshot")
-            .unwrap()
-            .1
+        let (_, warnings) = create::write(&self.path("backup"), &self.contents, b"not a snapshot").unwrap();
+        warnings
     }
 
     fn plan(&self) -> anyhow::Result<Plan> {
         let options = RestoreOptions {
-            root: self.at("new"),
+            root: self.path("new"),
             ..RestoreOptions::default()
         };
-        Plan::new(&self.at("backup"), &options)
+        Plan::new(&self.path("backup"), &options)
     }
 
     fn restore(&self) -> Vec<String> {
@@ -89,24 +96,20 @@ impl Fixture {
 
     /// The error of a restore, which must leave the host as it was.
     #[track_caller]
-    fn refusal(&self) -> String {
-        let before = Vec::from_iter(describe(&self.at("new")).into_keys());
+    fn restore_error(&self) -> String {
+        let before = self.restored_paths();
         let error = self.plan().and_then(|plan| plan.apply("other")).unwrap_err();
-        assert_eq!(
-            Vec::from_iter(describe(&self.at("new")).into_keys()),
-            before,
-            "{error:#}"
-        );
+        assert_eq!(self.restored_paths(), before, "{error:#}");
         format!("{error:#}")
     }
 
     /// Writes a backup of one volume from single entries. `None` closes an entry.
-    fn forge(&self, path: PathBuf, entries: &[Option<(&str, Kind)>]) {
+    fn write_raw_backup(&self, path: PathBuf, entries: &[Option<(&str, Kind)>]) {
         let mut contents = self.contents.clone();
         contents.items.drain(..3);
         contents.items[0].path = path;
 
-        let mut writer = Writer::new(File::create(self.at("backup")).unwrap(), self.dir.path()).unwrap();
+        let mut writer = Writer::new(File::create(self.path("backup")).unwrap(), self.dir.path()).unwrap();
         writer
             .frame(Tag::Contents, &[&serde_json::to_vec(&contents).unwrap()])
             .unwrap();
@@ -127,13 +130,14 @@ impl Fixture {
                 .frame(Tag::Open, &[&serde_json::to_vec(&entry).unwrap()])
                 .unwrap();
         }
+
         writer.finish().unwrap();
     }
 }
 
 /// The metadata and the content of all entries below a directory.
-fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
-    let mut all = BTreeMap::new();
+fn describe_tree(root: &Path) -> BTreeMap<PathBuf, String> {
+    let mut entries = BTreeMap::new();
     let mut pending = vec![root.to_path_buf()];
     while let Some(path) = pending.pop() {
         let meta = path.symlink_metadata().unwrap();
@@ -149,6 +153,7 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
         } else {
             format!("{} {:?}", meta.len(), fs::read_link(&path).ok())
         };
+
         let text = format!(
             "{:o} {}:{} {:?} {content}",
             meta.mode(),
@@ -156,58 +161,65 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
             meta.gid(),
             meta.modified().unwrap()
         );
-        all.insert(path.strip_prefix(root).unwrap().to_path_buf(), text);
+        entries.insert(path.strip_prefix(root).unwrap().to_path_buf(), text);
     }
-    all
+    entries
 }
 
 #[test]
 fn a_volume_is_restored_with_its_metadata() {
     let fixture = Fixture::new();
-    let volume = fixture.at("old/volumes/pvc-1_a_b");
-    let at = |name: &str| volume.join(name);
-    fs::create_dir_all(at("private/empty")).unwrap();
+    let volume = fixture.path("old/volumes/pvc-1_a_b");
+
+    fs::create_dir_all(volume.join("private/empty")).unwrap();
     fs::write(
-        at("private/large"),
+        volume.join("private/large"),
         Vec::from_iter((0..600_000_u32).map(|n| (n % 251) as u8)),
     )
     .unwrap();
-    fs::hard_link(at("private/large"), at("second name")).unwrap();
+    fs::hard_link(volume.join("private/large"), volume.join("second name")).unwrap();
     fs::write(volume.join(OsStr::from_bytes(b"latin-\xe9\n")), "").unwrap();
-    symlink("/etc/passwd", at("link")).unwrap();
-    rustix::fs::mknodat(CWD, at("fifo"), FileType::Fifo, Mode::RWXU, 0).unwrap();
-    rustix::fs::setxattr(at("db"), "user.note", b"a\0b", XattrFlags::empty()).unwrap();
-    let sparse = File::create(at("sparse")).unwrap();
+
+    symlink("/etc/passwd", volume.join("link")).unwrap();
+    rustix::fs::mknodat(CWD, volume.join("fifo"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+    rustix::fs::setxattr(volume.join("db"), "user.note", b"a\0b", XattrFlags::empty()).unwrap();
+
+    let sparse = File::create(volume.join("sparse")).unwrap();
     sparse.write_all_at(b"middle", 1 << 32).unwrap();
     sparse.set_len(1 << 33).unwrap();
+
     for name in ["private", "db", "link", "fifo"] {
-        lchown(at(name), Some(999), Some(998)).unwrap();
+        lchown(volume.join(name), Some(999), Some(998)).unwrap();
     }
     for (name, mode) in [("", 0o777), ("private", 0o2500), ("db", 0o4750)] {
-        fs::set_permissions(at(name), Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(volume.join(name), Permissions::from_mode(mode)).unwrap();
     }
-    UnixListener::bind(at("socket")).unwrap();
-    let mut expected = describe(&volume);
+
+    UnixListener::bind(volume.join("socket")).unwrap();
+    let mut expected = describe_tree(&volume);
     expected.remove(Path::new("socket"));
 
     assert_eq!(fixture.back_up(), [""; 0]);
-    let backup = fixture.at("backup").metadata().unwrap();
+    let backup = fixture.path("backup").metadata().unwrap();
     assert!(
         backup.len() < 1 << 20 && backup.mode() & 0o777 == 0o600,
         "{backup:?}"
     );
+
     fixture.restore();
 
     let restored = fixture.restored("volumes/pvc-1_a_b");
-    assert_eq!(describe(&restored), expected);
+    assert_eq!(describe_tree(&restored), expected);
     assert_eq!(
         fixture.restored("volumes").metadata().unwrap().mode() & 0o777,
         0o700
     );
+
     let sparse = File::open(restored.join("sparse")).unwrap();
     let mut bytes = [0_u8; 6];
     sparse.read_exact_at(&mut bytes, 1 << 32).unwrap();
     assert!(&bytes == b"middle" && sparse.metadata().unwrap().blocks() < 1000);
+
     let length = rustix::fs::getxattr(restored.join("db"), "user.note", &mut bytes[..]).unwrap();
     assert_eq!(&bytes[..length], b"a\0b");
 }
@@ -215,7 +227,8 @@ fn a_volume_is_restored_with_its_metadata() {
 #[test]
 fn a_tenant_cannot_fail_the_backup_with_deep_directories() {
     let fixture = Fixture::new();
-    fs::create_dir_all(fixture.at("old/volumes/pvc-1_a_b").join("d/".repeat(300))).unwrap();
+    fs::create_dir_all(fixture.path("old/volumes/pvc-1_a_b").join("d/".repeat(300))).unwrap();
+
     assert!(fixture.back_up()[0].ends_with("(nested too deeply)"));
     fixture.restore();
 }
@@ -224,24 +237,32 @@ fn a_tenant_cannot_fail_the_backup_with_deep_directories() {
 fn settings_are_adapted_and_no_file_of_the_host_is_lost() {
     let fixture = Fixture::new();
     fixture.back_up();
-    fixture.put("config.yaml", "from a package");
-    fixture.put("ssl/ca.crt", "the host's own");
+    fixture.write_restored("config.yaml", "from a package");
+    fixture.write_restored("ssl/ca.crt", "the host's own");
     fixture.restore();
 
-    let read = |path| fs::read_to_string(fixture.restored(path)).unwrap();
-    assert_eq!(read("config.yaml"), "node-name: \"n2\"\n");
-    assert_eq!(read("config.yaml.before-restore"), "from a package");
-    assert_eq!(read("ssl/ca.crt"), "the host's own");
+    assert_eq!(fixture.read_restored("config.yaml"), "node-name: \"n2\"\n");
+    assert_eq!(
+        fixture.read_restored("config.yaml.before-restore"),
+        "from a package"
+    );
+    assert_eq!(fixture.read_restored("ssl/ca.crt"), "the host's own");
 }
 
 #[test]
 fn existing_data_is_refused() {
     let fixture = Fixture::new();
     fixture.back_up();
-    fixture.put("volumes/pvc-1_a_b/newer", "");
-    assert!(fixture.refusal().contains("pvc-1_a_b already has data"));
-    fixture.put("data/store/db", "");
-    assert!(fixture.refusal().contains("has the data of a cluster (store)"));
+
+    fixture.write_restored("volumes/pvc-1_a_b/newer", "");
+    assert!(fixture.restore_error().contains("pvc-1_a_b already has data"));
+
+    fixture.write_restored("data/store/db", "");
+    assert!(
+        fixture
+            .restore_error()
+            .contains("has the data of a cluster (store)")
+    );
 }
 
 #[test]
@@ -249,49 +270,50 @@ fn a_restore_can_be_repeated_until_svcnet_has_started() {
     let fixture = Fixture::new();
     fixture.back_up();
     fixture.restore();
-    let complete = Vec::from_iter(describe(&fixture.at("new")).into_keys());
+    let complete = fixture.restored_paths();
 
     // The state after a crash before the last rename.
     fs::remove_dir_all(fixture.restored("volumes/pvc-1_a_b")).unwrap();
-    fixture.put("volumes/.svcnet-restore/pvc-1_a_b/db", "half");
+    fixture.write_restored("volumes/.svcnet-restore/pvc-1_a_b/db", "half");
     fixture.restore();
-    assert_eq!(Vec::from_iter(describe(&fixture.at("new")).into_keys()), complete);
+    assert_eq!(fixture.restored_paths(), complete);
     assert_eq!(
         fs::read_to_string(fixture.restored("volumes/pvc-1_a_b/db")).unwrap(),
         CONFIG
     );
 
-    fixture.put("data/cache/pods", "");
-    assert!(fixture.refusal().contains("svcnet has run since"));
+    fixture.write_restored("data/cache/pods", "");
+    assert!(fixture.restore_error().contains("svcnet has run since"));
 }
 
 #[test]
 fn a_late_failure_is_undone() {
     let mut fixture = Fixture::new();
     fixture.back_up();
-    fixture.put("config.yaml", "from a package");
+    fixture.write_restored("config.yaml", "from a package");
     let plan = fixture.plan().unwrap();
-    fixture.put("volumes/pvc-1_a_b/appeared", "");
-    let before = Vec::from_iter(describe(&fixture.at("new")).into_keys());
+    fixture.write_restored("volumes/pvc-1_a_b/appeared", "");
+    let before = fixture.restored_paths();
+
     assert!(format!("{:#}", plan.apply("other").unwrap_err()).contains("Directory not empty"));
-    assert_eq!(Vec::from_iter(describe(&fixture.at("new")).into_keys()), before);
+    assert_eq!(fixture.restored_paths(), before);
     assert_eq!(
         fs::read_to_string(fixture.restored("config.yaml")).unwrap(),
         "from a package"
     );
 
-    fixture.contents.items[3].path = fixture.at("old/data/store");
+    fixture.contents.items[3].path = fixture.path("old/data/store");
     fixture.contents.items[3].class = Class::Store;
     fixture.back_up();
-    assert!(fixture.refusal().contains("is not a store snapshot"));
+    assert!(fixture.restore_error().contains("is not a store snapshot"));
 }
 
 #[test]
 fn every_truncation_and_every_changed_byte_is_detected() {
     let fixture = Fixture::new();
     fixture.back_up();
-    let intact = fs::read(fixture.at("backup")).unwrap();
-    let file = File::options().write(true).open(fixture.at("backup")).unwrap();
+    let intact = fs::read(fixture.path("backup")).unwrap();
+    let file = File::options().write(true).open(fixture.path("backup")).unwrap();
 
     for (offset, byte) in (0..).zip(&intact) {
         file.write_all_at(&[byte ^ 1], offset).unwrap();
@@ -299,10 +321,18 @@ fn every_truncation_and_every_changed_byte_is_detected() {
         file.write_all_at(&[*byte], offset).unwrap();
     }
     assert!(fixture.plan().is_ok());
+
     for length in (16..intact.len() as u64).rev() {
         file.set_len(length).unwrap();
-        assert!(fixture.refusal().ends_with("it is truncated"), "length {length}");
+        assert!(
+            fixture.restore_error().ends_with("it is truncated"),
+            "length {length}"
+        );
     }
+}
+
+fn directory(name: &str) -> Option<(&str, Kind)> {
+    Some((name, Kind::Directory))
 }
 
 #[test]
@@ -311,7 +341,6 @@ fn paths_that_leave_their_place_are_refused() {
     let volume = fixture.contents.items[3].path.clone();
     let root = Some(("pvc-1_a_b", Kind::Directory));
     let link = Some(("a", Kind::Symlink(b"..".to_vec())));
-    let directory = |name| Some((name, Kind::Directory));
 
     for path in [
         "/etc/pvc-1_a_b",
@@ -319,9 +348,10 @@ fn paths_that_leave_their_place_are_refused() {
         "pvc-1_a_b",
         "/srv/volumes/other",
     ] {
-        fixture.forge(path.into(), &[root.clone(), None]);
-        assert!(fixture.refusal().contains("unsafe path"), "{path}");
+        fixture.write_raw_backup(path.into(), &[root.clone(), None]);
+        assert!(fixture.restore_error().contains("unsafe path"), "{path}");
     }
+
     for (entries, error) in [
         (vec![directory(".."), None], "unsafe file name"),
         (vec![directory("../a"), None], "unsafe file name"),
@@ -329,24 +359,24 @@ fn paths_that_leave_their_place_are_refused() {
         (vec![link.clone(), None, directory("a"), None], "misplaced entry"),
         (vec![Some(("a", Kind::HardLink(0))), None], "misplaced record"),
     ] {
-        fixture.forge(
+        fixture.write_raw_backup(
             volume.clone(),
             &[vec![root.clone()], entries, vec![None]].concat(),
         );
-        assert!(fixture.refusal().contains(error), "{error}");
+        assert!(fixture.restore_error().contains(error), "{error}");
     }
 
-    fixture.forge(volume, &[root, link, None, None]);
+    fixture.write_raw_backup(volume, &[root, link, None, None]);
     fixture.restore();
 }
 
 #[test]
 fn the_parents_of_omitted_volumes_are_created() {
     let mut fixture = Fixture::new();
-    fixture.contents.omitted_volumes = vec![fixture.at("old/disk/pvc-2_a_b"), "/etc/x/pvc-3_a_b".into()];
+    fixture.contents.omitted_volumes = vec![fixture.path("old/disk/pvc-2_a_b"), "/etc/x/pvc-3_a_b".into()];
     fixture.back_up();
     fixture.restore();
 
     assert_eq!(fixture.restored("disk").metadata().unwrap().mode() & 0o777, 0o700);
-    assert!(!fixture.restored("disk/pvc-2_a_b").exists() && !fixture.at("new/etc").exists());
+    assert!(!fixture.restored("disk/pvc-2_a_b").exists() && !fixture.path("new/etc").exists());
 }

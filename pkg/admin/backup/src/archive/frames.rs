@@ -10,7 +10,7 @@ use ring::digest::{self, SHA256};
 use crate::space;
 
 const MAGIC: &[u8; 16] = b"svcnet-backup 1\n";
-const MAGIC_OF_ANY_VERSION: &[u8] = b"svcnet-backup ";
+const MAGIC_PREFIX: &[u8] = b"svcnet-backup ";
 /// Large enough for the table of contents of a host with tens of thousands of volumes.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// How much is written between two checks of the free space.
@@ -43,7 +43,7 @@ pub(super) struct Reader {
 }
 
 impl Tag {
-    fn of(byte: u8) -> Option<Self> {
+    fn from_byte(byte: u8) -> Option<Self> {
         let all = [
             Self::Contents,
             Self::Open,
@@ -112,7 +112,7 @@ impl Reader {
             bail!("it is a snapshot of the store, which `svcnet store restore` reads");
         }
         ensure!(
-            magic.starts_with(MAGIC_OF_ANY_VERSION),
+            magic.starts_with(MAGIC_PREFIX),
             "it is not a file of `svcnet backup`, or it is compressed"
         );
         ensure!(magic == MAGIC, "its format needs a later version of svcnet");
@@ -128,10 +128,10 @@ impl Reader {
 
     /// Reads the next frame. `End` is returned only if the checksum is correct and nothing follows it.
     pub(super) fn next(&mut self) -> anyhow::Result<Tag> {
-        let mut head = [0; 5];
-        read_exact(&mut self.file, &mut head)?;
-        let [tag, length @ ..] = head;
-        let tag = Tag::of(tag).context("it is corrupt (unknown record)")?;
+        let mut header = [0; 5];
+        read_exact(&mut self.file, &mut header)?;
+        let [tag, length @ ..] = header;
+        let tag = Tag::from_byte(tag).context("it is corrupt (unknown record)")?;
         let length = u32::from_be_bytes(length) as usize;
         ensure!(length <= PAYLOAD_BYTES_MAX, "it is corrupt (oversized record)");
         self.payload.resize(length, 0);
@@ -149,7 +149,7 @@ impl Reader {
             );
         }
 
-        self.digest.update(&head);
+        self.digest.update(&header);
         self.digest.update(&self.payload);
         Ok(tag)
     }

@@ -80,7 +80,7 @@ impl Packer {
     pub(crate) fn new(writer: Writer, output: &Metadata) -> Self {
         Self {
             writer,
-            output: id(output),
+            output: file_id(output),
             links: Links::Keep,
             ancestors: Vec::new(),
             linked: HashMap::new(),
@@ -91,24 +91,24 @@ impl Packer {
     }
 
     /// Writes a file or directory as one tree.
-    pub(crate) fn tree(&mut self, path: &Path, links: Links) -> anyhow::Result<()> {
+    pub(crate) fn write_tree(&mut self, path: &Path, links: Links) -> anyhow::Result<()> {
         self.links = links;
         self.linked.clear();
-        let handle = at::openat(CWD, path, self.flags(), Mode::empty())
+        let handle = at::openat(CWD, path, self.open_flags(), Mode::empty())
             .map(File::from)
             .with_context(|| format!("open {path:?}"))?;
         let metadata = handle.metadata()?;
 
         if metadata.is_dir() {
-            self.directory(&handle, &metadata, path)
+            self.write_directory(&handle, &metadata, path)
         } else {
             anyhow::ensure!(metadata.is_file(), "{path:?} is not a file or directory");
-            self.file(&handle, &metadata, path)
+            self.write_file(&handle, &metadata, path)
         }
     }
 
     /// Writes a tree that consists of one private file.
-    pub(crate) fn bytes(&mut self, name: &str, content: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn write_bytes(&mut self, name: &str, content: &[u8]) -> anyhow::Result<()> {
         let entry = Entry {
             name: name.into(),
             kind: Kind::File {
@@ -148,15 +148,15 @@ impl Packer {
 
     /// The flags for opening an entry. With `O_PATH`, opening a device or FIFO has no side effects and does
     /// not block.
-    fn flags(&self) -> OFlags {
+    fn open_flags(&self) -> OFlags {
         match self.links {
             Links::Follow => OFlags::PATH | OFlags::CLOEXEC,
             Links::Keep => OFlags::PATH | OFlags::CLOEXEC | OFlags::NOFOLLOW,
         }
     }
 
-    fn child(&mut self, parent: &File, name: &OsStr, path: &Path) -> anyhow::Result<()> {
-        let handle = match at::openat(parent, name, self.flags(), Mode::empty()) {
+    fn write_child(&mut self, parent: &File, name: &OsStr, path: &Path) -> anyhow::Result<()> {
+        let handle = match at::openat(parent, name, self.open_flags(), Mode::empty()) {
             // The entry was deleted after the directory was listed.
             Err(Errno::NOENT) if self.links == Links::Keep => return Ok(()),
             Err(Errno::NOENT | Errno::LOOP) => {
@@ -170,20 +170,23 @@ impl Packer {
         let file_type = metadata.file_type();
 
         // A socket is useless without its process.
-        if file_type.is_socket() || id(&metadata) == self.output || self.ancestors.contains(&id(&metadata)) {
+        if file_type.is_socket()
+            || file_id(&metadata) == self.output
+            || self.ancestors.contains(&file_id(&metadata))
+        {
             Ok(())
         } else if file_type.is_dir() && self.ancestors.len() >= DEPTH_MAX {
             self.omitted.add(path, " (nested too deeply)");
             Ok(())
         } else if file_type.is_dir() {
-            self.directory(&handle, &metadata, path)
+            self.write_directory(&handle, &metadata, path)
         } else if file_type.is_file() {
-            self.file(&handle, &metadata, path)
+            self.write_file(&handle, &metadata, path)
         } else if file_type.is_symlink() {
             let target = at::readlinkat(&handle, "", Vec::new()).with_context(|| format!("read {path:?}"))?;
-            self.leaf(Kind::Symlink(target.into_bytes()), &metadata, path)
+            self.write_leaf(Kind::Symlink(target.into_bytes()), &metadata, path)
         } else if file_type.is_fifo() {
-            self.leaf(Kind::Fifo, &metadata, path)
+            self.write_leaf(Kind::Fifo, &metadata, path)
         } else {
             // A device number may refer to a different device on another host.
             self.omitted.add(path, " (device)");
@@ -191,36 +194,36 @@ impl Packer {
         }
     }
 
-    fn directory(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+    fn write_directory(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
         let directory = reopen(handle).with_context(|| format!("open {path:?}"))?;
-        let names = names(&directory).with_context(|| format!("list {path:?}"))?;
-        self.open(Kind::Directory, metadata, path)?;
+        let names = entry_names(&directory).with_context(|| format!("list {path:?}"))?;
+        self.write_open_frame(Kind::Directory, metadata, path)?;
 
-        self.ancestors.push(id(metadata));
+        self.ancestors.push(file_id(metadata));
         for name in &names {
             let name = OsStr::from_bytes(name);
-            self.child(handle, name, &path.join(name))?;
+            self.write_child(handle, name, &path.join(name))?;
         }
         self.ancestors.pop();
 
-        self.attributes(&directory, path)?;
+        self.write_attributes(&directory, path)?;
         self.writer.frame(Tag::Close, &[])
     }
 
-    fn file(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+    fn write_file(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
         // Check the link count first, because the inode of a deleted file may have been reused.
-        let has_other_names = metadata.nlink() > 1;
-        if has_other_names && let Some(number) = self.linked.get(&id(metadata)) {
-            return self.leaf(Kind::HardLink(*number), metadata, path);
+        let has_hard_links = metadata.nlink() > 1;
+        if has_hard_links && let Some(number) = self.linked.get(&file_id(metadata)) {
+            return self.write_leaf(Kind::HardLink(*number), metadata, path);
         }
-        let is_linked = has_other_names && path.as_os_str().len() < LINKED_PATH_BYTES_MAX;
+        let is_linked = has_hard_links && path.as_os_str().len() < LINKED_PATH_BYTES_MAX;
         if is_linked {
-            self.linked.insert(id(metadata), self.linked.len());
+            self.linked.insert(file_id(metadata), self.linked.len());
         }
 
         let file = reopen(handle).with_context(|| format!("open {path:?}"))?;
         let size = metadata.len();
-        self.open(Kind::File { size, is_linked }, metadata, path)?;
+        self.write_open_frame(Kind::File { size, is_linked }, metadata, path)?;
 
         let mut offset = 0;
         while let Some((start, end)) = next_data(&file, offset, size) {
@@ -236,7 +239,7 @@ impl Packer {
             self.changed.add(path, "");
         }
 
-        self.attributes(&file, path)?;
+        self.write_attributes(&file, path)?;
         self.writer.frame(Tag::Close, &[])
     }
 
@@ -260,7 +263,7 @@ impl Packer {
     }
 
     /// Writes the extended attributes, which include ACLs and file capabilities.
-    fn attributes(&mut self, file: &File, path: &Path) -> anyhow::Result<()> {
+    fn write_attributes(&mut self, file: &File, path: &Path) -> anyhow::Result<()> {
         let (names, value) = self.buffer.split_at_mut(ATTRIBUTE_BYTES_MAX);
         let length = match at::flistxattr(file, &mut *names) {
             Err(Errno::NOTSUP) => 0,
@@ -286,12 +289,12 @@ impl Packer {
         Ok(())
     }
 
-    fn leaf(&mut self, kind: Kind, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
-        self.open(kind, metadata, path)?;
+    fn write_leaf(&mut self, kind: Kind, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+        self.write_open_frame(kind, metadata, path)?;
         self.writer.frame(Tag::Close, &[])
     }
 
-    fn open(&mut self, kind: Kind, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+    fn write_open_frame(&mut self, kind: Kind, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
         let entry = Entry {
             name: path.file_name().unwrap_or_default().as_bytes().to_vec(),
             kind,
@@ -304,7 +307,7 @@ impl Packer {
     }
 }
 
-fn id(metadata: &Metadata) -> FileId {
+fn file_id(metadata: &Metadata) -> FileId {
     FileId {
         device: metadata.dev(),
         inode: metadata.ino(),
@@ -316,7 +319,7 @@ fn reopen(handle: &File) -> std::io::Result<File> {
     File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))
 }
 
-fn names(directory: &File) -> Result<BTreeSet<Vec<u8>>, Errno> {
+fn entry_names(directory: &File) -> Result<BTreeSet<Vec<u8>>, Errno> {
     let mut names = BTreeSet::new();
     let entries = match Dir::read_from(directory) {
         // The directory was deleted after it was opened.

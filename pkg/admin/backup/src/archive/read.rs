@@ -24,7 +24,7 @@ pub(crate) struct Archive {
     /// The entries that are open, outermost first.
     open: Vec<Level>,
     /// The number of files in this tree that hard links may refer to.
-    linked: usize,
+    linked_count: usize,
     is_in_tree: bool,
 }
 
@@ -46,7 +46,7 @@ impl Archive {
         let archive = Self {
             reader,
             open: Vec::new(),
-            linked: 0,
+            linked_count: 0,
             is_in_tree: false,
         };
         Ok((archive, contents))
@@ -56,7 +56,7 @@ impl Archive {
     pub(crate) fn next(&mut self) -> anyhow::Result<Option<Event<'_>>> {
         if self.is_in_tree && self.open.is_empty() {
             self.is_in_tree = false;
-            self.linked = 0;
+            self.linked_count = 0;
             return Ok(None);
         }
         self.is_in_tree = true;
@@ -102,11 +102,15 @@ impl Archive {
 
     fn enter(&mut self, entry: Entry) -> anyhow::Result<()> {
         let name = entry.name.as_slice();
-        let is_name = !matches!(name, b"" | b"." | b"..")
+        let is_safe_name = !matches!(name, b"" | b"." | b"..")
             && name.len() <= NAME_BYTES_MAX
             && !name.contains(&b'/')
             && !name.contains(&0);
-        ensure!(is_name, "it contains the unsafe file name {:?}", entry.name());
+        ensure!(
+            is_safe_name,
+            "it contains the unsafe file name {:?}",
+            entry.name()
+        );
         ensure!(self.open.len() <= DEPTH_MAX, "it is corrupt (nested too deeply)");
 
         if let Some(parent) = self.open.last_mut() {
@@ -123,8 +127,8 @@ impl Archive {
         }
 
         match entry.kind {
-            Kind::File { is_linked: true, .. } => self.linked += 1,
-            Kind::HardLink(number) => ensure!(number < self.linked, MALFORMED),
+            Kind::File { is_linked: true, .. } => self.linked_count += 1,
+            Kind::HardLink(number) => ensure!(number < self.linked_count, MALFORMED),
             _ => {}
         }
 

@@ -1,4 +1,4 @@
-//! Carries out a plan, and undoes it after an error.
+//! Applies a plan, and rolls it back after an error.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -19,9 +19,9 @@ const PUBLIC_DIRECTORY: u32 = 0o755;
 
 /// A change to the host.
 enum Change {
-    Directory(PathBuf),
-    Staging(PathBuf),
-    Marker(PathBuf),
+    CreatedDirectory(PathBuf),
+    CreatedStagingDir(PathBuf),
+    WroteMarker(PathBuf),
     RemovedEmptyDirectory(PathBuf, fs::Permissions),
     Renamed { from: PathBuf, to: PathBuf },
 }
@@ -47,10 +47,10 @@ impl Plan {
         };
         match restore.run(host_name) {
             Ok(()) => Ok(restore.notes),
-            Err(error) => Err(match restore.undo() {
+            Err(error) => Err(match restore.roll_back() {
                 Ok(()) => error.context("nothing was restored; correct the cause, and repeat the command"),
-                Err(undo_error) => error.context(format!(
-                    "the restore is incomplete ({undo_error:#}); repeat the command"
+                Err(rollback_error) => error.context(format!(
+                    "the restore is incomplete ({rollback_error:#}); repeat the command"
                 )),
             }),
         }
@@ -60,43 +60,47 @@ impl Plan {
 impl Restore<'_> {
     fn run(&mut self, host_name: &str) -> anyhow::Result<()> {
         let plan = self.plan;
-        let written: Vec<&Step> = plan.steps.iter().filter(|step| step.is_written()).collect();
-        let stagings: BTreeSet<PathBuf> = plan.steps.iter().map(Step::staging).collect();
-        stagings.iter().try_for_each(|staging| remove_tree(staging))?;
+        let steps_to_write: Vec<&Step> = plan.steps.iter().filter(|step| step.needs_write()).collect();
+        let staging_dirs: BTreeSet<PathBuf> = plan.steps.iter().map(Step::staging_dir).collect();
+        staging_dirs
+            .iter()
+            .try_for_each(|staging_dir| remove_tree(staging_dir))?;
         plan.require_space()?;
 
-        for step in &written {
+        for step in &steps_to_write {
             self.create_staging(step)?;
         }
         self.create_volume_parents()?;
         self.unpack()?;
 
-        for step in &written {
+        for step in &steps_to_write {
             if step.item.class == Class::Store {
                 create_store(step)?;
             } else if step.item.path == plan.contents.config_file {
-                let changes = settings::adapt(&step.staged(), &plan.contents, host_name)?;
+                let changes = settings::adapt(&step.staged_path(), &plan.contents, host_name)?;
                 self.notes.extend(changes);
             }
         }
 
-        for staging in stagings.iter().filter(|staging| staging.exists()) {
-            sync_file_system(staging).with_context(|| format!("sync {}", staging.display()))?;
+        for staging_dir in staging_dirs.iter().filter(|staging_dir| staging_dir.exists()) {
+            sync_file_system(staging_dir).with_context(|| format!("sync {}", staging_dir.display()))?;
         }
 
         self.write_marker()?;
-        for step in &written {
+        for step in &steps_to_write {
             self.commit(step)?;
         }
 
-        let has_config_file = written
+        let has_config_file = steps_to_write
             .iter()
             .any(|step| step.item.path == plan.contents.config_file);
-        if !has_config_file && let Some(note) = settings::without_file(&plan.contents, host_name) {
+        if !has_config_file && let Some(note) = settings::node_name_note(&plan.contents, host_name) {
             self.notes.push(note);
         }
 
-        stagings.iter().try_for_each(|staging| remove_tree(staging))
+        staging_dirs
+            .iter()
+            .try_for_each(|staging_dir| remove_tree(staging_dir))
     }
 
     fn create_staging(&mut self, step: &Step) -> anyhow::Result<()> {
@@ -108,14 +112,14 @@ impl Restore<'_> {
         self.create_directories(step.target.parent().unwrap_or(&step.target), parent_mode)?;
 
         // Never reuse an existing directory: in a shared parent, another user may have created it.
-        let staging = step.staging();
-        let is_own = self
+        let staging_dir = step.staging_dir();
+        let is_created = self
             .changes
             .iter()
-            .any(|change| matches!(change, Change::Staging(path) if *path == staging));
-        if !is_own {
-            create_directory(&staging, PRIVATE_DIRECTORY)?;
-            self.changes.push(Change::Staging(staging));
+            .any(|change| matches!(change, Change::CreatedStagingDir(path) if *path == staging_dir));
+        if !is_created {
+            create_directory(&staging_dir, PRIVATE_DIRECTORY)?;
+            self.changes.push(Change::CreatedStagingDir(staging_dir));
         }
         Ok(())
     }
@@ -125,7 +129,7 @@ impl Restore<'_> {
     fn create_volume_parents(&mut self) -> anyhow::Result<()> {
         let plan = self.plan;
         for volume in plan.unrestored_volumes().filter(|path| is_volume(path)) {
-            let target = plan.below_root(volume);
+            let target = plan.rebase(volume);
             self.create_directories(target.parent().unwrap_or(&target), PRIVATE_DIRECTORY)?;
         }
         Ok(())
@@ -141,7 +145,7 @@ impl Restore<'_> {
         }
 
         create_directory(path, mode)?;
-        self.changes.push(Change::Directory(path.to_path_buf()));
+        self.changes.push(Change::CreatedDirectory(path.to_path_buf()));
         Ok(())
     }
 
@@ -149,13 +153,13 @@ impl Restore<'_> {
         let plan = self.plan;
         let (mut archive, _) = Archive::open(&plan.file)?;
         for step in &plan.steps {
-            if !step.is_written() {
+            if !step.needs_write() {
                 while archive.next()?.is_some() {}
                 continue;
             }
 
             let target = step.target.display();
-            let mut unpacker = Unpacker::new(&step.staged())?;
+            let mut unpacker = Unpacker::new(&step.staged_path())?;
             while let Some(event) = archive.next()? {
                 unpacker
                     .handle(&event)
@@ -184,7 +188,7 @@ impl Restore<'_> {
         }
 
         let marker = self.plan.data_dir().join(MARKER);
-        self.changes.push(Change::Marker(marker.clone()));
+        self.changes.push(Change::WroteMarker(marker.clone()));
         svcnet_files::replace(&marker, self.plan.checksum.as_bytes(), PRIVATE)
             .with_context(|| format!("write {}", marker.display()))
     }
@@ -192,7 +196,7 @@ impl Restore<'_> {
     fn commit(&mut self, step: &Step) -> anyhow::Result<()> {
         let target = &step.target;
         if step.action == Action::Replace {
-            if has_same_content(&step.staged(), target) {
+            if has_same_content(&step.staged_path(), target) {
                 return Ok(());
             }
             let renamed = unused_name(target);
@@ -208,7 +212,7 @@ impl Restore<'_> {
             self.changes.push(change);
         }
 
-        self.rename(&step.staged(), target)
+        self.rename(&step.staged_path(), target)
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -227,12 +231,12 @@ impl Restore<'_> {
 
     /// Rolls back the changes. Stops at the first error, so that the marker remains as long as any restored
     /// item does.
-    fn undo(&mut self) -> anyhow::Result<()> {
+    fn roll_back(&mut self) -> anyhow::Result<()> {
         while let Some(change) = self.changes.pop() {
             let (path, result) = match &change {
-                Change::Directory(path) => (path, fs::remove_dir(path)),
-                Change::Staging(path) => (path, fs::remove_dir_all(path)),
-                Change::Marker(path) => {
+                Change::CreatedDirectory(path) => (path, fs::remove_dir(path)),
+                Change::CreatedStagingDir(path) => (path, fs::remove_dir_all(path)),
+                Change::WroteMarker(path) => {
                     _ = fs::remove_file(svcnet_files::draft(path));
                     (path, svcnet_files::remove(path))
                 }
@@ -251,20 +255,20 @@ impl Restore<'_> {
 
 /// Replaces the unpacked snapshot with a store, and checks that the unpacked key decrypts it.
 fn create_store(step: &Step) -> anyhow::Result<()> {
-    let staging = step.staging();
-    let snapshot = staging.join("snapshot");
-    fs::rename(step.staged(), &snapshot)?;
+    let staging_dir = step.staging_dir();
+    let snapshot = staging_dir.join("snapshot");
+    fs::rename(step.staged_path(), &snapshot)?;
 
     // An interrupted run may have put the keys in place already.
     for name in ["pki", "encryption.key"] {
-        let placed = step.target.with_file_name(name);
-        if !staging.join(name).exists() && placed.exists() {
-            std::os::unix::fs::symlink(placed, staging.join(name))?;
+        let restored = step.target.with_file_name(name);
+        if !staging_dir.join(name).exists() && restored.exists() {
+            std::os::unix::fs::symlink(restored, staging_dir.join(name))?;
         }
     }
 
-    svcnet_apiserver::restore_store(&snapshot, &staging, false)?;
-    svcnet_apiserver::check_store(&staging).context("check the objects of the backup")?;
+    svcnet_apiserver::restore_store(&snapshot, &staging_dir, false)?;
+    svcnet_apiserver::check_store(&staging_dir).context("check the objects of the backup")?;
     Ok(())
 }
 
@@ -295,16 +299,16 @@ fn has_same_content(a: &Path, b: &Path) -> bool {
         return false;
     }
 
-    let Ok(ours) = fs::read_dir(a) else {
+    let Ok(entries_a) = fs::read_dir(a) else {
         return false;
     };
-    let Ok(theirs) = fs::read_dir(b) else {
+    let Ok(entries_b) = fs::read_dir(b) else {
         return false;
     };
 
-    let ours: Vec<_> = ours.flatten().collect();
-    ours.len() == theirs.count()
-        && ours
+    let entries_a: Vec<_> = entries_a.flatten().collect();
+    entries_a.len() == entries_b.count()
+        && entries_a
             .iter()
             .all(|entry| has_same_content(&entry.path(), &b.join(entry.file_name())))
 }

@@ -2,7 +2,7 @@
 //!
 //! # Protocol
 //! 1. [`Plan::new`] reads and verifies the whole file, and compares it with the host. It changes nothing.
-//! 2. Each item is unpacked beside its place, in `.svcnet-restore`. The store is created and checked there.
+//! 2. Each item is unpacked next to its target, in `.svcnet-restore`. The store is created and checked there.
 //! 3. The marker `DATA-DIR/restored` gets the checksum of the backup.
 //! 4. The items are renamed into place, the keys first and the store last. No server starts in between.
 //!
@@ -125,11 +125,11 @@ impl Plan {
         }
 
         for (item, bytes) in plan.contents.items.iter().zip(sizes) {
-            let target = plan.below_root(&item.path);
+            let target = plan.rebase(&item.path);
             let action = if item.class == Class::Volume && options.skips_volumes {
                 Action::Skip
             } else {
-                action(item.class, &target, is_retry)?
+                choose_action(item.class, &target, is_retry)?
             };
             plan.steps.push(Step {
                 item: item.clone(),
@@ -140,7 +140,7 @@ impl Plan {
         }
 
         // The leftovers of an interrupted run take space until they are removed.
-        if !plan.steps.iter().any(|step| step.staging().exists()) {
+        if !plan.steps.iter().any(|step| step.staging_dir().exists()) {
             plan.require_space()?;
         }
 
@@ -151,7 +151,7 @@ impl Plan {
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for path in self.unrestored_volumes() {
-            if !self.below_root(path).exists() {
+            if !self.rebase(path).exists() {
                 notes.push(format!(
                     "the volume {path:?} is not restored: copy it there before svcnet starts, or its pods \
                      get an empty one"
@@ -183,12 +183,12 @@ impl Plan {
         self.contents.omitted_volumes.iter().chain(skipped)
     }
 
-    fn below_root(&self, path: &Path) -> PathBuf {
+    fn rebase(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
     fn data_dir(&self) -> PathBuf {
-        self.below_root(&self.contents.data_dir)
+        self.rebase(&self.contents.data_dir)
     }
 
     fn has_marker(&self) -> bool {
@@ -211,7 +211,7 @@ impl Plan {
         };
         for name in IDENTITY.into_iter().chain([STORE]) {
             ensure!(
-                is_vacant(&data_dir.join(name))?,
+                is_missing_or_empty(&data_dir.join(name))?,
                 "nothing was restored, because {} has the data of a cluster ({name}). {remedy}",
                 data_dir.display()
             );
@@ -222,7 +222,7 @@ impl Plan {
 
     fn require_space(&self) -> anyhow::Result<()> {
         let mut by_device: BTreeMap<u64, (&Path, u64)> = BTreeMap::new();
-        for step in self.steps.iter().filter(|step| step.is_written()) {
+        for step in self.steps.iter().filter(|step| step.needs_write()) {
             let directory = step
                 .target
                 .ancestors()
@@ -248,17 +248,18 @@ impl Plan {
 }
 
 impl Step {
-    fn is_written(&self) -> bool {
+    fn needs_write(&self) -> bool {
         matches!(self.action, Action::Create | Action::Replace)
     }
 
     /// The directory in which the item is unpacked. It is on the file system of the target.
-    fn staging(&self) -> PathBuf {
+    fn staging_dir(&self) -> PathBuf {
         self.target.with_file_name(STAGING)
     }
 
-    fn staged(&self) -> PathBuf {
-        self.staging().join(self.target.file_name().unwrap_or_default())
+    fn staged_path(&self) -> PathBuf {
+        self.staging_dir()
+            .join(self.target.file_name().unwrap_or_default())
     }
 }
 
@@ -275,7 +276,7 @@ fn verify(file: &Path) -> anyhow::Result<VerifiedBackup> {
             }
         }
         ensure!(
-            entries == 1 || item.class != Class::Named,
+            entries == 1 || item.class != Class::Referenced,
             "it contains the unsafe directory {:?}",
             item.path
         );
@@ -289,14 +290,14 @@ fn verify(file: &Path) -> anyhow::Result<VerifiedBackup> {
     })
 }
 
-fn action(class: Class, target: &Path, is_retry: bool) -> anyhow::Result<Action> {
-    if is_vacant(target)? {
+fn choose_action(class: Class, target: &Path, is_retry: bool) -> anyhow::Result<Action> {
+    if is_missing_or_empty(target)? {
         return Ok(Action::Create);
     }
 
     match class {
         Class::Settings | Class::SnapshotForEtcd => Ok(Action::Replace),
-        Class::Named => Ok(Action::Keep),
+        Class::Referenced => Ok(Action::Keep),
         Class::Identity | Class::Store | Class::Volume if is_retry => Ok(Action::Keep),
         Class::Identity | Class::Store | Class::Volume => bail!(
             "nothing was restored, because {} already has data. Move it away, or keep this host's volumes \
@@ -307,7 +308,7 @@ fn action(class: Class, target: &Path, is_retry: bool) -> anyhow::Result<Action>
 }
 
 /// Whether there is nothing at a path, or only an empty directory.
-fn is_vacant(path: &Path) -> anyhow::Result<bool> {
+fn is_missing_or_empty(path: &Path) -> anyhow::Result<bool> {
     let inspected = match path.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Ok(metadata) if metadata.is_dir() => fs::read_dir(path).map(|mut entries| entries.next().is_none()),

@@ -43,7 +43,7 @@ pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow
 }
 
 /// The note for a backup without a configuration file. A server keeps its name by itself.
-pub(super) fn without_file(contents: &Contents, host_name: &str) -> Option<String> {
+pub(super) fn node_name_note(contents: &Contents, host_name: &str) -> Option<String> {
     if contents.role == Role::Server || contents.node == host_name {
         return None;
     }
