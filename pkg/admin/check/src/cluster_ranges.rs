@@ -206,33 +206,43 @@ mod tests {
         assert_eq!(addresses_in(""), Vec::<IpAddr>::new());
     }
 
+    fn advertised_address(services: &str, ips: &str, has_run: bool) -> Result<String, String> {
+        let ranges = Ranges {
+            pods: "10.244.0.0/16,fd00:44::/56".parse().unwrap(),
+            services: services.parse().unwrap(),
+            dns: Vec::new(),
+        };
+        api_address(&ranges, ips.parse().unwrap(), has_run).map(|address| address.to_string())
+    }
+
     #[test]
     fn a_server_advertises_its_address_in_the_family_of_the_first_service_range() {
-        let advertised = |services: &str, ips: &str, has_run| {
-            let ranges = Ranges {
-                pods: "10.244.0.0/16,fd00:44::/56".parse().unwrap(),
-                services: services.parse().unwrap(),
-                dns: Vec::new(),
-            };
-            api_address(&ranges, ips.parse().unwrap(), has_run).map(|address| address.to_string())
-        };
-        let (v4_first, v6_first) = ("10.96.0.0/12,fd00:96::/112", "fd00:96::/112,10.96.0.0/12");
+        let v4_first = "10.96.0.0/12,fd00:96::/112";
+        let v6_first = "fd00:96::/112,10.96.0.0/12";
+
         assert_eq!(
-            advertised(v4_first, "192.0.2.1,2001:db8::1", false).unwrap(),
+            advertised_address(v4_first, "192.0.2.1,2001:db8::1", false).unwrap(),
             "192.0.2.1"
         );
         assert_eq!(
-            advertised(v4_first, "2001:db8::1,192.0.2.1", false).unwrap(),
+            advertised_address(v4_first, "2001:db8::1,192.0.2.1", false).unwrap(),
             "192.0.2.1"
         );
         assert_eq!(
-            advertised(v6_first, "192.0.2.1,2001:db8::1", false).unwrap(),
+            advertised_address(v6_first, "192.0.2.1,2001:db8::1", false).unwrap(),
             "2001:db8::1"
         );
-        assert_eq!(advertised(v6_first, "127.0.0.1", false).unwrap(), "127.0.0.1");
-        assert_eq!(advertised(v6_first, "192.0.2.1", true).unwrap(), "192.0.2.1");
+
         assert_eq!(
-            advertised(v6_first, "192.0.2.1", false).unwrap_err(),
+            advertised_address(v6_first, "127.0.0.1", false).unwrap(),
+            "127.0.0.1"
+        );
+        assert_eq!(
+            advertised_address(v6_first, "192.0.2.1", true).unwrap(),
+            "192.0.2.1"
+        );
+        assert_eq!(
+            advertised_address(v6_first, "192.0.2.1", false).unwrap_err(),
             "pods reach the API at an IPv6 address of fd00:96::/112, but this server has only 192.0.2.1. Add an IPv6 address to \
              --node-ip, or put an IPv4 range first here"
         );
@@ -248,15 +258,19 @@ mod tests {
             services: "10.96.0.0/12".parse().unwrap(),
             dns: Vec::new(),
         };
-        let work = || {
-            let made = std::process::Command::new("sh").args(["-ec", script]).status();
-            assert!(made.unwrap().success());
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime
-                .unwrap()
-                .block_on(wait_for_gateway_conflict(&ranges, RangesOf::OtherServer))
-        };
-        let message = netns.run(work).unwrap();
+
+        let message = netns
+            .run(|| {
+                let status = std::process::Command::new("sh").args(["-ec", script]).status();
+                assert!(status.unwrap().success());
+
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                runtime
+                    .unwrap()
+                    .block_on(wait_for_gateway_conflict(&ranges, RangesOf::OtherServer))
+            })
+            .unwrap();
+
         assert!(
             message.starts_with("--service-cluster-ip-range: 10.96.0.0/12 contains 10.100.0.1")
                 && message

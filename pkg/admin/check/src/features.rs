@@ -10,7 +10,7 @@ use crate::finding::{Finding, Verdict};
 pub fn features(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, feature) in Feature::all(status) {
-        findings.extend(feature.states.iter().map(|state| Finding::fine(name, state)));
+        findings.extend(feature.states.iter().map(|state| Finding::ok(name, state)));
         for problem in &feature.problems {
             let detail = format!("{}; {}", problem.cause, problem.remedy).replace(char::is_control, " ");
             findings.push(Finding::new(name, Verdict::Optional, detail));

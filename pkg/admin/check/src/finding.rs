@@ -32,7 +32,7 @@ impl Finding {
         }
     }
 
-    pub(crate) fn fine(what: impl Into<String>, detail: impl Into<String>) -> Self {
+    pub(crate) fn ok(what: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(what, Verdict::Fine, detail)
     }
 
@@ -41,9 +41,14 @@ impl Finding {
     }
 
     /// Creates the finding for a required feature from the result of testing it.
-    pub(crate) fn tried(what: &str, result: Result<(), impl Display>, purpose: &str, remedy: &str) -> Self {
+    pub(crate) fn from_result(
+        what: &str,
+        result: Result<(), impl Display>,
+        purpose: &str,
+        remedy: &str,
+    ) -> Self {
         match result {
-            Ok(()) => Self::fine(what, purpose),
+            Ok(()) => Self::ok(what, purpose),
             Err(error) => Self::missing(what, error, remedy),
         }
     }

@@ -28,13 +28,13 @@ pub(crate) fn directories() -> [Finding; 2] {
 
 fn directory(what: &str, dir: &str) -> Finding {
     let remedy = "make it writable, or choose another directory (--data-dir, --run-dir)";
-    Finding::tried(what, writable(Path::new(dir)), dir, remedy)
+    Finding::from_result(what, check_writable(Path::new(dir)), dir, remedy)
 }
 
 /// Describes the problem if the disk with this directory has no space left for the store and for new pod
 /// addresses.
 pub fn full_disk(dir: &Path) -> Option<String> {
-    let stat = nix::sys::statvfs::statvfs(existing(dir)).ok()?;
+    let stat = nix::sys::statvfs::statvfs(nearest_existing_ancestor(dir)).ok()?;
     let free = stat.blocks_available() * stat.fragment_size();
     if free >= FREE_MIN {
         return None;
@@ -58,7 +58,7 @@ pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, probes_p
     let what = "other software";
     match leftovers(settings) {
         Ok(found) if found.is_empty() => {
-            findings.push(Finding::fine(what, "no firewall or container network interferes"));
+            findings.push(Finding::ok(what, "no firewall or container network interferes"));
         }
         Ok(found) => findings.extend(found.into_iter().map(|leftover| {
             let verdict = if leftover.breaks && !probes_pass {
@@ -89,7 +89,7 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
 
     let found = overlaps(ranges, &host);
     if found.conflicts.is_empty() && found.routes.is_empty() {
-        return vec![Finding::fine(WHAT, "free on this host")];
+        return vec![Finding::ok(WHAT, "free on this host")];
     }
 
     let remedy = found.suggestion.unwrap_or_else(|| "other ranges".to_string());
@@ -117,13 +117,13 @@ fn api_port() -> Finding {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
     let what = format!("TCP port {API_PORT}");
     match (TcpListener::bind(address), other_listeners(address, "tcp")) {
-        (Ok(_), _) => Finding::fine(what, "for a server"),
+        (Ok(_), _) => Finding::ok(what, "for a server"),
         (Err(_), Some(other_listeners)) if other_listeners.is_empty() => {
-            Finding::fine(what, "used by a svcnet server")
+            Finding::ok(what, "used by a svcnet server")
         }
         (Err(error), other_listeners) => {
-            let by = held_by(&other_listeners.unwrap_or_default());
-            let detail = format!("{error}{by}; a server can use another port (--secure-port)");
+            let owner = describe_listeners(&other_listeners.unwrap_or_default());
+            let detail = format!("{error}{owner}; a server can use another port (--secure-port)");
             Finding::new(what, Verdict::Optional, detail)
         }
     }
@@ -133,7 +133,7 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
     let what = format!("UDP port {port}");
     let Err(error) = UdpSocket::bind(address) else {
-        return Finding::fine(what, "for the overlay");
+        return Finding::ok(what, "for the overlay");
     };
 
     // VXLAN sockets belong to the kernel, not to a process.
@@ -142,16 +142,16 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
         .iter()
         .filter(|link| matches!(&link.kind, Kind::Vxlan(vxlan) if vxlan.port == port));
     if tunnels.clone().any(|link| link.name == VXLAN_NAME) {
-        return Finding::fine(what, format!("used by the overlay's interface {VXLAN_NAME}"));
+        return Finding::ok(what, format!("used by the overlay's interface {VXLAN_NAME}"));
     }
 
     // Interfaces with different VNIs share a port. One with the same VNI is reported among the leftovers.
     if let Some(other) = tunnels.next() {
-        return Finding::fine(what, format!("shared with the interface {}", other.name));
+        return Finding::ok(what, format!("shared with the interface {}", other.name));
     }
 
-    let by = held_by(&other_listeners(address, "udp").unwrap_or_default());
-    let detail = format!("{error}{by}; stop that program, or choose another --vxlan-port on all nodes");
+    let owner = describe_listeners(&other_listeners(address, "udp").unwrap_or_default());
+    let detail = format!("{error}{owner}; stop that program, or choose another --vxlan-port on all nodes");
     Finding::new(what, Verdict::Missing, detail)
 }
 
@@ -160,7 +160,7 @@ struct WireguardChannel {
     link: &'static str,
     purpose: &'static str,
     /// The verdict if another program holds the port.
-    if_taken: Verdict,
+    verdict_if_in_use: Verdict,
 }
 
 /// The interfaces, in the order of their ports.
@@ -168,17 +168,17 @@ const WIREGUARD_CHANNELS: [WireguardChannel; 3] = [
     WireguardChannel {
         link: WIREGUARD_NAME,
         purpose: "for WireGuard",
-        if_taken: Verdict::Missing,
+        verdict_if_in_use: Verdict::Missing,
     },
     WireguardChannel {
         link: RELAYED_NAME,
         purpose: "for relayed WireGuard paths, except on servers",
-        if_taken: Verdict::Optional,
+        verdict_if_in_use: Verdict::Optional,
     },
     WireguardChannel {
         link: VPN_NAME,
         purpose: "for svcnet vpn",
-        if_taken: Verdict::Optional,
+        verdict_if_in_use: Verdict::Optional,
     },
 ];
 
@@ -198,28 +198,28 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         let what = format!("UDP port {port}");
         let Err(error) = UdpSocket::bind(address) else {
-            findings.push(Finding::fine(what, purpose));
+            findings.push(Finding::ok(what, purpose));
             continue;
         };
 
         // The sockets of the kernel's WireGuard belong to no process.
         let processes = other_listeners(address, "udp").unwrap_or_default();
         if processes.is_empty() && links.iter().any(|link| link.name == channel.link) {
-            findings.push(Finding::fine(
+            findings.push(Finding::ok(
                 what,
                 format!("used by the overlay's interface {}", channel.link),
             ));
             continue;
         }
 
-        let by = if processes.is_empty() && !foreign.is_empty() {
+        let owner = if processes.is_empty() && !foreign.is_empty() {
             format!(", probably by the interface {}", foreign.join(" or "))
         } else {
-            held_by(&processes)
+            describe_listeners(&processes)
         };
         let detail =
-            format!("{error}{by}; needed {purpose}: free the port, or choose another --wireguard-port");
-        findings.push(Finding::new(what, channel.if_taken, detail));
+            format!("{error}{owner}; needed {purpose}: free the port, or choose another --wireguard-port");
+        findings.push(Finding::new(what, channel.verdict_if_in_use, detail));
     }
     findings
 }
@@ -227,16 +227,16 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
 /// Lists the processes on a port, excluding svcnet's own. Returns `None` if no process is known to hold it.
 fn other_listeners(address: SocketAddr, protocol: &str) -> Option<Vec<ListeningProcess>> {
     let mut found = listening_processes(address);
-    found.retain(|holder| holder.protocol == protocol);
+    found.retain(|process| process.protocol == protocol);
     if found.is_empty() {
         return None;
     }
 
-    found.retain(|holder| !holder.name.starts_with("svcnet"));
+    found.retain(|process| !process.name.starts_with("svcnet"));
     Some(found)
 }
 
-fn held_by(processes: &[ListeningProcess]) -> String {
+fn describe_listeners(processes: &[ListeningProcess]) -> String {
     let names: Vec<String> = processes.iter().map(ToString::to_string).collect();
     if names.is_empty() {
         String::new()
@@ -254,27 +254,27 @@ pub(crate) fn programs() -> [Finding; 3] {
         ("nft", "shows the proxy's rules: apt-get install nftables"),
         ("dig", "queries the DNS server: apt-get install dnsutils"),
     ]
-    .map(|(program, purpose)| match on_path(program) {
-        Some(path) => Finding::fine(program, path.display().to_string()),
+    .map(|(program, purpose)| match find_in_path(program) {
+        Some(path) => Finding::ok(program, path.display().to_string()),
         None => Finding::new(program, Verdict::Optional, format!("not on the PATH; {purpose}")),
     })
 }
 
-/// Returns the directory or its nearest existing ancestor.
-fn existing(dir: &Path) -> &Path {
+/// Returns `dir` itself if it exists.
+fn nearest_existing_ancestor(dir: &Path) -> &Path {
     dir.ancestors()
         .find(|path| path.exists())
         .unwrap_or(Path::new("/"))
 }
 
-/// Whether the directory, or its nearest existing parent, is writable.
-fn writable(dir: &Path) -> anyhow::Result<()> {
-    let existing = existing(dir);
+/// Fails unless the directory, or its nearest existing parent, is writable.
+fn check_writable(dir: &Path) -> anyhow::Result<()> {
+    let existing = nearest_existing_ancestor(dir);
     nix::unistd::access(existing, nix::unistd::AccessFlags::W_OK)
         .map_err(|error| anyhow!("{} is not writable: {error}", existing.display()))
 }
 
-fn on_path(program: &str) -> Option<PathBuf> {
+fn find_in_path(program: &str) -> Option<PathBuf> {
     search_path::candidates(program)
         .into_iter()
         .find(|file| search_path::is_program(file))

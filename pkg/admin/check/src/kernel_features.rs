@@ -43,17 +43,17 @@ pub(crate) fn kernel_features() -> Vec<Finding> {
         Err(error) => return vec![Finding::missing(what, error, remedy)],
     };
 
-    match netns.run(in_namespace) {
-        Ok(more) => {
-            let mut findings = vec![Finding::fine(what, "for pods and labs")];
-            findings.extend(more);
+    match netns.run(probe_features) {
+        Ok(probed) => {
+            let mut findings = vec![Finding::ok(what, "for pods and labs")];
+            findings.extend(probed);
             findings
         }
         Err(error) => vec![Finding::missing(what, error, "entering one needs CAP_SYS_ADMIN")],
     }
 }
 
-fn in_namespace() -> Vec<Finding> {
+fn probe_features() -> Vec<Finding> {
     let mut rtnl = match Rtnl::open() {
         Ok(rtnl) => rtnl,
         Err(error) => {
@@ -70,31 +70,31 @@ fn in_namespace() -> Vec<Finding> {
         learning: false,
     };
     let mut findings = vec![
-        Finding::tried(
+        Finding::from_result(
             "bridge",
             rtnl.add_bridge("probe0", None, None),
             "connects the pods of a node",
             "load the module bridge",
         ),
-        Finding::tried(
+        Finding::from_result(
             "veth",
             rtnl.add_veth(veth_end("probe1"), veth_end("probe2"), None),
             "connects a pod to the bridge",
             "load the module veth",
         ),
-        Finding::tried(
+        Finding::from_result(
             "isolated bridge ports",
-            isolate(&mut rtnl),
+            probe_port_isolation(&mut rtnl),
             "so that the node routes between its pods",
             "Linux 4.18 or later is needed",
         ),
-        Finding::tried(
+        Finding::from_result(
             VXLAN,
             rtnl.add_vxlan("probe3", &vxlan, None, 1450),
             "connects pods of different nodes",
             "load the module vxlan",
         ),
-        Finding::tried(
+        Finding::from_result(
             "forwarding",
             sysctl::set("net/ipv4/ip_forward", "1").map(drop),
             "the node routes for its pods",
@@ -102,8 +102,8 @@ fn in_namespace() -> Vec<Finding> {
         ),
     ];
 
-    findings.push(wireguard(&mut rtnl));
-    findings.extend(nftables());
+    findings.push(probe_wireguard(&mut rtnl));
+    findings.extend(probe_nftables());
     findings
 }
 
@@ -116,13 +116,13 @@ fn veth_end(name: &str) -> VethEnd<'_> {
     }
 }
 
-fn wireguard(rtnl: &mut Rtnl) -> Finding {
+fn probe_wireguard(rtnl: &mut Rtnl) -> Finding {
     let what = WIREGUARD;
     if rtnl.add_wireguard("probe4").is_ok() {
-        return Finding::fine(what, "in the kernel, for --overlay wireguard");
+        return Finding::ok(what, "in the kernel, for --overlay wireguard");
     }
     match tun::create("probe4") {
-        Ok(_) => Finding::fine(
+        Ok(_) => Finding::ok(
             what,
             "in user space, for --overlay wireguard; the kernel's is faster (module wireguard)",
         ),
@@ -136,7 +136,7 @@ fn wireguard(rtnl: &mut Rtnl) -> Finding {
     }
 }
 
-fn isolate(rtnl: &mut Rtnl) -> anyhow::Result<()> {
+fn probe_port_isolation(rtnl: &mut Rtnl) -> anyhow::Result<()> {
     let bridge = link_index(rtnl, "probe0")?;
     let port = link_index(rtnl, "probe1")?;
 
@@ -160,7 +160,7 @@ fn link_index(rtnl: &mut Rtnl, name: &str) -> anyhow::Result<u32> {
     Ok(link.index)
 }
 
-fn nftables() -> Vec<Finding> {
+fn probe_nftables() -> Vec<Finding> {
     let remedy =
         "the kernel needs nf_tables with nat (CONFIG_NF_TABLES, CONFIG_NFT_NAT), and svcnet CAP_NET_ADMIN";
     let mut socket = match Socket::open() {
@@ -170,17 +170,17 @@ fn nftables() -> Vec<Finding> {
 
     let ipv6 = "nf_tables, IPv6 nat";
     vec![
-        Finding::tried(
+        Finding::from_result(
             "nf_tables, IPv4 nat",
             add_nat_chain(&mut socket, Family::Ip),
             "Services",
             remedy,
         ),
         match add_nat_chain(&mut socket, Family::Ip6) {
-            Ok(()) => Finding::fine(ipv6, "Services of dual-stack clusters"),
+            Ok(()) => Finding::ok(ipv6, "Services of dual-stack clusters"),
             Err(error) => Finding::new(ipv6, Verdict::Optional, format!("{error}; needed for IPv6 only")),
         },
-        Finding::tried(
+        Finding::from_result(
             "connection tracking",
             conntrack::list(&mut socket, Family::Ip, conntrack::UDP, |_| false).map(drop),
             "deletes stale UDP entries",

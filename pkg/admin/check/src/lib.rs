@@ -29,7 +29,7 @@ pub use pod_network::pod_network;
 
 /// Checks what `svcnet lab` needs. Labs do not use this host's network.
 pub fn lab() -> Vec<Finding> {
-    all(Vec::new)
+    run_checks(Vec::new)
 }
 
 /// Runs all checks, in the order in which svcnet needs the features. `status` is the status of the local
@@ -45,25 +45,25 @@ pub fn host_with_overlay(
     mode: Mode,
     wireguard_port: u16,
 ) -> Vec<Finding> {
-    let mut findings = all(|| {
+    let mut findings = run_checks(|| {
         let ports = match mode {
             Mode::Vxlan | Mode::Auto => vec![host::vxlan_port(settings.vxlan.1)],
             Mode::Direct => Vec::new(),
             Mode::Wireguard => host::wireguard_ports(wireguard_port),
         };
-        host::network(settings, ports, pod_network::passes(status))
+        host::network(settings, ports, pod_network::is_healthy(status))
     });
     kernel_features::require_for(mode, &mut findings);
     findings
 }
 
-fn all(network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
+fn run_checks(network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
     if !nix::unistd::geteuid().is_root() {
         let detail = "svcnet creates interfaces and nftables rules: run it (and this check) as root";
         return vec![Finding::new("root", Verdict::Missing, detail)];
     }
 
-    let mut findings = vec![Finding::fine("root", "to create interfaces and nftables rules")];
+    let mut findings = vec![Finding::ok("root", "to create interfaces and nftables rules")];
     findings.extend(kernel_features::kernel_features());
     findings.extend(host::directories());
     findings.extend(network());
@@ -80,15 +80,19 @@ mod tests {
         let findings = lab();
         let missing: Vec<_> = findings
             .iter()
-            .filter(|f| f.verdict == Verdict::Missing)
+            .filter(|finding| finding.verdict == Verdict::Missing)
             .collect();
         assert!(missing.is_empty(), "{missing:?}");
         for what in ["bridge", "VXLAN", "nf_tables, IPv4 nat", "connection tracking"] {
             assert!(findings.iter().any(|finding| finding.what == what), "{what}");
         }
-        let left = svcnet_netlink::netns::list().unwrap();
+
+        let namespaces = svcnet_netlink::netns::list().unwrap();
         let own = format!("svcnet-check-{}", std::process::id());
-        assert!(!left.iter().any(|name| name.starts_with(&own)), "{left:?}");
+        assert!(
+            !namespaces.iter().any(|name| name.starts_with(&own)),
+            "{namespaces:?}"
+        );
     }
 
     #[test]
@@ -102,20 +106,22 @@ mod tests {
             links: Vec::new(),
         };
         let netns = svcnet_netlink::netns::OwnedNetNs::unique("check-ports").unwrap();
+
         let blocked = netns.run(|| {
-            let _taken =
+            let _sockets =
                 [8472, 51820, 51822].map(|port| std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap());
             [Mode::Vxlan, Mode::Direct, Mode::Wireguard].map(|mode| {
                 let findings = host_with_overlay(&settings, &Status::default(), mode, WIREGUARD_PORT);
                 let blocked = findings
                     .iter()
-                    .filter(|f| f.what.starts_with("UDP") && f.verdict != Verdict::Fine);
+                    .filter(|finding| finding.what.starts_with("UDP") && finding.verdict != Verdict::Fine);
                 blocked
-                    .map(|f| format!("{} {:?}", f.what, f.verdict))
+                    .map(|finding| format!("{} {:?}", finding.what, finding.verdict))
                     .collect::<Vec<_>>()
                     .join(", ")
             })
         });
+
         assert_eq!(
             blocked.unwrap(),
             [
@@ -126,13 +132,15 @@ mod tests {
         );
     }
 
+    /// The verdicts for VXLAN and WireGuard on a kernel that has neither.
+    fn verdicts(mode: Mode) -> [Verdict; 2] {
+        let mut findings = ["VXLAN", "WireGuard"].map(|what| Finding::new(what, Verdict::Optional, ""));
+        kernel_features::require_for(mode, &mut findings);
+        findings.map(|finding| finding.verdict)
+    }
+
     #[test]
     fn a_kernel_without_a_tunnel_fails_only_the_modes_that_use_it() {
-        let verdicts = |mode| {
-            let mut findings = ["VXLAN", "WireGuard"].map(|what| Finding::new(what, Verdict::Optional, ""));
-            kernel_features::require_for(mode, &mut findings);
-            findings.map(|finding| finding.verdict)
-        };
         assert_eq!(verdicts(Mode::Auto), [Verdict::Missing, Verdict::Optional]);
         assert_eq!(verdicts(Mode::Direct), [Verdict::Optional, Verdict::Optional]);
         assert_eq!(verdicts(Mode::Wireguard), [Verdict::Optional, Verdict::Missing]);

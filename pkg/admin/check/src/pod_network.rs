@@ -8,7 +8,7 @@ use svcnet_runtime::{Status, reported};
 use crate::finding::{Finding, Verdict};
 
 /// Whether an agent runs here whose roles are ready, and whose probes all pass.
-pub(crate) fn passes(status: &Status) -> bool {
+pub(crate) fn is_healthy(status: &Status) -> bool {
     let probes = reported::<Facts>(status, "probe");
     probes.is_some_and(|facts| facts.faults.is_empty()) && status.values().all(|role| role.reason.is_none())
 }
@@ -39,13 +39,13 @@ pub fn pod_network(status: &Status) -> Vec<Finding> {
         findings.push(Finding::new(WHAT, Verdict::Optional, reason));
     }
     if let Some(wireguard) = &overlay.wireguard {
-        findings.extend(paths(wireguard));
+        findings.extend(path_findings(wireguard));
     }
 
     findings
 }
 
-fn paths(wireguard: &WireguardStatus) -> impl Iterator<Item = Finding> {
+fn path_findings(wireguard: &WireguardStatus) -> impl Iterator<Item = Finding> {
     wireguard.peers.iter().map(|(node, peer)| {
         let verdict = match peer.path {
             Path::None | Path::Unencrypted => Verdict::Optional,

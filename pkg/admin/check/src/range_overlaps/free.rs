@@ -6,7 +6,7 @@ use svcnet_model::types::CidrList;
 use super::{Conflict, Host, RangeKind, Ranges, intersect};
 
 /// Private networks (RFC 1918, 6598 and 4193) in the order of preference: those of Kubernetes and k3s first.
-const PODS: [&str; 9] = [
+const POD_CANDIDATES: [&str; 9] = [
     "10.244.0.0/16",
     "10.42.0.0/16",
     "172.20.0.0/16",
@@ -17,7 +17,7 @@ const PODS: [&str; 9] = [
     "fd42:244::/56",
     "fd8c:244::/56",
 ];
-const SERVICES: [&str; 9] = [
+const SERVICE_CANDIDATES: [&str; 9] = [
     "10.96.0.0/16",
     "10.43.0.0/16",
     "172.21.0.0/16",
@@ -44,7 +44,7 @@ pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> O
         let mut replaced = Vec::new();
         for net in range.iter() {
             let replacement = if is_in_conflict(conflicts, kind, net) {
-                free(&net, candidates(kind), other, host)?
+                find_free_range(&net, candidates(kind), other, host)?
             } else {
                 net
             };
@@ -58,8 +58,8 @@ pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> O
 
 fn candidates(kind: RangeKind) -> &'static [&'static str] {
     match kind {
-        RangeKind::Pods => &PODS,
-        RangeKind::Services => &SERVICES,
+        RangeKind::Pods => &POD_CANDIDATES,
+        RangeKind::Services => &SERVICE_CANDIDATES,
     }
 }
 
@@ -69,11 +69,11 @@ fn is_in_conflict(conflicts: &[Conflict], kind: RangeKind, net: IpNet) -> bool {
         .any(|conflict| conflict.kind == kind && conflict.range == net)
 }
 
-fn free(instead_of: &IpNet, candidates: &[&str], other: &CidrList, host: &Host) -> Option<IpNet> {
+fn find_free_range(conflicting: &IpNet, candidates: &[&str], other: &CidrList, host: &Host) -> Option<IpNet> {
     candidates
         .iter()
         .filter_map(|text| text.parse::<IpNet>().ok())
-        .filter(|net| net.addr().is_ipv4() == instead_of.addr().is_ipv4())
+        .filter(|net| net.addr().is_ipv4() == conflicting.addr().is_ipv4())
         .find(|net| is_free(net, other, host))
 }
 
@@ -81,7 +81,7 @@ fn is_free(net: &IpNet, other: &CidrList, host: &Host) -> bool {
     let is_routed = host
         .routes
         .iter()
-        .any(|(to, _)| to.prefix_len() > 0 && intersect(to, net));
+        .any(|(destination, _)| destination.prefix_len() > 0 && intersect(destination, net));
     let is_needed = host.needed.iter().any(|(address, _)| net.contains(address));
     !is_routed && !is_needed && !other.iter().any(|range| intersect(&range, net))
 }

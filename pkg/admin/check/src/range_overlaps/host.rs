@@ -77,23 +77,23 @@ impl Host {
             .iter()
             .map(|server| (server.address, AddressRole::Resolver));
         let servers = servers.iter().map(|address| (*address, AddressRole::Server));
-        let elsewhere: Vec<_> = resolvers
+        let remote: Vec<_> = resolvers
             .chain(servers)
-            .filter(|(address, _)| host.reaches(*address))
+            .filter(|(address, _)| host.routes_to(*address))
             .collect();
-        host.needed.extend(elsewhere);
+        host.needed.extend(remote);
 
         Ok(host)
     }
 
     /// Whether the host has its own route to an address. A network namespace may have none to the resolver in
     /// the /etc/resolv.conf that it shares with the host.
-    fn reaches(&self, address: IpAddr) -> bool {
-        self.prefix_towards(address).is_some() && !self.needed.iter().any(|(own, _)| *own == address)
+    fn routes_to(&self, address: IpAddr) -> bool {
+        self.route_prefix_len(address).is_some() && !self.needed.iter().any(|(own, _)| *own == address)
     }
 
     /// The prefix length of the host's own route to an address.
-    pub(super) fn prefix_towards(&self, address: IpAddr) -> Option<u8> {
+    pub(super) fn route_prefix_len(&self, address: IpAddr) -> Option<u8> {
         self.routes
             .iter()
             .filter(|(net, _)| net.contains(&address))
@@ -131,41 +131,53 @@ mod tests {
         assert!(!is_cluster_link("eth0") && !is_cluster_link("docker0"));
     }
 
+    /// Creates a bridge with an address, and returns its index.
+    fn add_bridge(rtnl: &mut Rtnl, name: &str, address: &str) -> u32 {
+        rtnl.add_bridge(name, None, None).unwrap();
+        let link = rtnl.link(name).unwrap().unwrap().index;
+        rtnl.change_link(link, &Change::up()).unwrap();
+
+        let net = address.parse().unwrap();
+        rtnl.replace_address(Address { link, net }).unwrap();
+        link
+    }
+
+    fn role_of(host: &Host, address: &str) -> Option<String> {
+        let (_, role) = host
+            .needed
+            .iter()
+            .find(|(known, _)| known.to_string() == address)?;
+        Some(role.to_string())
+    }
+
     #[test]
     fn addresses_and_gateways_are_read_from_the_kernel() {
         let netns = OwnedNetNs::unique("svcnet-host").unwrap();
         let mut rtnl = Rtnl::open_in(&netns).unwrap();
-        let mut add = |name: &str, address: &str| {
-            rtnl.add_bridge(name, None, None).unwrap();
-            let link = rtnl.link(name).unwrap().unwrap().index;
-            rtnl.change_link(link, &Change::up()).unwrap();
-            let net = address.parse().unwrap();
-            rtnl.replace_address(Address { link, net }).unwrap();
-            link
-        };
-        let eth0 = add("eth0", "10.20.0.5/8");
-        add("svcnet0", "10.244.0.1/24");
+        let eth0 = add_bridge(&mut rtnl, "eth0", "10.20.0.5/8");
+        add_bridge(&mut rtnl, "svcnet0", "10.244.0.1/24");
+
         let default = Route::via("0.0.0.0/0".parse().unwrap(), "10.100.0.1".parse().unwrap(), eth0);
         let default = Route {
             protocol: 3,
             ..default
         };
         rtnl.replace_route(default).unwrap();
+
         let host = netns
             .run(|| Host::read(&["10.9.0.1".parse().unwrap()]).unwrap())
             .unwrap();
-        let named = |address: &str| {
-            let mut all = host.needed.iter();
-            all.find(|(known, _)| known.to_string() == address)
-                .map(|(_, role)| role.to_string())
-        };
-        assert_eq!(named("10.20.0.5").as_deref(), Some("this host's address on eth0"));
+
         assert_eq!(
-            named("10.100.0.1").as_deref(),
+            role_of(&host, "10.20.0.5").as_deref(),
+            Some("this host's address on eth0")
+        );
+        assert_eq!(
+            role_of(&host, "10.100.0.1").as_deref(),
             Some("this host's gateway on eth0")
         );
-        assert_eq!(named("10.9.0.1").as_deref(), Some("the API server"));
-        assert_eq!(named("10.244.0.1"), None);
-        assert_eq!(host.prefix_towards("10.9.0.1".parse().unwrap()), Some(8));
+        assert_eq!(role_of(&host, "10.9.0.1").as_deref(), Some("the API server"));
+        assert_eq!(role_of(&host, "10.244.0.1"), None);
+        assert_eq!(host.route_prefix_len("10.9.0.1".parse().unwrap()), Some(8));
     }
 }

@@ -1,7 +1,7 @@
 //! Checks whether the cluster's address ranges conflict with this host's network.
 //!
 //! Packets to the pod and Service ranges go to the cluster. A range that contains the host's gateway, its
-//! resolver or the API server would cut the host off, including the administrator's ssh session. [`overlaps`]
+//! resolver or the API server would make the host unreachable, and break the administrator's ssh session. [`overlaps`]
 //! finds such conflicts before anything is set up. It is pure; [`Host::read`] reads its input.
 
 mod free;
@@ -76,7 +76,7 @@ pub struct Conflict {
     pub address: IpAddr,
     pub role: AddressRole,
     /// Whether the range has precedence over the host's own route, so that the address becomes unreachable.
-    cuts_off: bool,
+    overrides_host_route: bool,
 }
 
 impl Conflict {
@@ -85,7 +85,7 @@ impl Conflict {
     /// address may be more specific, a resolver may be a Service, and only the pod networks of existing nodes
     /// are routed.
     pub fn breaks_a_running_node(&self) -> bool {
-        self.cuts_off
+        self.overrides_host_route
             && self.kind == RangeKind::Services
             && matches!(self.role, AddressRole::Gateway(_) | AddressRole::Server)
     }
@@ -144,15 +144,15 @@ pub fn overlaps(ranges: &Ranges, host: &Host) -> Overlaps {
     let mut routes = Vec::new();
     for (kind, range) in pods.chain(services) {
         for (address, role) in &host.needed {
-            let own_dns = *role == AddressRole::Resolver && ranges.dns.contains(address);
-            if range.contains(address) && !own_dns {
-                let route_prefix = host.prefix_towards(*address);
+            let is_cluster_dns = *role == AddressRole::Resolver && ranges.dns.contains(address);
+            if range.contains(address) && !is_cluster_dns {
+                let route_prefix = host.route_prefix_len(*address);
                 conflicts.push(Conflict {
                     kind,
                     range,
                     address: *address,
                     role: role.clone(),
-                    cuts_off: route_prefix.is_none_or(|prefix| prefix <= range.prefix_len()),
+                    overrides_host_route: route_prefix.is_none_or(|prefix| prefix <= range.prefix_len()),
                 });
             }
         }
@@ -223,6 +223,7 @@ mod tests {
             ],
             &["0.0.0.0/0", "10.0.0.0/8"],
         );
+
         let found = overlaps(&ranges("10.244.0.0/16", "10.96.0.0/12"), &host);
         assert_eq!(found.conflicts.len(), 1);
         assert_eq!(
@@ -246,19 +247,20 @@ mod tests {
             ],
             &["192.0.2.0/24", "10.0.0.0/8", "172.16.0.0/13"],
         );
+
         let found = overlaps(
             &ranges("192.0.2.0/24,fd00:1::/56", "10.96.0.0/12,fd00:2::/112"),
             &host,
         );
         let text = found.suggestion.unwrap();
         let words: Vec<&str> = text.split(' ').collect();
-        assert_eq!(
-            (words[0], words[2]),
-            ("--cluster-cidr", "--service-cluster-ip-range")
-        );
+        assert_eq!(words[0], "--cluster-cidr");
+        assert_eq!(words[2], "--service-cluster-ip-range");
         assert!(words[1].ends_with(",fd00:1::/56") && words[3].ends_with(",fd00:2::/112"));
+
         let next = overlaps(&ranges(words[1], words[3]), &host);
-        assert_eq!((next.conflicts, next.routes), (vec![], vec![]));
+        assert_eq!(next.conflicts, []);
+        assert_eq!(next.routes, []);
     }
 
     #[test]
@@ -271,17 +273,17 @@ mod tests {
             ],
             &["0.0.0.0/0", "192.168.1.0/24"],
         );
+
         let found = overlaps(&ranges("10.244.0.0/16", "10.96.0.0/12"), &host);
-        assert_eq!(
-            (found.conflicts, found.routes, found.suggestion),
-            (vec![], vec![], None)
-        );
+        assert_eq!(found.conflicts, []);
+        assert_eq!(found.routes, []);
+        assert_eq!(found.suggestion, None);
     }
 
     #[test]
     fn harmless_conflicts_do_not_stop_a_running_node() {
         // The host's network is more specific than the range.
-        let near = host(
+        let host = host(
             &[
                 ("10.20.0.5", eth0(AddressRole::Own)),
                 ("10.20.0.1", eth0(AddressRole::Gateway)),
@@ -289,7 +291,8 @@ mod tests {
             ],
             &["0.0.0.0/0", "10.20.0.0/24"],
         );
-        let found = overlaps(&ranges("10.0.0.0/11", "10.96.0.0/12"), &near);
+
+        let found = overlaps(&ranges("10.0.0.0/11", "10.96.0.0/12"), &host);
         assert_eq!(found.conflicts.len(), 3);
         assert!(!found.conflicts.iter().any(Conflict::breaks_a_running_node));
     }
