@@ -12,13 +12,13 @@ use crate::plan::{Operation, Plan, TABLES, existing_tables};
 /// Removes routes of an earlier run that make this host unreachable. Called after a failed start or when a
 /// new gateway appears.
 pub fn free_gateways() {
-    let freed = plan_gateway_repair().and_then(|plan| {
-        apply(&plan, &mut |operation, done| match done {
+    let repaired = plan_gateway_repair().and_then(|plan| {
+        apply(&plan, &mut |operation, result| match result {
             Ok(()) => tracing::warn!("{operation}: it blocked this host's gateway"),
             Err(error) => tracing::warn!("cannot {operation}: {error:#}"),
         })
     });
-    if let Err(error) = freed {
+    if let Err(error) = repaired {
         tracing::debug!("cannot check whether this host reaches its gateways: {error:#}");
     }
 }
@@ -59,5 +59,5 @@ pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
             operations.push(Operation::Table(table));
         }
     }
-    Ok(Plan::of(operations))
+    Ok(Plan::from_operations(operations))
 }

@@ -15,7 +15,7 @@ use crate::mounts;
 pub(crate) const RECORD_FILE: &str = "footprint.json";
 /// The key in that file that says whether its directory had no other files when svcnet first used it.
 pub(crate) const UNSHARED_KEY: &str = "wasUnshared";
-const NAMES: [&str; 14] = [
+const MANAGED_NAMES: [&str; 14] = [
     "store",
     "store.restoring",
     "founding",
@@ -34,13 +34,13 @@ const NAMES: [&str; 14] = [
 /// The files that `svcnet restore` leaves. They are removed only from a directory that svcnet has run in.
 const RESTORE_NAMES: [&str; 3] = [".svcnet-restore", "restored", "restored.snapshot"];
 /// Folders that users fill, or that other programs have too.
-const COMMON_FOLDERS: [&str; 4] = ["images", "kubelet", "manifests", "releases"];
+const AMBIGUOUS_FOLDERS: [&str; 4] = ["images", "kubelet", "manifests", "releases"];
 const SNAPSHOTS: &str = "snapshots";
 /// The time in the name of a scheduled snapshot, with 0 for each digit.
 const SNAPSHOT_TIME: &str = "00000000T000000Z.snapshot";
 const LOST_AND_FOUND: &str = "lost+found";
 /// The backups that `svcnet store restore`, `new-ca` and `svcnet upgrade` make.
-const PREFIXES: [&str; 3] = ["store.before-", "pki.before-", "before-upgrade-"];
+const BACKUP_PREFIXES: [&str; 3] = ["store.before-", "pki.before-", "before-upgrade-"];
 /// The suffix of files that `svcnet restore` has replaced.
 const REPLACED_SUFFIX: &str = ".before-restore";
 /// The root of svcnet's containerd, which must run during the cleanup. `svcnet uninstall` removes it afterwards.
@@ -96,12 +96,12 @@ pub(crate) fn was_unshared(dir: &Path) -> bool {
 
 /// Whether a directory that svcnet starts to use contains no files that could belong to a user.
 pub(crate) fn is_unshared(dir: &Path) -> bool {
-    names_in(dir).is_ok_and(|names| names.iter().all(|name| is_ours(name) || is_neutral(name)))
+    names_in(dir).is_ok_and(|names| names.iter().all(|name| is_managed(name) || is_ignored(name)))
 }
 
 /// The paths to delete, in order. The directory itself is last, if nothing remains in it.
 fn removals(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    removals_excluding_mounts(dir, &mounts::points()?)
+    removals_excluding_mounts(dir, &mounts::mount_points()?)
 }
 
 fn removals_excluding_mounts(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
@@ -150,7 +150,7 @@ fn ownership(dir: &Path, names: &[String]) -> Ownership {
     }
 
     let has_only_known_names = names.iter().all(|name| {
-        is_ours(name) || is_neutral(name) || is_common(name) || RESTORE_NAMES.contains(&name.as_str())
+        is_managed(name) || is_ignored(name) || is_ambiguous(name) || RESTORE_NAMES.contains(&name.as_str())
     });
     if has_only_known_names && was_unshared(dir) {
         return Ownership::Dedicated;
@@ -164,41 +164,43 @@ fn is_removable(dir: &Path, name: &str, ownership: Ownership) -> bool {
     if name == volumes::RECORD_FILE {
         return volumes::Record::read(dir).is_ok();
     }
-    if is_ours(name) {
+    if is_managed(name) {
         return true;
     }
 
     let path = dir.join(name);
     match ownership {
         Ownership::Unknown => false,
-        Ownership::Shared if is_common(name) => {
+        Ownership::Shared if is_ambiguous(name) => {
             is_directory(&path) && names_in(&path).is_ok_and(|names| names.is_empty())
         }
         Ownership::Shared => RESTORE_NAMES.contains(&name),
-        Ownership::Dedicated => RESTORE_NAMES.contains(&name) || is_common(name),
+        Ownership::Dedicated => RESTORE_NAMES.contains(&name) || is_ambiguous(name),
     }
 }
 
-fn is_ours(name: &str) -> bool {
-    // A process that is killed while it replaces a file leaves a draft.
-    let is_draft = NAMES
+fn is_managed(name: &str) -> bool {
+    // A process that is killed while it replaces a file leaves a temporary file.
+    let is_temp_file = MANAGED_NAMES
         .into_iter()
         .chain([RECORD_FILE])
         .any(|file| svcnet_files::draft(Path::new(file)).ends_with(name));
 
-    is_draft || NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    is_temp_file
+        || MANAGED_NAMES.contains(&name)
+        || BACKUP_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-fn is_common(name: &str) -> bool {
-    COMMON_FOLDERS.contains(&name) || name == SNAPSHOTS || name.ends_with(REPLACED_SUFFIX)
+fn is_ambiguous(name: &str) -> bool {
+    AMBIGUOUS_FOLDERS.contains(&name) || name == SNAPSHOTS || name.ends_with(REPLACED_SUFFIX)
 }
 
-/// Whether an entry says nothing about other programs using the directory.
-fn is_neutral(name: &str) -> bool {
+/// Whether an entry is ignored when deciding if other programs use the directory.
+fn is_ignored(name: &str) -> bool {
     [CONTAINERD, LOST_AND_FOUND, RECORD_FILE].contains(&name)
 }
 
-/// The scheduled snapshots of a node, and their draft. Servers may share the folder.
+/// The scheduled snapshots of a node, and their temporary file. Servers may share the folder.
 fn snapshots_of(node: Option<&str>, folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     let Some(node) = node else {
@@ -206,10 +208,10 @@ fn snapshots_of(node: Option<&str>, folder: &Path) -> std::io::Result<Vec<PathBu
     };
 
     let prefix = format!("scheduled-{node}-");
-    let draft = format!(".{prefix}draft");
+    let temp_name = format!(".{prefix}draft");
     for name in names_in(folder)? {
         let time = name.strip_prefix(&prefix).unwrap_or_default();
-        let is_own = name == draft || time.replace(|c: char| c.is_ascii_digit(), "0") == SNAPSHOT_TIME;
+        let is_own = name == temp_name || time.replace(|c: char| c.is_ascii_digit(), "0") == SNAPSHOT_TIME;
         let path = folder.join(name);
         if is_own && !is_directory(&path) {
             paths.push(path);
@@ -244,12 +246,12 @@ mod tests {
     use super::*;
     use crate::HostRecord;
 
-    fn put(path: &Path) {
+    fn touch(path: &Path) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, "").unwrap();
     }
 
-    fn start_in(dir: &Path) {
+    fn init_data_dir(dir: &Path) {
         HostRecord::add_to(
             dir,
             HostRecord {
@@ -258,7 +260,7 @@ mod tests {
             },
         )
         .unwrap();
-        put(&dir.join("store/db"));
+        touch(&dir.join("store/db"));
     }
 
     #[test]
@@ -267,18 +269,20 @@ mod tests {
         let own = root.path().join("own");
         let earlier = root.path().join("earlier");
         let later = root.path().join("later");
-        put(&earlier.join("images/a"));
+
+        touch(&earlier.join("images/a"));
         for dir in [&own, &earlier, &later] {
-            start_in(dir);
-            put(&dir.join("images/a"));
+            init_data_dir(dir);
+            touch(&dir.join("images/a"));
             fs::create_dir(dir.join("manifests")).unwrap();
         }
-        put(&later.join("notes"));
+        touch(&later.join("notes"));
 
         for dir in [&own, &earlier, &later] {
             remove(dir).unwrap();
             assert!(!has_state(dir));
         }
+
         assert!(!own.exists() && later.join("images/a").exists());
         assert_eq!(names_in(&earlier).unwrap(), ["images"]);
     }
@@ -287,10 +291,10 @@ mod tests {
     fn mounts_and_links_are_not_entered() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().canonicalize().unwrap().join("data");
-        start_in(&dir);
-        put(&dir.join("images/nas/a"));
-        put(&dir.join("releases/a"));
-        put(&root.path().join("outside/a"));
+        init_data_dir(&dir);
+        touch(&dir.join("images/nas/a"));
+        touch(&dir.join("releases/a"));
+        touch(&root.path().join("outside/a"));
         std::os::unix::fs::symlink("../outside", dir.join(SNAPSHOTS)).unwrap();
 
         let planned =
@@ -308,9 +312,9 @@ mod tests {
     fn only_the_snapshots_of_this_node_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let own = dir.path().join("scheduled-n1-20260102T030405Z.snapshot");
-        put(&own);
-        put(&dir.path().join("scheduled-n1-2-20260102T030405Z.snapshot"));
-        put(&dir.path().join("mine.snapshot"));
+        touch(&own);
+        touch(&dir.path().join("scheduled-n1-2-20260102T030405Z.snapshot"));
+        touch(&dir.path().join("mine.snapshot"));
 
         assert_eq!(snapshots_of(Some("n1"), dir.path()).unwrap(), [own]);
         assert!(snapshots_of(None, dir.path()).unwrap().is_empty());

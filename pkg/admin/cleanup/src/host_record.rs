@@ -42,16 +42,16 @@ impl HostRecord {
 
     /// Loads all records, including the directories that contain them.
     pub fn load(data_dir: &Path) -> Self {
-        let mut all = Self::default();
+        let mut merged = Self::default();
         for dir in record_dirs(data_dir)
             .into_iter()
             .filter(|dir| dir.join(FILE).exists())
         {
-            all.merge(Self::read(&dir));
-            all.data_dirs.insert(dir);
+            merged.merge(Self::read(&dir));
+            merged.data_dirs.insert(dir);
         }
 
-        all
+        merged
     }
 
     pub fn merge(&mut self, other: Self) {
@@ -69,16 +69,16 @@ impl HostRecord {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    pub(crate) fn add_to(dir: &Path, more: Self) -> io::Result<()> {
+    pub(crate) fn add_to(dir: &Path, additions: Self) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         // Roles in separate processes may start at the same time.
         let lock = File::open(dir)?;
         lock.lock()?;
 
         let before = Self::read(dir);
-        let mut all = before.clone();
-        all.merge(more);
-        if all == before {
+        let mut merged = before.clone();
+        merged.merge(additions);
+        if merged == before {
             return Ok(());
         }
 
@@ -88,7 +88,7 @@ impl HostRecord {
             data_directory::is_unshared(dir)
         };
 
-        let mut stored = serde_json::to_value(&all)?;
+        let mut stored = serde_json::to_value(&merged)?;
         stored[UNSHARED_KEY] = is_unshared.into();
         svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&stored)?, READABLE)
     }
@@ -119,19 +119,25 @@ fn is_same_file(a: &str, b: &str) -> Option<bool> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn earlier_settings_are_remembered() {
-        let dir = tempfile::tempdir().unwrap();
-        let with = |run_dir: &str, dns: &str| HostRecord {
+    fn record(run_dir: &str, dns: &str) -> HostRecord {
+        HostRecord {
             run_dirs: [run_dir.into()].into(),
             cluster_dns: [dns.parse().unwrap()].into(),
             ..HostRecord::default()
-        };
-        HostRecord::add_to(dir.path(), with("/run/a", "10.43.0.10")).unwrap();
-        HostRecord::add_to(dir.path(), with("/run/b", "10.43.0.10")).unwrap();
+        }
+    }
+
+    #[test]
+    fn earlier_settings_are_remembered() {
+        let dir = tempfile::tempdir().unwrap();
+
+        HostRecord::add_to(dir.path(), record("/run/a", "10.43.0.10")).unwrap();
+        HostRecord::add_to(dir.path(), record("/run/b", "10.43.0.10")).unwrap();
+
         let recorded = HostRecord::read(dir.path());
         assert_eq!(recorded.run_dirs, ["/run/a", "/run/b"].map(PathBuf::from).into());
         assert_eq!(recorded.cluster_dns.len(), 1);
+
         fs::write(dir.path().join(FILE), "{").unwrap();
         assert_eq!(HostRecord::read(dir.path()), HostRecord::default());
     }

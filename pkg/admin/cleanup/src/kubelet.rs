@@ -27,16 +27,16 @@ use crate::{mounts, readable_entries};
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The parent cgroup of all pods, with and without systemd.
 const POD_CGROUPS: [&str; 2] = ["kubepods.slice", "kubepods"];
-const LOGS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
+const LOG_DIRS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
 /// A kubelet with `shutdownGracePeriod` writes this file.
 const LOGIND_SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
 /// containerd creates this directory for the network namespaces of pods.
-const NAMESPACES: &str = "/run/netns";
+const NETNS_DIR: &str = "/run/netns";
 /// How long a cgroup may stay busy after its processes were killed.
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status of `systemctl stop` for a unit that does not exist.
 const UNIT_NOT_LOADED: i32 = 5;
-const CGROUP_POLL: Duration = Duration::from_millis(50);
+const CGROUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum number of pods that an operation's description lists.
 const PODS_SHOWN_MAX: usize = 10;
 
@@ -195,7 +195,7 @@ pub(crate) fn plan(record: &HostRecord) -> anyhow::Result<Vec<Operation>> {
     }
 
     if !kubelets.is_empty() {
-        let mounts = mounts::of_kubelet(Path::new(ROOT_DIR))?;
+        let mounts = mounts::kubelet_mounts(Path::new(ROOT_DIR))?;
         operations.extend(mounts.into_iter().map(Operation::Mount));
     }
 
@@ -205,7 +205,7 @@ pub(crate) fn plan(record: &HostRecord) -> anyhow::Result<Vec<Operation>> {
 }
 
 /// Plans the removal of the kubelet's chains, and of the tables that exist only for them.
-pub(crate) fn rules(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operation>> {
+pub(crate) fn plan_rules(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operation>> {
     let kubelets = Kubelet::all(data_dirs);
     if kubelets.is_empty() {
         return Ok(Vec::new());
@@ -220,7 +220,7 @@ pub(crate) fn rules(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operati
         }
     }
     for table in records.flat_map(KubeletRecord::new_tables) {
-        if has_kubelet_chains(&chains, &table) || is_unused(&table)? {
+        if has_kubelet_chains(&chains, &table) || is_table_unused(&table)? {
             unused.push(Operation::UnusedTable(table));
         }
     }
@@ -237,7 +237,7 @@ fn has_kubelet_chains(operations: &[replaced_programs::Operation], table: &Table
 
 /// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, and logs. The kubelet's
 /// own directory and its configuration are last, because they show that the kubelet is svcnet's.
-pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
+pub(crate) fn plan_data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
     let mut operations = Vec::new();
     for data_dir in data_dirs {
         let (directories, parents) = volumes::plan(data_dir);
@@ -258,12 +258,16 @@ pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
         operations.push(Operation::File(LOGIND_SETTINGS.into()));
     }
 
-    let is_empty = fs::read_dir(NAMESPACES).is_ok_and(|mut entries| entries.next().is_none());
-    if is_empty && mounts::is_removable(Path::new(NAMESPACES)) {
-        operations.push(Operation::EmptyDirectory(NAMESPACES.into()));
+    let is_empty = fs::read_dir(NETNS_DIR).is_ok_and(|mut entries| entries.next().is_none());
+    if is_empty && mounts::is_removable(Path::new(NETNS_DIR)) {
+        operations.push(Operation::EmptyDirectory(NETNS_DIR.into()));
     }
 
-    for path in LOGS.into_iter().chain([CLAIMS_DIR, ROOT_DIR]).map(PathBuf::from) {
+    for path in LOG_DIRS
+        .into_iter()
+        .chain([CLAIMS_DIR, ROOT_DIR])
+        .map(PathBuf::from)
+    {
         if mounts::is_removable(&path) {
             operations.push(Operation::Directory(path));
         }
@@ -289,7 +293,7 @@ pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
         Operation::Mount(path) => Ok(mounts::unmount(path)?),
         Operation::ControlGroup(path) => remove_cgroup(path),
         Operation::Chains(operation) => replaced_programs::execute(operation),
-        Operation::UnusedTable(table) => remove_if_unused(table),
+        Operation::UnusedTable(table) => remove_table_if_unused(table),
         Operation::UnusedChain(table, chain) => remove_chain_if_unused(table, chain),
         Operation::Directory(path) => mounts::remove_directory(path),
         Operation::VolumeParent(parent) => Ok(volumes::execute(parent)?),
@@ -308,7 +312,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
 }
 
 /// Whether a table exists and has no effect: it has only iptables' built-in chains, which accept everything.
-fn is_unused(table: &Table) -> anyhow::Result<bool> {
+fn is_table_unused(table: &Table) -> anyhow::Result<bool> {
     let mut socket = Socket::open()?;
     if socket.table(table)?.is_none() {
         return Ok(false);
@@ -319,8 +323,8 @@ fn is_unused(table: &Table) -> anyhow::Result<bool> {
     Ok(accepts_all && socket.rules(table)?.is_empty() && socket.sets(table)?.is_empty())
 }
 
-fn remove_if_unused(table: &Table) -> anyhow::Result<()> {
-    if is_unused(table)? {
+fn remove_table_if_unused(table: &Table) -> anyhow::Result<()> {
+    if is_table_unused(table)? {
         let mut batch = Batch::new();
         batch.remove_table(table);
         Socket::open()?.commit(batch)?;
@@ -370,7 +374,7 @@ fn remove_cgroup(cgroup: &Path) -> anyhow::Result<()> {
     loop {
         match remove_cgroup_tree(cgroup) {
             Err(_) if !cgroup.exists() => return Ok(()),
-            Err(_) if Instant::now() < deadline => thread::sleep(CGROUP_POLL),
+            Err(_) if Instant::now() < deadline => thread::sleep(CGROUP_POLL_INTERVAL),
             result => return Ok(result?),
         }
     }
@@ -399,8 +403,9 @@ mod tests {
             data_dirs,
             ..HostRecord::default()
         };
+
         assert_eq!(plan(&record).unwrap(), []);
-        assert_eq!(rules(&record.data_dirs).unwrap(), []);
-        assert_eq!(data(&record.data_dirs), []);
+        assert_eq!(plan_rules(&record.data_dirs).unwrap(), []);
+        assert_eq!(plan_data(&record.data_dirs), []);
     }
 }

@@ -16,16 +16,16 @@ fn is_bound_to_itself(mount: &Mount, parent: &Mount) -> bool {
 
 /// The mounts of a kubelet with this root directory, the innermost first. Unless the directory is on a shared
 /// mount, the kubelet binds it to itself. Any other mount of the directory is the administrator's.
-pub(crate) fn of_kubelet(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn kubelet_mounts(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let resolved = dir.canonicalize().unwrap_or_else(|_| dir.into());
-    Ok(of_kubelet_in(&mountinfo::read()?, &resolved))
+    Ok(filter_kubelet_mounts(&mountinfo::read()?, &resolved))
 }
 
-fn of_kubelet_in(all: &[Mount], dir: &Path) -> Vec<PathBuf> {
+fn filter_kubelet_mounts(mounts: &[Mount], dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     // Later mounts may be inside earlier ones, or cover them.
-    for mount in all.iter().rev().filter(|mount| mount.point.starts_with(dir)) {
-        let parent = all.iter().find(|parent| parent.id == mount.parent_id);
+    for mount in mounts.iter().rev().filter(|mount| mount.point.starts_with(dir)) {
+        let parent = mounts.iter().find(|parent| parent.id == mount.parent_id);
         if mount.point != dir || parent.is_some_and(|parent| is_bound_to_itself(mount, parent)) {
             found.push(mount.point.clone());
         }
@@ -34,14 +34,14 @@ fn of_kubelet_in(all: &[Mount], dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
+pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(mountinfo::read()?.into_iter().map(|mount| mount.point).collect())
 }
 
 /// Whether a directory is or contains a mount point. Returns true if the mounts cannot be read.
 pub(crate) fn has_mounts(path: &Path) -> bool {
     let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
-    let Ok(points) = points() else {
+    let Ok(points) = mount_points() else {
         return true;
     };
 
@@ -62,7 +62,10 @@ pub(crate) fn is_removable(path: &Path) -> bool {
     let Ok(mut entries) = fs::read_dir(path) else {
         return false;
     };
-    let is_mount_point = points().unwrap_or_default().iter().any(|point| point == path);
+    let is_mount_point = mount_points()
+        .unwrap_or_default()
+        .iter()
+        .any(|point| point == path);
 
     entries.next().is_some() || !is_mount_point
 }
@@ -70,7 +73,7 @@ pub(crate) fn is_removable(path: &Path) -> bool {
 /// Removes a directory, but never the contents of a mount inside it.
 pub(crate) fn remove_directory(path: &Path) -> anyhow::Result<()> {
     let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
-    let inner = points()?
+    let inner = mount_points()?
         .into_iter()
         .find(|point| point.starts_with(&resolved) && *point != resolved);
     if let Some(point) = inner {
@@ -80,7 +83,7 @@ pub(crate) fn remove_directory(path: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         // The directory itself may be a mount.
-        Err(_) if fs::read_dir(path).is_ok_and(|mut left| left.next().is_none()) => Ok(()),
+        Err(_) if fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) => Ok(()),
         other => Ok(other?),
     }
 }
@@ -91,9 +94,9 @@ mod tests {
 
     const ROOT: &str = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n";
 
-    fn found(lines: &str) -> Vec<PathBuf> {
+    fn mounts_in(lines: &str) -> Vec<PathBuf> {
         let mounts = mountinfo::parse(format!("{ROOT}{lines}").as_bytes());
-        of_kubelet_in(&mounts, Path::new("/var/lib/kubelet"))
+        filter_kubelet_mounts(&mounts, Path::new("/var/lib/kubelet"))
     }
 
     #[test]
@@ -107,12 +110,12 @@ mod tests {
             "/var/lib/kubelet/pods/a",
             "/var/lib/kubelet",
         ];
-        assert_eq!(found(lines), expected.map(PathBuf::from));
+        assert_eq!(mounts_in(lines), expected.map(PathBuf::from));
     }
 
     #[test]
     fn the_administrators_mount_of_the_directory_stays() {
-        assert!(found("2 1 8:2 / /var/lib/kubelet rw - ext4 /dev/sda2 rw").is_empty());
-        assert!(found("2 1 8:1 /srv/kubelet /var/lib/kubelet rw - ext4 /dev/sda1 rw").is_empty());
+        assert!(mounts_in("2 1 8:2 / /var/lib/kubelet rw - ext4 /dev/sda2 rw").is_empty());
+        assert!(mounts_in("2 1 8:1 /srv/kubelet /var/lib/kubelet rw - ext4 /dev/sda1 rw").is_empty());
     }
 }

@@ -129,7 +129,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn of(operations: Vec<Operation>) -> Self {
+    pub(crate) fn from_operations(operations: Vec<Operation>) -> Self {
         Self {
             operations,
             filtered_links: Vec::new(),
@@ -149,7 +149,7 @@ impl Plan {
             .filter(|operation| operation.stops_pods())
             .cloned()
             .collect();
-        Self::of(pods)
+        Self::from_operations(pods)
     }
 
     /// Describes the removal of the fast path's filters, if there are any. [`apply`](crate::apply()) does that
@@ -178,7 +178,7 @@ impl fmt::Display for Plan {
 }
 
 /// The purposes of svcnet's local routes.
-const LOCAL: [LocalFor; 6] = [
+const LOCAL_ROUTE_PURPOSES: [LocalFor; 6] = [
     LocalFor::Relays,
     LocalFor::Loopback,
     LocalFor::HostPorts,
@@ -213,7 +213,11 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     // Restore parameters before deleting tables: one of them exposes traffic that only a rule blocks.
     let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
     let bridges = other_bridges(&mut Rtnl::open()?)?;
-    operations.extend(records.iter().flat_map(|record| restore(record, &bridges)));
+    operations.extend(
+        records
+            .iter()
+            .flat_map(|record| parameter_restorations(record, &bridges)),
+    );
 
     if ipvs::is_there().context("look for the ipvs mode's objects")? {
         operations.push(Operation::Ipvs);
@@ -224,7 +228,7 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
 
     // Delete shared chains before tables: they accept packets that one of the tables filters.
     operations.extend(shared_chains()?);
-    let rules = kubelet::rules(&record.data_dirs)?;
+    let rules = kubelet::plan_rules(&record.data_dirs)?;
     operations.extend(rules.into_iter().map(Operation::Kubelet));
     operations.extend(existing_tables()?.into_iter().map(Operation::Table));
 
@@ -253,13 +257,13 @@ fn link_removals(record: &HostRecord, rtnl: &mut Rtnl) -> anyhow::Result<Vec<Ope
         .iter()
         .find(|link| link.name == BRIDGE_NAME)
         .map(|link| link.index);
-    let ours: Vec<_> = links
+    let managed: Vec<_> = links
         .iter()
         // The bridge's ports connect to pods; deleting a port deletes its peer in the pod.
         .filter(|link| {
-            let port = bridge.is_some() && link.master == bridge;
+            let is_port = bridge.is_some() && link.master == bridge;
             let is_tunnel = link.name == VXLAN_NAME || WIREGUARD_LINKS.contains(&link.name.as_str());
-            port || is_tunnel || svcnet_cni::bandwidth::is_ifb_name(&link.name)
+            is_port || is_tunnel || svcnet_cni::bandwidth::is_ifb_name(&link.name)
         })
         .chain(links.iter().filter(|link| Some(link.index) == bridge))
         .collect();
@@ -271,14 +275,14 @@ fn link_removals(record: &HostRecord, rtnl: &mut Rtnl) -> anyhow::Result<Vec<Ope
     let mut operations = Vec::new();
     for route in rtnl.routes(filter)? {
         // The kernel removes the routes of an interface with it.
-        if ours.iter().all(|link| link.index != route.link) {
+        if managed.iter().all(|link| link.index != route.link) {
             operations.push(Operation::Route(route));
         }
     }
 
     let rules = rtnl.network_rules(wireguard::ROUTING_TABLE)?;
     operations.extend(rules.into_iter().map(Operation::RoutingRule));
-    operations.extend(ours.iter().map(|link| Operation::Link {
+    operations.extend(managed.iter().map(|link| Operation::Link {
         index: link.index,
         name: link.name.clone(),
     }));
@@ -289,7 +293,7 @@ fn link_removals(record: &HostRecord, rtnl: &mut Rtnl) -> anyhow::Result<Vec<Ope
             operations.push(Operation::Address(address));
         }
     }
-    for purpose in LOCAL {
+    for purpose in LOCAL_ROUTE_PURPOSES {
         for ip in rtnl.local_addresses(purpose)? {
             operations.push(Operation::LocalAddress(purpose, ip));
         }
@@ -320,12 +324,12 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
 ///
 /// Forwarding stays on for other programs' bridges: Docker turns it on only at its start, and not if svcnet
 /// had done so already.
-pub(crate) fn restore(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
-    let mut former = record.former_in_order();
-    former.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
+pub(crate) fn parameter_restorations(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
+    let mut originals = record.former_in_order();
+    originals.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
 
     let mut operations = Vec::new();
-    for (name, value) in former {
+    for (name, value) in originals {
         let record = record.clone();
         operations.push(match bridges.first() {
             Some(bridge) if value == "0" && forwards_ipv4(&name) => Operation::KeepForwarding {
@@ -423,7 +427,7 @@ fn remove_tree(directory: &Path, operations: &mut Vec<Operation>) {
 
 /// Plans the removal of persistent state. The default data directory is last: its record lists the others.
 fn data_removals(record: &HostRecord) -> Vec<Operation> {
-    let data = kubelet::data(&record.data_dirs);
+    let data = kubelet::plan_data(&record.data_dirs);
     let mut operations: Vec<Operation> = data.into_iter().map(Operation::Kubelet).collect();
     let kubeconfigs = record.kubeconfigs.iter().filter(|file| file.exists());
     operations.extend(kubeconfigs.cloned().map(Operation::File));
@@ -452,10 +456,10 @@ fn shared_chains() -> anyhow::Result<Vec<Operation>> {
         let table = Table::new(family, "filter");
         match Socket::open().and_then(|mut socket| socket.chains(&table)) {
             Ok(chains) => {
-                let ours = svcnet_overlay::SHARED_CHAINS
+                let managed = svcnet_overlay::SHARED_CHAINS
                     .into_iter()
                     .filter(|name| chains.iter().any(|chain| chain.name == *name));
-                found.extend(ours.map(|name| Operation::SharedChain(table.clone(), name)));
+                found.extend(managed.map(|name| Operation::SharedChain(table.clone(), name)));
             }
             Err(error) if error.is_unsupported() => {}
             Err(error) => return Err(error).context("list chains of nf_tables"),
@@ -466,12 +470,12 @@ fn shared_chains() -> anyhow::Result<Vec<Operation>> {
 }
 
 pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
-    let ours = TABLES
+    let managed = TABLES
         .into_iter()
         .flat_map(|name| FAMILIES.map(|family| Table::new(family, name)));
 
     let mut found = Vec::new();
-    for table in ours.chain([svcnet_policy::antispoofing::table()]) {
+    for table in managed.chain([svcnet_policy::antispoofing::table()]) {
         match Socket::open().and_then(|mut socket| socket.table(&table)) {
             Ok(Some(_)) => found.push(table),
             Ok(None) => {}

@@ -204,7 +204,7 @@ fn svcnet_uses_ipvs() -> Result<bool, nft::Error> {
 pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
     for program in programs {
         let process = program.process();
-        if let Some(pid) = running(process) {
+        if let Some(pid) = find_process(process) {
             return Ok(Some(format!(
                 "{process} (pid {pid}) is running and would restore what is removed: give its DaemonSet a nodeSelector that excludes this \
                  node"
@@ -234,12 +234,12 @@ pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
 }
 
 /// The id of a process with this name in this network namespace.
-fn running(name: &str) -> Option<u32> {
-    let own = file_id(Path::new("/proc/self/ns/net"))?;
+fn find_process(name: &str) -> Option<u32> {
+    let own_netns = file_id(Path::new("/proc/self/ns/net"))?;
     std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
         let comm = std::fs::read_to_string(process.path().join("comm")).ok()?;
-        let is_here = file_id(&process.path().join("ns/net")) == Some(own);
-        if comm.trim_end() != name || !is_here {
+        let is_in_same_netns = file_id(&process.path().join("ns/net")) == Some(own_netns);
+        if comm.trim_end() != name || !is_in_same_netns {
             return None;
         }
         process.file_name().to_str()?.parse().ok()

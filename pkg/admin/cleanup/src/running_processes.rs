@@ -79,18 +79,18 @@ pub fn running_processes(run_dirs: &[PathBuf]) -> Vec<RunningProcess> {
         .iter()
         .filter_map(|dir| UnixStream::connect(svcnet_cni::socket_path(dir)).ok());
 
-    let mut all: Vec<RunningProcess> = announced
+    let mut processes: Vec<RunningProcess> = announced
         .chain(cni_servers)
-        .filter_map(|stream| listener_of(&stream))
+        .filter_map(|stream| peer_process(&stream))
         .collect();
 
-    all.compact_sort();
-    all.dedup();
-    all
+    processes.compact_sort();
+    processes.dedup();
+    processes
 }
 
 /// Identifies the peer process. Processes of other users are ignored, because any user can bind such a name.
-fn listener_of(stream: &UnixStream) -> Option<RunningProcess> {
+fn peer_process(stream: &UnixStream) -> Option<RunningProcess> {
     let peer = getsockopt(stream, PeerCredentials).ok()?;
     if ![0, nix::unistd::geteuid().as_raw()].contains(&peer.uid()) {
         return None;
@@ -129,10 +129,11 @@ mod tests {
 
     #[tokio::test]
     async fn finds_a_running_process() {
-        let own = i32::try_from(std::process::id()).unwrap();
+        let own_pid = i32::try_from(std::process::id()).unwrap();
         announce().unwrap();
         let found = running_processes(&[]);
-        assert!(found.iter().any(|process| process.pid == own), "{found:?}");
+        assert!(found.iter().any(|process| process.pid == own_pid), "{found:?}");
+
         let server = RunningProcess {
             pid: 7,
             command: Some("server".to_string()),

@@ -11,11 +11,11 @@ use crate::apply::{apply, execute};
 use crate::blocked_gateways::plan_gateway_repair;
 use crate::data_directory::{self, remove as remove_state};
 use crate::host_record::HostRecord;
-use crate::plan::{CleanupScope, Operation, plan, restore};
+use crate::plan::{CleanupScope, Operation, Plan, parameter_restorations, plan};
 use crate::replaced_programs::{self, Program};
 
 /// Objects of svcnet and of other programs.
-const MAKE: &str = "ip link set lo up
+const SETUP_SCRIPT: &str = "ip link set lo up
     ip link add svcnet0 type bridge && ip link add p1 type veth peer name p1x && ip link set p1 master svcnet0
     ip link add svcnet.1 type vxlan id 1 dstport 8472
     ip link add br0 type bridge && ip link add q1 type veth peer name q1x && ip link set q1 master br0
@@ -33,11 +33,34 @@ fn sh(script: &str) {
     assert!(status.success(), "{script}");
 }
 
+fn stdout_of(program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Applies a plan, and panics if an operation fails.
+fn apply_all(plan: &Plan) {
+    apply(plan, &mut |operation, result| {
+        result.unwrap_or_else(|error| panic!("{operation}: {error:#}"));
+    })
+    .unwrap();
+}
+
+fn filters_ipv4(rtnl: &mut Rtnl, bridge: &str) -> bool {
+    let filters = rtnl.bridge_filters().unwrap();
+    filters
+        .into_iter()
+        .find(|filter| filter.name == bridge)
+        .unwrap()
+        .ip
+}
+
 #[test]
 fn only_svcnets_own_objects_are_removed() {
     let netns = OwnedNetNs::unique("svcnet-cleanup").unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (net_d, bin) = (dir.path().join("net.d"), dir.path().join("bin"));
+    let net_d = dir.path().join("net.d");
+    let bin = dir.path().join("bin");
     let scope = CleanupScope {
         record: HostRecord {
             cluster_dns: [[10, 96, 0, 10].into()].into(),
@@ -49,22 +72,22 @@ fn only_svcnets_own_objects_are_removed() {
         },
         data: false,
     };
+
     svcnet_cni::conflist::install_config(&net_d, Path::new("/s"), Path::new("/d")).unwrap();
     svcnet_cni::conflist::install_plugin(&bin).unwrap();
+
     netns
         .run(|| {
-            sh(MAKE);
+            sh(SETUP_SCRIPT);
             Rtnl::open().unwrap().add_local_address(LocalFor::Relays, [10, 96, 0, 9].into(), None).unwrap();
             let sysctls = Sysctls::new(dir.path(), "proxy");
             sysctls.set("net/ipv4/conf/all/arp_ignore", "1").unwrap();
+
             let mut rtnl = Rtnl::open().unwrap();
-            let filtered = |rtnl: &mut Rtnl| {
-                let all = rtnl.bridge_filters().unwrap();
-                all.into_iter().find(|bridge| bridge.name == "br0").unwrap()
-            };
-            let br0 = filtered(&mut rtnl).index;
+            let br0 = rtnl.link("br0").unwrap().unwrap().index;
             sysctls.note(&bridge_filter::note("br0", Family::Ip), "0").unwrap();
             rtnl.set_bridge_filter(br0, Family::Ip, true).unwrap();
+
             let planned = plan(&scope).unwrap();
             let text = planned.to_string();
             let golden = "restore net.ipv4.conf.all.arp_ignore = 0\nturn off filtering of bridged ip packets on br0\n\
@@ -72,35 +95,54 @@ fn only_svcnets_own_objects_are_removed() {
                 delete nftables table ip6 svcnet-policy\ndelete nftables table ip svcnet-hostport\n\
                 delete nftables table bridge svcnet-policy\n";
             assert!(text.starts_with(golden), "{text}");
-            apply(&planned, &mut |operation, done| done.unwrap_or_else(|error| panic!("{operation}: {error:#}"))).unwrap();
-            assert!(!filtered(&mut rtnl).ip);
+
+            apply_all(&planned);
+            assert!(!filters_ipv4(&mut rtnl, "br0"));
             assert!(plan(&scope).unwrap().is_empty(), "nothing is left to do");
-            let shown = |program: &str, args: &[&str]| {
-                let output = Command::new(program).args(args).output().unwrap();
-                String::from_utf8(output.stdout).unwrap()
-            };
-            let links = shown("ip", &["-o", "link"]);
+
+            let links = stdout_of("ip", &["-o", "link"]);
             assert!(!links.contains("svcnet") && !links.contains("p1"), "{links}");
             assert!(links.contains("br0") && links.contains("q1"), "{links}");
             assert!(links.contains("ifbmine") && !links.contains("ifb0123456789"), "{links}");
-            let left = [&net_d, &bin].map(|d| std::fs::read_dir(d).unwrap().count());
-            assert_eq!(left, [0, 0]);
-            assert_eq!(shown("nft", &["list", "tables"]), "table ip other\ntable ip filter\n");
-            assert_eq!(shown("iptables", &["-S"]), "-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n");
-            let routes = shown("ip", &["route"]);
+
+            let file_counts = [&net_d, &bin].map(|d| std::fs::read_dir(d).unwrap().count());
+            assert_eq!(file_counts, [0, 0]);
+
+            assert_eq!(stdout_of("nft", &["list", "tables"]), "table ip other\ntable ip filter\n");
+            assert_eq!(stdout_of("iptables", &["-S"]), "-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n");
+
+            let routes = stdout_of("ip", &["route"]);
             assert!(
                 routes.contains("10.8.0.0/24") && !routes.contains("10.7.0.0/24"),
                 "{routes}"
             );
-            let local6 = shown("ip", &["-6", "route", "show", "table", "local"]);
+            let local6 = stdout_of("ip", &["-6", "route", "show", "table", "local"]);
             assert!(local6.contains("::1") && !local6.contains("fd73:"), "{local6}");
+
             assert_eq!(sysctl::read("net/ipv4/conf/all/arp_ignore").unwrap(), "0");
-            let local = shown("ip", &["route", "show", "table", "local"]);
+            let local = stdout_of("ip", &["route", "show", "table", "local"]);
             assert!(!local.contains("10.96.0.9"), "{local}");
-            let lo = shown("ip", &["-o", "address", "show", "dev", "lo"]);
+            let lo = stdout_of("ip", &["-o", "address", "show", "dev", "lo"]);
             assert!(lo.contains("10.1.1.1") && !lo.contains("10.96.0.10"), "{lo}");
         })
         .unwrap();
+}
+
+/// The global setting, and the one that the kernel derives from it for `eth0`.
+fn forwarding_values() -> [String; 2] {
+    ["net/ipv4/ip_forward", "net/ipv4/conf/eth0/forwarding"].map(|name| sysctl::read(name).unwrap())
+}
+
+/// Enables forwarding as svcnet does, runs the script, and cleans up. Returns the applied plan.
+fn clean_up_forwarding(scope: &CleanupScope, sysctls: &Sysctls, script: &str) -> String {
+    sysctl::set("net/ipv4/ip_forward", "0").unwrap();
+    sysctls.set("net/ipv4/ip_forward", "1").unwrap();
+    sh(script);
+
+    let planned = plan(scope).unwrap();
+    apply_all(&planned);
+    assert!(plan(scope).unwrap().is_empty());
+    planned.to_string()
 }
 
 #[test]
@@ -112,58 +154,52 @@ fn forwarding_stays_on_for_bridges_of_others() {
         ..HostRecord::default()
     };
     let scope = CleanupScope { record, data: false };
-    let work = || {
-        let sysctls = Sysctls::new(dir.path(), "overlay");
-        // The kernel sets it for each link too.
-        let forwards = || {
-            let all = sysctl::read("net/ipv4/ip_forward").unwrap();
-            (all, sysctl::read("net/ipv4/conf/eth0/forwarding").unwrap())
-        };
-        let both = |value: &str| (value.to_string(), value.to_string());
-        sh("ip link add eth0 type veth peer name router");
-        let clean = |script: &str| {
-            sysctl::set("net/ipv4/ip_forward", "0").unwrap();
-            sysctls.set("net/ipv4/ip_forward", "1").unwrap();
+
+    netns
+        .run(|| {
+            let sysctls = Sysctls::new(dir.path(), "overlay");
+            sh("ip link add eth0 type veth peer name router");
+
+            let kept = clean_up_forwarding(
+                &scope,
+                &sysctls,
+                "ip link add docker0 type bridge && ip address add 172.17.0.1/16 dev docker0",
+            );
+            assert!(
+                kept.contains("keep net.ipv4.ip_forward = 1, which docker0 needs"),
+                "{kept}"
+            );
+            assert_eq!(forwarding_values(), ["1", "1"]);
+
+            clean_up_forwarding(&scope, &sysctls, "ip link delete docker0");
+            assert_eq!(forwarding_values(), ["0", "0"]);
+        })
+        .unwrap();
+}
+
+fn gateway_repair_after(netns: &OwnedNetNs, script: &str) -> String {
+    netns
+        .run(|| {
             sh(script);
-            let planned = plan(&scope).unwrap();
-            apply(&planned, &mut |operation, done| {
-                done.unwrap_or_else(|error| panic!("{operation}: {error:#}"))
-            })
-            .unwrap();
-            assert!(plan(&scope).unwrap().is_empty());
-            planned.to_string()
-        };
-        let kept = clean("ip link add docker0 type bridge && ip address add 172.17.0.1/16 dev docker0");
-        assert!(
-            kept.contains("keep net.ipv4.ip_forward = 1, which docker0 needs"),
-            "{kept}"
-        );
-        assert_eq!(forwards(), both("1"));
-        clean("ip link delete docker0");
-        assert_eq!(forwards(), both("0"));
-    };
-    netns.run(work).unwrap();
+            plan_gateway_repair().unwrap().to_string()
+        })
+        .unwrap()
 }
 
 #[test]
 fn only_a_route_that_leads_to_a_gateway_is_an_obstacle() {
     let netns = OwnedNetNs::unique("svcnet-gateway").unwrap();
-    let obstacles = |script: &str| {
-        let work = || {
-            sh(script);
-            plan_gateway_repair().unwrap().to_string()
-        };
-        netns.run(work).unwrap()
-    };
-    let near = "ip link set lo up
+
+    let specific_route = "ip link set lo up
         for link in eth0 svcnet0; do ip link add $link type bridge && ip link set $link up; done
         nft add table ip svcnet
         ip route add 10.96.0.0/12 dev svcnet0 proto 115
         ip address add 10.100.0.5/24 dev eth0 && ip route add default via 10.100.0.1";
-    assert_eq!(obstacles(near), "");
-    let far = "ip address flush dev eth0
+    assert_eq!(gateway_repair_after(&netns, specific_route), "");
+
+    let shadowed_route = "ip address flush dev eth0
         ip address add 10.20.0.5/8 dev eth0 && ip route add default via 10.100.0.1 dev eth0 onlink";
-    let found = obstacles(far);
+    let found = gateway_repair_after(&netns, shadowed_route);
     assert!(
         found.contains("10.96.0.0/12") && found.contains("table ip svcnet"),
         "{found}"
@@ -178,9 +214,11 @@ fn state_is_removed_but_not_other_files() {
     std::fs::create_dir_all(data.join("store.before-1")).unwrap();
     std::fs::write(data.join("encryption.key"), "").unwrap();
     std::fs::write(data.join("mine"), "").unwrap();
+
     remove_state(&data).unwrap();
     assert!(!data_directory::has_state(&data));
     assert!(data.join("mine").exists() && !data.join("store").exists());
+
     std::fs::remove_file(data.join("mine")).unwrap();
     remove_state(&data).unwrap();
     assert!(!data.exists());
@@ -200,6 +238,7 @@ fn common_names_are_removed_only_from_svcnets_own_directory_and_containerd_stays
     ] {
         std::fs::create_dir(data.join(name)).unwrap();
     }
+
     remove_state(data).unwrap();
     assert!(data.join("kubelet").exists());
 
@@ -216,7 +255,7 @@ fn only_recorded_volumes_are_removed() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     let dir = tempfile::tempdir().unwrap();
-    let at = |name: &str| dir.path().join(name);
+    let root = dir.path();
     for name in [
         "data",
         "disk",
@@ -224,23 +263,27 @@ fn only_recorded_volumes_are_removed() {
         "shared/pvc-9_other_cluster",
         "shared/photos",
     ] {
-        std::fs::create_dir(at(name)).unwrap();
-        std::fs::set_permissions(at(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+        std::fs::create_dir(root.join(name)).unwrap();
+        std::fs::set_permissions(root.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     for name in ["new/pvc-1_a_b", "disk/pvc-2_a_b", "shared/pvc-3_a_b"] {
-        svcnet_node::volumes::prepare(&at("data"), &at(name)).unwrap();
+        svcnet_node::volumes::prepare(&root.join("data"), &root.join(name)).unwrap();
     }
-    std::os::unix::fs::symlink(at("shared/photos"), at("new/pvc-1_a_b/link")).unwrap();
+    std::os::unix::fs::symlink(root.join("shared/photos"), root.join("new/pvc-1_a_b/link")).unwrap();
 
-    let data_dirs = [at("data")].into();
-    for operation in crate::kubelet::data(&data_dirs) {
+    let data_dirs = [root.join("data")].into();
+    for operation in crate::kubelet::plan_data(&data_dirs) {
         crate::kubelet::execute(&operation).unwrap();
     }
 
-    assert_eq!(crate::kubelet::data(&data_dirs), []);
-    assert!(!at("new").exists() && !at("disk/pvc-2_a_b").exists() && !at("shared/pvc-3_a_b").exists());
-    assert!(at("shared/photos").exists() && at("shared/pvc-9_other_cluster").exists());
-    assert_eq!(at("disk").metadata().unwrap().mode() & 0o777, 0o755);
+    assert_eq!(crate::kubelet::plan_data(&data_dirs), []);
+    assert!(
+        !root.join("new").exists()
+            && !root.join("disk/pvc-2_a_b").exists()
+            && !root.join("shared/pvc-3_a_b").exists()
+    );
+    assert!(root.join("shared/photos").exists() && root.join("shared/pvc-9_other_cluster").exists());
+    assert_eq!(root.join("disk").metadata().unwrap().mode() & 0o777, 0o755);
 }
 
 #[test]
@@ -249,36 +292,38 @@ fn a_failure_keeps_what_a_repetition_needs() {
     use svcnet_host_kubelet::container_runtime::Pod;
 
     let dir = tempfile::tempdir().unwrap();
-    let at = |name: &str| dir.path().join(name);
-    std::fs::create_dir_all(at("data/store")).unwrap();
+    let root = dir.path();
+    std::fs::create_dir_all(root.join("data/store")).unwrap();
     let record = HostRecord {
-        cni_conf_dirs: [at("net.d")].into(),
-        cni_bin_dirs: [at("bin")].into(),
+        cni_conf_dirs: [root.join("net.d")].into(),
+        cni_bin_dirs: [root.join("bin")].into(),
         ..HostRecord::default()
     };
+
     let pod = Pod {
         namespace: "shop".to_string(),
         name: "web".to_string(),
         id: "1".to_string(),
     };
-    let plugin = crate::pods::Plugin::plan(&record, at("data"));
-    let pods = crate::kubelet::Operation::Pods(Runtime::new(at("no-runtime")), vec![pod], plugin);
-    let conflist = at("net.d/10-svcnet.conflist");
-    let run = |first: Operation| {
+    let plugin = crate::pods::Plugin::plan(&record, root.join("data"));
+    let pods = crate::kubelet::Operation::Pods(Runtime::new(root.join("no-runtime")), vec![pod], plugin);
+    let conflist = root.join("net.d/10-svcnet.conflist");
+
+    let apply_after = |first: Operation| {
         let rest = [
             Operation::File(conflist.clone()),
-            Operation::Directory(at("data")),
+            Operation::Directory(root.join("data")),
         ];
-        let plan = crate::Plan::of([&[first], &rest[..]].concat());
+        let plan = Plan::from_operations([&[first], &rest[..]].concat());
         apply(&plan, &mut |_, _| {})
     };
 
     // The runtime needs the configuration and the plugin, which an earlier cleanup has removed.
-    assert!(run(Operation::Kubelet(pods)).is_err());
-    assert!(conflist.exists() && at("bin/svcnet-cni").exists() && at("data/store").exists());
+    assert!(apply_after(Operation::Kubelet(pods)).is_err());
+    assert!(conflist.exists() && root.join("bin/svcnet-cni").exists() && root.join("data/store").exists());
 
-    run(Operation::EmptyDirectory(at("bin"))).unwrap();
-    assert!(!conflist.exists() && at("data/store").exists());
+    apply_after(Operation::EmptyDirectory(root.join("bin"))).unwrap();
+    assert!(!conflist.exists() && root.join("data/store").exists());
 }
 
 #[test]
@@ -286,15 +331,17 @@ fn original_parameters_stay_recorded_until_restored() {
     let netns = OwnedNetNs::unique("svcnet-cleanup").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let record = Sysctls::new(dir.path(), "overlay");
+
     netns
         .run(|| {
             record.set("net/ipv4/ip_forward", "1").unwrap();
-            let planned = restore(&record, &[]);
+            let planned = parameter_restorations(&record, &[]);
             let mut rtnl = Rtnl::open().unwrap();
             assert!(execute(&Operation::Record(record.clone()), &mut rtnl).is_err());
             for operation in &planned {
                 execute(operation, &mut rtnl).unwrap();
             }
+
             // A running agent records it again, and that record must survive this cleanup.
             record.set("net/ipv4/ip_forward", "1").unwrap();
             assert!(execute(&Operation::Record(record.clone()), &mut rtnl).is_err());
@@ -311,6 +358,7 @@ fn configurations_of_other_networks_are_restored() {
     std::fs::write(&flannel, r#"{"plugins": [{"type": "flannel"}]}"#).unwrap();
     svcnet_cni::conflist::install_config(dir.path(), Path::new("/s"), Path::new("/d")).unwrap();
     assert!(!flannel.exists());
+
     let scope = CleanupScope {
         record: HostRecord {
             cni_conf_dirs: [dir.path().to_path_buf()].into(),
@@ -319,27 +367,27 @@ fn configurations_of_other_networks_are_restored() {
         },
         data: false,
     };
-    let clean_up = || {
-        // Without an address, the namespace has no routing table to read.
-        Rtnl::open().unwrap().set_loopback_up().unwrap();
-        let planned = plan(&scope).unwrap();
-        assert!(
-            planned
-                .to_string()
-                .ends_with(&format!("restore {}\n", flannel.display()))
-        );
-        let report = &mut |operation: &Operation, done: anyhow::Result<()>| {
-            done.unwrap_or_else(|error| panic!("{operation}: {error:#}"));
-        };
-        apply(&planned, report).unwrap();
-    };
-    netns.run(clean_up).unwrap();
+
+    netns
+        .run(|| {
+            // Without an address, the namespace has no routing table to read.
+            Rtnl::open().unwrap().set_loopback_up().unwrap();
+            let planned = plan(&scope).unwrap();
+            assert!(
+                planned
+                    .to_string()
+                    .ends_with(&format!("restore {}\n", flannel.display()))
+            );
+            apply_all(&planned);
+        })
+        .unwrap();
+
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     assert!(flannel.exists());
 }
 
 /// What kube-proxy and flannel leave, with chains of the kubelet and rules of others.
-const MAKE_FOREIGN: &str = "set -e
+const FOREIGN_SETUP_SCRIPT: &str = "set -e
     for iptables in iptables-nft iptables-legacy ip6tables-nft; do
         $iptables -t nat -N KUBE-SERVICES && $iptables -t nat -A PREROUTING -j KUBE-SERVICES
         $iptables -t nat -N KUBE-SVC-A && $iptables -t nat -A KUBE-SERVICES -p tcp -j KUBE-SVC-A
@@ -350,18 +398,22 @@ const MAKE_FOREIGN: &str = "set -e
     nft add table ip kube-proxy && nft add table ip flannel-ipv4 && nft add table ip svcnet
     ip link add flannel.1 type vxlan id 1 dstport 8472 && ip link add cni0 type bridge && ip link add svcnet0 type bridge";
 
+fn shell_output(command: &str) -> String {
+    stdout_of("sh", &["-c", command])
+}
+
+fn planned_removals(programs: &[Program]) -> String {
+    let plan = replaced_programs::plan(programs).unwrap();
+    plan.iter().map(|operation| format!("{operation}\n")).collect()
+}
+
 #[test]
 fn leftovers_of_other_networks_are_removed_on_request() {
     let netns = OwnedNetNs::unique("svcnet-foreign").unwrap();
-    let check = || {
-        let made = Command::new("sh").args(["-c", MAKE_FOREIGN]).status().unwrap();
-        assert!(made.success());
-        let text = |programs: &[Program]| {
-            let plan = replaced_programs::plan(programs).unwrap();
-            plan.iter()
-                .map(|operation| format!("{operation}\n"))
-                .collect::<String>()
-        };
+    netns.run(|| {
+        let status = Command::new("sh").args(["-c", FOREIGN_SETUP_SCRIPT]).status().unwrap();
+        assert!(status.success());
+
         let of_kube_proxy = "delete chains of kube-proxy in nftables table ip nat\ndelete nftables table ip kube-proxy\n\
             delete chains of kube-proxy in nftables table ip6 nat\n\
             delete chains of kube-proxy in table nat of iptables-legacy\n";
@@ -369,36 +421,35 @@ fn leftovers_of_other_networks_are_removed_on_request() {
             delete chains of flannel in nftables table ip6 filter\n\
             delete chains of flannel in table filter of iptables-legacy\n\
             delete interface flannel.1\ndelete interface cni0\n";
-        assert_eq!(text(&[Program::KubeProxy]), of_kube_proxy);
-        assert_eq!(text(&[Program::Flannel]), of_flannel);
+        assert_eq!(planned_removals(&[Program::KubeProxy]), of_kube_proxy);
+        assert_eq!(planned_removals(&[Program::Flannel]), of_flannel);
         assert_eq!(
             replaced_programs::in_use(&[Program::KubeProxy, Program::Flannel]).unwrap(),
             None
         );
+
         for program in [Program::KubeProxy, Program::Flannel] {
             for operation in replaced_programs::plan(&[program]).unwrap() {
                 replaced_programs::execute(&operation).unwrap();
             }
-            assert_eq!(text(&[program]), "");
+            assert_eq!(planned_removals(&[program]), "");
         }
-        let shown = |command: &str| {
-            let output = Command::new("sh").args(["-c", command]).output().unwrap();
-            String::from_utf8(output.stdout).unwrap()
-        };
+
         for variant in ["nft", "legacy"] {
-            let forward = shown(&format!("iptables-{variant} -S FORWARD"));
+            let forward = shell_output(&format!("iptables-{variant} -S FORWARD"));
             assert_eq!(forward, "-P FORWARD ACCEPT\n-A FORWARD -p tcp -j ACCEPT\n");
-            let mangle = shown(&format!("iptables-{variant} -t mangle -S | grep KUBE"));
+            let mangle = shell_output(&format!("iptables-{variant} -t mangle -S | grep KUBE"));
             assert_eq!(mangle, "-N KUBE-KUBELET-CANARY\n");
         }
-        assert!(shown("nft list tables").contains("table ip svcnet\n"));
-        assert!(shown("ip link").contains("svcnet0"));
+        assert!(shell_output("nft list tables").contains("table ip svcnet\n"));
+        assert!(shell_output("ip link").contains("svcnet0"));
+
         // A pod on flannel's bridge.
-        shown(
+        shell_output(
             "ip link add cni0 type bridge && ip link add veth1 type veth peer name eth0 && ip link set veth1 master cni0",
         );
-        let why = replaced_programs::in_use(&[Program::Flannel]).unwrap().unwrap();
-        assert!(why.contains("kubectl drain"), "{why}");
-    };
-    netns.run(check).unwrap();
+        let reason = replaced_programs::in_use(&[Program::Flannel]).unwrap().unwrap();
+        assert!(reason.contains("kubectl drain"), "{reason}");
+    })
+    .unwrap();
 }

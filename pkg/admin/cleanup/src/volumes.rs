@@ -46,8 +46,8 @@ pub(crate) fn plan(data_dir: &Path) -> (Vec<PathBuf>, Vec<Parent>) {
             Origin::Created if becomes_empty => parents.push(Parent::Delete(path)),
             // Earlier releases created the default directory with the wrong mode.
             Origin::Existed { .. } if has_other_volumes || path == Path::new(CLAIMS_DIR) => {}
-            Origin::Existed { mode: former } if mode != Some(former) => {
-                parents.push(Parent::RestoreMode(path, former))
+            Origin::Existed { mode: original } if mode != Some(original) => {
+                parents.push(Parent::RestoreMode(path, original))
             }
             _ => {}
         }
