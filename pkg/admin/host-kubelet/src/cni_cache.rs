@@ -60,9 +60,10 @@ mod tests {
         }
 
         remove_damaged(dir.path()).unwrap();
-        for (name, _, stays) in files {
-            assert_eq!(dir.path().join(name).exists(), stays, "{name}");
+        for (name, _, is_kept) in files {
+            assert_eq!(dir.path().join(name).exists(), is_kept, "{name}");
         }
+
         remove_damaged(&dir.path().join("missing")).unwrap();
     }
 }

@@ -183,9 +183,9 @@ pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
     let status = status(runtime).await?;
 
     // containerd supports this call since 2.0. For older versions, read the configuration.
-    let known: Result<RuntimeConfigResponse, Error> =
+    let runtime_config: Result<RuntimeConfigResponse, Error> =
         runtime.call("RuntimeService/RuntimeConfig", &Empty {}).await;
-    let cgroup_driver = match known {
+    let cgroup_driver = match runtime_config {
         Ok(RuntimeConfigResponse { linux: Some(linux) }) if linux.cgroup_driver == 0 => CgroupDriver::Systemd,
         Ok(_) => CgroupDriver::Cgroupfs,
         Err(error) if lacks_cri(&error) => cgroup_driver_of(&status.json("config")),
@@ -252,8 +252,8 @@ impl fmt::Display for Pod {
 
 /// Lists the pods that a kubelet created, running or terminated.
 pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
-    let listed: ListPodSandboxResponse = runtime.call("RuntimeService/ListPodSandbox", &Empty {}).await?;
-    let mut pods: Vec<Pod> = listed
+    let response: ListPodSandboxResponse = runtime.call("RuntimeService/ListPodSandbox", &Empty {}).await?;
+    let mut pods: Vec<Pod> = response
         .items
         .into_iter()
         .filter(|pod| pod.labels.contains_key(POD_UID))
@@ -273,11 +273,11 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
 /// Stops the containers of these pods concurrently and with their grace periods, as the kubelet does. Then
 /// removes the pods.
 pub async fn end(runtime: &Runtime, pods: &[Pod]) -> anyhow::Result<()> {
-    let mut all = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for pod in pods {
         let runtime = runtime.clone();
         let pod = pod.clone();
-        all.spawn(async move {
+        tasks.spawn(async move {
             terminate_pod(&runtime, &pod)
                 .await
                 .with_context(|| format!("stop pod {pod}"))
@@ -285,7 +285,7 @@ pub async fn end(runtime: &Runtime, pods: &[Pod]) -> anyhow::Result<()> {
     }
 
     // Wait for all of them, even after a failure.
-    all.join_all().await.into_iter().collect()
+    tasks.join_all().await.into_iter().collect()
 }
 
 async fn terminate_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
@@ -293,12 +293,12 @@ async fn terminate_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
         pod_sandbox_id: pod.id.clone(),
     };
     let request = ListContainersRequest { filter: Some(filter) };
-    let listed: ListContainersResponse = runtime.call("RuntimeService/ListContainers", &request).await?;
+    let response: ListContainersResponse = runtime.call("RuntimeService/ListContainers", &request).await?;
 
-    let mut stopping = JoinSet::new();
-    for container in listed.containers {
+    let mut tasks = JoinSet::new();
+    for container in response.containers {
         let runtime = runtime.clone();
-        stopping.spawn(async move {
+        tasks.spawn(async move {
             let request = StopContainerRequest {
                 timeout: grace_period(&container),
                 container_id: container.id,
@@ -308,7 +308,7 @@ async fn terminate_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
                 .await
         });
     }
-    for result in stopping.join_all().await {
+    for result in tasks.join_all().await {
         result?;
     }
 
@@ -337,12 +337,16 @@ mod tests {
 
     use super::*;
 
+    fn config(systemd: bool) -> Value {
+        let runtimes = json!({
+            "crun": {"options": {"SystemdCgroup": systemd}},
+            "runc": {"options": {"SystemdCgroup": !systemd}},
+        });
+        json!({"containerd": {"defaultRuntimeName": "crun", "runtimes": runtimes}})
+    }
+
     #[test]
     fn containerd_1_tells_its_cgroup_driver_in_its_configuration() {
-        let config = |systemd: bool| {
-            let runtimes = json!({"crun": {"options": {"SystemdCgroup": systemd}}, "runc": {"options": {"SystemdCgroup": !systemd}}});
-            json!({"containerd": {"defaultRuntimeName": "crun", "runtimes": runtimes}})
-        };
         assert_eq!(cgroup_driver_of(&config(true)), CgroupDriver::Systemd);
         assert_eq!(cgroup_driver_of(&config(false)), CgroupDriver::Cgroupfs);
         assert_eq!(cgroup_driver_of(&Value::Null), CgroupDriver::Cgroupfs);
@@ -350,15 +354,12 @@ mod tests {
 
     #[test]
     fn containers_get_their_grace_period_up_to_a_limit() {
-        let period = |text: &str| {
-            grace_period(&Container {
+        for (annotation, expected) in [("1", 1), ("3600", 45), ("-1", 0), ("", 45)] {
+            let container = Container {
                 id: String::new(),
-                annotations: [(GRACE_PERIOD.to_string(), text.to_string())].into(),
-            })
-        };
-        assert_eq!(
-            [period("1"), period("3600"), period("-1"), period("")],
-            [1, 45, 0, 45]
-        );
+                annotations: [(GRACE_PERIOD.to_string(), annotation.to_string())].into(),
+            };
+            assert_eq!(grace_period(&container), expected, "{annotation:?}");
+        }
     }
 }

@@ -49,19 +49,22 @@ fn pem(base64: &str) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn encoded_pem(label: &str) -> String {
+        STANDARD.encode(format!("-----BEGIN {label}-----\nYWJj\n-----END {label}-----\n"))
+    }
+
     #[test]
     fn the_kubelet_gets_the_certificate_and_key_as_text() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
-        let data =
-            |kind: &str| STANDARD.encode(format!("-----BEGIN {kind}-----\nYWJj\n-----END {kind}-----\n"));
         let text = format!(
             "current-context: c\nclusters: [{{name: c, cluster: {{server: a}}}}]\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\
              users: [{{name: u, user: {{client-certificate-data: {}, client-key-data: {}}}}}]\n",
-            data("CERTIFICATE"),
-            data("PRIVATE KEY")
+            encoded_pem("CERTIFICATE"),
+            encoded_pem("PRIVATE KEY")
         );
         std::fs::write(&path, text).unwrap();
+
         let status = of_agent(&path).unwrap()["status"].clone();
         assert!(
             status["clientCertificateData"]
@@ -75,7 +78,8 @@ mod tests {
                 .unwrap()
                 .starts_with("-----BEGIN PRIVATE KEY-----\n")
         );
-        let end: Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
-        assert!(end > Timestamp::now());
+
+        let expiry: Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
+        assert!(expiry > Timestamp::now());
     }
 }

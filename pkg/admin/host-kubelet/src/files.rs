@@ -102,11 +102,11 @@ pub fn own_settings(path: &Path) -> anyhow::Result<Value> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(json!({})),
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
-    let read: Option<Value> = serde_saphyr::from_str(&text)
+    let parsed: Option<Value> = serde_saphyr::from_str(&text)
         .map_err(|error| anyhow::Error::msg(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
         .with_context(|| path.display().to_string())?;
 
-    match read {
+    match parsed {
         None | Some(Value::Null) => Ok(json!({})),
         Some(Value::Object(fields)) => Ok(Value::Object(fields)),
         Some(_) => bail!(
@@ -125,15 +125,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubelet.yaml");
         assert_eq!(own_settings(&path).unwrap(), json!({}));
+
         fs::write(&path, "# nothing yet\n").unwrap();
         assert_eq!(own_settings(&path).unwrap(), json!({}));
+
         fs::write(&path, "maxPods: 200\nfailSwapOn: false\n").unwrap();
         assert_eq!(
             own_settings(&path).unwrap(),
             json!({"maxPods": 200, "failSwapOn": false})
         );
-        for wrong in ["- maxPods\n", "maxPods: [\n"] {
-            fs::write(&path, wrong).unwrap();
+
+        for invalid in ["- maxPods\n", "maxPods: [\n"] {
+            fs::write(&path, invalid).unwrap();
             let error = format!("{:#}", own_settings(&path).unwrap_err());
             assert!(error.contains("kubelet.yaml"), "{error}");
         }
@@ -144,6 +147,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = Files::below(dir.path());
         assert_eq!(files.configuration(), None);
+
         files.write(&json!({"maxPods": 1}), &json!({}), b"CA").unwrap();
         assert_eq!(files.configuration(), Some(json!({"maxPods": 1})));
         assert_eq!(files.running_kubelet(), None);

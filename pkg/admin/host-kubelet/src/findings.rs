@@ -2,7 +2,7 @@
 
 use svcnet_check::{Finding, Verdict};
 
-pub(crate) fn fine(what: &str, detail: impl ToString) -> Finding {
+pub(crate) fn ok(what: &str, detail: impl ToString) -> Finding {
     finding(what, Verdict::Fine, detail.to_string())
 }
 

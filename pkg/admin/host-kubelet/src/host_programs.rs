@@ -10,7 +10,7 @@ use svcnet_programs::Component;
 
 use crate::container_runtime::{self, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::search::{managed, of_host, of_services};
+use crate::search::{host_program, managed_program, service_program};
 
 /// The state of the container runtime that svcnet did not install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub fn cri_socket(explicit: Option<&Path>) -> Option<PathBuf> {
     if let Some(socket) = explicit {
         return Some(socket.to_path_buf());
     }
-    if managed("containerd").is_some() {
+    if managed_program("containerd").is_some() {
         return Some(SOCKET.into());
     }
     standard_socket()
@@ -35,20 +35,20 @@ pub fn cri_socket(explicit: Option<&Path>) -> Option<PathBuf> {
 
 /// The components that the host lacks, ignoring those that svcnet has installed.
 ///
-/// A containerd without CRI, such as Docker's, counts as lacking. So does one without runc, which would not
+/// A containerd without CRI, such as Docker's, counts as missing. So does one without runc, which would not
 /// find svcnet's. A runtime that does not respond is an error, because it may run this host's pods.
 pub async fn lacking(
     kubelet_path: Option<&Path>,
     cri_socket: Option<&Path>,
 ) -> anyhow::Result<Vec<Component>> {
-    let mut lacking = Vec::new();
+    let mut missing = Vec::new();
     match kubelet_path {
         Some(path) => ensure!(
             is_program(path),
             "{} (--kubelet-path) is not a program; remedy: correct the setting, or remove it to use svcnet's kubelet",
             path.display()
         ),
-        None if of_services("kubelet").is_none() => lacking.push(Component::Kubelet),
+        None if service_program("kubelet").is_none() => missing.push(Component::Kubelet),
         None => {}
     }
 
@@ -57,16 +57,16 @@ pub async fn lacking(
         None => host_runtime().await? != HostRuntime::Absent,
     };
     if !has_runtime {
-        lacking.push(Component::Containerd);
-        if of_services("runc").is_none() {
-            lacking.push(Component::Runc);
+        missing.push(Component::Containerd);
+        if service_program("runc").is_none() {
+            missing.push(Component::Runc);
         }
     }
 
-    if of_host("kubectl").is_none() {
-        lacking.push(Component::Kubectl);
+    if host_program("kubectl").is_none() {
+        missing.push(Component::Kubectl);
     }
-    Ok(lacking)
+    Ok(missing)
 }
 
 /// The CNI configuration and plugin directories of a containerd that svcnet did not install, if the kubelet
@@ -91,14 +91,14 @@ pub async fn uses_other_runtime(explicit_socket: Option<&Path>) -> bool {
     };
     container_runtime::about(&Runtime::new(&socket))
         .await
-        .is_ok_and(|about| !about.is_containerd())
+        .is_ok_and(|info| !info.is_containerd())
 }
 
 async fn host_runtime() -> anyhow::Result<HostRuntime> {
     let mut has_containerd = foreign::has_service() && foreign::line_that_disables_cri().is_none();
     if let Some(socket) = standard_socket() {
         match container_runtime::about(&Runtime::new(&socket)).await {
-            Ok(about) if !about.is_containerd() => return Ok(HostRuntime::Other),
+            Ok(info) if !info.is_containerd() => return Ok(HostRuntime::Other),
             Ok(_) => has_containerd = true,
             Err(error) if lacks_cri(&error) => has_containerd = false,
             // A stopped runtime may leave its socket behind.
@@ -111,10 +111,10 @@ async fn host_runtime() -> anyhow::Result<HostRuntime> {
         }
     }
 
-    let has_oci_runtime = of_host("runc").is_some() || of_host("crun").is_some();
+    let has_oci_runtime = host_program("runc").is_some() || host_program("crun").is_some();
     if has_containerd && has_oci_runtime {
         Ok(HostRuntime::Containerd)
-    } else if of_host("crio").is_some() {
+    } else if host_program("crio").is_some() {
         Ok(HostRuntime::Other)
     } else {
         Ok(HostRuntime::Absent)

@@ -112,6 +112,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<ImageName>().unwrap().as_str(), expected);
         }
+
         for text in [
             "",
             "My App",

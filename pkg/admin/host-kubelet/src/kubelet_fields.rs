@@ -192,11 +192,13 @@ mod tests {
             "syncFrequency": 60,
             "unheardOf": 1,
         });
+
         let found: Vec<String> = KUBELET_CONFIGURATION
             .check(&settings)
             .iter()
             .map(ToString::to_string)
             .collect();
+
         let expected = [
             "unknown field authentication.webhook.enable: did you mean enabled?",
             "kubeReserved.cpu must be a string: put it in quotes",

@@ -14,10 +14,10 @@ use svcnet_programs::Component;
 
 use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::findings::{finding, fine, missing};
+use crate::findings::{finding, missing, ok};
 use crate::kubelet_fields::KUBELET_CONFIGURATION;
 use crate::schema::Kind;
-use crate::search::{find, of_host};
+use crate::search::{find, host_program};
 use crate::{PORT, files, host_programs};
 
 /// Written by kubeadm when a host joins a cluster.
@@ -86,7 +86,7 @@ impl Requirements<'_> {
         let mut findings = Vec::new();
         let mut socket = host_programs::cri_socket(self.runtime);
         match host_programs::lacking(self.program, self.runtime).await {
-            Ok(lacking) if lacking.contains(&Component::Containerd) => socket = Some(SOCKET.into()),
+            Ok(components) if components.contains(&Component::Containerd) => socket = Some(SOCKET.into()),
             Ok(_) if socket.as_deref() == Some(Path::new(SOCKET)) => {}
             Ok(_) => {
                 self.container_runtime(&mut findings).await;
@@ -104,12 +104,12 @@ impl Requirements<'_> {
         self.violations(|kind| matches!(kind, Kind::Unknown { .. }))
     }
 
-    fn violations(&self, is_wanted: fn(&Kind) -> bool) -> Vec<Finding> {
+    fn violations(&self, predicate: fn(&Kind) -> bool) -> Vec<Finding> {
         let (path, own) = self.own;
         KUBELET_CONFIGURATION
             .check(own)
             .iter()
-            .filter(|violation| is_wanted(&violation.kind))
+            .filter(|violation| predicate(&violation.kind))
             .map(|violation| missing(SETTINGS, format!("{}: {violation}", path.display())))
             .collect()
     }
@@ -139,14 +139,14 @@ impl Requirements<'_> {
             }
         };
 
-        findings.push(fine(RUNTIME, &about));
+        findings.push(ok(RUNTIME, &about));
         if !about.is_containerd() {
             let detail = format!(
                 "{} downloads its own: svcnet imports images only into containerd",
                 about.name
             );
             findings.push(finding("sandbox image", Verdict::Optional, detail));
-        } else if self.runtime.is_none() && find("runc").or_else(|| of_host("crun")).is_none() {
+        } else if self.runtime.is_none() && find("runc").or_else(|| host_program("crun")).is_none() {
             findings.push(not_installed("runc"));
         }
 
@@ -160,7 +160,7 @@ impl Requirements<'_> {
         findings.extend(self.violations(|kind| matches!(kind, Kind::WrongType { .. })));
 
         // These are the only programs that the kubelet cannot do without. systemd depends on them too.
-        if of_host("mount").is_none() || of_host("umount").is_none() {
+        if host_program("mount").is_none() || host_program("umount").is_none() {
             let detail = "the kubelet needs mount and umount for volumes; remedy: install the package mount, or util-linux";
             findings.push(missing("mount", detail.to_string()));
         }
@@ -181,10 +181,10 @@ impl Requirements<'_> {
         const WHAT: &str = "swap";
         let (path, own) = self.own;
         if !has_swap(swaps) {
-            return fine(WHAT, "off");
+            return ok(WHAT, "off");
         }
         if !own.flag("failSwapOn") {
-            return fine(WHAT, "on");
+            return ok(WHAT, "on");
         }
 
         let detail = format!(
@@ -210,7 +210,7 @@ impl Requirements<'_> {
             );
             return missing(WHAT, detail);
         }
-        fine(WHAT, "none")
+        ok(WHAT, "none")
     }
 }
 
@@ -240,7 +240,7 @@ fn memory_cgroup() -> Finding {
     if controllers.split_whitespace().any(|name| name == "memory")
         || Path::new("/sys/fs/cgroup/memory").exists()
     {
-        return fine(WHAT, "on");
+        return ok(WHAT, "on");
     }
 
     let detail = "they are off; remedy: append cgroup_enable=memory to the kernel's command line (on a Raspberry Pi in \
@@ -272,7 +272,7 @@ fn describe_runtime_error(socket: &Path, error: &Error) -> String {
 fn no_runtime() -> Finding {
     let service = if foreign::has_service() && foreign::line_that_disables_cri().is_none() {
         "containerd"
-    } else if of_host("crio").is_some() {
+    } else if host_program("crio").is_some() {
         "crio"
     } else {
         return not_installed("containerd");
@@ -306,10 +306,10 @@ mod tests {
     fn swap_is_a_problem_only_if_the_user_forbids_it() {
         let off = "Filename\t\t\t\tType\t\tSize\t\tUsed\t\tPriority\n";
         let on = format!("{off}/dev/zram0 partition\t8388604\t\t0\t\t100\n");
-        assert_eq!(requirements(&json!({})).swap(&on), fine("swap", "on"));
+        assert_eq!(requirements(&json!({})).swap(&on), ok("swap", "on"));
 
         let forbidden = json!({"failSwapOn": true});
-        assert_eq!(requirements(&forbidden).swap(off), fine("swap", "off"));
+        assert_eq!(requirements(&forbidden).swap(off), ok("swap", "off"));
         assert_eq!(requirements(&forbidden).swap(&on).verdict, Verdict::Missing);
     }
 
@@ -330,18 +330,19 @@ mod tests {
 
     #[test]
     fn a_kubelet_of_another_program_is_named_with_its_remedy() {
-        let process = |name: &str| ListeningProcess {
+        let process = ListeningProcess {
             pid: Some(7),
-            name: name.to_string(),
+            name: "k3s-server".to_string(),
             address: SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
             protocol: "tcp",
         };
-        let said = conflict(&process("k3s-server"));
+
+        let message = conflict(&process);
         assert!(
-            said.starts_with(
+            message.starts_with(
                 "k3s-server (pid 7, 0.0.0.0:10250/tcp) uses port 10250; remedy: k3s-uninstall.sh"
             ),
-            "{said}"
+            "{message}"
         );
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// The image's name. Its entry point is `/pause`; with the arguments `serve PORT`, it answers HTTP requests
+/// The image's name. Its entry point is `/pause`; with the arguments `serve PORT`, it responds to HTTP requests
 /// with `svcnet`.
 ///
 /// The domain never resolves (RFC 6761), so no registry can supply a substitute. Nodes import the image only
@@ -64,7 +64,7 @@ fn architecture() -> &'static str {
         "x86" => "386",
         "powerpc64" => "ppc64le",
         "loongarch64" => "loong64",
-        same => same,
+        other => other,
     }
 }
 
@@ -95,7 +95,7 @@ fn pack(files: &[(String, &[u8])], mode: u32) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read as _, Write as _};
+    use std::io::{BufRead as _, Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
     use std::path::Path;
     use std::process::{Child, Command};
@@ -108,15 +108,15 @@ mod tests {
 
     const PATH: &str = concat!(env!("OUT_DIR"), "/pause");
 
-    struct Running(Child);
+    struct KillOnDrop(Child);
 
-    impl Drop for Running {
+    impl Drop for KillOnDrop {
         fn drop(&mut self) {
             _ = self.0.kill();
         }
     }
 
-    fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             if let Some(result) = poll() {
@@ -127,14 +127,19 @@ mod tests {
         }
     }
 
-    fn stop(mut running: Running, signal: Signal) {
-        kill(Pid::from_raw(running.0.id().cast_signed()), signal).unwrap();
-        assert!(until("it exits", || running.0.try_wait().unwrap()).success());
+    fn wait_until(what: &str, condition: impl Fn() -> bool) {
+        wait_for(what, || if condition() { Some(()) } else { None });
+    }
+
+    fn stop(mut process: KillOnDrop, signal: Signal) {
+        kill(Pid::from_raw(process.0.id().cast_signed()), signal).unwrap();
+        assert!(wait_for("it exits", || process.0.try_wait().unwrap()).success());
     }
 
     #[test]
     fn the_archive_is_small_and_reproducible() {
         assert!(PROGRAM.len() < 8192, "{}", PROGRAM.len());
+
         let bytes = archive(NAME).unwrap();
         assert_eq!(bytes, archive(NAME).unwrap());
         for entry in tar::Archive::new(&bytes[..]).entries().unwrap() {
@@ -148,52 +153,49 @@ mod tests {
         let script = format!("sleep 60 & echo $!; exec '{PATH}'");
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).stdout(std::process::Stdio::piped());
-        let mut running = Running(shell.spawn().unwrap());
+        let mut process = KillOnDrop(shell.spawn().unwrap());
+
+        let mut stdout = io::BufReader::new(process.0.stdout.take().unwrap());
         let mut child = String::new();
-        io::BufRead::read_line(
-            &mut io::BufReader::new(running.0.stdout.take().unwrap()),
-            &mut child,
-        )
-        .unwrap();
+        stdout.read_line(&mut child).unwrap();
         let child: i32 = child.trim().parse().unwrap();
-        let name = format!("/proc/{}/comm", running.0.id());
-        until("it runs", || {
-            (std::fs::read(&name).unwrap() == b"pause\n").then_some(())
-        });
+
+        let name = format!("/proc/{}/comm", process.0.id());
+        wait_until("it runs", || std::fs::read(&name).unwrap() == b"pause\n");
 
         kill(Pid::from_raw(child), Signal::SIGKILL).unwrap();
         let entry = format!("/proc/{child}");
-        until("the zombie is gone", || {
-            (!Path::new(&entry).exists()).then_some(())
-        });
-        stop(running, Signal::SIGINT);
+        wait_until("the zombie is gone", || !Path::new(&entry).exists());
+
+        stop(process, Signal::SIGINT);
     }
 
     #[test]
     fn the_program_serves_both_families_beside_silent_clients() {
         let port = TcpListener::bind("[::]:0").unwrap().local_addr().unwrap().port();
-        let running = Running(
+        let process = KillOnDrop(
             Command::new(PATH)
                 .args(["serve", &port.to_string()])
                 .spawn()
                 .unwrap(),
         );
-        let mut silent = vec![until("it listens", || {
+
+        let mut idle_clients = vec![wait_for("it listens", || {
             TcpStream::connect(("127.0.0.1", port)).ok()
         })];
-        silent.extend((0..70).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()));
+        idle_clients.extend((0..70).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()));
 
         let mut clients =
             Vec::from(["127.0.0.1", "::1"].map(|host| TcpStream::connect((host, port)).unwrap()));
         for client in &mut clients {
             client.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
         }
-        for mut client in clients.into_iter().chain(silent) {
+        for mut client in clients.into_iter().chain(idle_clients) {
             let mut response = String::new();
             client.read_to_string(&mut response).unwrap();
             assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nsvcnet\n"));
         }
-        stop(running, Signal::SIGTERM);
+        stop(process, Signal::SIGTERM);
 
         for arguments in [&["serve"][..], &["serve", "65536"], &["server", "80"]] {
             assert_eq!(

@@ -21,23 +21,23 @@ const FALLBACK_DIRECTORIES: [&str; 7] = [
 
 /// A program that svcnet has installed, or else the host's.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
-    managed(program).or_else(|| of_host(program))
+    managed_program(program).or_else(|| host_program(program))
 }
 
 /// A program that svcnet has installed.
-pub(crate) fn managed(program: &str) -> Option<PathBuf> {
+pub(crate) fn managed_program(program: &str) -> Option<PathBuf> {
     Directory::standard().program(program)
 }
 
 /// A program that svcnet has not installed.
-pub(crate) fn of_host(program: &str) -> Option<PathBuf> {
+pub(crate) fn host_program(program: &str) -> Option<PathBuf> {
     find_in(&search_path(), program, Directory::standard().path())
 }
 
 /// A program of the host that a service would find. The PATH of the user's shell may have more.
-pub(crate) fn of_services(program: &str) -> Option<PathBuf> {
+pub(crate) fn service_program(program: &str) -> Option<PathBuf> {
     let Some(path) = systemd_path() else {
-        return of_host(program);
+        return host_program(program);
     };
     find_in(
         &with_fallbacks(path.as_ref(), &FALLBACK_DIRECTORIES),
@@ -77,7 +77,10 @@ mod tests {
     #[test]
     fn a_link_to_a_program_of_svcnet_is_not_a_program_of_the_host() {
         let root = tempfile::tempdir().unwrap();
-        let [own, local, system] = ["own", "local", "system"].map(|name| root.path().join(name));
+        let own = root.path().join("own");
+        let local = root.path().join("local");
+        let system = root.path().join("system");
+
         svcnet_files::replace(&own.join("kubectl"), b"", 0o755).unwrap();
         fs::create_dir(&local).unwrap();
         std::os::unix::fs::symlink(own.join("kubectl"), local.join("kubectl")).unwrap();

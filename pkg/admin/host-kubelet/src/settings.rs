@@ -147,6 +147,7 @@ mod tests {
         };
         let files = Files::below(Path::new("/var/lib/svcnet"));
         let own = json!({"maxPods": 200, "authentication": {"anonymous": {"enabled": true}}, "clusterDNS": ["10.9.9.9"]});
+
         let configuration = settings.configuration(&files, &own);
         assert_eq!(configuration["maxPods"], 200);
         assert_eq!(configuration["clusterDNS"], json!(["10.9.9.9"]));
@@ -158,6 +159,7 @@ mod tests {
         );
         assert_eq!(configuration["cgroupDriver"], "systemd");
         assert_eq!(configuration["failSwapOn"], false);
+
         let flags = settings.flags(&files).join(" ");
         assert_eq!(
             flags,
@@ -166,31 +168,32 @@ mod tests {
         );
     }
 
-    #[test]
-    fn with_several_servers_the_kubelet_uses_the_service() {
-        let agent = |servers: &str| {
-            let lines = svcnet_runtime::servers::lines(servers);
-            let text = format!(
-                "clusters:\n- name: svcnet\n  cluster:\n{lines}    certificate-authority-data: YWJj\n"
-            );
-            Kubeconfig::from_yaml(&text).unwrap()
-        };
+    /// The cluster in the kubelet's kubeconfig, for an agent with these servers.
+    fn kubelet_cluster(servers: &str) -> Value {
+        let lines = svcnet_runtime::servers::lines(servers);
+        let text =
+            format!("clusters:\n- name: svcnet\n  cluster:\n{lines}    certificate-authority-data: YWJj\n");
+        let agent = Kubeconfig::from_yaml(&text).unwrap();
         let service = Some([10, 96, 0, 1].into());
         let command = ["/usr/local/bin/svcnet".into(), "credentials".into()];
-        let cluster = |servers: &str| {
-            let kubeconfig = kubeconfig(&agent(servers), service, &command).unwrap();
-            assert_eq!(
-                kubeconfig["users"][0]["user"]["exec"]["args"],
-                json!(["credentials"])
-            );
-            kubeconfig["clusters"][0]["cluster"].clone()
-        };
-        let one = cluster("https://192.0.2.1:6443");
+
+        let kubeconfig = kubeconfig(&agent, service, &command).unwrap();
+        assert_eq!(
+            kubeconfig["users"][0]["user"]["exec"]["args"],
+            json!(["credentials"])
+        );
+        kubeconfig["clusters"][0]["cluster"].clone()
+    }
+
+    #[test]
+    fn with_several_servers_the_kubelet_uses_the_service() {
+        let one = kubelet_cluster("https://192.0.2.1:6443");
         assert_eq!(
             one,
             json!({"server": "https://192.0.2.1:6443", "certificate-authority-data": "YWJj"})
         );
-        let several = cluster("https://192.0.2.1:6443,https://192.0.2.2:6443");
+
+        let several = kubelet_cluster("https://192.0.2.1:6443,https://192.0.2.2:6443");
         assert_eq!(several["server"], "https://10.96.0.1");
         assert_eq!(several["tls-server-name"], "kubernetes.default.svc");
     }

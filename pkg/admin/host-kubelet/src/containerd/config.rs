@@ -44,9 +44,9 @@ pub(super) struct Config<'a> {
 
 impl Config<'_> {
     pub(super) fn render(&self) -> String {
-        let is_split = self.version >= Version::new(2, 0);
+        let has_split_plugins = self.version >= Version::new(2, 0);
         let mut file = Document::default();
-        file.literal("version", if is_split { 3 } else { 2 });
+        file.literal("version", if has_split_plugins { 3 } else { 2 });
         file.text("root", self.root);
         file.text("state", STATE_DIR);
         // Otherwise containerd keeps running if the plugin fails.
@@ -55,7 +55,7 @@ impl Config<'_> {
         file.text("address", SOCKET);
         self.avoid_shared_paths(&mut file);
 
-        if is_split {
+        if has_split_plugins {
             // Otherwise a power failure soon after a pull leaves an image with empty files, which is never repaired.
             file.table(&["plugins", "io.containerd.service.v1.diff-service"]);
             file.literal("sync_fs", true);
@@ -68,18 +68,18 @@ impl Config<'_> {
             }
             file.table(&["plugins", CRI_IMAGES, "pinned_images"]);
             file.text("sandbox", self.sandbox_image);
-            self.registries(&mut file, CRI_IMAGES);
+            self.write_registries(&mut file, CRI_IMAGES);
 
             file.table(&["plugins", CRI_RUNTIME]);
-            self.runtime(&mut file, CRI_RUNTIME);
+            self.write_runtime(&mut file, CRI_RUNTIME);
         } else {
             file.table(&["plugins", CRI]);
             file.text("sandbox_image", self.sandbox_image);
-            self.runtime(&mut file, CRI);
+            self.write_runtime(&mut file, CRI);
 
             file.table(&["plugins", CRI, "containerd"]);
             file.text("snapshotter", self.snapshotter.name());
-            self.registries(&mut file, CRI);
+            self.write_registries(&mut file, CRI);
         }
         file.finish()
     }
@@ -100,7 +100,7 @@ impl Config<'_> {
     }
 
     /// Writes the runtime settings. The plugin's table must be the current one.
-    fn runtime(&self, file: &mut Document, plugin: &str) {
+    fn write_runtime(&self, file: &mut Document, plugin: &str) {
         file.literal("restrict_oom_score_adj", !self.may_lower_oom_score);
         file.literal("disable_apparmor", !self.can_load_apparmor_profiles);
         file.literal("netns_mounts_under_state_dir", true);
@@ -123,7 +123,7 @@ impl Config<'_> {
         file.literal("SystemdCgroup", self.cgroup_driver == CgroupDriver::Systemd);
     }
 
-    fn registries(&self, file: &mut Document, plugin: &str) {
+    fn write_registries(&self, file: &mut Document, plugin: &str) {
         file.table(&["plugins", plugin, "registry"]);
         file.text("config_path", HOSTS_DIR);
 

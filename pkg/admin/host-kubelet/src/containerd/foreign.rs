@@ -31,7 +31,7 @@ pub(crate) struct Settings {
 
 /// Whether containerd is installed as a service of its own. Some builds of Docker start a private one.
 pub(crate) fn has_service() -> bool {
-    search::of_host("containerd").is_some() && SERVICES.iter().any(|path| Path::new(path).exists())
+    search::host_program("containerd").is_some() && SERVICES.iter().any(|path| Path::new(path).exists())
 }
 
 /// The number of the line in [`CONFIG`] that disables the CRI plugin.
@@ -85,7 +85,7 @@ fn text<'a>(config: &'a Value, pointer: &str) -> Option<&'a str> {
 
 /// The effective configuration, with defaults and imports.
 async fn dump(socket: Option<&Path>) -> Option<String> {
-    let mut command = Command::new(search::of_host("containerd")?);
+    let mut command = Command::new(search::host_program("containerd")?);
     if let Some(socket) = socket
         && let Some(file) = config_of_listener(socket).await
     {

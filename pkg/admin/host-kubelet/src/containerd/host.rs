@@ -19,17 +19,20 @@ pub(super) fn cgroup_driver() -> CgroupDriver {
     if !Path::new("/run/systemd/system").is_dir() {
         return CgroupDriver::Cgroupfs;
     }
-    driver_with_systemd(Path::new("/sys/fs/cgroup"), search::of_host("dockerd").is_some())
+    driver_with_systemd(
+        Path::new("/sys/fs/cgroup"),
+        search::host_program("dockerd").is_some(),
+    )
 }
 
 /// With cgroup v1, Docker uses the cgroupfs driver. systemd removes Docker's cgroups from a hierarchy when the
 /// last unit that uses that controller stops, so a host with Docker must use cgroupfs for pods too.
-fn driver_with_systemd(groups: &Path, has_docker: bool) -> CgroupDriver {
-    let is_unified = groups.join("cgroup.controllers").exists();
+fn driver_with_systemd(cgroup_root: &Path, has_docker: bool) -> CgroupDriver {
+    let is_unified = cgroup_root.join("cgroup.controllers").exists();
     // The driver must not change under running pods.
-    if is_unified || groups.join("memory/kubepods.slice").exists() {
+    if is_unified || cgroup_root.join("memory/kubepods.slice").exists() {
         CgroupDriver::Systemd
-    } else if has_docker || groups.join("memory/kubepods").exists() {
+    } else if has_docker || cgroup_root.join("memory/kubepods").exists() {
         CgroupDriver::Cgroupfs
     } else {
         CgroupDriver::Systemd
@@ -44,7 +47,7 @@ pub(super) fn may_lower_oom_score() -> bool {
 
 /// Checks for the parser too, because Debian's kernel enables AppArmor even on hosts that lack its tools.
 pub(super) fn can_load_apparmor_profiles() -> bool {
-    search::of_host("apparmor_parser").is_some() && !is_in_user_namespace()
+    search::host_program("apparmor_parser").is_some() && !is_in_user_namespace()
 }
 
 fn has_capability(status: &str, capability: u64) -> bool {
@@ -122,9 +125,9 @@ mod tests {
             ("memory/kubepods.slice", true, CgroupDriver::Systemd),
             ("memory/kubepods", false, CgroupDriver::Cgroupfs),
         ] {
-            let groups = tempfile::tempdir().unwrap();
-            fs::create_dir_all(groups.path().join(existing)).unwrap();
-            let driver = driver_with_systemd(groups.path(), has_docker);
+            let cgroup_root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(cgroup_root.path().join(existing)).unwrap();
+            let driver = driver_with_systemd(cgroup_root.path(), has_docker);
             assert_eq!(driver, expected, "{existing}");
         }
     }
@@ -133,6 +136,7 @@ mod tests {
     fn the_effective_capabilities_decide() {
         let full = "CapPrm:\t0000000000000000\nCapEff:\t000001ffffffffff\n";
         assert!(has_capability(full, CAP_SYS_RESOURCE));
+
         let reduced = "CapPrm:\t000001ffffffffff\nCapEff:\t000001fffeffffff\n";
         assert!(!has_capability(reduced, CAP_SYS_RESOURCE));
     }

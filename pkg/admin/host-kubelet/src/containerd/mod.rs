@@ -25,7 +25,7 @@ use svcnet_files::PRIVATE;
 
 use self::config::{Config, Snapshotter};
 use self::version::Version;
-use crate::findings::{finding, fine, missing};
+use crate::findings::{finding, missing, ok};
 use crate::image_name::ImageName;
 use crate::registries::{self, Registries};
 use crate::{sandbox_image, search, subprocess};
@@ -66,7 +66,7 @@ impl Containerd {
 
     /// Writes the configuration, and returns the command that starts containerd.
     pub async fn prepare(&self, cni_conf_dir: &Path, cni_bin_dir: &Path) -> anyhow::Result<Prepared> {
-        let program = search::managed("containerd").context(
+        let program = search::managed_program("containerd").context(
             "svcnet's containerd is not installed; remedy: svcnet install server --with-kubelet (or agent)",
         )?;
         let version = Version::of(&program).await?;
@@ -110,8 +110,8 @@ impl Containerd {
         // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the PATH
         // has the link to the current set of programs instead of its target.
         let mut directories = search::search_path();
-        if let Some(own) = program.parent() {
-            directories.insert(0, own.to_path_buf());
+        if let Some(program_dir) = program.parent() {
+            directories.insert(0, program_dir.to_path_buf());
         }
         let path = std::env::join_paths(directories)?;
 
@@ -204,14 +204,14 @@ impl Containerd {
 
         let has_changed = self
             .last_valid()
-            .is_some_and(|in_effect| in_effect != file.registries);
+            .is_some_and(|applied| applied != file.registries);
         if has_changed {
             let detail = format!(
                 "{path_text} has changed since containerd started; remedy: {RESTART} (pods keep running)"
             );
             findings.push(finding(WHAT, Verdict::Optional, detail));
         } else if !file.text.is_empty() {
-            findings.push(fine(WHAT, path_text));
+            findings.push(ok(WHAT, path_text));
         }
 
         findings

@@ -45,8 +45,10 @@ mod tests {
     fn versions_of_upstream_and_of_distributions_are_parsed() {
         let debian = "containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1+deb12u3\n";
         assert_eq!(Version::parse(debian), Some(Version::new(1, 6)));
+
         let upstream = "ctr github.com/containerd/containerd/v2 v2.3.4\n";
         assert_eq!(Version::parse(upstream), Some(Version::new(2, 3)));
+
         assert_eq!(Version::parse("containerd"), None);
     }
 }

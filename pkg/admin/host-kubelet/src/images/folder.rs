@@ -32,11 +32,11 @@ pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
             continue;
         };
         if file.is_file() || file.is_symlink() {
-            let stamp = Fingerprint {
+            let fingerprint = Fingerprint {
                 size: file.len(),
                 changed: (file.ctime(), file.ctime_nsec()),
             };
-            folder.insert(name, stamp);
+            folder.insert(name, fingerprint);
         }
     }
 

@@ -20,9 +20,9 @@ use svcnet_cni::cri::Error;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, Health, ticks};
 
-use self::plan::{Fingerprint, Folder, Imported, Operation, Record};
+use self::plan::{Fingerprint, Folder, ImportedArchive, Operation, Record};
 pub use self::sandbox::provide_sandbox_image;
-use self::store::{Listing, Protection, Store};
+use self::store::{ImageList, PinState, Store};
 pub use crate::image_name::ImageName;
 use crate::{Files, host_programs};
 
@@ -49,7 +49,7 @@ pub struct Importer {
 /// The last import of an archive by this process.
 #[derive(Debug)]
 struct Attempt {
-    stamp: Fingerprint,
+    fingerprint: Fingerprint,
     finished: Instant,
     delay: Duration,
     error: Option<String>,
@@ -113,8 +113,8 @@ impl Importer {
     }
 
     async fn ensure_sandbox_image(&mut self, socket: &Path) -> anyhow::Result<()> {
-        let listing = match store::list(socket).await {
-            Ok(listing) => listing,
+        let image_list = match store::list(socket).await {
+            Ok(image_list) => image_list,
             // The kubelet reports a runtime that is down. It may come back with another configuration.
             Err(Error::Connect { .. }) => {
                 self.sandbox_names = None;
@@ -127,7 +127,7 @@ impl Importer {
             self.sandbox_names = Some(sandbox::names(socket).await?);
         }
         let names = self.sandbox_names.as_deref().unwrap_or_default();
-        sandbox::restore(socket, names, &listing).await
+        sandbox::restore(socket, names, &image_list).await
     }
 
     async fn ensure_archives(
@@ -137,7 +137,7 @@ impl Importer {
     ) -> anyhow::Result<()> {
         let folder = folder::scan(&self.dir)?;
         self.attempts
-            .retain(|file, attempt| folder.get(file) == Some(&attempt.stamp));
+            .retain(|file, attempt| folder.get(file) == Some(&attempt.fingerprint));
         if folder.is_empty() && self.record == Record::default() {
             return Ok(());
         }
@@ -146,18 +146,18 @@ impl Importer {
             .or_else(|| host_programs::cri_socket(self.cri_socket.as_deref()))
             .context("this host has no container runtime")?;
 
-        let mut listing = store::list(&socket).await?;
-        let mut operations = plan::plan(&folder, &self.record, &listing);
+        let mut image_list = store::list(&socket).await?;
+        let mut operations = plan::plan(&folder, &self.record, &image_list);
         operations.retain(|operation| self.is_due(operation));
         if !operations.is_empty() {
             let store = Store::open(&socket).await?;
             for operation in operations {
-                self.apply(operation, &store, &listing).await?;
+                self.apply(operation, &store, &image_list).await?;
             }
-            listing = store::list(&socket).await?;
+            image_list = store::list(&socket).await?;
         }
 
-        self.describe(&folder, &listing, feature);
+        self.describe(&folder, &image_list, feature);
         Ok(())
     }
 
@@ -172,30 +172,35 @@ impl Importer {
         !is_waiting && !folder::is_being_written(&self.dir.join(file))
     }
 
-    async fn apply(&mut self, operation: Operation, store: &Store, listing: &Listing) -> anyhow::Result<()> {
+    async fn apply(
+        &mut self,
+        operation: Operation,
+        store: &Store,
+        image_list: &ImageList,
+    ) -> anyhow::Result<()> {
         match operation {
-            Operation::Forget(file) => {
+            Operation::RemoveRecord(file) => {
                 self.record.archives.remove(&file);
             }
             Operation::Unpin(image) => {
                 let is_sandbox = self.sandbox_names.iter().flatten().any(|name| *name == image);
-                if listing.contains_key(&image) && !is_sandbox {
+                if image_list.contains_key(&image) && !is_sandbox {
                     store
-                        .protect(&image, Protection::Collectable)
+                        .set_pin_state(&image, PinState::Unpinned)
                         .await
                         .with_context(|| format!("unpin {image}"))?;
                     tracing::info!(%image, "unpinned an image whose archive is gone");
                 }
                 self.record.pinned.remove(&image);
             }
-            Operation::Import(file, stamp) => {
-                let error = self.import(&file, stamp, store).await.err();
+            Operation::Import(file, fingerprint) => {
+                let error = self.import(&file, fingerprint, store).await.err();
                 let recent = self
                     .attempts
                     .get(&file)
                     .filter(|last| last.finished.elapsed() < 2 * RETRY_DELAY_MAX);
                 let attempt = Attempt {
-                    stamp,
+                    fingerprint,
                     finished: Instant::now(),
                     delay: recent.map_or(RETRY_DELAY_MIN, |last| RETRY_DELAY_MAX.min(2 * last.delay)),
                     error: error.map(|error| format!("{error:#}")),
@@ -209,12 +214,12 @@ impl Importer {
             .with_context(|| format!("write {}", path.display()))
     }
 
-    async fn import(&mut self, file: &str, stamp: Fingerprint, store: &Store) -> anyhow::Result<()> {
+    async fn import(&mut self, file: &str, fingerprint: Fingerprint, store: &Store) -> anyhow::Result<()> {
         let images = store.import(&self.dir.join(file)).await?;
         for image in &images {
             self.record.pinned.insert(image.clone());
             store
-                .protect(image, Protection::Pinned)
+                .set_pin_state(image, PinState::Pinned)
                 .await
                 .with_context(|| format!("pin {image}"))?;
         }
@@ -222,11 +227,11 @@ impl Importer {
         tracing::info!(file, images = images.len(), "imported an image archive");
         self.record
             .archives
-            .insert(file.to_string(), Imported { stamp, images });
+            .insert(file.to_string(), ImportedArchive { fingerprint, images });
         Ok(())
     }
 
-    fn describe(&self, folder: &Folder, listing: &Listing, feature: &mut Feature) {
+    fn describe(&self, folder: &Folder, image_list: &ImageList, feature: &mut Feature) {
         for file in folder.keys() {
             if let Some(error) = self.attempts.get(file).and_then(|attempt| attempt.error.as_ref()) {
                 let cause = format!("{} cannot import {:?}: {error}", self.node, self.dir.join(file));
@@ -235,24 +240,24 @@ impl Importer {
             }
         }
 
-        let present: Vec<Protection> = self
+        let present: Vec<PinState> = self
             .record
             .pinned
             .iter()
-            .filter_map(|image| listing.get(image).copied())
+            .filter_map(|image| image_list.get(image).copied())
             .collect();
         if present.is_empty() {
             return;
         }
 
-        let protection = if present.contains(&Protection::Collectable) {
+        let pin_state = if present.contains(&PinState::Unpinned) {
             "not pinned, which needs containerd 1.6.22 or 1.7.3, but imported again if they are removed"
         } else {
             "pinned"
         };
         let dir = self.dir.display();
         feature.states.push(format!(
-            "{} has images from {dir} ({}): {protection}",
+            "{} has images from {dir} ({}): {pin_state}",
             self.node,
             present.len()
         ));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ImageName;
-use super::store::Listing;
+use super::store::ImageList;
 
 /// Identifies the content of a file without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,43 +24,45 @@ pub(super) type Folder = BTreeMap<String, Fingerprint>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
-    pub(super) archives: BTreeMap<String, Imported>,
+    pub(super) archives: BTreeMap<String, ImportedArchive>,
     /// The images that svcnet pinned for an archive. Images that were pinned by others are never unpinned.
     pub(super) pinned: BTreeSet<ImageName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Imported {
-    pub(super) stamp: Fingerprint,
+pub(super) struct ImportedArchive {
+    #[serde(rename = "stamp")]
+    pub(super) fingerprint: Fingerprint,
     pub(super) images: BTreeSet<ImageName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Operation {
     /// Drops the record of a file that is gone.
-    Forget(String),
+    RemoveRecord(String),
     Unpin(ImageName),
     Import(String, Fingerprint),
 }
 
 /// Plans the next step. An image that a changed archive no longer has is unpinned by the following plan.
-pub(super) fn plan(folder: &Folder, record: &Record, listing: &Listing) -> Vec<Operation> {
+pub(super) fn plan(folder: &Folder, record: &Record, image_list: &ImageList) -> Vec<Operation> {
     let mut operations = Vec::new();
-    let mut wanted = BTreeSet::new();
+    let mut desired = BTreeSet::new();
     for (file, imported) in &record.archives {
         if folder.contains_key(file) {
-            wanted.extend(&imported.images);
+            desired.extend(&imported.images);
         } else {
-            operations.push(Operation::Forget(file.clone()));
+            operations.push(Operation::RemoveRecord(file.clone()));
         }
     }
 
-    for (file, stamp) in folder {
+    for (file, fingerprint) in folder {
         let is_current = record.archives.get(file).is_some_and(|imported| {
-            imported.stamp == *stamp && imported.images.iter().all(|image| listing.contains_key(image))
+            imported.fingerprint == *fingerprint
+                && imported.images.iter().all(|image| image_list.contains_key(image))
         });
         if !is_current {
-            operations.push(Operation::Import(file.clone(), *stamp));
+            operations.push(Operation::Import(file.clone(), *fingerprint));
         }
     }
 
@@ -68,7 +70,7 @@ pub(super) fn plan(folder: &Folder, record: &Record, listing: &Listing) -> Vec<O
     record
         .pinned
         .iter()
-        .filter(|image| !wanted.contains(image))
+        .filter(|image| !desired.contains(image))
         .cloned()
         .map(Operation::Unpin)
         .chain(operations)
@@ -77,23 +79,27 @@ pub(super) fn plan(folder: &Folder, record: &Record, listing: &Listing) -> Vec<O
 
 #[cfg(test)]
 mod tests {
-    use super::super::store::Protection;
+    use super::super::store::PinState;
     use super::*;
 
     #[test]
     fn archives_are_imported_when_they_change_or_lose_an_image_and_unpinned_when_they_go() {
-        let stamp = Fingerprint {
+        let fingerprint = Fingerprint {
             size: 1,
             changed: (2, 3),
         };
-        let [shared, own] = ["shared", "own"].map(|name| name.parse::<ImageName>().unwrap());
-        let mut folder = Folder::from([("a.tar".to_string(), stamp), ("b.tar".to_string(), stamp)]);
-        let mut listing = Listing::from([
-            (shared.clone(), Protection::Pinned),
-            (own.clone(), Protection::Pinned),
+        let shared: ImageName = "shared".parse().unwrap();
+        let own: ImageName = "own".parse().unwrap();
+        let mut folder = Folder::from([
+            ("a.tar".to_string(), fingerprint),
+            ("b.tar".to_string(), fingerprint),
+        ]);
+        let mut image_list = ImageList::from([
+            (shared.clone(), PinState::Pinned),
+            (own.clone(), PinState::Pinned),
         ]);
         let mut record = Record::default();
-        assert_eq!(plan(&folder, &record, &listing).len(), 2);
+        assert_eq!(plan(&folder, &record, &image_list).len(), 2);
 
         record.pinned = [shared.clone(), own.clone()].into();
         for (file, images) in [
@@ -102,24 +108,27 @@ mod tests {
         ] {
             record
                 .archives
-                .insert(file.to_string(), Imported { stamp, images });
+                .insert(file.to_string(), ImportedArchive { fingerprint, images });
         }
-        assert_eq!(plan(&folder, &record, &listing), []);
+        assert_eq!(plan(&folder, &record, &image_list), []);
 
-        listing.remove(&own);
+        image_list.remove(&own);
         assert_eq!(
-            plan(&folder, &record, &listing),
-            [Operation::Import("b.tar".to_string(), stamp)]
+            plan(&folder, &record, &image_list),
+            [Operation::Import("b.tar".to_string(), fingerprint)]
         );
 
-        let changed = Fingerprint { size: 9, ..stamp };
+        let changed = Fingerprint {
+            size: 9,
+            ..fingerprint
+        };
         folder = Folder::from([("a.tar".to_string(), changed)]);
         let expected = [
             Operation::Unpin(own),
             Operation::Import("a.tar".to_string(), changed),
         ];
-        let mut planned = plan(&folder, &record, &listing);
-        assert_eq!(planned.remove(1), Operation::Forget("b.tar".to_string()));
+        let mut planned = plan(&folder, &record, &image_list);
+        assert_eq!(planned.remove(1), Operation::RemoveRecord("b.tar".to_string()));
         assert_eq!(planned, expected);
     }
 }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use svcnet_cni::cri::Runtime;
 
 use super::ImageName;
-use super::store::{self, Listing, Protection, Store};
+use super::store::{self, ImageList, PinState, Store};
 use crate::containerd::{SOCKET, foreign};
 use crate::{container_runtime, sandbox_image};
 
@@ -20,8 +20,8 @@ pub async fn provide_sandbox_image(socket: &Path) -> anyhow::Result<()> {
 /// The names that the image must have. A containerd that svcnet did not install also gets it under the name
 /// in its own configuration, which it would otherwise download.
 pub(super) async fn names(socket: &Path) -> anyhow::Result<Vec<ImageName>> {
-    let about = container_runtime::about(&Runtime::new(socket)).await?;
-    if !about.is_containerd() {
+    let info = container_runtime::about(&Runtime::new(socket)).await?;
+    if !info.is_containerd() {
         return Ok(Vec::new());
     }
 
@@ -37,15 +37,19 @@ pub(super) async fn names(socket: &Path) -> anyhow::Result<Vec<ImageName>> {
     Ok(names)
 }
 
-pub(super) async fn restore(socket: &Path, names: &[ImageName], listing: &Listing) -> anyhow::Result<()> {
-    for name in names.iter().filter(|name| !listing.contains_key(name)) {
+pub(super) async fn restore(
+    socket: &Path,
+    names: &[ImageName],
+    image_list: &ImageList,
+) -> anyhow::Result<()> {
+    for name in names.iter().filter(|name| !image_list.contains_key(name)) {
         let store = Store::open(socket).await?;
         store
             .import_sandbox(name)
             .await
             .with_context(|| format!("import {name}"))?;
         store
-            .protect(name, Protection::Pinned)
+            .set_pin_state(name, PinState::Pinned)
             .await
             .with_context(|| format!("pin {name}"))?;
         tracing::info!(image = %name, "imported the sandbox image");

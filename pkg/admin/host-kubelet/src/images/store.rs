@@ -73,30 +73,30 @@ struct FilesystemIdentifier {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protection {
+pub(super) enum PinState {
     Pinned,
-    Collectable,
+    Unpinned,
 }
 
-pub(super) type Listing = BTreeMap<ImageName, Protection>;
+pub(super) type ImageList = BTreeMap<ImageName, PinState>;
 
-pub(super) async fn list(socket: &Path) -> Result<Listing, Error> {
+pub(super) async fn list(socket: &Path) -> Result<ImageList, Error> {
     let response: ListImagesResponse = Runtime::new(socket).call("ImageService/ListImages", &()).await?;
-    let mut listing = Listing::new();
+    let mut image_list = ImageList::new();
     for image in response.images {
-        let protection = if image.pinned {
-            Protection::Pinned
+        let pin_state = if image.pinned {
+            PinState::Pinned
         } else {
-            Protection::Collectable
+            PinState::Unpinned
         };
         for name in image.repo_tags.iter().chain(&image.repo_digests) {
             if let Ok(name) = name.parse() {
-                listing.insert(name, protection);
+                image_list.insert(name, pin_state);
             }
         }
     }
 
-    Ok(listing)
+    Ok(image_list)
 }
 
 #[derive(Debug)]
@@ -113,16 +113,16 @@ pub(super) struct Store {
 impl Store {
     pub(super) async fn open(socket: &Path) -> anyhow::Result<Self> {
         let runtime = Runtime::new(socket);
-        let about = container_runtime::about(&runtime).await?;
+        let info = container_runtime::about(&runtime).await?;
         ensure!(
-            about.is_containerd(),
-            "svcnet imports images only into containerd, and this host has {about}"
+            info.is_containerd(),
+            "svcnet imports images only into containerd, and this host has {info}"
         );
 
         let ctr = if socket == Path::new(SOCKET) {
             search::find("ctr")
         } else {
-            search::of_host("ctr")
+            search::host_program("ctr")
         };
         let ctr = ctr.context("ctr, which is part of containerd, is not installed")?;
 
@@ -186,11 +186,11 @@ impl Store {
         Ok(names)
     }
 
-    pub(super) async fn protect(&self, name: &ImageName, protection: Protection) -> anyhow::Result<()> {
+    pub(super) async fn set_pin_state(&self, name: &ImageName, pin_state: PinState) -> anyhow::Result<()> {
         // An empty value removes the label.
-        let value = match protection {
-            Protection::Pinned => "pinned",
-            Protection::Collectable => "",
+        let value = match pin_state {
+            PinState::Pinned => "pinned",
+            PinState::Unpinned => "",
         };
 
         let mut label = self.command("label");

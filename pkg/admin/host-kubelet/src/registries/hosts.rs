@@ -19,7 +19,7 @@ impl Registries {
             .map(String::as_str)
             .chain(DOCKER_HUB_NAMES)
             .filter(|host| ![WILDCARD, DOCKER_HUB].contains(host))
-            .filter_map(|host| Some((host, self.own_config(host)?.auth.as_ref()?)))
+            .filter_map(|host| Some((host, self.host_config(host)?.auth.as_ref()?)))
             .collect()
     }
 
@@ -86,7 +86,7 @@ impl Registries {
         }
     }
 
-    fn own_config(&self, host: &str) -> Option<&Config> {
+    fn host_config(&self, host: &str) -> Option<&Config> {
         let own = self.configs.get(host);
         if own.is_none() && DOCKER_HUB_NAMES.contains(&host) {
             return DOCKER_HUB_NAMES.iter().find_map(|name| self.configs.get(*name));
@@ -95,7 +95,10 @@ impl Registries {
     }
 
     fn tls(&self, host: &str) -> Option<&Tls> {
-        self.own_config(host).or(self.configs.get(WILDCARD))?.tls.as_ref()
+        self.host_config(host)
+            .or(self.configs.get(WILDCARD))?
+            .tls
+            .as_ref()
     }
 }
 

@@ -83,7 +83,7 @@ struct Mirror {
 }
 
 #[derive(Default, Deserialize)]
-struct Unvalidated {
+struct RawRegistries {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
     configs: Option<BTreeMap<String, Option<Config>>>,
 }
@@ -143,7 +143,7 @@ impl Registries {
         }
 
         // The text is parsed again, so that a password such as 0123 is not read as a number.
-        let file: Unvalidated = from_yaml(text)?;
+        let file: RawRegistries = from_yaml(text)?;
         let mut registries = Self::default();
         let mut problems = Vec::new();
         for (key, mirror) in file.mirrors.unwrap_or_default() {
@@ -192,7 +192,7 @@ impl Registries {
 
 impl Mirror {
     fn validate(self, key: &str, problems: &mut Vec<String>) -> Vec<Endpoint> {
-        // Without its rewrite, a mirror would be asked for a different image.
+        // Without its rewrite, containerd would request a different image from the mirror.
         if self.rewrite.is_some_and(|rules| !rules.is_empty()) {
             problems.push(format!(
                 "mirrors.{key}.rewrite needs k3s's fork of containerd; remedy: remove it, and put a prefix \
@@ -309,8 +309,8 @@ fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, Vec<String>
             let message = error
                 .without_snippet()
                 .render_with_formatter(&serde_saphyr::UserMessageFormatter);
-            let odd_blank = svcnet_text::odd_blank(text);
-            let remedy = odd_blank
+            let whitespace_hint = svcnet_text::odd_blank(text);
+            let remedy = whitespace_hint
                 .as_deref()
                 .unwrap_or("check the indentation, and put \"*\" and passwords in quotes");
             Err(vec![format!("{message}; {remedy}")])

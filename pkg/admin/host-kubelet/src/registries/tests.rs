@@ -35,6 +35,7 @@ docker.io: server = "https://registry-1.docker.io/v2"; [host]; [host."https://z.
 z.example:5000: server = "https://z.example:5000/v2"; {tls}; [host]
 "#
     );
+
     assert_eq!(hosts(text), expected);
 }
 
@@ -52,6 +53,7 @@ configs:
 docker.io: server = "https://registry-1.docker.io/v2"; [host]; [host."https://m.example/v2"]; skip_verify = true
 private.example: server = "https://private.example/v2"; [host]
 "#;
+
     assert_eq!(hosts(text), expected);
 }
 
@@ -62,6 +64,7 @@ fn credentials_keep_their_spelling_and_reach_docker_hub_under_any_of_its_names()
             let text = format!(
                 "configs:\n  {key}:\n    auth:\n      username: 7\n      password: {password}\n    tls:\n      ca_file:\n"
             );
+
             let registries = Registries::parse(&text).unwrap();
             let credentials = registries.credentials();
             assert_eq!(
@@ -112,6 +115,7 @@ fn errors_have_the_field_and_the_remedy_but_no_password() {
         ("configs:\n  a.io:\n    auth:\n      password: SECRET\n     username: u\n", "line 5"),
         ("configs:\n  a.io:\n    auth:\n      password: *SECRET\n", "line 4"),
     ];
+
     for (text, expected) in cases {
         let found = problems(text);
         assert!(
@@ -132,7 +136,9 @@ fn files_are_checked_and_ineffective_or_exposed_credentials_are_reported() {
     );
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+
     assert!(read(&path).unwrap_err()[0].contains("ca.pem\" cannot be read"));
+
     fs::write(&ca, [0x30, 0x82]).unwrap();
     assert!(read(&path).unwrap_err()[0].contains("must contain a certificate in PEM"));
 
