@@ -5,7 +5,7 @@
 //! | `install` | `svcnet install`: observe the host, derive the desired files, plan, apply, and roll back |
 //! | `upgrade` | `svcnet upgrade`: obtains a binary, and lets that binary install itself |
 //! | `remove` | `svcnet stop` and `svcnet uninstall` |
-//! | [`test_pod`] | checks that a pod on this node answers through a Service |
+//! | [`test_pod`] | checks that a pod on this node responds through a Service |
 //! | `host` | the service manager, svcnet binaries, settings, and the record of the installation |
 //!
 //! Every command can be interrupted and repeated. Files are replaced atomically, and plans follow from what

@@ -1,4 +1,4 @@
-//! Checks that this node runs containers: a pod must start here, and answer through a Service.
+//! Checks that this node runs containers: a pod must start here, and respond through a Service.
 //!
 //! The server creates both on the node's request. The pod runs svcnet's sandbox image, so the test needs no
 //! registry.
@@ -47,14 +47,14 @@ pub enum TestError {
 /// The status of the test pod and its Service, as the server reports it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct State {
+struct TestPodStatus {
     namespace: String,
     name: String,
     phase: Option<Phase>,
     /// Why the pod has failed.
     message: Option<String>,
     /// Why its container does not run.
-    waiting: Option<Waiting>,
+    waiting: Option<ContainerStateWaiting>,
     #[serde(rename = "podIP")]
     pod_ip: Option<IpAddr>,
     #[serde(rename = "clusterIP")]
@@ -72,7 +72,7 @@ enum Phase {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Waiting {
+struct ContainerStateWaiting {
     reason: String,
     message: String,
 }
@@ -125,23 +125,23 @@ async fn attempt(client: &kube::Client, route: Route) -> Result<(), TestError> {
         Ok(Ok(_)) => Err(TestError::Failed(format!(
             "another program than the test pod answers at {address}"
         ))),
-        Ok(Err(error)) => Err(unreachable(address, &error)),
-        Err(elapsed) => Err(unreachable(address, &elapsed)),
+        Ok(Err(error)) => Err(unreachable_error(address, &error)),
+        Err(elapsed) => Err(unreachable_error(address, &elapsed)),
     }
 }
 
-fn unreachable(address: SocketAddr, error: &dyn std::error::Error) -> TestError {
+fn unreachable_error(address: SocketAddr, error: &dyn std::error::Error) -> TestError {
     TestError::Failed(format!(
         "the test pod runs, but does not answer at {address} ({error}); `svcnet status` and `svcnet check` look for the cause"
     ))
 }
 
-/// The address at which a running pod must answer.
-fn target(state: &State, route: Route) -> Result<SocketAddr, TestError> {
+/// The address at which a running pod must respond.
+fn target(state: &TestPodStatus, route: Route) -> Result<SocketAddr, TestError> {
     match state.phase {
         Some(Phase::Running) => {}
         Some(Phase::Failed) => return Err(TestError::Rejected(state.message.clone().unwrap_or_default())),
-        Some(Phase::Other) | None => return Err(TestError::Failed(not_running(state))),
+        Some(Phase::Other) | None => return Err(TestError::Failed(not_running_message(state))),
     }
 
     let ip = match route {
@@ -152,7 +152,7 @@ fn target(state: &State, route: Route) -> Result<SocketAddr, TestError> {
     Ok(SocketAddr::new(ip, state.port))
 }
 
-fn not_running(state: &State) -> String {
+fn not_running_message(state: &TestPodStatus) -> String {
     let cause = match &state.waiting {
         Some(waiting) => format!("{} {}", waiting.reason, waiting.message),
         None => "the kubelet has not reported on it".to_string(),
@@ -165,7 +165,7 @@ fn not_running(state: &State) -> String {
     )
 }
 
-async fn request(client: &kube::Client, method: Method) -> Result<State, TestError> {
+async fn request(client: &kube::Client, method: Method) -> Result<TestPodStatus, TestError> {
     let body = json!({"image": sandbox_image::NAME}).to_string();
     let request = Request::builder()
         .method(method)
@@ -213,7 +213,7 @@ mod tests {
 
     use super::*;
 
-    fn state(mut fields: Value) -> State {
+    fn state(mut fields: Value) -> TestPodStatus {
         fields["clusterIP"] = json!("10.96.0.7");
         fields["port"] = json!(8080);
         serde_json::from_value(fields).unwrap()
@@ -235,7 +235,7 @@ mod tests {
         let pending = state(json!({"phase": "Pending", "waiting": waiting}));
         let error = target(&pending, Route::Service).unwrap_err();
         assert!(
-            matches!(&error, TestError::Failed(why) if why.contains("ErrImageNeverPull")),
+            matches!(&error, TestError::Failed(message) if message.contains("ErrImageNeverPull")),
             "{error}"
         );
 

@@ -110,10 +110,10 @@ fn compare(first: &Path, second: &Path) -> io::Result<bool> {
 
 /// Copies a program into place. A running process keeps the file that it was started from.
 pub(crate) fn replace_program(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let draft = svcnet_files::draft(to);
-    let replaced = copy_synced(from, &draft).and_then(|()| svcnet_files::rename(&draft, to));
+    let temp_path = svcnet_files::draft(to);
+    let replaced = copy_synced(from, &temp_path).and_then(|()| svcnet_files::rename(&temp_path, to));
     if replaced.is_err() {
-        _ = fs::remove_file(&draft);
+        _ = fs::remove_file(&temp_path);
     }
     replaced.map_err(|error| write_error(error, to))
 }
@@ -137,12 +137,12 @@ fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Atomically makes `to` a hard link to `from`, which needs no space.
 pub(crate) fn replace_with_link(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let draft = svcnet_files::draft(to);
-    let linked = svcnet_files::remove(&draft)
-        .and_then(|()| fs::hard_link(from, &draft))
-        .and_then(|()| svcnet_files::rename(&draft, to));
-    // If both names were links to one file already, the rename leaves the draft.
-    _ = fs::remove_file(&draft);
+    let temp_path = svcnet_files::draft(to);
+    let linked = svcnet_files::remove(&temp_path)
+        .and_then(|()| fs::hard_link(from, &temp_path))
+        .and_then(|()| svcnet_files::rename(&temp_path, to));
+    // If both names were links to one file already, the rename leaves the temporary file.
+    _ = fs::remove_file(&temp_path);
     linked.map_err(|error| write_error(error, to))
 }
 
@@ -199,7 +199,10 @@ mod tests {
     #[test]
     fn a_replaced_program_stays_available_under_its_other_name() {
         let dir = tempfile::tempdir().unwrap();
-        let [new, installed, old] = ["new", "svcnet", "svcnet.old"].map(|name| dir.path().join(name));
+        let new = dir.path().join("new");
+        let installed = dir.path().join("svcnet");
+        let old = dir.path().join("svcnet.old");
+
         fs::write(&new, "two").unwrap();
         fs::write(&installed, "one").unwrap();
         assert!(!have_same_content(&new, &installed).unwrap());

@@ -227,11 +227,11 @@ pub(crate) fn is_packaged() -> bool {
 }
 
 fn default_bin_dir() -> PathBuf {
-    let usual = Path::new(DEFAULT_BIN_DIR);
-    if usual.is_dir() && access(usual, AccessFlags::W_OK).is_err() {
+    let default_dir = Path::new(DEFAULT_BIN_DIR);
+    if default_dir.is_dir() && access(default_dir, AccessFlags::W_OK).is_err() {
         return PathBuf::from(FALLBACK_BIN_DIR);
     }
-    usual.to_path_buf()
+    default_dir.to_path_buf()
 }
 
 /// Makes a path absolute, and rejects characters that systemd or a shell would interpret in a unit.

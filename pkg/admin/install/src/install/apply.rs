@@ -10,7 +10,7 @@ use svcnet_programs::{Directory, Offer, SetId};
 
 use super::desired::Desired;
 use super::plan::{FileOperation, ServiceOperation};
-use super::{InstallRequest, Prepared, checkpoint, runtime};
+use super::{InstallRequest, PreparedInstall, checkpoint, runtime};
 use crate::host::record::{self, Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
 use crate::host::{Host, disk, print_line, warn};
@@ -24,11 +24,15 @@ enum Failure {
         error: anyhow::Error,
     },
     /// The services are ready, but the test pod could not be created.
-    Untested(anyhow::Error),
+    TestPodRejected(anyhow::Error),
 }
 
-pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prepared) -> anyhow::Result<()> {
-    let Prepared {
+pub(super) async fn apply(
+    host: &Host,
+    request: &InstallRequest,
+    prepared: &PreparedInstall,
+) -> anyhow::Result<()> {
+    let PreparedInstall {
         observed,
         desired,
         plan,
@@ -37,7 +41,7 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
     let mut record = record(host, request, desired);
 
     fetch_runtime(host, offer.as_ref()).await?;
-    let checkpoint = match begin(host, prepared, &mut record) {
+    let checkpoint = match take_checkpoint(host, prepared, &mut record) {
         Ok(checkpoint) => checkpoint,
         Err(error) => {
             discard_download(host, prepared);
@@ -48,7 +52,7 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
     for operation in &plan.files {
         print_line(operation);
         if let Err(error) = apply_to_files(host, request, operation) {
-            return Err(undo_files(host, prepared, &mut record, &checkpoint, error));
+            return Err(roll_back_files(host, prepared, &mut record, &checkpoint, error));
         }
     }
     // The service manager does not sync the links that enable services.
@@ -63,7 +67,7 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
         show_logs(host, desired, *unit);
         // An interrupted run may have stopped the service, so that this one only starts it.
         let is_replaced = is_restarted || observed.was_interrupted;
-        if is_replaced && checkpoint::covers(&checkpoint, *unit) {
+        if is_replaced && checkpoint::was_working(&checkpoint, *unit) {
             let failure = format!("{unit} did not become ready (its log is above): {error:#}");
             return Err(roll_back(host, &mut record, &checkpoint, &failure));
         }
@@ -93,7 +97,7 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
 
     match outcome {
         Ok(()) => Ok(()),
-        Err(Failure::Untested(error)) => {
+        Err(Failure::TestPodRejected(error)) => {
             Err(error.context("svcnet is installed and ready, but no pod has run"))
         }
         Err(Failure::Service { unit, error }) => Err(error.context(format!(
@@ -151,7 +155,11 @@ pub(super) async fn fetch_runtime(host: &Host, offer: Option<&Offer>) -> anyhow:
 }
 
 /// Saves the server's data and the checkpoint.
-fn begin(host: &Host, prepared: &Prepared, record: &mut Record) -> anyhow::Result<Checkpoint> {
+fn take_checkpoint(
+    host: &Host,
+    prepared: &PreparedInstall,
+    record: &mut Record,
+) -> anyhow::Result<Checkpoint> {
     if prepared.plan.snapshot
         && let Err(error) = snapshot(host)
     {
@@ -213,7 +221,11 @@ fn apply_to_files(host: &Host, request: &InstallRequest, operation: &FileOperati
     }
 }
 
-async fn run_services(host: &Host, request: &InstallRequest, prepared: &Prepared) -> Result<(), Failure> {
+async fn run_services(
+    host: &Host,
+    request: &InstallRequest,
+    prepared: &PreparedInstall,
+) -> Result<(), Failure> {
     for &operation in &prepared.plan.services {
         let unit = operation.unit();
         let outcome = match operation {
@@ -254,7 +266,7 @@ async fn run_test_pod(request: &InstallRequest, desired: &Desired) -> Result<(),
         Ok(()) if has_proxy => print_line("a test pod answered through a Service: this host runs containers"),
         Ok(()) => print_line("a test pod answered: this host runs containers"),
         Err(error @ TestError::Unsupported) => warn(format_args!("no pod was tried: {error}")),
-        Err(error @ TestError::Rejected(_)) => return Err(Failure::Untested(error.into())),
+        Err(error @ TestError::Rejected(_)) => return Err(Failure::TestPodRejected(error.into())),
         Err(error @ TestError::Failed(_)) => {
             return Err(Failure::Service {
                 unit: Unit::Kubelet,
@@ -273,10 +285,10 @@ fn show_logs(host: &Host, desired: &Desired, failed: Unit) {
     host.init.show_log(failed);
 }
 
-/// Handles a failure before any service has been touched, and returns the error for the user.
-fn undo_files(
+/// Handles a failure before any service has been started or restarted, and returns the error for the user.
+fn roll_back_files(
     host: &Host,
-    prepared: &Prepared,
+    prepared: &PreparedInstall,
     record: &mut Record,
     checkpoint: &Checkpoint,
     error: anyhow::Error,
@@ -334,7 +346,7 @@ fn restore_record(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
 }
 
 /// Removes a set that was downloaded and is not in use.
-fn discard_download(host: &Host, prepared: &Prepared) {
+fn discard_download(host: &Host, prepared: &PreparedInstall) {
     if prepared.offer.is_some() && !prepared.observed.was_interrupted {
         prune(prepared.observed.runtime.as_slice());
     }

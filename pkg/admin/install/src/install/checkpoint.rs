@@ -15,18 +15,18 @@ use crate::host::record::{Checkpoint, SavedBinary, SavedFile, boot_id};
 use crate::host::services::{Unit, Verb};
 
 /// After this time, a rollback would probably undo changes that the user has made since.
-const OUTDATED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Returns the checkpoint for a plan, and links the binary that the plan replaces.
 ///
 /// After an interruption, the files on the disk are not known to work, so the earlier checkpoint stays. It is
 /// only replaced if the host has booted from those files, has used them for long, and is ready.
 pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Result<Checkpoint> {
-    let earlier = host.record.as_ref().and_then(|record| record.checkpoint.clone());
+    let previous = host.record.as_ref().and_then(|record| record.checkpoint.clone());
     let is_healthy =
         observed.is_ready && (observed.is_kubelet_ready || !observed.running.contains(&Unit::Kubelet));
-    let mut checkpoint = match earlier {
-        Some(earlier) if !is_healthy || !is_outdated(&earlier) => earlier,
+    let mut checkpoint = match previous {
+        Some(previous) if !is_healthy || !is_outdated(&previous) => previous,
         _ => Checkpoint {
             boot: boot_id(),
             taken: Some(SystemTime::now()),
@@ -58,7 +58,7 @@ pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Res
 
 fn is_outdated(checkpoint: &Checkpoint) -> bool {
     let age = checkpoint.taken.and_then(|taken| taken.elapsed().ok());
-    checkpoint.boot != boot_id() && age.is_some_and(|age| age > OUTDATED_AFTER)
+    checkpoint.boot != boot_id() && age.is_some_and(|age| age > CHECKPOINT_AGE_MAX)
 }
 
 fn save_file(checkpoint: &mut Checkpoint, file: &DesiredFile, observed: &Observed) {
@@ -75,7 +75,7 @@ fn save_file(checkpoint: &mut Checkpoint, file: &DesiredFile, observed: &Observe
 }
 
 /// Whether a failure of this service is a regression. Otherwise, a rollback would not help.
-pub(super) fn covers(checkpoint: &Checkpoint, unit: Unit) -> bool {
+pub(super) fn was_working(checkpoint: &Checkpoint, unit: Unit) -> bool {
     match unit {
         Unit::Kubelet => checkpoint.was_kubelet_ready,
         _ => checkpoint.running.contains(&unit),

@@ -6,7 +6,7 @@ use svcnet_programs::{Component, SetId};
 
 use super::InstallRequest;
 use super::runtime::Selection;
-use super::settings_draft::Draft;
+use super::settings_draft::SettingsDraft;
 use crate::host::disk::DesiredFile;
 use crate::host::services::{Init, Unit};
 use crate::host::settings::Settings;
@@ -47,7 +47,7 @@ pub(super) struct Kubeconfig {
 pub(super) fn desired(
     host: &Host,
     request: &InstallRequest,
-    draft: Draft,
+    draft: SettingsDraft,
     with_kubelet: bool,
     selection: &Selection,
 ) -> Desired {

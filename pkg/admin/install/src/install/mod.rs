@@ -20,8 +20,8 @@ use svcnet_programs::Offer;
 use self::desired::Desired;
 use self::observed::Observed;
 use self::plan::Plan;
-use self::preflight::Ranges;
-use self::settings_draft::Draft;
+use self::preflight::RangeSource;
+use self::settings_draft::SettingsDraft;
 use crate::host::binary::Binary;
 use crate::host::record::Lock;
 use crate::host::services::{Init, Unit};
@@ -72,7 +72,7 @@ impl InstallRequest {
 }
 
 /// Everything that is known before the host is changed.
-struct Prepared {
+struct PreparedInstall {
     observed: Observed,
     desired: Desired,
     plan: Plan,
@@ -80,7 +80,7 @@ struct Prepared {
     offer: Option<Offer>,
 }
 
-/// Returns once the services are ready, and with a kubelet, once a pod has answered.
+/// Returns once the services are ready, and with a kubelet, once a test pod has responded.
 pub async fn install(environment: &Environment, request: &InstallRequest) -> anyhow::Result<()> {
     require_root()?;
     let _lock = Lock::acquire()?;
@@ -144,11 +144,11 @@ async fn prepare(
     request: &InstallRequest,
     binary: &Binary,
     dry_run: bool,
-) -> anyhow::Result<Prepared> {
+) -> anyhow::Result<PreparedInstall> {
     preflight::check_installation(host, request, binary)?;
 
     let with_kubelet = request.with_kubelet || host.init.is_installed(Unit::Kubelet);
-    let draft = Draft::new(host, request, binary, with_kubelet).await?;
+    let draft = SettingsDraft::new(host, request, binary, with_kubelet).await?;
     if request.role == Role::Server && request.backup.is_none() {
         preflight::check_existing_cluster(&draft)?;
     }
@@ -158,7 +158,7 @@ async fn prepare(
     } else if request.role == Role::Agent {
         preflight::check_membership(request, &draft.settings, dry_run).await?
     } else {
-        Ranges::Configured
+        RangeSource::Configured
     };
     preflight::check_host(host, request, &draft.settings, &ranges, with_kubelet)?;
 
@@ -177,7 +177,7 @@ async fn prepare(
     let observed = Observed::read(host, request, &desired)?;
     let plan = plan::plan(&desired, &observed);
 
-    Ok(Prepared {
+    Ok(PreparedInstall {
         observed,
         desired,
         plan,
@@ -212,7 +212,7 @@ fn run_restore(binary: &Binary, role: Role, backup: &Path, mode: RestoreMode) ->
 }
 
 /// Prints the next steps for the user.
-fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
+fn report(host: &Host, request: &InstallRequest, prepared: &PreparedInstall) {
     let desired = &prepared.desired;
     if host.init == Init::None {
         print_line("This host has neither systemd nor OpenRC. Start svcnet by hand:");

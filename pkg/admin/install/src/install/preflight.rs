@@ -9,7 +9,7 @@ use svcnet_runtime::join::{ClusterFacts, JoinError, JoinToken, join};
 use svcnet_runtime::reason;
 
 use super::InstallRequest;
-use super::settings_draft::Draft;
+use super::settings_draft::SettingsDraft;
 use crate::host::binary::Binary;
 use crate::host::settings::Settings;
 use crate::host::{Host, Role, is_packaged, print_line, warn};
@@ -47,7 +47,7 @@ const RANGE_SETTINGS: [RangeSetting; 2] = [
 const CONFLICT: u16 = 409;
 
 /// Where the cluster's address ranges come from.
-pub(super) enum Ranges {
+pub(super) enum RangeSource {
     /// The settings, or an earlier join.
     Configured,
     Server(ClusterFacts),
@@ -90,16 +90,16 @@ pub(super) fn check_installation(
     }
 
     let installed = host.installed_binary().and_then(|binary| binary.version().ok());
-    let (wanted, source) = match (request.build, installed) {
+    let (expected, source) = match (request.build, installed) {
         (Some(build), _) => (build, format!("--{build} selects")),
         (None, Some(installed)) => (installed.build, "this host has".to_string()),
         (None, None) => return Ok(()),
     };
-    let found = version.build;
-    if found != wanted {
+    let actual = version.build;
+    if actual != expected {
         bail!(
-            "{} is the {found} build, but {source} the {wanted} build: nothing was changed.\n  \
-             Supply a binary of the {wanted} build, or install the {found} build with --{found}",
+            "{} is the {actual} build, but {source} the {expected} build: nothing was changed.\n  \
+             Supply a binary of the {expected} build, or install the {actual} build with --{actual}",
             binary.path().display()
         );
     }
@@ -112,7 +112,7 @@ pub(super) fn check_host(
     host: &Host,
     request: &InstallRequest,
     settings: &Settings,
-    ranges: &Ranges,
+    ranges: &RangeSource,
     with_kubelet: bool,
 ) -> anyhow::Result<()> {
     let binary = host.own_binary();
@@ -120,7 +120,7 @@ pub(super) fn check_host(
     if with_kubelet {
         command.args(["--with-kubelet", "--before-install"]);
     }
-    if matches!(ranges, Ranges::Unknown) {
+    if matches!(ranges, RangeSource::Unknown) {
         command.arg("--unknown-ranges");
     }
     for key in &request.check_settings {
@@ -138,7 +138,7 @@ pub(super) fn check_host(
     Ok(())
 }
 
-impl Ranges {
+impl RangeSource {
     /// The server's value for a setting.
     fn get(&self, key: &str) -> Option<&str> {
         let Self::Server(facts) = self else {
@@ -154,7 +154,7 @@ impl Ranges {
 }
 
 /// Checks the settings that an existing cluster depends on. The test pod would pass in spite of the damage.
-pub(super) fn check_existing_cluster(draft: &Draft) -> anyhow::Result<()> {
+pub(super) fn check_existing_cluster(draft: &SettingsDraft) -> anyhow::Result<()> {
     let old_dir = draft.current.data_dir();
     let new_dir = draft.settings.data_dir();
     if !old_dir.join("pki").exists() {
@@ -198,13 +198,17 @@ fn covers(outer: &str, inner: &str) -> bool {
 }
 
 /// Once a backup is restored, checks that the services will find it. They would create a new cluster otherwise.
-pub(super) fn check_restored(host: &Host, request: &InstallRequest, draft: &Draft) -> anyhow::Result<Ranges> {
+pub(super) fn check_restored(
+    host: &Host,
+    request: &InstallRequest,
+    draft: &SettingsDraft,
+) -> anyhow::Result<RangeSource> {
     let is_restored = host
         .record
         .as_ref()
         .is_some_and(|record| record.restored == request.backup);
     if !is_restored {
-        return Ok(Ranges::Unknown);
+        return Ok(RangeSource::Unknown);
     }
 
     let has_identity = match request.role {
@@ -219,7 +223,7 @@ pub(super) fn check_restored(host: &Host, request: &InstallRequest, draft: &Draf
         );
     }
 
-    Ok(Ranges::Configured)
+    Ok(RangeSource::Configured)
 }
 
 /// Checks that an agent is a member of a cluster, or can become one.
@@ -230,13 +234,13 @@ pub(super) async fn check_membership(
     request: &InstallRequest,
     settings: &Settings,
     dry_run: bool,
-) -> anyhow::Result<Ranges> {
+) -> anyhow::Result<RangeSource> {
     if settings.node_kubeconfig().exists() {
-        return Ok(Ranges::Configured);
+        return Ok(RangeSource::Configured);
     }
     // A machine image gets its name and its token at its first boot.
     if !request.start && settings.get("server").is_some() {
-        return Ok(Ranges::Unknown);
+        return Ok(RangeSource::Unknown);
     }
 
     let node = node_name(settings);
@@ -249,17 +253,17 @@ pub(super) async fn check_membership(
     };
     let token: JoinToken = token.parse()?;
     if dry_run {
-        return Ok(Ranges::Unknown);
+        return Ok(RangeSource::Unknown);
     }
 
     match join(server, &token, &node).await {
-        Ok(joined) => Ok(Ranges::Server(joined.facts)),
+        Ok(joined) => Ok(RangeSource::Server(joined.facts)),
         // The name may be this host's own. The server recognizes a rejoining host by its address, which only the
         // agent knows.
-        Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(Ranges::Unknown),
+        Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(RangeSource::Unknown),
         Err(error) if error.is_passing() => {
             print_line(format_args!("{}; the agent will keep trying", reason(&error)));
-            Ok(Ranges::Unknown)
+            Ok(RangeSource::Unknown)
         }
         Err(error) => Err(error).context("nothing was changed"),
     }

@@ -33,17 +33,17 @@ pub(super) async fn select(
     // A program stays with its owner: what svcnet provides is not replaced by a package that appears later,
     // and an upgrade does not replace the host's programs.
     let managed: BTreeSet<Component> = current.iter().flat_map(Set::components).collect();
-    let mut wanted = managed.clone();
+    let mut desired = managed.clone();
     if request.with_kubelet {
-        let lacking =
+        let missing =
             host_programs::lacking(settings.path("kubelet-path"), settings.path("cri-socket")).await?;
-        wanted.extend(lacking);
+        desired.extend(missing);
     }
-    if wanted.is_empty() {
+    if desired.is_empty() {
         return Ok(Selection::default());
     }
 
-    let components: Vec<Component> = wanted.into_iter().collect();
+    let components: Vec<Component> = desired.into_iter().collect();
     let sources = sources(host, request, settings).await?;
     match sources.choose(&components, current.as_ref()).await {
         Ok(Choice::Fetch(offer)) => Ok(Selection {
@@ -55,7 +55,7 @@ pub(super) async fn select(
             if let Some(warning) = warning {
                 warn(warning);
             }
-            Ok(keep(current.as_ref()))
+            Ok(keep_current(current.as_ref()))
         }
         Ok(choice) => bail!("unsupported choice of programs {choice:?}: nothing was changed"),
         // An offline host with its own kubelet and runtime runs containers without kubectl.
@@ -69,7 +69,7 @@ pub(super) async fn select(
     }
 }
 
-fn keep(current: Option<&Set>) -> Selection {
+fn keep_current(current: Option<&Set>) -> Selection {
     Selection {
         components: current.map(Set::components).unwrap_or_default(),
         set: current.map(|set| set.id().clone()),

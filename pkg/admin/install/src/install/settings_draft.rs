@@ -21,14 +21,14 @@ const TOKEN_FILE_VARIABLE: &str = "SVCNET_TOKEN_FILE";
 const SNAPSHOT_SCHEDULE: &str = "0 */12 * * *";
 
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct SettingsDraft {
     pub(super) file: DesiredFile,
     pub(super) settings: Settings,
     /// The settings that are in effect.
     pub(super) current: Settings,
 }
 
-impl Draft {
+impl SettingsDraft {
     pub(super) async fn new(
         host: &Host,
         request: &InstallRequest,
@@ -37,21 +37,21 @@ impl Draft {
     ) -> anyhow::Result<Self> {
         let role = request.role;
         // Errors must name the real file, not the copy.
-        config(binary, "check", role, &request.flags, None)?;
+        run_config(binary, "check", role, &request.flags, None)?;
 
-        let scratch = tempfile::tempdir().map_err(|error| disk::write_error(error, &env::temp_dir()))?;
-        let copy = scratch.path().join("config.yaml");
+        let temp_dir = tempfile::tempdir().map_err(|error| disk::write_error(error, &env::temp_dir()))?;
+        let copy = temp_dir.path().join("config.yaml");
         let content = disk::read(&host.paths.config)?.unwrap_or_default();
         DesiredFile::new(&copy, content, PRIVATE).write()?;
-        config(binary, "set", role, &request.flags, Some(&copy))?;
+        run_config(binary, "set", role, &request.flags, Some(&copy))?;
 
-        let given = host.settings_in(&copy)?;
-        let mut defaults = cni_defaults(&given, with_kubelet).await;
-        if needs_snapshot_schedule(role, &given) && binary.has_command("backup") {
+        let requested = host.settings_in(&copy)?;
+        let mut defaults = cni_defaults(&requested, with_kubelet).await;
+        if needs_snapshot_schedule(role, &requested) && binary.has_command("backup") {
             defaults.push(format!("--snapshot-schedule={SNAPSHOT_SCHEDULE}").into());
         }
         if !defaults.is_empty() {
-            config(binary, "set", role, &defaults, Some(&copy))?;
+            run_config(binary, "set", role, &defaults, Some(&copy))?;
         }
 
         let content = disk::read(&copy)?.unwrap_or_default();
@@ -64,7 +64,7 @@ impl Draft {
 }
 
 /// Runs `svcnet config VERB`, which prints its own errors.
-fn config(
+fn run_config(
     binary: &Binary,
     verb: &str,
     role: Role,
@@ -93,25 +93,25 @@ fn config(
 }
 
 /// Flags for the directories in which the host's runtimes look for their network.
-async fn cni_defaults(given: &Settings, with_kubelet: bool) -> Vec<OsString> {
+async fn cni_defaults(requested: &Settings, with_kubelet: bool) -> Vec<OsString> {
     let mut conf_dir = CNI_CONF_DIR.into();
     let mut bin_dir = CNI_BIN_DIR.into();
 
     // The host's own containerd may use other directories, as Debian's package does.
     if with_kubelet
         && !super::runtime::has_managed_containerd()
-        && let Some(directories) = host_programs::cni_directories(given.path("cri-socket")).await
+        && let Some(directories) = host_programs::cni_directories(requested.path("cri-socket")).await
     {
         (conf_dir, bin_dir) = directories;
     }
 
     let mut flags = Vec::new();
-    for (key, usual, dir) in [
+    for (key, default_dir, dir) in [
         ("cni-conf-dir", CNI_CONF_DIR, conf_dir),
         ("cni-bin-dir", CNI_BIN_DIR, bin_dir),
     ] {
-        let is_default = given.get(key).is_none_or(|value| value == usual);
-        if is_default && given.path(key) != Some(&dir) {
+        let is_default = requested.get(key).is_none_or(|value| value == default_dir);
+        if is_default && requested.path(key) != Some(&dir) {
             flags.push(format!("--{key}={}", dir.display()).into());
         }
     }
@@ -120,7 +120,7 @@ async fn cni_defaults(given: &Settings, with_kubelet: bool) -> Vec<OsString> {
 }
 
 /// Whether to add the default schedule. Only a new server gets it: an upgrade must not start to fill a disk.
-fn needs_snapshot_schedule(role: Role, given: &Settings) -> bool {
-    let has_run = given.data_dir().join("pki").exists();
-    role == Role::Server && !has_run && given.get("snapshot-schedule").is_none()
+fn needs_snapshot_schedule(role: Role, requested: &Settings) -> bool {
+    let has_run = requested.data_dir().join("pki").exists();
+    role == Role::Server && !has_run && requested.get("snapshot-schedule").is_none()
 }

@@ -20,8 +20,10 @@ pub(super) fn print(host: &Host, plan: &[Operation]) -> anyhow::Result<()> {
     for operation in plan {
         match operation {
             Operation::CleanUp { data } => {
-                let listed = host.own_binary().output(cleanup(host, *data).arg("--dry-run"))?;
-                print_line(listed.trim_end());
+                let output = host
+                    .own_binary()
+                    .output(cleanup_command(host, *data).arg("--dry-run"))?;
+                print_line(output.trim_end());
             }
             Operation::RemoveIfEmpty(dir) if !dir.exists() => {}
             _ => print_line(operation),
@@ -44,10 +46,10 @@ pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Res
             }
             Operation::Start(unit) => {
                 host.init.control(Verb::Start, *unit)?;
-                await_containerd();
+                wait_for_containerd();
             }
-            Operation::CleanUp { data } => clean_up(host, *data, force, &stopped)?,
-            Operation::ReleaseRuntime(directories) => leftovers::release(directories)?,
+            Operation::CleanUp { data } => run_cleanup(host, *data, force, &stopped)?,
+            Operation::ReleaseRuntime(directories) => leftovers::kill_and_unmount(directories)?,
             Operation::RemoveService(unit, file) => {
                 host.init.disable(*unit)?;
                 disk::remove_all(file)?;
@@ -65,7 +67,7 @@ pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Res
     Ok(())
 }
 
-fn cleanup(host: &Host, data: bool) -> Command {
+fn cleanup_command(host: &Host, data: bool) -> Command {
     let mut command = host.own_binary().command(&["cleanup"]);
     if data {
         command.arg("--data");
@@ -73,8 +75,8 @@ fn cleanup(host: &Host, data: bool) -> Command {
     command
 }
 
-fn clean_up(host: &Host, data: bool, force: bool, stopped: &[Unit]) -> anyhow::Result<()> {
-    let mut command = cleanup(host, data);
+fn run_cleanup(host: &Host, data: bool, force: bool, stopped: &[Unit]) -> anyhow::Result<()> {
+    let mut command = cleanup_command(host, data);
     if force {
         command.arg("--force");
     }
@@ -94,7 +96,7 @@ fn clean_up(host: &Host, data: bool, force: bool, stopped: &[Unit]) -> anyhow::R
     bail!("nothing was removed")
 }
 
-fn await_containerd() {
+fn wait_for_containerd() {
     let started = Instant::now();
     while UnixStream::connect(containerd::SOCKET).is_err() {
         if started.elapsed() > CONTAINERD_START_TIMEOUT {

@@ -16,7 +16,7 @@ use crate::host::disk;
 
 /// Kills containerd, its shims and their containers, and unmounts everything below `directories`, so that
 /// a recursive removal cannot cross a mount point.
-pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
+pub(super) fn kill_and_unmount(directories: &[PathBuf]) -> anyhow::Result<()> {
     for pid in runtime_processes() {
         // A container exits with its first process, which is a child of its shim.
         for child in children(pid) {

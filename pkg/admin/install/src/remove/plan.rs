@@ -150,6 +150,7 @@ remove /bin/svcnet
     fn a_stopped_containerd_is_started_for_its_pods() {
         let mut observed = installed();
         observed.running.clear();
+
         let text = text(Scope::Stop, &observed);
         let expected =
             "start svcnet-containerd\nremove the pods and the kernel state\nstop svcnet-containerd\n";

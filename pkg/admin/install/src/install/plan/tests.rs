@@ -60,6 +60,7 @@ fn installed(desired: &Desired) -> Observed {
 fn a_bare_host_gets_its_files_before_any_service_starts() {
     let mut desired = server_with_kubelet();
     desired.download = Some("kubelet".to_string());
+
     let expected = "\
 fetch kubelet
 install /bin/svcnet
@@ -111,6 +112,7 @@ fn an_upgrade_that_is_interrupted_anywhere_still_restarts_every_service() {
         assert!(next.files.contains(&FileOperation::ReloadUnits));
         assert!(!next.snapshot, "it would replace that of the old version");
     }
+
     assert!(first.services.contains(&ServiceOperation::Restart(Unit::Kubelet)));
 }
 
@@ -129,6 +131,7 @@ fn an_image_is_prepared_without_starting_or_enabling_anything() {
     let mut desired = server_with_kubelet();
     desired.start = false;
     desired.enable = false;
+
     let plan = plan(&desired, &Observed::default());
     assert_eq!(plan.services, []);
     assert!(
