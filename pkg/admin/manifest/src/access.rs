@@ -8,7 +8,7 @@ use svcnet_api::gateway::GROUP as GATEWAY;
 use svcnet_api::reserved_addresses;
 use svcnet_api::wellknown::CONFIG_MAP_NAMES;
 
-use crate::meta::{NAMESPACE, named};
+use crate::meta::{NAMESPACE, object_meta};
 use crate::role::Role::{self, Announcer, Cni, Dns, Ingress, Overlay, Policy, Proxy};
 use crate::role::Roles;
 
@@ -279,12 +279,12 @@ pub(crate) fn controller_cluster_role(account: &str) -> (ClusterRole, ClusterRol
 
 fn cluster_role_with_binding(account: &str, rules: Vec<PolicyRule>) -> (ClusterRole, ClusterRoleBinding) {
     let role = ClusterRole {
-        metadata: named(account, None),
+        metadata: object_meta(account, None),
         rules: Some(rules),
         ..ClusterRole::default()
     };
     let binding = ClusterRoleBinding {
-        metadata: named(account, None),
+        metadata: object_meta(account, None),
         role_ref: role_ref("ClusterRole", account),
         subjects: Some(vec![subject(account)]),
     };
@@ -319,11 +319,11 @@ fn role_with_binding(
     rules: Vec<PolicyRule>,
 ) -> (NamespacedRole, RoleBinding) {
     let role = NamespacedRole {
-        metadata: named(account, Some(namespace)),
+        metadata: object_meta(account, Some(namespace)),
         rules: Some(rules),
     };
     let binding = RoleBinding {
-        metadata: named(account, Some(namespace)),
+        metadata: object_meta(account, Some(namespace)),
         role_ref: role_ref("Role", account),
         subjects: Some(vec![subject(account)]),
     };

@@ -9,8 +9,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use svcnet_agent_api::POD_PORT;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
 
-use crate::meta::{INGRESS_SERVICE, NAMESPACE, labels, named, selector};
-use crate::pods::{config, container, field, on_linux, tolerates, variable};
+use crate::meta::{INGRESS_SERVICE, NAMESPACE, labels, object_meta, selector};
+use crate::pods::{config_volume, container, env_from_field, env_var, linux_node_selector, toleration};
 use crate::role::Role;
 use crate::settings::Settings;
 
@@ -19,13 +19,13 @@ pub(crate) const NAME: &str = "svcnet";
 const NETNS_DIRS: [&str; 2] = ["/run/netns", "/var/run/netns"];
 /// The termination grace period: the default `--drain-timeout`, plus time to stop.
 const TERMINATION_SECONDS: i64 = 330;
-/// Both pods of a node are probed at the same port, so the old one can answer for the new one until that has
+/// Both pods of a node are probed at the same port, so the old one can respond for the new one until that has
 /// taken over.
 const MIN_READY_SECONDS: i32 = 5;
 
 pub(crate) fn daemon_set(settings: &Settings) -> DaemonSet {
     DaemonSet {
-        metadata: named(NAME, Some(NAMESPACE)),
+        metadata: object_meta(NAME, Some(NAMESPACE)),
         spec: Some(DaemonSetSpec {
             selector: selector(NAME),
             template: PodTemplateSpec {
@@ -51,29 +51,29 @@ pub(crate) fn daemon_set(settings: &Settings) -> DaemonSet {
 }
 
 fn pod(settings: &Settings) -> PodSpec {
-    let (volume, mount) = config();
+    let (volume, mount) = config_volume();
     let mut volumes = vec![volume];
     let mut mounts = vec![mount];
     for (name, path) in [("data", DEFAULT_DATA_DIR), ("run", DEFAULT_RUN_DIR)] {
-        volumes.push(directory(name, path));
-        mounts.push(mounted(name, path));
+        volumes.push(host_path_volume(name, path));
+        mounts.push(volume_mount(name, path));
     }
 
-    let mut init = Vec::new();
+    let mut init_containers = Vec::new();
     if settings.roles.has(Role::Cni) {
         let [netns, _] = NETNS_DIRS;
         volumes.extend([
-            directory("netns", netns),
-            directory("cni-conf", settings.cni.conf),
-            directory("cni-bin", settings.cni.bin),
+            host_path_volume("netns", netns),
+            host_path_volume("cni-conf", settings.cni.conf),
+            host_path_volume("cni-bin", settings.cni.bin),
         ]);
         // Namespaces appear after the agent has started.
         mounts.extend(NETNS_DIRS.map(|path| VolumeMount {
             mount_propagation: Some("HostToContainer".to_string()),
-            ..mounted("netns", path)
+            ..volume_mount("netns", path)
         }));
-        mounts.push(mounted("cni-conf", settings.cni.conf));
-        init.push(plugin(settings));
+        mounts.push(volume_mount("cni-conf", settings.cni.conf));
+        init_containers.push(install_cni_container(settings));
     }
 
     let agent = Container {
@@ -95,44 +95,48 @@ fn pod(settings: &Settings) -> PodSpec {
         host_network: Some(true),
         // Some runtimes name a network namespace by a process, as in /proc/PID/ns/net.
         host_pid: Some(true),
-        init_containers: if init.is_empty() { None } else { Some(init) },
-        node_selector: Some(on_linux()),
+        init_containers: if init_containers.is_empty() {
+            None
+        } else {
+            Some(init_containers)
+        },
+        node_selector: Some(linux_node_selector()),
         priority_class_name: Some("system-node-critical".to_string()),
         service_account_name: Some(NAME.to_string()),
         termination_grace_period_seconds: Some(TERMINATION_SECONDS),
-        tolerations: Some(vec![tolerates(None)]),
+        tolerations: Some(vec![toleration(None)]),
         volumes: Some(volumes),
         ..PodSpec::default()
     }
 }
 
 fn environment(settings: &Settings) -> Vec<EnvVar> {
-    let is_dual = settings.services.iter().count() > 1;
-    let node_ip = if is_dual {
+    let is_dual_stack = settings.services.iter().count() > 1;
+    let node_ip = if is_dual_stack {
         "status.hostIPs"
     } else {
         "status.hostIP"
     };
     let mut env = vec![
         // The addresses that the Node object lists, which other nodes use.
-        field("SVCNET_NODE_IP", node_ip),
-        variable("SVCNET_CLUSTER_CIDR", &settings.pods),
-        variable("SVCNET_SERVICE_CLUSTER_IP_RANGE", &settings.services),
-        variable("SVCNET_CLUSTER_DNS", join(&settings.dns)),
-        variable("SVCNET_CLUSTER_DOMAIN", &settings.domain),
-        variable("SVCNET_TAKE_OVER", true),
+        env_from_field("SVCNET_NODE_IP", node_ip),
+        env_var("SVCNET_CLUSTER_CIDR", &settings.pods),
+        env_var("SVCNET_SERVICE_CLUSTER_IP_RANGE", &settings.services),
+        env_var("SVCNET_CLUSTER_DNS", join(&settings.dns)),
+        env_var("SVCNET_CLUSTER_DOMAIN", &settings.domain),
+        env_var("SVCNET_TAKE_OVER", true),
     ];
 
     let disabled = settings.roles.disabled();
     if !disabled.is_empty() {
-        env.push(variable("SVCNET_DISABLE", disabled.join(",")));
+        env.push(env_var("SVCNET_DISABLE", disabled.join(",")));
     }
     if settings.roles.has(Role::Cni) {
-        env.push(variable("SVCNET_CNI_CONF_DIR", settings.cni.conf));
+        env.push(env_var("SVCNET_CNI_CONF_DIR", settings.cni.conf));
     }
     if settings.roles.has(Role::Ingress) {
-        env.push(variable("SVCNET_INGRESS", true));
-        env.push(variable(
+        env.push(env_var("SVCNET_INGRESS", true));
+        env.push(env_var(
             "SVCNET_PUBLISH_SERVICE",
             format!("{NAMESPACE}/{}", INGRESS_SERVICE),
         ));
@@ -141,25 +145,25 @@ fn environment(settings: &Settings) -> Vec<EnvVar> {
     env
 }
 
-fn join(all: &[impl ToString]) -> String {
-    let all: Vec<String> = all.iter().map(ToString::to_string).collect();
-    all.join(",")
+fn join(items: &[impl ToString]) -> String {
+    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
+    items.join(",")
 }
 
 /// Installs the CNI plugin on the host before the agent configures the runtime to call it.
-fn plugin(settings: &Settings) -> Container {
+fn install_cni_container(settings: &Settings) -> Container {
     let args = ["cni", "install", settings.cni.bin];
     Container {
         name: "install-cni".to_string(),
         image: Some(settings.image.to_string()),
         image_pull_policy: Some("IfNotPresent".to_string()),
         args: Some(args.map(str::to_string).to_vec()),
-        volume_mounts: Some(vec![mounted("cni-bin", settings.cni.bin)]),
+        volume_mounts: Some(vec![volume_mount("cni-bin", settings.cni.bin)]),
         ..Container::default()
     }
 }
 
-fn directory(name: &str, path: &str) -> Volume {
+fn host_path_volume(name: &str, path: &str) -> Volume {
     Volume {
         name: name.to_string(),
         host_path: Some(HostPathVolumeSource {
@@ -170,7 +174,7 @@ fn directory(name: &str, path: &str) -> Volume {
     }
 }
 
-fn mounted(name: &str, path: &str) -> VolumeMount {
+fn volume_mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount {
         name: name.to_string(),
         mount_path: path.to_string(),

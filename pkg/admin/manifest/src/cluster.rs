@@ -68,9 +68,12 @@ pub(crate) struct Networking {
 impl Cluster {
     /// Reads the settings, with about twenty read-only requests.
     pub async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
-        let all = ListParams::default();
+        let params = ListParams::default();
         let version = client.apiserver_version().await?.git_version;
-        let nodes = Api::<Node>::all(client.clone()).list_leniently(&all).await?.items;
+        let nodes = Api::<Node>::all(client.clone())
+            .list_leniently(&params)
+            .await?
+            .items;
 
         let cidr = Api::<ServiceCIDR>::all(client.clone());
         let services = ignore_not_found(cidr.get(DEFAULT_SERVICE_CIDR_NAME).await)?;
@@ -79,12 +82,12 @@ impl Cluster {
 
         let system: Api<Service> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
         let dns = system
-            .list_leniently(&all.clone().labels("k8s-app=kube-dns"))
+            .list_leniently(&params.clone().labels("k8s-app=kube-dns"))
             .await?
             .items;
 
         let default: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
-        let server_selector = all.clone().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
+        let server_selector = params.clone().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
         let servers = default.list_leniently(&server_selector).await?.items;
 
         let mut crds = Vec::new();
@@ -102,7 +105,7 @@ impl Cluster {
         for (kind, plural) in [("DaemonSet", "daemonsets"), ("Deployment", "deployments")] {
             let path = format!("/apis/apps/v1/{plural}");
             if let Some(list) = ignore_not_found(get::<Value>(client, &path).await)? {
-                workloads.extend(Workload::of_list(kind, &list));
+                workloads.extend(Workload::from_list(kind, &list));
             }
         }
 
@@ -137,7 +140,7 @@ fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube
 }
 
 fn distribution(version: &str, nodes: &[Node]) -> Option<Distribution> {
-    Distribution::of_version(version).or_else(|| nodes.iter().find_map(distribution_of_node))
+    Distribution::from_version(version).or_else(|| nodes.iter().find_map(distribution_of_node))
 }
 
 fn distribution_of_node(node: &Node) -> Option<Distribution> {
@@ -194,21 +197,27 @@ mod tests {
                     10.0.0.9:6443\nnetworking:\n  dnsDomain: cluster.local\n  podSubnet: 10.244.0.0/16\n  serviceSubnet: \
                     10.96.0.0/12\n";
         let map = serde_json::from_value(json!({"data": {"ClusterConfiguration": text}})).unwrap();
+
         let kubeadm = cluster_configuration(&map).unwrap();
         assert_eq!(kubeadm.control_plane_endpoint, "10.0.0.9:6443");
         assert_eq!(kubeadm.networking.pod_subnet, "10.244.0.0/16");
         assert_eq!(cluster_configuration(&ConfigMap::default()), None);
     }
 
+    fn single_node(value: Value) -> Vec<Node> {
+        vec![serde_json::from_value(value).unwrap()]
+    }
+
     #[test]
     fn distributions_are_recognised_by_their_nodes() {
-        let node = |value| vec![serde_json::from_value::<Node>(value).unwrap()];
-        let talos = node(json!({"status": {"nodeInfo": {
+        let talos = single_node(json!({"status": {"nodeInfo": {
             "osImage": "Talos (v1.11.0)", "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "",
             "kubeProxyVersion": "", "kubeletVersion": "", "machineID": "", "operatingSystem": "", "systemUUID": ""}}}));
         assert_eq!(distribution("v1.34.0", &talos), Some(Distribution::Talos));
-        let microk8s = node(json!({"metadata": {"labels": {"microk8s.io/cluster": "true"}}}));
+
+        let microk8s = single_node(json!({"metadata": {"labels": {"microk8s.io/cluster": "true"}}}));
         assert_eq!(distribution("v1.34.0", &microk8s), Some(Distribution::Microk8s));
+
         assert_eq!(distribution("v1.34.0", &[]), None);
     }
 
@@ -217,6 +226,7 @@ mod tests {
         let slice = serde_json::from_value(json!({
             "addressType": "IPv4", "ports": [{"name": "https", "port": 6443}],
             "endpoints": [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"]}]}));
+
         let servers: Vec<String> = endpoints(&slice.unwrap())
             .iter()
             .map(ToString::to_string)

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 
-use crate::meta::{NAMESPACE, labels, named, selector};
-use crate::pods::{config, container, on_linux, tolerates, variable};
+use crate::meta::{NAMESPACE, labels, object_meta, selector};
+use crate::pods::{config_volume, container, env_var, linux_node_selector, toleration};
 use crate::settings::Settings;
 
 pub(crate) const NAME: &str = "svcnet-controller";
@@ -20,7 +20,7 @@ const USER: i64 = 65532;
 
 pub(crate) fn deployment(settings: &Settings) -> Deployment {
     Deployment {
-        metadata: named(NAME, Some(NAMESPACE)),
+        metadata: object_meta(NAME, Some(NAMESPACE)),
         spec: Some(DeploymentSpec {
             replicas: Some(1),
             selector: selector(NAME),
@@ -43,7 +43,7 @@ pub(crate) fn deployment(settings: &Settings) -> Deployment {
 }
 
 fn pod(settings: &Settings) -> PodSpec {
-    let (volume, mount) = config();
+    let (volume, mount) = config_volume();
     let data = Volume {
         name: "data".to_string(),
         empty_dir: Some(EmptyDirVolumeSource::default()),
@@ -81,7 +81,7 @@ fn pod(settings: &Settings) -> PodSpec {
             settings,
             "controller",
             PORT,
-            vec![variable("SVCNET_ONLY", "loadbalancer")],
+            vec![env_var("SVCNET_ONLY", "loadbalancer")],
         )
     };
 
@@ -95,10 +95,10 @@ fn pod(settings: &Settings) -> PodSpec {
         enable_service_links: Some(false),
         // Works before the pod network does, and reaches the API server like the agents.
         host_network: Some(true),
-        node_selector: Some(on_linux()),
+        node_selector: Some(linux_node_selector()),
         priority_class_name: Some("system-cluster-critical".to_string()),
         service_account_name: Some(NAME.to_string()),
-        tolerations: Some(taints.map(|key| tolerates(Some(key))).to_vec()),
+        tolerations: Some(taints.map(|key| toleration(Some(key))).to_vec()),
         volumes: Some(vec![volume, data]),
         ..PodSpec::default()
     }

@@ -10,7 +10,7 @@ use svcnet_api::metallb::GROUP;
 use svcnet_api::registry::kinds;
 use svcnet_api::schema::custom_schema;
 
-use crate::meta::named;
+use crate::meta::object_meta;
 
 fn all() -> impl Iterator<Item = &'static Kind> {
     kinds().iter().filter(|kind| kind.group == GROUP)
@@ -91,7 +91,7 @@ fn definition(kind: &Kind) -> CustomResourceDefinition {
     };
 
     CustomResourceDefinition {
-        metadata: named(&name(kind), None),
+        metadata: object_meta(&name(kind), None),
         spec: CustomResourceDefinitionSpec {
             group: kind.group.to_string(),
             names: CustomResourceDefinitionNames {

@@ -49,7 +49,7 @@ impl Distribution {
     }
 
     /// Recognises the version of an API server, as in `v1.34.1+k3s1`.
-    pub(crate) fn of_version(version: &str) -> Option<Self> {
+    pub(crate) fn from_version(version: &str) -> Option<Self> {
         let (_, build) = version.split_once('+')?;
         [Self::K3s, Self::Rke2, Self::K0s]
             .into_iter()
@@ -124,11 +124,18 @@ mod tests {
 
     #[test]
     fn distributions_are_recognised_by_version() {
-        let of = Distribution::of_version;
-        assert_eq!(of("v1.34.1+k3s1"), Some(Distribution::K3s));
-        assert_eq!(of("v1.34.1+rke2r1"), Some(Distribution::Rke2));
-        assert_eq!(of("v1.34.1+k0s"), Some(Distribution::K0s));
-        assert_eq!((of("v1.34.1"), of("v1.33.0+svcnet")), (None, None));
+        assert_eq!(
+            Distribution::from_version("v1.34.1+k3s1"),
+            Some(Distribution::K3s)
+        );
+        assert_eq!(
+            Distribution::from_version("v1.34.1+rke2r1"),
+            Some(Distribution::Rke2)
+        );
+        assert_eq!(Distribution::from_version("v1.34.1+k0s"), Some(Distribution::K0s));
+        assert_eq!(Distribution::from_version("v1.34.1"), None);
+        assert_eq!(Distribution::from_version("v1.33.0+svcnet"), None);
+
         assert!(
             "k4s"
                 .parse::<Distribution>()

@@ -45,6 +45,7 @@ mod tests {
     fn the_release_defines_every_kind_that_is_served() {
         let names: Vec<String> = names().collect();
         assert_eq!(names.len(), 10, "{names:?}");
+
         let documents = definitions(&names).unwrap();
         assert_eq!(documents.len(), names.len());
         for document in &documents {
@@ -53,6 +54,7 @@ mod tests {
             // `kubectl apply` keeps a copy in an annotation, which Kubernetes limits to 256 KiB.
             assert!(definition.to_string().len() < 256 << 10);
         }
+
         assert!(definitions(&[]).unwrap().is_empty());
     }
 }

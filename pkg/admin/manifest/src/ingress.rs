@@ -5,7 +5,7 @@ use k8s_openapi::api::networking::v1::{IngressClass, IngressClassSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::agent;
-use crate::meta::{INGRESS_CLASS, INGRESS_SERVICE, NAMESPACE, NAMESPACE_NGINX, labels, named};
+use crate::meta::{INGRESS_CLASS, INGRESS_SERVICE, NAMESPACE, NAMESPACE_NGINX, labels, object_meta};
 
 /// The ports on which the agents serve the ingress.
 const AGENT_HTTP_PORT: i32 = 10080;
@@ -13,14 +13,14 @@ const AGENT_HTTPS_PORT: i32 = 10443;
 
 pub(crate) fn namespace() -> Namespace {
     Namespace {
-        metadata: named(NAMESPACE_NGINX, None),
+        metadata: object_meta(NAMESPACE_NGINX, None),
         ..Namespace::default()
     }
 }
 
 pub(crate) fn class() -> IngressClass {
     IngressClass {
-        metadata: named(INGRESS_CLASS, None),
+        metadata: object_meta(INGRESS_CLASS, None),
         spec: Some(IngressClassSpec {
             controller: Some("k8s.io/ingress-nginx".to_string()),
             ..IngressClassSpec::default()
@@ -40,7 +40,7 @@ fn service_port(name: &str, port: i32, target: i32) -> ServicePort {
 
 pub(crate) fn service() -> Service {
     Service {
-        metadata: named(INGRESS_SERVICE, Some(NAMESPACE)),
+        metadata: object_meta(INGRESS_SERVICE, Some(NAMESPACE)),
         spec: Some(ServiceSpec {
             type_: Some("LoadBalancer".to_string()),
             // Preserves the client's address.

@@ -32,7 +32,7 @@ pub use request::{ImageRef, Request, ServerUrl};
 pub use role::Roles;
 pub use settings::{Problem, Settings};
 
-use meta::{NAMESPACE, named};
+use meta::{NAMESPACE, object_meta};
 use role::Role;
 
 /// The YAML documents of a manifest.
@@ -51,7 +51,7 @@ impl Documents {
 
     fn add_account(&mut self, name: &str) -> anyhow::Result<()> {
         self.add(&ServiceAccount {
-            metadata: named(name, Some(NAMESPACE)),
+            metadata: object_meta(name, Some(NAMESPACE)),
             ..ServiceAccount::default()
         })
     }
@@ -74,7 +74,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
 
     if settings.creates_metallb_namespace {
         documents.add(&Namespace {
-            metadata: named(NAMESPACE_METALLB, None),
+            metadata: object_meta(NAMESPACE_METALLB, None),
             ..Namespace::default()
         })?;
     }
@@ -131,7 +131,7 @@ fn namespace() -> Namespace {
         "privileged".to_string(),
     );
     let mut namespace = Namespace {
-        metadata: named(NAMESPACE, None),
+        metadata: object_meta(NAMESPACE, None),
         ..Namespace::default()
     };
     namespace.metadata.labels = Some(BTreeMap::from([privileged]));

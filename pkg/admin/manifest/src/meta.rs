@@ -12,7 +12,7 @@ pub(crate) const INGRESS_CLASS: &str = "nginx";
 /// The Service whose addresses are published for Ingresses and Gateways.
 pub(crate) const INGRESS_SERVICE: &str = "svcnet-ingress";
 
-pub(crate) fn named(name: &str, namespace: Option<&str>) -> ObjectMeta {
+pub(crate) fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta {
         name: Some(name.to_string()),
         namespace: namespace.map(str::to_string),

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 use svcnet_runtime::servers;
 
-use crate::meta::{NAMESPACE, named};
+use crate::meta::{NAMESPACE, object_meta};
 use crate::settings::Settings;
 
 /// The ConfigMap with [`KUBECONFIG`].
@@ -44,14 +44,14 @@ pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr:
     });
 
     Ok(ConfigMap {
-        metadata: named(CONFIG, Some(NAMESPACE)),
+        metadata: object_meta(CONFIG, Some(NAMESPACE)),
         data: Some([(KUBECONFIG.to_string(), serde_saphyr::to_string(&kubeconfig)?)].into()),
         ..ConfigMap::default()
     })
 }
 
 /// The volume with the kubeconfig, and its mount.
-pub(crate) fn config() -> (Volume, VolumeMount) {
+pub(crate) fn config_volume() -> (Volume, VolumeMount) {
     let volume = Volume {
         name: "config".to_string(),
         config_map: Some(ConfigMapVolumeSource {
@@ -73,9 +73,9 @@ pub(crate) fn config() -> (Volume, VolumeMount) {
 /// `kubectl exec` inherit them.
 pub(crate) fn container(settings: &Settings, role: &str, port: u16, extra_env: Vec<EnvVar>) -> Container {
     let mut env = vec![
-        field("SVCNET_NODE_NAME", "spec.nodeName"),
-        variable("SVCNET_KUBECONFIG", format!("{CONFIG_DIR}/{KUBECONFIG}")),
-        variable("SVCNET_METRICS_BIND_ADDRESS", format!("127.0.0.1:{port}")),
+        env_from_field("SVCNET_NODE_NAME", "spec.nodeName"),
+        env_var("SVCNET_KUBECONFIG", format!("{CONFIG_DIR}/{KUBECONFIG}")),
+        env_var("SVCNET_METRICS_BIND_ADDRESS", format!("127.0.0.1:{port}")),
     ];
     env.extend(extra_env);
 
@@ -113,7 +113,7 @@ fn probe(path: &str, port: u16) -> Probe {
     }
 }
 
-pub(crate) fn variable(name: &str, value: impl ToString) -> EnvVar {
+pub(crate) fn env_var(name: &str, value: impl ToString) -> EnvVar {
     EnvVar {
         name: name.to_string(),
         value: Some(value.to_string()),
@@ -122,7 +122,7 @@ pub(crate) fn variable(name: &str, value: impl ToString) -> EnvVar {
 }
 
 /// A variable with the value of a field of the pod.
-pub(crate) fn field(name: &str, path: &str) -> EnvVar {
+pub(crate) fn env_from_field(name: &str, path: &str) -> EnvVar {
     let source = ObjectFieldSelector {
         field_path: path.to_string(),
         ..ObjectFieldSelector::default()
@@ -138,7 +138,7 @@ pub(crate) fn field(name: &str, path: &str) -> EnvVar {
 }
 
 /// Tolerates a taint; without a key, any taint.
-pub(crate) fn tolerates(key: Option<&str>) -> Toleration {
+pub(crate) fn toleration(key: Option<&str>) -> Toleration {
     Toleration {
         key: key.map(str::to_string),
         operator: Some("Exists".to_string()),
@@ -146,6 +146,6 @@ pub(crate) fn tolerates(key: Option<&str>) -> Toleration {
     }
 }
 
-pub(crate) fn on_linux() -> BTreeMap<String, String> {
+pub(crate) fn linux_node_selector() -> BTreeMap<String, String> {
     [("kubernetes.io/os".to_string(), "linux".to_string())].into()
 }

@@ -32,7 +32,7 @@ const KNOWN: [(&str, &[Role]); 9] = [
 ];
 
 impl Workload {
-    pub(crate) fn of_list(kind: &'static str, list: &Value) -> Vec<Self> {
+    pub(crate) fn from_list(kind: &'static str, list: &Value) -> Vec<Self> {
         let mut workloads = Vec::new();
         for item in list.list("items") {
             let metadata = item.get("metadata").unwrap_or(&Value::Null);
@@ -46,7 +46,7 @@ impl Workload {
     }
 
     /// The roles that provide the same function.
-    pub(crate) fn roles(&self, wanted: &Roles) -> Vec<&'static str> {
+    pub(crate) fn roles(&self, enabled: &Roles) -> Vec<&'static str> {
         // MetalLB's manifest calls its Deployment `controller`.
         let name = match (self.namespace.as_str(), self.name.as_str()) {
             ("metallb-system", "controller") => "metallb-controller",
@@ -58,7 +58,7 @@ impl Workload {
 
         roles
             .iter()
-            .filter(|role| wanted.has(**role))
+            .filter(|role| enabled.has(**role))
             .map(|role| role.name())
             .collect()
     }

@@ -94,19 +94,20 @@ mod tests {
 
     #[test]
     fn only_images_and_servers_are_accepted() {
-        for good in [
+        for valid in [
             "svcnet",
             "localhost:5000/a/svcnet:v1",
             "docker.io/library/svcnet@sha256:0123",
         ] {
-            assert_eq!(good.parse::<ImageRef>().unwrap().to_string(), good);
+            assert_eq!(valid.parse::<ImageRef>().unwrap().to_string(), valid);
         }
-        for bad in ["", "a b", "a\nb: c", "/svcnet", "a//b", "-x", "\"x\""] {
-            assert!(bad.parse::<ImageRef>().is_err(), "{bad:?}");
+        for invalid in ["", "a b", "a\nb: c", "/svcnet", "a//b", "-x", "\"x\""] {
+            assert!(invalid.parse::<ImageRef>().is_err(), "{invalid:?}");
         }
+
         let url: ServerUrl = "https://[fd00::1]:6443/".parse().unwrap();
         assert_eq!(url.to_string(), "https://[fd00::1]:6443");
-        for bad in [
+        for invalid in [
             "10.0.0.1:6443",
             "http://a",
             "https://a/b",
@@ -114,7 +115,7 @@ mod tests {
             "https://a?b",
             "https://a b",
         ] {
-            assert!(bad.parse::<ServerUrl>().is_err(), "{bad:?}");
+            assert!(invalid.parse::<ServerUrl>().is_err(), "{invalid:?}");
         }
     }
 }

@@ -122,16 +122,18 @@ mod tests {
         assert!(roles.has(Role::Dns) && roles.has_agent() && !roles.has(Role::Controller));
         assert_eq!(roles.disabled(), ["overlay", "policy", "cni", "announcer"]);
         assert!(Roles::default().disabled().is_empty());
+
         let all: Roles = "default,ingress".parse().unwrap();
         assert!(all.has(Role::Ingress) && all.has(Role::Controller) && !Roles::default().has(Role::Ingress));
         assert!(!"controller".parse::<Roles>().unwrap().has_agent());
-        for (text, why) in [
+
+        for (text, expected) in [
             ("", "contains no role"),
             ("proxy,coredns", "\"coredns\" is not a role (overlay,"),
             ("dns", "dns needs proxy"),
         ] {
             let error = text.parse::<Roles>().unwrap_err();
-            assert!(error.contains(why), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -198,22 +198,27 @@ fn first_valid(texts: [&str; 2]) -> Option<CidrList> {
 }
 
 /// The range of Services, from the user or the cluster.
-fn services(given: Option<CidrList>, cluster: &Cluster, problems: &mut Problems) -> Option<CidrList> {
-    if let Some(given) = &given
+fn services(requested: Option<CidrList>, cluster: &Cluster, problems: &mut Problems) -> Option<CidrList> {
+    if let Some(requested) = &requested
         && let Some(range) = &cluster.services
-        && given != range
+        && requested != range
     {
         problems.add(
             "service-cluster-ip-range",
-            format_args!("the Service range of this cluster is {range}, not {given}; omit this flag"),
+            format_args!("the Service range of this cluster is {range}, not {requested}; omit this flag"),
         );
     }
-    given.or_else(|| cluster.services.clone())
+    requested.or_else(|| cluster.services.clone())
 }
 
-fn dns(given: Vec<IpAddr>, cluster: &Cluster, services: &CidrList, problems: &mut Problems) -> Vec<IpAddr> {
-    let dns = if !given.is_empty() {
-        given
+fn dns(
+    requested: Vec<IpAddr>,
+    cluster: &Cluster,
+    services: &CidrList,
+    problems: &mut Problems,
+) -> Vec<IpAddr> {
+    let dns = if !requested.is_empty() {
+        requested
     } else if !cluster.dns.is_empty() {
         cluster.dns.clone()
     } else {

@@ -6,18 +6,22 @@ use std::path::Path;
 use serde_json::Value;
 use svcnet_manifest::{Request, Settings, render};
 
-fn compare(name: &str, request: Request) {
+fn assert_matches_golden(name: &str, request: Request) {
     let text = render(&Settings::new(request, None).unwrap()).unwrap();
-    // The definitions of the Gateway API are its own, and long.
-    let is_own = |document: &&str| !document.contains("gateway.networking.k8s.io/bundle-version");
-    let text: String = text.split_inclusive("---\n").filter(is_own).collect();
+    // Omit the Gateway API's definitions, which are long and come from upstream.
+    let text: String = text
+        .split_inclusive("---\n")
+        .filter(|document| !document.contains("gateway.networking.k8s.io/bundle-version"))
+        .collect();
+
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &text).unwrap();
     }
-    // The image names the version.
+
+    // The image tag contains the version.
     let version = concat!("svcnet:", env!("CARGO_PKG_VERSION"));
     let golden = std::fs::read_to_string(&path)
         .unwrap()
@@ -26,6 +30,7 @@ fn compare(name: &str, request: Request) {
         text == golden,
         "{name} differs; UPDATE_GOLDEN=1 rewrites it:\n{text}"
     );
+
     for document in text.split("---\n").filter(|document| !document.is_empty()) {
         let object: Value = serde_saphyr::from_str(document).unwrap();
         assert!(
@@ -41,7 +46,7 @@ fn everything_on_k3s() {
         distribution: "k3s".parse().ok(),
         ..Request::default()
     };
-    compare("k3s.yaml", request);
+    assert_matches_golden("k3s.yaml", request);
 }
 
 #[test]
@@ -51,7 +56,7 @@ fn an_ingress_alone() {
         distribution: "rke2".parse().ok(),
         ..Request::default()
     };
-    compare("ingress.yaml", request);
+    assert_matches_golden("ingress.yaml", request);
 }
 
 #[test]
@@ -66,5 +71,5 @@ fn a_proxy_with_several_api_servers() {
         services: "10.96.0.0/12,fd00:96::/112".parse().ok(),
         ..Request::default()
     };
-    compare("proxy.yaml", request);
+    assert_matches_golden("proxy.yaml", request);
 }

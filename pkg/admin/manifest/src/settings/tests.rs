@@ -8,7 +8,7 @@ fn request(distribution: Option<Distribution>) -> Request {
     }
 }
 
-fn texts(problems: Result<Settings, Vec<Problem>>) -> Vec<String> {
+fn problem_messages(problems: Result<Settings, Vec<Problem>>) -> Vec<String> {
     let problems = problems.err().unwrap_or_default();
     problems
         .iter()
@@ -20,17 +20,15 @@ fn texts(problems: Result<Settings, Vec<Problem>>) -> Vec<String> {
 fn a_distribution_has_defaults() {
     let settings = Settings::new(request(Some(Distribution::K3s)), None).unwrap();
     assert_eq!(settings.servers[0].to_string(), "https://127.0.0.1:6444");
-    assert_eq!(
-        (settings.pods.to_string(), settings.services.to_string()),
-        ("10.42.0.0/16".to_string(), "10.43.0.0/16".to_string())
-    );
+    assert_eq!(settings.pods.to_string(), "10.42.0.0/16");
+    assert_eq!(settings.services.to_string(), "10.43.0.0/16");
     assert_eq!(settings.dns, ["10.43.0.10".parse::<IpAddr>().unwrap()]);
     assert_eq!(settings.crds.len(), 6);
 }
 
 #[test]
 fn without_a_local_address_the_api_server_must_be_given() {
-    let problems = texts(Settings::new(request(None), None));
+    let problems = problem_messages(Settings::new(request(None), None));
     assert_eq!(problems.len(), 1);
     assert!(
         problems[0].starts_with("--api-server: nodes need an API server address"),
@@ -63,6 +61,7 @@ fn the_cluster_knows_its_settings() {
     assert_eq!(settings.pods.to_string(), "10.50.0.0/16");
     assert_eq!(settings.dns, ["10.60.0.10".parse::<IpAddr>().unwrap()]);
     assert!(settings.crds.is_empty() && settings.creates_metallb_namespace);
+
     cluster.kubeadm.as_mut().unwrap().control_plane_endpoint = "api.example.com".to_string();
     let settings = Settings::new(request(None), Some(&cluster)).unwrap();
     assert_eq!(settings.servers[0].to_string(), "https://api.example.com:6443");
@@ -70,14 +69,15 @@ fn the_cluster_knows_its_settings() {
 
 #[test]
 fn flags_that_contradict_the_cluster_are_refused_together() {
-    let wrong = Request {
+    let conflicting = Request {
         pods: "10.244.0.0/16".parse().ok(),
         services: "10.96.0.0/12".parse().ok(),
         dns: vec!["10.60.0.10".parse().unwrap()],
         ..Request::default()
     };
+
     assert_eq!(
-        texts(Settings::new(wrong, Some(&kubeadm()))),
+        problem_messages(Settings::new(conflicting, Some(&kubeadm()))),
         [
             "--service-cluster-ip-range: the Service range of this cluster is 10.60.0.0/16, not 10.96.0.0/12; omit this flag",
             "--cluster-cidr: the node n1 has the pod network 10.50.1.0/24, which is not in 10.244.0.0/16: use the \
@@ -99,19 +99,23 @@ fn advice_names_what_is_missing_and_what_does_the_same() {
             name: "n1".to_string(),
             pod_cidrs: Vec::new(),
         }],
-        workloads: crate::replaced::Workload::of_list("DaemonSet", &list),
+        workloads: crate::replaced::Workload::from_list("DaemonSet", &list),
         ..kubeadm()
     };
+
     let advice = Settings::new(request(None), Some(&cluster))
         .unwrap()
         .advice(&cluster);
     assert_eq!(advice.len(), 3, "{advice:?}");
     assert!(advice[0].starts_with("nodes without a pod network (spec.podCIDR): n1."));
     assert!(advice[1].starts_with("DaemonSet kube-system/kube-proxy already does the work of proxy"));
-    let only = Request {
+
+    let announcer_only = Request {
         roles: "announcer".parse().unwrap(),
         ..Request::default()
     };
-    let advice = Settings::new(only, Some(&cluster)).unwrap().advice(&cluster);
+    let advice = Settings::new(announcer_only, Some(&cluster))
+        .unwrap()
+        .advice(&cluster);
     assert_eq!(advice.len(), 1, "{advice:?}");
 }
