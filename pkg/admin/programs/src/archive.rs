@@ -63,7 +63,7 @@ pub(crate) fn extract(
         );
 
         let mut sink = Sink::create(&directory.join(name), FILE_BYTES_MAX)?;
-        sink.admit(entry.size()).context(found)?;
+        sink.check_size(entry.size()).context(found)?;
         sink.copy(&mut entry, UNREADABLE)?;
         let file = sink.finish()?;
         ensure!(file.size == entry.size(), UNREADABLE);

@@ -29,7 +29,7 @@ impl Checksum {
 
     /// Finds the checksum of the file `name` in a checksum file. Kubernetes publishes a bare hash, containerd
     /// the output of `sha256sum`, and runc that output inside a PGP message.
-    pub(crate) fn listed(list: &[u8], name: &str) -> Option<Self> {
+    pub(crate) fn from_list(list: &[u8], name: &str) -> Option<Self> {
         let list = svcnet_text::decode(list).ok()?;
         if let Ok(bare) = Self::try_from(list.trim().to_string()) {
             return Some(bare);
@@ -92,6 +92,7 @@ mod tests {
              {other}  runc.amd64.asc\n{hash}  runc.amd64\n\
              -----BEGIN PGP SIGNATURE-----\n\nabcd\n-----END PGP SIGNATURE-----\n"
         );
+
         for list in [
             hash.to_string(),
             format!("\u{feff}{}\r\n", hash.as_str().to_uppercase()),
@@ -99,7 +100,7 @@ mod tests {
             format!("{hash} *./out/runc.amd64\r\n"),
             signed,
         ] {
-            let found = Checksum::listed(list.as_bytes(), "runc.amd64");
+            let found = Checksum::from_list(list.as_bytes(), "runc.amd64");
             assert_eq!(found.as_ref(), Some(&hash), "{list}");
         }
 
@@ -109,7 +110,7 @@ mod tests {
             format!("{hash}  runc.arm64\n"),
             format!("{}  runc.amd64\n", &hash.as_str()[1..]),
         ] {
-            assert_eq!(Checksum::listed(list.as_bytes(), "runc.amd64"), None, "{list}");
+            assert_eq!(Checksum::from_list(list.as_bytes(), "runc.amd64"), None, "{list}");
         }
     }
 }

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::checksum::{Checksum, Fingerprint};
 use crate::component::Component;
 use crate::manifest::{self, Manifest, Release};
-use crate::sink::{remove, write_failed};
+use crate::sink::{remove, write_error};
 
 const STANDARD: &str = "/opt/svcnet/runtime";
 const CURRENT: &str = "current";
@@ -107,7 +107,7 @@ impl Directory {
             None if self.0.exists() => remove_link(&link, &self.0),
             None => Ok(()),
         };
-        changed.map_err(|error| write_failed(&link, &error))
+        changed.map_err(|error| write_error(&link, &error))
     }
 
     /// Removes the remains of interrupted commands, and all sets except these and the current one.
@@ -142,7 +142,7 @@ impl Directory {
         match fs::rename(&path, &renamed) {
             Ok(()) => remove(&renamed),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(write_failed(&path, &error)),
+            Err(error) => Err(write_error(&path, &error)),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Puts chosen programs on the disk.
+//! Fetches the selected programs, and stages them as a set.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::component::{Architecture, Component};
 use crate::directory::{Directory, SetId};
 use crate::manifest::{self, Manifest, Release};
 use crate::server::Server;
-use crate::sink::{self, EXECUTABLE, Scratch, set_mode, write_failed};
+use crate::sink::{self, EXECUTABLE, StagingDir, set_mode, write_error};
 use crate::upstream::Upstream;
 use crate::{bundle, probe};
 
@@ -51,7 +51,7 @@ impl Offer {
                 Part::Listed(_, release) => release.digest(),
                 Part::Upstream(_, checksum) => checksum.clone(),
             };
-            description += &format!("{component} {} {checksum}\n", part.pinned(*component));
+            description += &format!("{component} {} {checksum}\n", part.pinned_version(*component));
         }
         Self {
             id: SetId::of(&description),
@@ -72,31 +72,31 @@ impl Offer {
         }
 
         let target = directory.set_path(&self.id);
-        let scratch = Scratch::beside(&target)?;
-        let staged = scratch.path();
-        let releases = self.obtain(staged).await?;
+        let staging = StagingDir::next_to(&target)?;
+        let staged = staging.path();
+        let releases = self.fetch(staged).await?;
 
         // Nothing is executable until everything is verified.
         let mut manifest = Manifest::new(self.architecture);
         for ((component, part), mut release) in self.parts.iter().zip(releases.into_values()) {
-            release.version = part.run(*component, staged).await?.or(release.version);
-            release.pinned = Some(part.pinned(*component).to_string());
+            release.version = part.probe(*component, staged).await?.or(release.version);
+            release.pinned = Some(part.pinned_version(*component).to_string());
             manifest.insert(*component, release);
         }
 
         let path = staged.join(manifest::FILE_NAME);
         fs::write(&path, serde_json::to_vec_pretty(&manifest)?)
-            .map_err(|error| write_failed(&path, &error))?;
+            .map_err(|error| write_error(&path, &error))?;
         set_mode(&path, svcnet_files::READABLE)?;
         set_mode(staged, EXECUTABLE)?;
 
         directory.remove_set(&self.id)?;
-        svcnet_files::rename(staged, &target).map_err(|error| write_failed(&target, &error))?;
+        svcnet_files::rename(staged, &target).map_err(|error| write_error(&target, &error))?;
         Ok(self.id.clone())
     }
 
     /// Puts the verified programs into an empty directory.
-    pub(crate) async fn obtain(&self, directory: &Path) -> anyhow::Result<BTreeMap<Component, Release>> {
+    pub(crate) async fn fetch(&self, directory: &Path) -> anyhow::Result<BTreeMap<Component, Release>> {
         let mut releases = BTreeMap::new();
         // An offer uses at most one bundle, which is read once.
         let mut bundle = None;
@@ -160,7 +160,7 @@ impl Part {
     }
 
     /// The pinned version to record. A component that is only carried over keeps its record.
-    fn pinned(&self, component: Component) -> &str {
+    fn pinned_version(&self, component: Component) -> &str {
         match self {
             Self::Listed(Origin::Installed(_), release) => release.pinned.as_deref().unwrap_or_default(),
             _ => component.pinned_version(),
@@ -177,7 +177,7 @@ impl Part {
     }
 
     /// Makes the component's programs executable, runs each, and returns the version of the first.
-    async fn run(&self, component: Component, directory: &Path) -> anyhow::Result<Option<String>> {
+    async fn probe(&self, component: Component, directory: &Path) -> anyhow::Result<Option<String>> {
         let remedy = match self {
             Self::Listed(Origin::Server(_, path), _) => format!("put a bundle on the server as {path}"),
             _ => "use a --bundle for this host".to_string(),
@@ -210,7 +210,7 @@ impl Origin {
         match self {
             Self::Installed(set) => {
                 for (name, expected) in programs {
-                    link(&set.join(name), expected, &directory.join(name))?;
+                    link_or_copy(&set.join(name), expected, &directory.join(name))?;
                 }
             }
             Self::Bundle(path) => bundle::extract(path, programs, directory)
@@ -240,9 +240,9 @@ impl Origin {
 }
 
 /// Shares a program between two sets. Overlay file systems and a few others may refuse a hard link.
-fn link(from: &Path, expected: &Fingerprint, to: &Path) -> anyhow::Result<()> {
+fn link_or_copy(from: &Path, expected: &Fingerprint, to: &Path) -> anyhow::Result<()> {
     if fs::hard_link(from, to).is_err() {
-        fs::copy(from, to).map_err(|error| write_failed(to, &error))?;
+        fs::copy(from, to).map_err(|error| write_error(to, &error))?;
     }
     ensure!(
         File::open(to).and_then(Fingerprint::read)? == *expected,

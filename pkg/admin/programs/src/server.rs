@@ -18,7 +18,7 @@ use crate::checksum::Fingerprint;
 use crate::component::Architecture;
 use crate::protocol::{BinaryOffer, JoinOffer, RuntimeOffer, binary_name};
 use crate::shell;
-use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, Scratch, Sink, set_mode, write_failed};
+use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, Sink, StagingDir, set_mode, write_error};
 use crate::transfer::{self, Response, with_stall_timeout};
 
 /// A server that is busy with other hosts is polled for ten minutes.
@@ -84,14 +84,14 @@ impl Server {
 
     /// Downloads and verifies a binary, and then puts it at `to` with mode 0755.
     pub async fn download_binary(&self, offer: &BinaryOffer, to: &Path) -> anyhow::Result<()> {
-        let scratch = Scratch::beside(to)?;
-        let draft = scratch.path().join("svcnet");
+        let staging = StagingDir::next_to(to)?;
+        let temp_path = staging.path().join("svcnet");
         let path = format!("binaries/{}/content", offer.name);
-        self.download(&path, &offer.name, Some(&offer.file), &draft)
+        self.download(&path, &offer.name, Some(&offer.file), &temp_path)
             .await?;
 
-        set_mode(&draft, EXECUTABLE)?;
-        svcnet_files::rename(&draft, to).map_err(|error| write_failed(to, &error))
+        set_mode(&temp_path, EXECUTABLE)?;
+        svcnet_files::rename(&temp_path, to).map_err(|error| write_error(to, &error))
     }
 
     /// The shell command that installs an agent on a new host, with a join token that may be restricted to a

@@ -75,19 +75,20 @@ mod tests {
         }
     }
 
+    fn is_valid_syntax(script: &str) -> bool {
+        let output = Command::new("sh").args(["-n", "-c", script]).output().unwrap();
+        output.status.success()
+    }
+
     #[test]
     fn a_truncated_script_is_a_syntax_error() {
         let script = script(&[("JOIN_TOKEN", "it's secret")]);
-        let parses = |text: &str| {
-            let output = Command::new("sh").args(["-n", "-c", text]).output().unwrap();
-            output.status.success()
-        };
-        assert!(parses(&script));
+        assert!(is_valid_syntax(&script));
 
-        let ends = script.trim_end().match_indices('\n').map(|(at, _)| at + 1);
+        let ends = script.trim_end().match_indices('\n').map(|(index, _)| index + 1);
         for end in ends {
             let received = format!("{}{ON_FAILURE}\n", &script[..end]);
-            assert!(!parses(&received), "{received}");
+            assert!(!is_valid_syntax(&received), "{received}");
         }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct Sink {
 }
 
 /// A private directory that is removed when dropped, with the parent directories that were created for it.
-pub(crate) struct Scratch {
+pub(crate) struct StagingDir {
     path: PathBuf,
     /// The innermost directory comes first.
     created_parents: Vec<PathBuf>,
@@ -38,7 +38,7 @@ impl Sink {
             .create_new(true)
             .mode(svcnet_files::PRIVATE)
             .open(path)
-            .map_err(|error| write_failed(path, &error))?;
+            .map_err(|error| write_error(path, &error))?;
         Ok(Self::new(file, path, size_max))
     }
 
@@ -53,7 +53,7 @@ impl Sink {
     }
 
     /// Fails if the file may not have this size.
-    pub(crate) fn admit(&self, size: u64) -> anyhow::Result<()> {
+    pub(crate) fn check_size(&self, size: u64) -> anyhow::Result<()> {
         ensure!(
             size <= self.size_max,
             "the file is larger than {} bytes, so it is not the expected one",
@@ -64,12 +64,12 @@ impl Sink {
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         self.size += bytes.len() as u64;
-        self.admit(self.size)?;
+        self.check_size(self.size)?;
 
         self.hasher.update(bytes);
         self.file
             .write_all(bytes)
-            .map_err(|error| write_failed(&self.path, &error))
+            .map_err(|error| write_error(&self.path, &error))
     }
 
     /// Writes all of `content`. `read_failure` is the context of an error in reading it.
@@ -86,7 +86,7 @@ impl Sink {
     pub(crate) fn finish(self) -> anyhow::Result<Fingerprint> {
         self.file
             .sync_all()
-            .map_err(|error| write_failed(&self.path, &error))?;
+            .map_err(|error| write_error(&self.path, &error))?;
         Ok(Fingerprint {
             sha256: Checksum::finish(self.hasher),
             size: self.size,
@@ -94,10 +94,10 @@ impl Sink {
     }
 }
 
-impl Scratch {
+impl StagingDir {
     /// Creates a directory beside `target`, on the same file system. It replaces the one that an interrupted
     /// process has left.
-    pub(crate) fn beside(target: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn next_to(target: &Path) -> anyhow::Result<Self> {
         let path = svcnet_files::draft(&std::path::absolute(target)?);
         let created_parents = path
             .ancestors()
@@ -105,22 +105,22 @@ impl Scratch {
             .take_while(|parent| !parent.exists())
             .map(Path::to_path_buf)
             .collect();
-        let scratch = Self {
+        let staging = Self {
             path,
             created_parents,
         };
 
-        for parent in scratch.created_parents.iter().rev() {
-            fs::create_dir(parent).map_err(|error| write_failed(parent, &error))?;
+        for parent in staging.created_parents.iter().rev() {
+            fs::create_dir(parent).map_err(|error| write_error(parent, &error))?;
             set_mode(parent, EXECUTABLE)?;
         }
 
-        remove(&scratch.path)?;
+        remove(&staging.path)?;
         DirBuilder::new()
             .mode(0o700)
-            .create(&scratch.path)
-            .map_err(|error| write_failed(&scratch.path, &error))?;
-        Ok(scratch)
+            .create(&staging.path)
+            .map_err(|error| write_error(&staging.path, &error))?;
+        Ok(staging)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -128,7 +128,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         _ = fs::remove_dir_all(&self.path);
         for parent in &self.created_parents {
@@ -142,7 +142,7 @@ impl Drop for Scratch {
 pub(crate) fn set_mode(path: &Path, mode: u32) -> anyhow::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
         .and_then(|()| File::open(path)?.sync_all())
-        .map_err(|error| write_failed(path, &error))
+        .map_err(|error| write_error(path, &error))
 }
 
 /// Removes a file, a symbolic link or a directory, if it exists.
@@ -154,7 +154,7 @@ pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     removed.with_context(|| format!("cannot remove {}", path.display()))
 }
 
-pub(crate) fn write_failed(path: &Path, error: &io::Error) -> anyhow::Error {
+pub(crate) fn write_error(path: &Path, error: &io::Error) -> anyhow::Error {
     let remedy = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; free space on that file system and try again",
         ErrorKind::ReadOnlyFilesystem => "; make that file system writable and try again",

@@ -12,7 +12,7 @@ use crate::manifest::{Manifest, Release};
 use crate::offer::{Offer, Origin, Part};
 use crate::protocol::RuntimeOffer;
 use crate::server::Server;
-use crate::sink::{Scratch, write_failed};
+use crate::sink::{StagingDir, write_error};
 use crate::upstream::{Layout, Upstream};
 
 const OFFLINE_REMEDY: &str = "check the network and HTTPS_PROXY, or use --runtime-mirror or --bundle";
@@ -27,7 +27,7 @@ pub struct Sources {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Choice {
-    /// The current set stays. The warning says why a newer one is not available.
+    /// The current set stays. The warning explains why a newer one is not available.
     Keep {
         warning: Option<String>,
     },
@@ -35,7 +35,7 @@ pub enum Choice {
 }
 
 /// The components for which a bundle or a server has programs.
-type Offered = BTreeMap<Component, (Origin, Release)>;
+type OfferedReleases = BTreeMap<Component, (Origin, Release)>;
 
 impl Sources {
     #[must_use]
@@ -62,18 +62,18 @@ impl Sources {
     /// An installed component stays, unless the bundle or the server offers other files. If neither offers
     /// it, it stays unless this binary pins another version than the one that installed it. It also stays if
     /// its source cannot be reached.
-    pub async fn choose(&self, wanted: &[Component], current: Option<&Set>) -> anyhow::Result<Choice> {
-        if wanted.is_empty() {
+    pub async fn choose(&self, desired: &[Component], current: Option<&Set>) -> anyhow::Result<Choice> {
+        if desired.is_empty() {
             return Ok(Choice::Keep { warning: None });
         }
 
         let architecture = Architecture::host()?;
         let layout = Layout::new(architecture, self.mirror.as_deref())?;
 
-        let mut offered = Offered::new();
+        let mut offered = OfferedReleases::new();
         let mut remedy = OFFLINE_REMEDY.to_string();
         if let Some(path) = &self.bundle {
-            offered = offered_by_bundle(path, architecture, wanted)
+            offered = offered_by_bundle(path, architecture, desired)
                 .with_context(|| format!("cannot use the bundle {}", path.display()))?;
         } else if let Some(server) = &self.server {
             match server.runtime(architecture).await {
@@ -82,19 +82,21 @@ impl Sources {
                     offered = offered_by_server(server, &offer);
                 }
                 Ok(None) => remedy = format!("upgrade the server, {remedy}"),
-                Err(error) if installed(current, wanted).is_some() => return Ok(keep(&error)),
+                Err(error) if installed_parts(current, desired).is_some() => {
+                    return Ok(keep_with_warning(&error));
+                }
                 Err(error) => return Err(error),
             }
         }
 
-        let (mut parts, remaining) = assign(wanted, current, &offered);
+        let (mut parts, remaining) = assign_sources(desired, current, &offered);
         let mut failure = None;
-        match published(layout, &remaining).await {
-            Ok(published) => parts.extend(published),
+        match upstream_parts(layout, &remaining).await {
+            Ok(upstream) => parts.extend(upstream),
             Err(error) => {
                 let names: Vec<&str> = remaining.iter().map(|component| component.name()).collect();
                 let error = anyhow!("cannot obtain {}: {error:#}; {remedy}", names.join(", "));
-                let Some(kept) = installed(current, &remaining) else {
+                let Some(kept) = installed_parts(current, &remaining) else {
                     return Err(error);
                 };
                 parts.extend(kept);
@@ -103,7 +105,7 @@ impl Sources {
         }
 
         if parts.values().all(Part::is_installed) {
-            return Ok(failure.map_or(Choice::Keep { warning: None }, |error| keep(&error)));
+            return Ok(failure.map_or(Choice::Keep { warning: None }, |error| keep_with_warning(&error)));
         }
         if let Some(error) = failure {
             eprintln!("warning: some installed programs stay: {error}");
@@ -142,13 +144,13 @@ pub async fn write_bundle(
         path.display()
     );
 
-    let scratch = Scratch::beside(path)?;
-    let parts = published(layout, &Component::ALL)
+    let staging = StagingDir::next_to(path)?;
+    let parts = upstream_parts(layout, &Component::ALL)
         .await
         .map_err(|error| anyhow!("{error:#}; check the network, HTTPS_PROXY and --runtime-mirror"))?;
 
     let mut manifest = Manifest::new(architecture);
-    for (component, release) in Offer::new(architecture, parts).obtain(scratch.path()).await? {
+    for (component, release) in Offer::new(architecture, parts).fetch(staging.path()).await? {
         manifest.insert(component, release);
     }
 
@@ -159,13 +161,13 @@ pub async fn write_bundle(
         release_urls(architecture, None)?.join("\n")
     );
 
-    let draft = scratch.path().join(bundle::file_name(architecture));
-    bundle::write(&draft, &manifest, &notice, scratch.path())
-        .and_then(|()| svcnet_files::rename(&draft, path))
-        .map_err(|error| write_failed(path, &error))
+    let temp_path = staging.path().join(bundle::file_name(architecture));
+    bundle::write(&temp_path, &manifest, &notice, staging.path())
+        .and_then(|()| svcnet_files::rename(&temp_path, path))
+        .map_err(|error| write_error(path, &error))
 }
 
-fn keep(error: &anyhow::Error) -> Choice {
+fn keep_with_warning(error: &anyhow::Error) -> Choice {
     let warning = Some(format!("the installed programs stay: {error:#}"));
     Choice::Keep { warning }
 }
@@ -173,11 +175,11 @@ fn keep(error: &anyhow::Error) -> Choice {
 fn offered_by_bundle(
     path: &Path,
     architecture: Architecture,
-    wanted: &[Component],
-) -> anyhow::Result<Offered> {
+    desired: &[Component],
+) -> anyhow::Result<OfferedReleases> {
     let manifest = bundle::read_manifest(path, architecture)?;
-    let mut offered = Offered::new();
-    for &component in wanted {
+    let mut offered = OfferedReleases::new();
+    for &component in desired {
         let release = manifest
             .get(component)
             .with_context(|| format!("it lacks {component}; `svcnet bundle` creates a complete one"))?;
@@ -186,8 +188,8 @@ fn offered_by_bundle(
     Ok(offered)
 }
 
-fn offered_by_server(server: &Server, offer: &RuntimeOffer) -> Offered {
-    let mut offered = Offered::new();
+fn offered_by_server(server: &Server, offer: &RuntimeOffer) -> OfferedReleases {
+    let mut offered = OfferedReleases::new();
     for component in Component::ALL {
         if let Some(release) = offer.programs.get(component) {
             let origin = Origin::Server(server.clone(), offer.bundle_path.clone());
@@ -200,22 +202,22 @@ fn offered_by_server(server: &Server, offer: &RuntimeOffer) -> Offered {
 }
 
 /// Returns the parts that the current set, the bundle or the server provides, and the remaining components.
-fn assign(
-    wanted: &[Component],
+fn assign_sources(
+    desired: &[Component],
     current: Option<&Set>,
-    offered: &Offered,
+    offered: &OfferedReleases,
 ) -> (BTreeMap<Component, Part>, Vec<Component>) {
     let mut parts = BTreeMap::new();
     let mut remaining = Vec::new();
-    for &component in wanted {
+    for &component in desired {
         let offer = offered.get(&component);
         let is_up_to_date = match (current.and_then(|set| set.release(component)), offer) {
-            (Some(present), Some((_, release))) => present.programs == release.programs,
-            (Some(present), None) => present.pinned.as_deref() == Some(component.pinned_version()),
+            (Some(observed), Some((_, release))) => observed.programs == release.programs,
+            (Some(observed), None) => observed.pinned.as_deref() == Some(component.pinned_version()),
             (None, _) => false,
         };
 
-        if is_up_to_date && let Some(kept) = installed(current, &[component]) {
+        if is_up_to_date && let Some(kept) = installed_parts(current, &[component]) {
             parts.extend(kept);
         } else if let Some((origin, release)) = offer {
             parts.insert(component, Part::Listed(origin.clone(), release.clone()));
@@ -227,7 +229,7 @@ fn assign(
 }
 
 /// The parts that carry these components over from the current set, if it has all of them.
-fn installed(current: Option<&Set>, components: &[Component]) -> Option<BTreeMap<Component, Part>> {
+fn installed_parts(current: Option<&Set>, components: &[Component]) -> Option<BTreeMap<Component, Part>> {
     let set = current?;
     let mut parts = BTreeMap::new();
     for &component in components {
@@ -238,7 +240,10 @@ fn installed(current: Option<&Set>, components: &[Component]) -> Option<BTreeMap
 }
 
 /// Downloads the checksums of these components' release files.
-async fn published(layout: Layout, components: &[Component]) -> anyhow::Result<BTreeMap<Component, Part>> {
+async fn upstream_parts(
+    layout: Layout,
+    components: &[Component],
+) -> anyhow::Result<BTreeMap<Component, Part>> {
     let mut parts = BTreeMap::new();
     if components.is_empty() {
         return Ok(parts);

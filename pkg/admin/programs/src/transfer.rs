@@ -53,7 +53,7 @@ pub(crate) async fn save(response: Response, mut sink: Sink, name: &str) -> anyh
         .headers()
         .get(CONTENT_LENGTH)
         .and_then(|length| length.to_str().ok()?.parse().ok());
-    sink.admit(size.unwrap_or(0))?;
+    sink.check_size(size.unwrap_or(0))?;
 
     let mut progress = Progress::start(name, size);
     let mut body = response.into_body();

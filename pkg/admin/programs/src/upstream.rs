@@ -102,7 +102,7 @@ impl Upstream {
         let list = async { transfer::read_small(self.downloader.get(url).await?).await };
         let list = list.await.with_context(|| format!("cannot download {url}"))?;
 
-        Checksum::listed(&list, &location.name)
+        Checksum::from_list(&list, &location.name)
             .with_context(|| format!("{url} has no SHA-256 checksum for {}", location.name))
     }
 

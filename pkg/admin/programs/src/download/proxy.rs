@@ -17,7 +17,7 @@ use super::{host, is_https, parse_url, port};
 pub(crate) struct Proxies {
     https: Option<String>,
     http: Option<String>,
-    exceptions: Option<String>,
+    no_proxy: Option<String>,
 }
 
 pub(super) struct Proxy {
@@ -31,7 +31,7 @@ impl Proxies {
         Self {
             https: variable(&environment, "HTTPS_PROXY"),
             http: variable(&environment, "HTTP_PROXY"),
-            exceptions: variable(&environment, "NO_PROXY"),
+            no_proxy: variable(&environment, "NO_PROXY"),
         }
     }
 
@@ -46,11 +46,11 @@ impl Proxies {
         };
 
         // Loopback addresses would refer to the proxy's own host.
-        let list = self.exceptions.as_deref().unwrap_or_default();
+        let list = self.no_proxy.as_deref().unwrap_or_default();
         let is_direct = list
             .split([',', ' '])
             .chain(["localhost", "127.0.0.0/8", "::1"])
-            .any(|exception| is_exempt(url, exception));
+            .any(|entry| matches_no_proxy(url, entry));
         if is_direct {
             return Ok(None);
         }
@@ -100,7 +100,7 @@ fn variable(environment: &impl Fn(&str) -> Option<String>, name: &str) -> Option
 
 /// Whether an entry of `NO_PROXY` matches: `*`, a network, or an address or domain with an optional port. A
 /// domain includes its subdomains.
-fn is_exempt(url: &Uri, entry: &str) -> bool {
+fn matches_no_proxy(url: &Uri, entry: &str) -> bool {
     let host = host(url).to_lowercase();
     let address = host.parse::<IpAddr>().ok();
     if entry == "*" {
@@ -122,10 +122,10 @@ fn is_exempt(url: &Uri, entry: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn choose(proxy: &str, exceptions: &str, url: &str) -> anyhow::Result<Option<Proxy>> {
+    fn choose(proxy: &str, no_proxy: &str, url: &str) -> anyhow::Result<Option<Proxy>> {
         let proxies = Proxies::read(|name| match name {
             "https_proxy" => Some(proxy.to_string()),
-            "NO_PROXY" => Some(exceptions.to_string()),
+            "NO_PROXY" => Some(no_proxy.to_string()),
             _ => None,
         });
         proxies.choose(&url.parse().unwrap())
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn no_proxy_exempts_domains_addresses_and_networks() {
-        for (exceptions, url, is_proxied) in [
+        for (no_proxy, url, is_proxied) in [
             ("", "https://dl.example", true),
             ("", "http://dl.example", false),
             ("", "https://127.0.0.1:8443", false),
@@ -146,8 +146,8 @@ mod tests {
             ("2.7", "https://192.0.2.7", true),
             ("2001:db8::1", "https://[2001:db8::1]", false),
         ] {
-            let chosen = choose("proxy.test:3128", exceptions, url).unwrap();
-            assert_eq!(chosen.is_some(), is_proxied, "{exceptions} {url}");
+            let chosen = choose("proxy.test:3128", no_proxy, url).unwrap();
+            assert_eq!(chosen.is_some(), is_proxied, "{no_proxy} {url}");
         }
     }
 

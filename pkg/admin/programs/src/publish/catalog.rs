@@ -23,7 +23,7 @@ pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Opening this link gives the running program, even after its file was replaced.
 const RUNNING_BINARY: &str = "/proc/self/exe";
 /// The directories to search after those of `PATH`, which a service manager may have kept short.
-const USUAL_DIRECTORIES: [&str; 5] = [
+const FALLBACK_DIRECTORIES: [&str; 5] = [
     "/usr/local/sbin",
     "/usr/local/bin",
     "/usr/sbin",
@@ -33,7 +33,7 @@ const USUAL_DIRECTORIES: [&str; 5] = [
 
 /// The metadata that changes when a file is written or replaced.
 #[derive(PartialEq, Eq)]
-struct Stamp {
+struct FileStamp {
     device: u64,
     inode: u64,
     size: u64,
@@ -55,13 +55,13 @@ pub(crate) struct Catalog {
     releases: PathBuf,
     /// The directories with the host's own programs.
     pub(crate) search_path: Vec<PathBuf>,
-    fingerprints: Mutex<HashMap<PathBuf, (Stamp, Fingerprint)>>,
+    fingerprints: Mutex<HashMap<PathBuf, (FileStamp, Fingerprint)>>,
 }
 
 impl Catalog {
     pub(crate) fn of_host(releases: PathBuf, is_core: bool) -> Self {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let search_path = with_fallbacks(&path, &USUAL_DIRECTORIES);
+        let search_path = with_fallbacks(&path, &FALLBACK_DIRECTORIES);
 
         Self {
             is_core,
@@ -84,7 +84,7 @@ impl Catalog {
         // The release's own list detects a copy that is incomplete, or belongs to another release.
         if path != self.running_binary
             && let Ok(list) = fs::read(self.releases.join("SHA256SUMS"))
-            && Checksum::listed(&list, name).is_some_and(|listed| listed != file.sha256)
+            && Checksum::from_list(&list, name).is_some_and(|listed| listed != file.sha256)
         {
             let message = format!(
                 "{} on the server does not match SHA256SUMS; copy it again",
@@ -215,8 +215,8 @@ impl Catalog {
 
         let mut magic = [0; 4];
         File::open(&path).ok()?.read_exact(&mut magic).ok()?;
-        let is_itself = path.file_name()?.to_string_lossy().starts_with(name);
-        if is_itself && magic == *b"\x7fELF" {
+        let has_expected_name = path.file_name()?.to_string_lossy().starts_with(name);
+        if has_expected_name && magic == *b"\x7fELF" {
             Some(path)
         } else {
             None
@@ -226,8 +226,8 @@ impl Catalog {
     /// Hashes a file once, until it changes. The lock limits hashing to one processor.
     fn fingerprint(&self, name: &str, path: &Path) -> Result<Fingerprint, ApiError> {
         let file = open(name, path)?;
-        let metadata = file.metadata().map_err(|error| unreadable(path, &error))?;
-        let stamp = Stamp {
+        let metadata = file.metadata().map_err(|error| read_error(path, &error))?;
+        let stamp = FileStamp {
             device: metadata.dev(),
             inode: metadata.ino(),
             size: metadata.len(),
@@ -235,15 +235,15 @@ impl Catalog {
             ctime_nanoseconds: metadata.ctime_nsec(),
         };
 
-        let mut known = self.fingerprints.lock();
-        if let Some((hashed, fingerprint)) = known.get(path)
-            && *hashed == stamp
+        let mut cache = self.fingerprints.lock();
+        if let Some((cached_stamp, fingerprint)) = cache.get(path)
+            && *cached_stamp == stamp
         {
             return Ok(fingerprint.clone());
         }
 
-        let fingerprint = Fingerprint::read(file).map_err(|error| unreadable(path, &error))?;
-        known.insert(path.to_path_buf(), (stamp, fingerprint.clone()));
+        let fingerprint = Fingerprint::read(file).map_err(|error| read_error(path, &error))?;
+        cache.insert(path.to_path_buf(), (stamp, fingerprint.clone()));
         Ok(fingerprint)
     }
 }
@@ -262,7 +262,7 @@ fn is_native(architecture: Architecture) -> bool {
 fn open(name: &str, path: &Path) -> Result<File, ApiError> {
     File::open(path).map_err(|error| {
         if error.kind() != ErrorKind::NotFound {
-            return unreadable(path, &error);
+            return read_error(path, &error);
         }
         let directory = path.parent().unwrap_or(path).display();
         let message = format!(
@@ -272,6 +272,6 @@ fn open(name: &str, path: &Path) -> Result<File, ApiError> {
     })
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> ApiError {
+fn read_error(path: &Path, error: &io::Error) -> ApiError {
     ApiError::internal(format!("cannot read {}: {error}", path.display()))
 }

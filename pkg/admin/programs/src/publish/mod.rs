@@ -120,27 +120,27 @@ impl Publisher {
 
         // A host behind NAT reaches the server at another address than the advertised one, and so will its
         // agent.
-        let own = url(&request.address);
+        let advertised_url = url(&request.address);
         let authority = request
             .authority
             .as_deref()
             .and_then(|text| text.parse::<Authority>().ok());
-        let reached = match authority {
+        let requested_url = match authority {
             Some(authority) => format!(
                 "https://{}:{}",
                 authority.host(),
                 authority.port_u16().unwrap_or(443)
             ),
-            None => own.clone(),
+            None => advertised_url.clone(),
         };
-        let servers = if reached == own {
+        let servers = if requested_url == advertised_url {
             request.servers.iter().map(url).collect::<Vec<_>>().join(",")
         } else {
-            reached.clone()
+            requested_url.clone()
         };
 
         let script = shell::script(&[
-            ("JOIN_URL", &format!("{reached}{PATH}")),
+            ("JOIN_URL", &format!("{requested_url}{PATH}")),
             ("JOIN_KEY", &request.key_sha256),
             ("JOIN_BUILD", if self.catalog.is_core { "core" } else { "full" }),
             ("JOIN_SERVERS", &servers),

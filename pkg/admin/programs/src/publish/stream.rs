@@ -38,8 +38,8 @@ pub(super) struct Slot {
 impl Slots {
     pub(super) fn acquire(&self, user: &str) -> Result<Slot, ApiError> {
         let mut users = self.0.lock();
-        let held = users.iter().filter(|holder| *holder == user).count();
-        if users.len() >= SLOTS_MAX || held >= SLOTS_PER_USER_MAX {
+        let slots_of_user = users.iter().filter(|holder| *holder == user).count();
+        if users.len() >= SLOTS_MAX || slots_of_user >= SLOTS_PER_USER_MAX {
             let message = "too many hosts are downloading from this server; try again later";
             return Err(ApiError::new(Reason::TooManyRequests, message));
         }
@@ -97,14 +97,15 @@ mod tests {
     #[test]
     fn slots_are_limited_for_each_user_and_in_total() {
         let slots = Slots::default();
-        let mut held: Vec<Slot> = (0..SLOTS_PER_USER_MAX)
+        let mut acquired: Vec<Slot> = (0..SLOTS_PER_USER_MAX)
             .map(|_| slots.acquire("a").unwrap())
             .collect();
         assert_eq!(slots.acquire("a").unwrap_err().reason, Reason::TooManyRequests);
 
-        held.extend((held.len()..SLOTS_MAX).map(|user| slots.acquire(&user.to_string()).unwrap()));
+        acquired.extend((acquired.len()..SLOTS_MAX).map(|user| slots.acquire(&user.to_string()).unwrap()));
         assert_eq!(slots.acquire("b").unwrap_err().reason, Reason::TooManyRequests);
-        held.remove(0);
+
+        acquired.remove(0);
         slots.acquire("a").unwrap();
     }
 

@@ -5,17 +5,18 @@ use std::fs;
 use tar::EntryType;
 
 use super::mock::{Mock, ok};
-use super::{Host, archive, program, tree};
+use super::{Host, archive, list_tree, program};
 use crate::{Architecture, Component, Sources, write_bundle};
 
 pub(super) async fn bundle(version: &str) -> Vec<u8> {
     let mirror = Mock::mirror(version).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("bundle.tar.gz");
+
     write_bundle(&path, Architecture::host().unwrap(), Some(&mirror.url))
         .await
         .unwrap();
-    assert_eq!(tree(directory.path()), [path.clone()].into());
+    assert_eq!(list_tree(directory.path()), [path.clone()].into());
     fs::read(path).unwrap()
 }
 
@@ -29,11 +30,9 @@ async fn a_bundle_has_precedence_and_replaces_only_other_files() {
 
     fs::write(&path, first).unwrap();
     let set = host.install(&sources, &[Component::Kubelet]).await.unwrap();
-    assert_eq!(
-        (tree(set.path()).len(), set.version(Component::Kubelet)),
-        (2, Some("1.0.0"))
-    );
-    assert_eq!(host.keeps(&sources, &[Component::Kubelet]).await, None);
+    assert_eq!(list_tree(set.path()).len(), 2);
+    assert_eq!(set.version(Component::Kubelet), Some("1.0.0"));
+    assert_eq!(host.expect_keep(&sources, &[Component::Kubelet]).await, None);
 
     fs::write(&path, bundle("2.0.0").await).unwrap();
     let upgraded = host.install(&sources, &Component::ALL).await.unwrap();
@@ -49,12 +48,13 @@ async fn a_bad_bundle_is_refused() {
     let host = Host::new();
     let path = host.path("bundle.tar.gz");
     let sources = Sources::default().with_bundle(path.clone());
-    host.refuses(&sources, &["cannot use the bundle", "No such file"])
+    host.assert_install_fails(&sources, &["cannot use the bundle", "No such file"])
         .await;
 
-    let good = bundle("1.0.0").await;
-    fs::write(&path, &good).unwrap();
+    let valid = bundle("1.0.0").await;
+    fs::write(&path, &valid).unwrap();
     let manifest = crate::archive::read(&path, "manifest.json").unwrap().unwrap();
+
     let foreign = if cfg!(target_arch = "aarch64") {
         "amd64"
     } else {
@@ -74,8 +74,8 @@ async fn a_bad_bundle_is_refused() {
     for (content, cause) in [
         (Vec::new(), "bundle"),
         (b"<html>".to_vec(), "not a .tar.gz"),
-        (good[..good.len() / 2].to_vec(), "truncated"),
-        (good[..good.len() - 4].to_vec(), "truncated"),
+        (valid[..valid.len() / 2].to_vec(), "truncated"),
+        (valid[..valid.len() - 4].to_vec(), "truncated"),
         (archive(&[("svcnet", EntryType::Regular, b"")]), "not a bundle"),
         (
             archive(&[("manifest.json", EntryType::Regular, b"[")]),
@@ -92,7 +92,8 @@ async fn a_bad_bundle_is_refused() {
         (archive(&altered), "does not match its checksum"),
     ] {
         fs::write(&path, content).unwrap();
-        host.refuses(&sources, &["cannot use the bundle", cause]).await;
+        host.assert_install_fails(&sources, &["cannot use the bundle", cause])
+            .await;
     }
 }
 
@@ -102,12 +103,12 @@ async fn a_failure_keeps_the_previous_bundle() {
     let path = host.path("bundle.tar.gz");
     fs::write(&path, "previous").unwrap();
     let mirror = Mock::mirror("1.0.0").await;
-    mirror.set(&mirror.urls(Component::Runc).0, ok(b"other"));
+    mirror.set(&mirror.locate(Component::Runc).url, ok(b"other"));
 
     let written = write_bundle(&path, Architecture::host().unwrap(), Some(&mirror.url)).await;
     assert!(written.unwrap_err().to_string().contains("published checksum"));
     assert_eq!(fs::read(&path).unwrap(), b"previous");
-    assert_eq!(tree(host.root.path()), [path.clone()].into());
+    assert_eq!(list_tree(host.root.path()), [path.clone()].into());
 
     let link = host.path("link");
     std::os::unix::fs::symlink(path, &link).unwrap();

@@ -51,6 +51,7 @@ impl TlsServer {
                 }
             }
         });
+
         Self {
             address,
             certificate,
@@ -66,7 +67,13 @@ impl TlsServer {
 }
 
 fn proxies(name: &str, value: &str) -> Proxies {
-    Proxies::read(|variable| Some(value.to_string()).filter(|_| variable == name))
+    Proxies::read(|variable| {
+        if variable == name {
+            Some(value.to_string())
+        } else {
+            None
+        }
+    })
 }
 
 async fn get(roots: RootCertStore, proxies: Proxies, url: &str) -> String {
@@ -123,11 +130,13 @@ async fn proxies_get_the_credentials_and_the_server_does_not() {
         .await,
         "ok"
     );
+
     let request = tunnel.await.unwrap();
     assert!(
         request.starts_with("CONNECT dl.test:443 ") && request.contains("Basic bWU6cEBzcw=="),
         "{request}"
     );
+
     let inner = server.requests.lock().unwrap().concat();
     assert!(
         inner.starts_with("GET /file ") && !inner.contains("Basic"),
@@ -145,6 +154,7 @@ async fn proxies_get_the_credentials_and_the_server_does_not() {
         .await,
         "plain"
     );
+
     let error = get(
         server.roots(),
         proxies("HTTPS_PROXY", &plain.url),
@@ -165,16 +175,16 @@ async fn a_token_is_sent_only_to_the_server_that_it_pins() {
     assert!(error.contains("the CA of another cluster"), "{error}");
     assert!(server.requests.lock().unwrap().is_empty());
 
-    let pinning = format!("K10{}::id.secret", Checksum::of(&server.certificate));
-    let client = Server::with_token(&url, &pinning).await.unwrap();
+    let token = format!("K10{}::id.secret", Checksum::of(&server.certificate));
+    let client = Server::with_token(&url, &token).await.unwrap();
     let error = format!("{:#}", client.binary(false).await.unwrap_err());
     assert!(
         error.contains("wrong, expired or revoked") && error.contains("token create"),
         "{error}"
     );
-    assert!(server.requests.lock().unwrap().concat().contains(&pinning));
+    assert!(server.requests.lock().unwrap().concat().contains(&token));
 
     assert!(Server::with_token(&url, "secret").await.is_err());
-    assert!(Server::with_token(&url, &format!("{pinning}\nx")).await.is_err());
-    assert!(Server::with_token("http://127.0.0.1:9", &pinning).await.is_err());
+    assert!(Server::with_token(&url, &format!("{token}\nx")).await.is_err());
+    assert!(Server::with_token("http://127.0.0.1:9", &token).await.is_err());
 }

@@ -6,19 +6,24 @@ use std::os::unix::fs::MetadataExt as _;
 use tar::EntryType;
 
 use super::mock::{Mock, Reply, head, ok, redirect};
-use super::{Host, archive, program, tree};
+use super::{Host, archive, list_tree, program};
 use crate::Component::{Containerd, Kubectl, Kubelet, Runc};
+use crate::upstream::Location;
 use crate::{Architecture, Component, SetId, Sources, release_urls};
 
 #[test]
 fn the_urls_are_those_of_the_projects() {
-    let [kubernetes, containerd, runc] = [Kubelet, Containerd, Runc].map(Component::pinned_version);
+    let kubernetes = Kubelet.pinned_version();
+    let containerd = Containerd.pinned_version();
+    let runc = Runc.pinned_version();
+
     let kubernetes = format!("https://dl.k8s.io/release/v{kubernetes}/bin/linux/arm64");
     let containerd = format!(
         "https://github.com/containerd/containerd/releases/download/v{containerd}/\
          containerd-static-{containerd}-linux-arm64.tar.gz"
     );
     let runc = format!("https://github.com/opencontainers/runc/releases/download/v{runc}");
+
     let expected = [
         format!("{kubernetes}/kubelet"),
         format!("{kubernetes}/kubelet.sha256"),
@@ -36,6 +41,7 @@ fn the_urls_are_those_of_the_projects() {
         mirrored,
         expected.map(|url| url.replace("https://", "http://mirror.test/files/"))
     );
+
     for mirror in [
         "mirror.test",
         "ftp://mirror.test",
@@ -67,26 +73,29 @@ fn the_docs_name_the_pinned_versions() {
 #[tokio::test]
 async fn a_set_is_staged_activated_extended_and_pruned() {
     let mirror = Mock::mirror("1.2.3").await;
-    let (url, _) = mirror.urls(Runc);
+    let url = mirror.locate(Runc).url;
     mirror.set(&url, redirect("/moved"));
     mirror.set("/moved", ok(&program("runc", "1.2.3")));
     let host = Host::new();
     let directory = &host.directory;
 
     let offer = host.offer(&mirror.sources(), &[Runc, Containerd]).await.unwrap();
-    assert!(tree(host.root.path()).is_empty());
+    assert!(list_tree(host.root.path()).is_empty());
     assert!(
         offer.to_string().ends_with(&format!(" from {}", mirror.url)),
         "{offer}"
     );
+
     let first = offer.stage(directory).await.unwrap();
-    assert_eq!((&first, directory.current().unwrap()), (offer.id(), None));
+    assert_eq!(&first, offer.id());
+    assert_eq!(directory.current().unwrap(), None);
 
     directory.activate(Some(&first)).unwrap();
     let set = directory.current().unwrap().unwrap();
     assert_eq!(set.components(), [Containerd, Runc]);
     assert_eq!(set.version(Containerd), Some("1.2.3"));
-    assert_eq!(tree(set.path()).len(), 5);
+    assert_eq!(list_tree(set.path()).len(), 5);
+
     let ctr = fs::metadata(directory.program("ctr").unwrap()).unwrap();
     assert_eq!(
         [ctr.mode(), fs::metadata(set.path()).unwrap().mode()].map(|mode| mode & 0o7777),
@@ -104,13 +113,14 @@ async fn a_set_is_staged_activated_extended_and_pruned() {
     fs::create_dir(&interrupted).unwrap();
     directory.prune(std::slice::from_ref(&first)).unwrap();
     assert!(set.path().exists() && !interrupted.exists());
+
     directory.prune(&[]).unwrap();
     assert!(second.path().exists() && !set.path().exists());
     assert!(directory.activate(Some(&first)).is_err());
 
     directory.activate(None).unwrap();
     directory.prune(&[]).unwrap();
-    assert!(tree(directory.path()).is_empty());
+    assert!(list_tree(directory.path()).is_empty());
     assert!(serde_json::from_str::<SetId>("\"../../../../../a\"").is_err());
 }
 
@@ -120,10 +130,10 @@ async fn a_set_is_replaced_only_for_other_pinned_versions_or_missing_files() {
     let first = Mock::mirror("1.0.0").await;
     let set = host.install(&first.sources(), &Component::ALL).await.unwrap();
     let empty = Mock::start().await;
-    assert_eq!(host.keeps(&empty.sources(), &Component::ALL).await, None);
+    assert_eq!(host.expect_keep(&empty.sources(), &Component::ALL).await, None);
 
     fs::remove_file(set.path().join("kubectl")).unwrap();
-    host.refuses(&empty.sources(), &["cannot obtain kubectl", "404"])
+    host.assert_install_fails(&empty.sources(), &["cannot obtain kubectl", "404"])
         .await;
     let set = host.install(&first.sources(), &Component::ALL).await.unwrap();
     assert!(host.directory.program("kubectl").is_some());
@@ -132,8 +142,9 @@ async fn a_set_is_replaced_only_for_other_pinned_versions_or_missing_files() {
     let manifest = set.path().join("manifest.json");
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, text.replace(Runc.pinned_version(), "0.9.0")).unwrap();
-    let warning = host.keeps(&empty.sources(), &Component::ALL).await.unwrap();
+    let warning = host.expect_keep(&empty.sources(), &Component::ALL).await.unwrap();
     assert!(warning.contains("cannot obtain runc"), "{warning}");
+
     let upgraded = host
         .install(&Mock::mirror("2.0.0").await.sources(), &Component::ALL)
         .await
@@ -149,15 +160,17 @@ async fn a_bad_download_changes_and_executes_nothing() {
     let host = Host::new();
     let mirror = Mock::mirror("1.2.3").await;
     let sources = mirror.sources();
-    // The kubelet is downloaded first. `refuses` would notice the file that it creates.
-    let marking = format!("#!/bin/sh\n: >{}\n", host.path("executed").display());
-    mirror.publish(Kubelet, marking.as_bytes());
+    // The kubelet is downloaded first. `assert_install_fails` would notice the file that it creates.
+    let marker_script = format!("#!/bin/sh\n: >{}\n", host.path("executed").display());
+    mirror.publish(Kubelet, marker_script.as_bytes());
 
-    let (url, checksum_url) = mirror.urls(Kubectl);
+    let Location {
+        url, checksum_url, ..
+    } = mirror.locate(Kubectl);
     let truncated = [head(200, 100), b"#!/bin".to_vec()].concat();
     for (reply, texts) in [
         (
-            ok(marking.as_bytes()),
+            ok(marker_script.as_bytes()),
             ["does not match its published checksum", "try again"],
         ),
         (Reply::Close(truncated), ["cut off after 6 bytes", "try again"]),
@@ -166,14 +179,15 @@ async fn a_bad_download_changes_and_executes_nothing() {
         (redirect("kubectl"), ["more than 10 redirects", &url]),
     ] {
         mirror.set(&url, reply);
-        host.refuses(&sources, &texts).await;
+        host.assert_install_fails(&sources, &texts).await;
     }
 
     mirror.set(&checksum_url, ok(b"<html>"));
-    host.refuses(&sources, &["has no SHA-256 checksum for kubectl", "--bundle"])
+    host.assert_install_fails(&sources, &["has no SHA-256 checksum for kubectl", "--bundle"])
         .await;
+
     let closed = Sources::default().with_mirror("http://127.0.0.1:9".to_string());
-    host.refuses(&closed, &["Connection refused", "--runtime-mirror"])
+    host.assert_install_fails(&closed, &["Connection refused", "--runtime-mirror"])
         .await;
 }
 
@@ -181,9 +195,9 @@ async fn a_bad_download_changes_and_executes_nothing() {
 async fn a_hanging_mirror_times_out() {
     for sent in [Vec::new(), [head(200, 100), b"#!/bin".to_vec()].concat()] {
         let mirror = Mock::mirror("1.2.3").await;
-        mirror.set(&mirror.urls(Runc).0, Reply::Hang(sent));
+        mirror.set(&mirror.locate(Runc).url, Reply::Hang(sent));
         Host::new()
-            .refuses(&mirror.sources(), &["runc.", "has stalled", "try again"])
+            .assert_install_fails(&mirror.sources(), &["runc.", "has stalled", "try again"])
             .await;
         tokio::time::resume();
     }
@@ -201,7 +215,7 @@ async fn a_program_that_does_not_run_is_refused() {
     ] {
         mirror.publish(Runc, content.as_bytes());
         Host::new()
-            .refuses(&mirror.sources(), &["runc from", "does not run", cause])
+            .assert_install_fails(&mirror.sources(), &["runc from", "does not run", cause])
             .await;
     }
 }
@@ -212,6 +226,7 @@ async fn hostile_archives_are_refused() {
     let mirror = Mock::mirror("1.2.3").await;
     let content = program("containerd", "1.2.3");
     let absolute = host.path("written").display().to_string();
+
     for (name, kind, cause) in [
         ("bin/../../../written", EntryType::Regular, "unsafe path"),
         (absolute.as_str(), EntryType::Regular, "unsafe path"),
@@ -230,6 +245,6 @@ async fn hostile_archives_are_refused() {
             (name, kind, b""),
         ];
         mirror.publish(Containerd, &archive(&entries));
-        host.refuses(&mirror.sources(), &[cause]).await;
+        host.assert_install_fails(&mirror.sources(), &[cause]).await;
     }
 }

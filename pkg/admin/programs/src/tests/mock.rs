@@ -9,14 +9,14 @@ use tokio::net::TcpListener;
 
 use super::{archive, program};
 use crate::checksum::Checksum;
-use crate::upstream::Layout;
+use crate::upstream::{Layout, Location};
 use crate::{Architecture, Component, Sources};
 
 #[derive(Clone)]
 pub(super) enum Reply {
     /// Sends these bytes, and closes the connection.
     Close(Vec<u8>),
-    /// Sends these bytes, and lets the test's clock run out.
+    /// Sends these bytes, and pauses tokio's clock so that the client times out.
     Hang(Vec<u8>),
 }
 
@@ -71,6 +71,7 @@ impl Mock {
                 }
             }
         });
+
         Self { url, replies }
     }
 
@@ -99,15 +100,16 @@ impl Mock {
     }
 
     /// The URLs of a component's file and of its checksum.
-    pub(super) fn urls(&self, component: Component) -> (String, String) {
+    pub(super) fn locate(&self, component: Component) -> Location {
         let layout = Layout::new(Architecture::host().unwrap(), Some(&self.url)).unwrap();
-        let location = layout.locate(component);
-        (location.url, location.checksum_url)
+        layout.locate(component)
     }
 
     /// Serves a release file with a matching checksum.
     pub(super) fn publish(&self, component: Component, content: &[u8]) {
-        let (url, checksum_url) = self.urls(component);
+        let Location {
+            url, checksum_url, ..
+        } = self.locate(component);
         let name = url.rsplit('/').next().unwrap();
         self.set(
             &checksum_url,

@@ -27,50 +27,50 @@ impl Host {
         self.root.path().join(name)
     }
 
-    async fn choose(&self, sources: &Sources, wanted: &[Component]) -> anyhow::Result<Choice> {
-        sources.choose(wanted, self.directory.current()?.as_ref()).await
+    async fn choose(&self, sources: &Sources, desired: &[Component]) -> anyhow::Result<Choice> {
+        sources.choose(desired, self.directory.current()?.as_ref()).await
     }
 
-    async fn offer(&self, sources: &Sources, wanted: &[Component]) -> anyhow::Result<Offer> {
-        match self.choose(sources, wanted).await? {
+    async fn offer(&self, sources: &Sources, desired: &[Component]) -> anyhow::Result<Offer> {
+        match self.choose(sources, desired).await? {
             Choice::Fetch(offer) => Ok(offer),
             keep => panic!("{keep:?}"),
         }
     }
 
-    async fn install(&self, sources: &Sources, wanted: &[Component]) -> anyhow::Result<Set> {
-        let id = self.offer(sources, wanted).await?.stage(&self.directory).await?;
+    async fn install(&self, sources: &Sources, desired: &[Component]) -> anyhow::Result<Set> {
+        let id = self.offer(sources, desired).await?.stage(&self.directory).await?;
         self.directory.activate(Some(&id))?;
         self.directory.set(&id)
     }
 
     /// Returns the warning of a choice that keeps the current set.
-    async fn keeps(&self, sources: &Sources, wanted: &[Component]) -> Option<String> {
-        match self.choose(sources, wanted).await.unwrap() {
+    async fn expect_keep(&self, sources: &Sources, desired: &[Component]) -> Option<String> {
+        match self.choose(sources, desired).await.unwrap() {
             Choice::Keep { warning } => warning,
             fetch => panic!("{fetch:?}"),
         }
     }
 
     /// Checks that an installation fails with all these texts, and changes nothing.
-    async fn refuses(&self, sources: &Sources, texts: &[&str]) {
-        let before = tree(self.root.path());
+    async fn assert_install_fails(&self, sources: &Sources, texts: &[&str]) {
+        let before = list_tree(self.root.path());
         let error = format!("{:#}", self.install(sources, &Component::ALL).await.unwrap_err());
         assert!(
             texts.iter().all(|text| error.contains(text)),
             "{texts:?}: {error}"
         );
-        assert_eq!(tree(self.root.path()), before, "{error}");
+        assert_eq!(list_tree(self.root.path()), before, "{error}");
     }
 }
 
 /// All paths below a directory.
-fn tree(directory: &Path) -> std::collections::BTreeSet<PathBuf> {
+fn list_tree(directory: &Path) -> std::collections::BTreeSet<PathBuf> {
     let mut paths = std::collections::BTreeSet::new();
     for entry in std::fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
         if entry.file_type().unwrap().is_dir() {
-            paths.extend(tree(&entry.path()));
+            paths.extend(list_tree(&entry.path()));
         }
         paths.insert(entry.path());
     }

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 
 use super::bundles::bundle;
 use super::mock::Mock;
-use super::{Host, tree};
+use super::{Host, list_tree};
 use crate::Component::{Containerd, Kubectl, Kubelet, Runc};
 use crate::publish::Catalog;
 use crate::{Architecture, Component, Publisher, Server};
@@ -27,6 +27,7 @@ fn publisher(host: &Host, has_kubelet: bool) -> Arc<Publisher> {
     for name in ["releases", "bin"] {
         fs::create_dir_all(host.path(name)).unwrap();
     }
+
     let flags = ["--overlay", "wireguard"].map(str::to_string).into();
     Arc::new(Publisher::with_catalog(
         catalog,
@@ -68,6 +69,7 @@ async fn serve(host: &Host, has_kubelet: bool) -> Server {
             tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
         }
     });
+
     client(&url).await
 }
 
@@ -83,26 +85,27 @@ async fn client(url: &str) -> Server {
 
 #[tokio::test]
 async fn an_agent_gets_the_servers_set_then_its_bundle() {
-    let first = Host::new();
-    first
+    let server_host = Host::new();
+    server_host
         .install(&Mock::mirror("1.0.0").await.sources(), &[Kubelet, Containerd])
         .await
         .unwrap();
     let offline = Mock::start().await;
-    let sources = offline.sources().with_server(serve(&first, true).await);
+    let sources = offline.sources().with_server(serve(&server_host, true).await);
     let agent = Host::new();
 
     let name = crate::bundle::file_name(Architecture::host().unwrap());
-    let path = first.path("releases").join(name);
+    let path = server_host.path("releases").join(name);
     agent
-        .refuses(
+        .assert_install_fails(
             &sources,
             &["cannot obtain runc, kubectl", &path.display().to_string()],
         )
         .await;
+
     fs::write(&path, "half").unwrap();
     agent
-        .refuses(&sources, &[&path.display().to_string(), "truncated"])
+        .assert_install_fails(&sources, &[&path.display().to_string(), "truncated"])
         .await;
 
     fs::write(&path, bundle("2.0.0").await).unwrap();
@@ -111,37 +114,43 @@ async fn an_agent_gets_the_servers_set_then_its_bundle() {
         [Kubelet, Runc].map(|component| set.version(component)),
         [Some("1.0.0"), Some("2.0.0")]
     );
-    assert_eq!(tree(set.path()).len(), 7);
-    assert_eq!(agent.keeps(&sources, &Component::ALL).await, None);
+    assert_eq!(list_tree(set.path()).len(), 7);
+    assert_eq!(agent.expect_keep(&sources, &Component::ALL).await, None);
 
     // Without its server, only a complete set will do.
     let unreachable = offline.sources().with_server(client("http://127.0.0.1:9").await);
     assert!(
         agent
-            .keeps(&unreachable, &Component::ALL)
+            .expect_keep(&unreachable, &Component::ALL)
             .await
             .unwrap()
             .contains("cannot connect")
     );
-    Host::new().refuses(&unreachable, &["cannot connect"]).await;
+    Host::new()
+        .assert_install_fails(&unreachable, &["cannot connect"])
+        .await;
 
     fs::write(
-        first.directory.program("kubelet").unwrap(),
+        server_host.directory.program("kubelet").unwrap(),
         super::program("kubelet", "6.6.6"),
     )
     .unwrap();
     Host::new()
-        .refuses(&sources, &["kubelet from the server does not match its checksum"])
+        .assert_install_fails(&sources, &["kubelet from the server does not match its checksum"])
         .await;
 }
 
 #[tokio::test]
 async fn a_server_with_a_kubelet_offers_the_hosts_real_programs() {
-    let first = Host::new();
-    let with_kubelet = serve(&first, true).await;
-    fs::copy("/bin/true", first.path("bin/runc")).unwrap();
-    fs::write(first.path("bin/kubelet"), super::program("wrapper", "1.0.0")).unwrap();
-    symlink(first.path("bin/runc"), first.path("bin/kubectl")).unwrap();
+    let server_host = Host::new();
+    let with_kubelet = serve(&server_host, true).await;
+    fs::copy("/bin/true", server_host.path("bin/runc")).unwrap();
+    fs::write(
+        server_host.path("bin/kubelet"),
+        super::program("wrapper", "1.0.0"),
+    )
+    .unwrap();
+    symlink(server_host.path("bin/runc"), server_host.path("bin/kubectl")).unwrap();
 
     let mirror = Mock::mirror("3.0.0").await;
     let sources = mirror.sources().with_server(with_kubelet);
@@ -153,7 +162,7 @@ async fn a_server_with_a_kubelet_offers_the_hosts_real_programs() {
     );
 
     // Servers without a kubelet, and those of earlier versions, leave everything to upstream.
-    for server in [serve(&first, false).await, client(&mirror.url).await] {
+    for server in [serve(&server_host, false).await, client(&mirror.url).await] {
         let set = Host::new()
             .install(&mirror.sources().with_server(server), &[Runc])
             .await
@@ -164,19 +173,19 @@ async fn a_server_with_a_kubelet_offers_the_hosts_real_programs() {
 
 #[tokio::test]
 async fn binaries_are_verified_and_other_builds_come_from_the_folder() {
-    let first = Host::new();
-    let server = serve(&first, false).await;
+    let server_host = Host::new();
+    let server = serve(&server_host, false).await;
     let agent = Host::new();
     let target = agent.path("svcnet");
     let content = vec![7; 1 << 20];
-    fs::write(first.path("svcnet"), &content).unwrap();
+    fs::write(server_host.path("svcnet"), &content).unwrap();
 
     let offer = server.binary(false).await.unwrap();
     assert_eq!(offer.version(), env!("CARGO_PKG_VERSION"));
     server.download_binary(&offer, &target).await.unwrap();
     assert_eq!(fs::metadata(&target).unwrap().mode() & 0o777, 0o755);
 
-    let folder = first.path("releases");
+    let folder = server_host.path("releases");
     let error = format!("{:#}", server.binary(true).await.unwrap_err());
     assert!(
         error.contains(&format!("to {}/ on the server", folder.display())),
@@ -188,28 +197,29 @@ async fn binaries_are_verified_and_other_builds_come_from_the_folder() {
     let offer = server.binary(true).await.unwrap();
     fs::write(folder.join("SHA256SUMS"), format!("{}  {name}\n", offer.sha256())).unwrap();
     fs::write(folder.join(&name), "cor").unwrap();
+
     let error = format!("{:#}", server.download_binary(&offer, &target).await.unwrap_err());
     assert!(error.contains("does not match its checksum"), "{error}");
     let error = format!("{:#}", server.binary(true).await.unwrap_err());
     assert!(error.contains("does not match SHA256SUMS"), "{error}");
 
     assert!(fs::read(&target).unwrap() == content);
-    assert_eq!(tree(agent.root.path()), [target].into());
+    assert_eq!(list_tree(agent.root.path()), [target].into());
 }
 
 #[tokio::test]
 async fn requests_cannot_name_other_files() {
-    let first = Host::new();
-    let publisher = publisher(&first, true);
-    fs::write(first.path("releases/other"), "other").unwrap();
-    fs::copy("/bin/true", first.path("bin/true")).unwrap();
-    let own = Architecture::host().unwrap();
+    let server_host = Host::new();
+    let publisher = publisher(&server_host, true);
+    fs::write(server_host.path("releases/other"), "other").unwrap();
+    fs::copy("/bin/true", server_host.path("bin/true")).unwrap();
+    let architecture = Architecture::host().unwrap();
 
     for path in [
         "binaries/other/content",
         "binaries/../releases/other/content",
-        &format!("runtime/{own}/programs/true"),
-        &format!("runtime/{own}/programs/../releases/other"),
+        &format!("runtime/{architecture}/programs/true"),
+        &format!("runtime/{architecture}/programs/../releases/other"),
         "runtime/../bundle",
     ] {
         let error = publisher.clone().respond(request(path)).await.unwrap_err();
@@ -219,8 +229,8 @@ async fn requests_cannot_name_other_files() {
 
 #[tokio::test]
 async fn the_command_and_the_script_name_the_right_servers() {
-    let first = Host::new();
-    let command = serve(&first, true)
+    let server_host = Host::new();
+    let command = serve(&server_host, true)
         .await
         .join_command("K10ab::c.d", Some("n2"))
         .await
@@ -232,10 +242,11 @@ async fn the_command_and_the_script_name_the_right_servers() {
          'https://[fd00::1]:6443/svcnet/v1/install/script' || echo 'echo \"Not installed. After error 401 or \
          90, create a new token.\" >&2; exit 1') | sh -s -- --with-kubelet --overlay wireguard --node-name n2"
     );
-    let old = client(&Mock::start().await.url).await;
-    assert_eq!(old.join_command("K10ab::c.d", None).await.unwrap(), None);
 
-    let publisher = publisher(&first, true);
+    let old_server = client(&Mock::start().await.url).await;
+    assert_eq!(old_server.join_command("K10ab::c.d", None).await.unwrap(), None);
+
+    let publisher = publisher(&server_host, true);
     assert_eq!(
         publisher
             .clone()
@@ -246,6 +257,7 @@ async fn the_command_and_the_script_name_the_right_servers() {
             .code(),
         403
     );
+
     for (authority, servers) in [
         (
             "[fd00::1]:6443",
