@@ -29,15 +29,15 @@ pub(crate) struct Edit<'a> {
     pub(crate) node: &'a Node,
     pub(crate) clients: Vec<VpnClient>,
     /// The client that is added or removed.
-    pub(crate) subject: VpnClient,
+    pub(crate) client: VpnClient,
 }
 
 /// Checks the name of a client.
 pub fn client_name(text: &str) -> Result<String, String> {
-    let is_plain = text
+    let has_valid_characters = text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
-    if is_plain && (1..=NAME_MAX).contains(&text.len()) {
+    if has_valid_characters && (1..=NAME_MAX).contains(&text.len()) {
         return Ok(text.to_string());
     }
 
@@ -85,24 +85,24 @@ pub(crate) fn add<'a>(nodes: &'a [Node], new: &NewClient, key: PublicKey) -> any
         );
     }
 
-    let (node, network) = relay(nodes, new.node.as_deref())?;
+    let (node, network) = select_relay(nodes, new.node.as_deref())?;
     let addresses = network
         .pods
         .iter()
         .map(|pods| free_address(*pods, nodes, &all))
         .collect::<anyhow::Result<_>>()?;
-    let subject = VpnClient {
+    let client = VpnClient {
         name: name.clone(),
         key,
         addresses,
     };
 
     let mut clients = clients_of(node)?;
-    clients.push(subject.clone());
+    clients.push(client.clone());
     Ok(Edit {
         node,
         clients,
-        subject,
+        client,
     })
 }
 
@@ -110,11 +110,11 @@ pub(crate) fn remove<'a>(nodes: &'a [Node], name: &str) -> anyhow::Result<Edit<'
     for node in nodes {
         let mut clients = clients_of(node)?;
         if let Some(index) = clients.iter().position(|client| client.name == name) {
-            let subject = clients.remove(index);
+            let client = clients.remove(index);
             return Ok(Edit {
                 node,
                 clients,
-                subject,
+                client,
             });
         }
     }
@@ -122,13 +122,13 @@ pub(crate) fn remove<'a>(nodes: &'a [Node], name: &str) -> anyhow::Result<Edit<'
     bail!("the VPN has no client {name}: `svcnet vpn list` shows them")
 }
 
-fn relay<'a>(nodes: &'a [Node], name: Option<&str>) -> anyhow::Result<(&'a Node, ClusterNetwork)> {
+fn select_relay<'a>(nodes: &'a [Node], name: Option<&str>) -> anyhow::Result<(&'a Node, ClusterNetwork)> {
     let best = nodes
         .iter()
         .filter(|node| name.is_none_or(|name| name_of(node) == name))
         .filter_map(|node| {
-            let announced = Announcement::of(node).filter(|announced| !announced.leaving)?;
-            Some((node, announced.relay?.network))
+            let announcement = Announcement::of(node).filter(|announcement| !announcement.leaving)?;
+            Some((node, announcement.relay?.network))
         })
         .min_by_key(|(node, _)| !node::is_ready(node));
 
@@ -146,7 +146,7 @@ fn relay<'a>(nodes: &'a [Node], name: Option<&str>) -> anyhow::Result<(&'a Node,
 
 /// The highest address of the cluster CIDR that no client and no node has.
 fn free_address(pods: IpNet, nodes: &[Node], clients: &[Listed]) -> anyhow::Result<IpAddr> {
-    let taken: Vec<_> = nodes.iter().flat_map(node::pod_cidrs).collect();
+    let pod_cidrs: Vec<_> = nodes.iter().flat_map(node::pod_cidrs).collect();
     let candidates = pods
         .hosts()
         .rev()
@@ -154,11 +154,11 @@ fn free_address(pods: IpNet, nodes: &[Node], clients: &[Listed]) -> anyhow::Resu
         .take(CLIENTS_MAX);
 
     for address in candidates {
-        let is_of_node = taken.iter().any(|cidr| cidr.contains(address));
-        let is_of_client = clients
+        let is_used_by_node = pod_cidrs.iter().any(|cidr| cidr.contains(address));
+        let is_used_by_client = clients
             .iter()
             .any(|listed| listed.client.addresses.contains(&address));
-        if !is_of_node && !is_of_client {
+        if !is_used_by_node && !is_used_by_client {
             return Ok(address);
         }
     }
@@ -179,18 +179,17 @@ mod tests {
     fn node(name: &str, pods: &str, is_relay: bool, clients: &[VpnClient]) -> Node {
         let network =
             json!({ "pods": ["10.244.0.0/16", "fd00::/48"], "services": [], "dns": [], "domain": "" });
-        let announced = json!({
+        let announcement = json!({
             "key": PublicKey([1; 32]), "port": 51820, "address": "192.0.2.1", "time": 0,
             "relay": is_relay.then(|| json!({ "network": network })),
         });
-        let annotations =
-            json!({ ANNOTATION: announced.to_string(), ANNOTATION_VPN_CLIENTS: json!(clients).to_string() });
+        let annotations = json!({ ANNOTATION: announcement.to_string(), ANNOTATION_VPN_CLIENTS: json!(clients).to_string() });
         let node =
             json!({ "metadata": { "name": name, "annotations": annotations }, "spec": { "podCIDR": pods } });
         serde_json::from_value(node).unwrap()
     }
 
-    fn added(nodes: &[Node], name: &str, relay: Option<&str>, key: u8) -> Result<VpnClient, String> {
+    fn add_client(nodes: &[Node], name: &str, relay: Option<&str>, key: u8) -> Result<VpnClient, String> {
         let new = NewClient {
             name: name.to_string(),
             node: relay.map(str::to_string),
@@ -198,27 +197,30 @@ mod tests {
             key: None,
         };
         let edit = add(nodes, &new, PublicKey([key; 32]));
-        edit.map(|edit| edit.subject).map_err(|error| error.to_string())
+        edit.map(|edit| edit.client).map_err(|error| error.to_string())
+    }
+
+    fn nodes_with(clients: &[VpnClient]) -> [Node; 2] {
+        [
+            node("a", "10.244.0.0/24", false, &[]),
+            node("b", "10.244.1.0/24", true, clients),
+        ]
     }
 
     #[test]
     fn clients_get_the_last_free_addresses_and_refusals_name_the_remedy() {
-        let with = |clients: &[VpnClient]| {
-            [
-                node("a", "10.244.0.0/24", false, &[]),
-                node("b", "10.244.1.0/24", true, clients),
-            ]
-        };
-        let anna = added(&with(&[]), "anna", None, 2).unwrap();
+        let anna = add_client(&nodes_with(&[]), "anna", None, 2).unwrap();
         assert_eq!(
             json!(anna.addresses),
             json!(["10.244.255.254", "fd00::ffff:ffff:ffff:ffff:fffe"])
         );
-        let nodes = with(&[anna]);
+
+        let nodes = nodes_with(&[anna]);
         assert_eq!(
-            added(&nodes, "ben", None, 3).unwrap().addresses[0].to_string(),
+            add_client(&nodes, "ben", None, 3).unwrap().addresses[0].to_string(),
             "10.244.255.253"
         );
+
         for (name, relay, key, error) in [
             ("anna", None, 3, "`svcnet vpn rm anna`"),
             ("ben", None, 2, "anna already has this key"),
@@ -226,15 +228,17 @@ mod tests {
             ("ben", Some("c"), 3, "there is no node c"),
         ] {
             assert!(
-                added(&nodes, name, relay, key).unwrap_err().contains(error),
+                add_client(&nodes, name, relay, key).unwrap_err().contains(error),
                 "{error}"
             );
         }
+
         assert_eq!(remove(&nodes, "anna").unwrap().clients, []);
         assert!(remove(&nodes, "ben").is_err());
+
         let full = [node("b", "10.244.255.0/24", true, &[])];
         assert!(
-            added(&full, "anna", None, 2)
+            add_client(&full, "anna", None, 2)
                 .unwrap_err()
                 .contains("the last 254 addresses")
         );

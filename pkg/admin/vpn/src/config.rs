@@ -24,13 +24,13 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Guesses the public endpoint of a relay.
-    pub(crate) fn of(node: &Node, announced: &Announcement) -> Self {
-        let address = match announced.endpoint {
+    pub(crate) fn of_relay(node: &Node, announcement: &Announcement) -> Self {
+        let address = match announcement.endpoint {
             Some(endpoint) => endpoint.ip(),
             // External addresses follow the internal ones.
             None => node::addresses(node)
                 .nth(node::internal_ips(node).count())
-                .unwrap_or(announced.address),
+                .unwrap_or(announcement.address),
         };
         Self::address(address, None)
     }
@@ -64,7 +64,7 @@ impl Endpoint {
         Self { host, port }
     }
 
-    pub(crate) fn or_port(self, port: u16) -> String {
+    pub(crate) fn with_default_port(self, port: u16) -> String {
         format!("{}:{}", self.host, self.port.unwrap_or(port))
     }
 }
@@ -100,7 +100,7 @@ pub struct ClientConfig {
     pub network: ClusterNetwork,
 }
 
-fn list<T: ToString>(items: impl Iterator<Item = T>) -> String {
+fn comma_separated<T: ToString>(items: impl Iterator<Item = T>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -121,7 +121,7 @@ impl fmt::Display for ClientConfig {
         writeln!(
             f,
             "Address = {}",
-            list(self.addresses.iter().copied().map(IpNet::from))
+            comma_separated(self.addresses.iter().copied().map(IpNet::from))
         )?;
         if !dns.is_empty() {
             let mut entries: Vec<String> = dns.iter().map(ToString::to_string).collect();
@@ -138,15 +138,19 @@ impl fmt::Display for ClientConfig {
             self.relay_key, self.endpoint
         )?;
 
-        let outside = dns
+        let external_dns = dns
             .iter()
             .filter(|dns| !services.iter().any(|net| net.contains(*dns)));
         let allowed = services
             .iter()
             .chain(pods)
             .copied()
-            .chain(outside.copied().map(IpNet::from));
-        writeln!(f, "AllowedIPs = {}\nPersistentKeepalive = 25", list(allowed))
+            .chain(external_dns.copied().map(IpNet::from));
+        writeln!(
+            f,
+            "AllowedIPs = {}\nPersistentKeepalive = 25",
+            comma_separated(allowed)
+        )
     }
 }
 
@@ -175,9 +179,13 @@ pub fn qr_code(text: &str) -> anyhow::Result<String> {
 mod tests {
     use super::*;
 
+    fn parse_endpoint(text: &str) -> Option<String> {
+        let endpoint: Endpoint = text.parse().ok()?;
+        Some(endpoint.with_default_port(7))
+    }
+
     #[test]
     fn endpoints_are_names_or_addresses() {
-        let parsed = |text: &str| text.parse::<Endpoint>().ok().map(|endpoint| endpoint.or_port(7));
         for (text, expected) in [
             ("vpn.example.com", "vpn.example.com:7"),
             ("vpn.example.com:9", "vpn.example.com:9"),
@@ -185,10 +193,11 @@ mod tests {
             ("2001:db8::1", "[2001:db8::1]:7"),
             ("[2001:db8::1]:9", "[2001:db8::1]:9"),
         ] {
-            assert_eq!(parsed(text).as_deref(), Some(expected));
+            assert_eq!(parse_endpoint(text).as_deref(), Some(expected));
         }
-        for bad in ["", "a:0", "a:70000", "a b", "a\nPostUp = true"] {
-            assert_eq!(parsed(bad), None, "{bad:?}");
+
+        for invalid in ["", "a:0", "a:70000", "a b", "a\nPostUp = true"] {
+            assert_eq!(parse_endpoint(invalid), None, "{invalid:?}");
         }
     }
 
@@ -206,6 +215,7 @@ mod tests {
                 ..ClusterNetwork::default()
             },
         };
+
         assert!(
             config.to_string().contains("DNS = 10.96.0.10\n\n[Peer]"),
             "{config}"

@@ -21,9 +21,9 @@ pub use clients::{Listed, client_name};
 pub use config::{ClientConfig, Endpoint, qr_code};
 
 /// The maximum number of attempts at a write that keeps conflicting.
-const ATTEMPTS: u32 = 20;
+const WRITE_ATTEMPTS_MAX: u32 = 20;
 /// How many times to poll for the relay's VPN key.
-const KEY_POLLS: u32 = 300;
+const KEY_POLLS_MAX: u32 = 300;
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ pub struct NewClient {
 /// A relay that has started its VPN.
 struct ReadyRelay {
     node: Node,
-    announced: Announcement,
+    announcement: Announcement,
     key: PublicKey,
 }
 
@@ -62,7 +62,7 @@ impl Vpn {
 
         let Some(ReadyRelay {
             node,
-            announced,
+            announcement,
             key: relay_key,
         }) = self.wait_for_key(&relay).await
         else {
@@ -74,12 +74,12 @@ impl Vpn {
         let endpoint = new
             .endpoint
             .clone()
-            .unwrap_or_else(|| Endpoint::of(&node, &announced));
+            .unwrap_or_else(|| Endpoint::of_relay(&node, &announcement));
         Ok(ClientConfig {
             private_key: if new.key.is_some() { None } else { Some(generated) },
             addresses: client.addresses,
-            endpoint: endpoint.or_port(announced.vpn_port()),
-            network: announced.relay.map(|relay| relay.network).unwrap_or_default(),
+            endpoint: endpoint.with_default_port(announcement.vpn_port()),
+            network: announcement.relay.map(|relay| relay.network).unwrap_or_default(),
             relay,
             relay_key,
         })
@@ -107,7 +107,7 @@ impl Vpn {
         &self,
         edit: impl Fn(&[Node]) -> anyhow::Result<clients::Edit<'_>>,
     ) -> anyhow::Result<(String, VpnClient)> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             let nodes = self.all_nodes().await?;
             let edit = edit(&nodes)?;
             let name = clients::name_of(edit.node);
@@ -123,7 +123,7 @@ impl Vpn {
             } }));
 
             match self.nodes.patch(name, &PatchParams::default(), &patch).await {
-                Ok(_) => return Ok((name.to_string(), edit.subject)),
+                Ok(_) => return Ok((name.to_string(), edit.client)),
                 Err(kube::Error::Api(status)) if status.is_conflict() => {}
                 Err(error) => {
                     return Err(error).with_context(|| format!("write the VPN clients of node {name}"));
@@ -131,16 +131,22 @@ impl Vpn {
             }
         }
 
-        bail!("the Node kept changing during {ATTEMPTS} attempts to write its VPN clients: try again")
+        bail!(
+            "the Node kept changing during {WRITE_ATTEMPTS_MAX} attempts to write its VPN clients: try again"
+        )
     }
 
     async fn wait_for_key(&self, relay: &str) -> Option<ReadyRelay> {
-        for _ in 0..KEY_POLLS {
+        for _ in 0..KEY_POLLS_MAX {
             if let Ok(node) = self.nodes.get(relay).await
-                && let Some(announced) = Announcement::of(&node)
-                && let Some(key) = announced.vpn_key
+                && let Some(announcement) = Announcement::of(&node)
+                && let Some(key) = announcement.vpn_key
             {
-                return Some(ReadyRelay { node, announced, key });
+                return Some(ReadyRelay {
+                    node,
+                    announcement,
+                    key,
+                });
             }
             tokio::time::sleep(KEY_POLL_INTERVAL).await;
         }
