@@ -86,7 +86,7 @@ impl Elector {
 
         let mut backoff = Backoff::new(INTERVAL, RENEW_INTERVAL);
         while let Err(error) = self.serve().await {
-            self.reporter.failure(&error);
+            self.reporter.report_failure(&error);
             let delay = tokio::time::sleep(backoff.next_delay());
             if self.stages.leave.run_until_cancelled(delay).await.is_none() {
                 return;
@@ -196,14 +196,14 @@ impl Elector {
         let now = Instant::now();
         let state = election.state(now);
         self.reporter
-            .election(&state, election.foreign(now), &link.interface.name);
+            .report_state(&state, election.conflicting_mac(now), &link.interface.name);
     }
 }
 
 fn observe(election: &mut Election, frame: Frame) {
     match frame {
         Frame::Heartbeat(heartbeat) => election.receive(heartbeat, Instant::now()),
-        Frame::Claim(mac) => election.claimed_by(mac, Instant::now()),
+        Frame::Claim(mac) => election.observe_claim(mac, Instant::now()),
         Frame::Other => {}
     }
 }

@@ -9,8 +9,8 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a successful check counts for a standby: until the next one has timed out.
 const PASS_LIFETIME: Duration = Duration::from_millis(2100);
 /// Longer than [`PASS_LIFETIME`], so that after an outage of all servers the holder recovers before a standby
-/// is steady.
-const STEADY_AFTER: Duration = Duration::from_millis(2500);
+/// is stable.
+const STABLE_AFTER: Duration = Duration::from_millis(2500);
 
 /// The result of a request for `/readyz`.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,7 @@ pub(crate) enum Fitness {
     /// The server may take a vacant address.
     Passing = 1,
     /// The server may also replace a holder whose API has failed.
-    Steady = 2,
+    Stable = 2,
 }
 
 #[derive(Debug, Default)]
@@ -66,8 +66,8 @@ impl Health {
 
         if now >= last + PASS_LIFETIME {
             Fitness::Unfit
-        } else if last >= since + STEADY_AFTER {
-            Fitness::Steady
+        } else if last >= since + STABLE_AFTER {
+            Fitness::Stable
         } else {
             Fitness::Passing
         }

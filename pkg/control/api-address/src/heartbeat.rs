@@ -186,7 +186,7 @@ impl Status {
         let fitness = match fitness {
             0 => Fitness::Unfit,
             1 => Fitness::Passing,
-            2 => Fitness::Steady,
+            2 => Fitness::Stable,
             _ => return None,
         };
         let (term, rest) = rest.split_first_chunk()?;
@@ -245,7 +245,7 @@ mod tests {
             name: "s1".to_string(),
             status: Some(Status {
                 role,
-                fitness: Fitness::Steady,
+                fitness: Fitness::Stable,
                 term: 3,
                 stamp,
                 echoes: vec![stamp],
@@ -256,12 +256,14 @@ mod tests {
     #[test]
     fn the_signature_covers_every_byte_and_needs_the_key() {
         let key = Key::new(&[1; 32]);
+
         for role in [Role::Standby, Role::Holder, Role::Released(Some([2; 6]))] {
             let frame = heartbeat(role).encode(&key);
             assert_eq!(Heartbeat::parse(&frame, &key), Some(heartbeat(role)));
 
-            let foreign = Heartbeat::parse(&frame, &Key::new(&[2; 32]));
-            assert_eq!(foreign.and_then(|heartbeat| heartbeat.status), None);
+            let with_other_key = Heartbeat::parse(&frame, &Key::new(&[2; 32]));
+            assert_eq!(with_other_key.and_then(|heartbeat| heartbeat.status), None);
+
             for index in SOURCE_OFFSET..frame.len() {
                 let mut changed = frame.clone();
                 changed[index] ^= 1;
@@ -280,6 +282,7 @@ mod tests {
         let earlier = b"\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\x01\x88\xb5svcnet\0\x01\
             \0\0\0\0\0\0\0\0\0\0\xff\xff\x0a\0\0\x09\0\0\0\x03\x01\x02s1";
         let key = Key::new(&[1; 32]);
+
         assert!(heartbeat(Role::Holder).encode(&key).starts_with(earlier));
         assert!(!heartbeat(Role::Standby).encode(&key).starts_with(earlier));
     }

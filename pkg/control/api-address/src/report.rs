@@ -18,6 +18,12 @@ pub(crate) struct Reporter {
     reported: Option<Feature>,
 }
 
+/// Why this server cannot use the address, and what to do about it.
+struct Fault {
+    cause: String,
+    remedy: &'static str,
+}
+
 impl Reporter {
     pub(crate) fn new(address: IpAddr, node: &str, health: &Health) -> Self {
         Self {
@@ -28,9 +34,9 @@ impl Reporter {
         }
     }
 
-    /// `foreign` is another device that answers for the address.
-    pub(crate) fn election(&mut self, state: &State, foreign: Option<Mac>, link: &str) {
-        set_held(*state == State::Holder);
+    /// `conflicting_mac` belongs to another device that answers for the address.
+    pub(crate) fn report_state(&mut self, state: &State, conflicting_mac: Option<Mac>, link: &str) {
+        set_holder_gauge(*state == State::Holder);
 
         let address = self.address;
         let state = match state {
@@ -40,33 +46,38 @@ impl Reporter {
             }
             State::Vacant => format!("waits to claim the API address {address}"),
             State::LinkDown => {
-                let cause = format!("its interface {link} is down");
-                return self.report(None, Some((cause, "check the interface and its cable")));
+                let fault = Fault {
+                    cause: format!("its interface {link} is down"),
+                    remedy: "check the interface and its cable",
+                };
+                return self.report(None, Some(fault));
             }
         };
 
-        let conflict = foreign.map(|mac| {
-            let cause = format!("another device, {} on {link}, answers for it", MacAddr::new(mac));
-            let remedy = "give the device another address, or change --api-address on all servers";
-            (cause, remedy)
+        let conflict = conflicting_mac.map(|mac| Fault {
+            cause: format!("another device, {} on {link}, answers for it", MacAddr::new(mac)),
+            remedy: "give the device another address, or change --api-address on all servers",
         });
         self.report(Some(state), conflict);
     }
 
-    pub(crate) fn failure(&mut self, error: &anyhow::Error) {
-        set_held(false);
-        let remedy = "set --api-address to a free address in the servers' common network";
-        self.report(None, Some((format!("{error:#}"), remedy)));
+    pub(crate) fn report_failure(&mut self, error: &anyhow::Error) {
+        set_holder_gauge(false);
+
+        let fault = Fault {
+            cause: format!("{error:#}"),
+            remedy: "set --api-address to a free address in the servers' common network",
+        };
+        self.report(None, Some(fault));
     }
 
-    /// `problem` is a cause and its remedy.
-    fn report(&mut self, state: Option<String>, problem: Option<(String, &str)>) {
+    fn report(&mut self, state: Option<String>, fault: Option<Fault>) {
         let node = &self.node;
         let mut feature = Feature::default();
         if let Some(state) = state {
             feature.states.push(format!("{node} {state}"));
         }
-        if let Some((cause, remedy)) = problem {
+        if let Some(Fault { cause, remedy }) = fault {
             let cause = format!("{node}: cannot use the API address {}: {cause}", self.address);
             let problem = Problem::new(ProblemId::ApiAddressUnavailable, ("Node", node), cause, remedy);
             feature.problems.push(problem);
@@ -90,6 +101,6 @@ impl Reporter {
     }
 }
 
-fn set_held(is_held: bool) {
-    metrics::gauge!("svcnet_api_address_held").set(if is_held { 1.0 } else { 0.0 });
+fn set_holder_gauge(is_holder: bool) {
+    metrics::gauge!("svcnet_api_address_held").set(if is_holder { 1.0 } else { 0.0 });
 }

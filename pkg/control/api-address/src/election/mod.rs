@@ -40,7 +40,7 @@ const CANDIDACY: Duration = Duration::from_millis(100);
 /// How long a failed holder gives its connections to close before it releases the address.
 const DISCONNECT_TIME: Duration = Duration::from_millis(100);
 /// How long a server listens after an event that may mark the end of its own isolation.
-const LISTEN_TIME: Duration = INTERVAL.saturating_mul(2);
+const HOLD_DOWN_TIME: Duration = INTERVAL.saturating_mul(2);
 /// A longer gap between two steps means that the process was suspended.
 const STEP_GAP_MAX: Duration = Duration::from_secs(1);
 /// A shorter loss of the carrier does not move the address.
@@ -54,9 +54,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The kernel removes the address this long after its last renewal, also if this process hangs or was killed.
 const LIFETIME: Duration = Duration::from_secs(3);
 /// The lifetime while no other server could take over. It outlasts a lack of CPU time or memory.
-const LIFETIME_ALONE: Duration = Duration::from_secs(30);
-/// How long all other servers must be silent before this server counts as alone.
-const ALONE_AFTER: Duration = Duration::from_secs(60);
+const LIFETIME_WITHOUT_PEERS: Duration = Duration::from_secs(30);
+/// How long all other servers must be silent before this server assumes that it has no peers.
+const PEER_EXPIRY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Identity {
@@ -91,11 +91,11 @@ pub(crate) struct Election {
     freshness: Freshness,
     peers: Peers,
     /// A device that answers for the address, and when it last did.
-    foreign: Option<(Mac, Instant)>,
+    conflicting_mac: Option<(Mac, Instant)>,
     /// When the address was last known to be in use.
     last_claim: Instant,
     /// Until this time the server only listens, because its view of the other servers may be outdated.
-    listens_until: Instant,
+    hold_down_until: Instant,
 
     last_step: Instant,
     last_frames: Instant,
@@ -151,9 +151,9 @@ impl Election {
             link_down_since: None,
             yielding_since: None,
             peers: Peers::default(),
-            foreign: None,
+            conflicting_mac: None,
             last_claim: now,
-            listens_until: now,
+            hold_down_until: now,
             last_step: now,
             last_frames: now,
             next_frames: now,
@@ -232,14 +232,14 @@ impl Election {
         } else if peer.role != Role::Standby {
             self.expedite_heartbeat();
         }
-        self.foreign = self.foreign.filter(|(mac, _)| *mac != peer.mac);
+        self.conflicting_mac = self.conflicting_mac.filter(|(mac, _)| *mac != peer.mac);
         self.peers.record(peer);
     }
 
     /// Records an ARP packet or neighbour advertisement in which a host claims the address.
-    pub(crate) fn claimed_by(&mut self, mac: Mac, now: Instant) {
+    pub(crate) fn observe_claim(&mut self, mac: Mac, now: Instant) {
         if mac != self.identity.mac && self.peers.get(mac, LINGER, now).is_none() {
-            self.foreign = Some((mac, now));
+            self.conflicting_mac = Some((mac, now));
             self.last_claim = now;
         }
     }
@@ -258,7 +258,8 @@ impl Election {
         // server that has started since then knows that holder only as the device that answers for the
         // address.
         let sender = self.peers.get(heartbeat.mac, TIMEOUT, now);
-        let is_known = sender.is_some_and(|peer| !peer.is_signed) || self.foreign(now) == Some(heartbeat.mac);
+        let is_known =
+            sender.is_some_and(|peer| !peer.is_signed) || self.conflicting_mac(now) == Some(heartbeat.mac);
         let is_departing = is_known && !heartbeat.is_healthy;
         if self.has_earlier_release || (is_departing && !self.is_holder()) {
             return true;
@@ -308,7 +309,7 @@ impl Election {
 impl Election {
     pub(crate) fn step(&mut self, now: Instant) -> Step {
         if now > self.last_step + STEP_GAP_MAX {
-            self.listens_until = now + LISTEN_TIME;
+            self.hold_down_until = now + HOLD_DOWN_TIME;
             self.passed_check = None;
         }
         self.last_step = now;
@@ -320,7 +321,7 @@ impl Election {
             self.step_standby(now);
         }
 
-        let mut step = self.frames(now);
+        let mut step = self.due_frames(now);
         step.disconnect = !was_yielding && self.yielding_since.is_some();
         step
     }
@@ -339,8 +340,8 @@ impl Election {
             return;
         }
 
-        let must_yield = self.health.has_failed(now) && now >= self.listens_until;
-        match self.peers.successor(Fitness::Steady, now) {
+        let must_yield = self.health.has_failed(now) && now >= self.hold_down_until;
+        match self.peers.successor(Fitness::Stable, now) {
             Some(successor) if must_yield => {
                 self.expedite_heartbeat();
                 let yielding_since = *self.yielding_since.get_or_insert(now);
@@ -364,11 +365,11 @@ impl Election {
         let own = (self.fitness(now), self.identity.mac);
         let is_best = !self
             .peers
-            .within(INTERVAL, now)
+            .seen_within(INTERVAL, now)
             .any(|peer| peer.role == Role::Candidate && (peer.fitness, peer.mac) > own);
         let releasing = self.peers.releasing(now);
-        let is_named = releasing.is_some_and(|peer| peer.role == Role::Released(Some(self.identity.mac)));
-        if is_named || (is_best && now >= self.role_since + CANDIDACY) {
+        let is_successor = releasing.is_some_and(|peer| peer.role == Role::Released(Some(self.identity.mac)));
+        if is_successor || (is_best && now >= self.role_since + CANDIDACY) {
             self.claim(now);
         }
     }
@@ -387,14 +388,14 @@ impl Election {
                 Role::Released(Some(mac)) if mac != self.identity.mac => peer.since + INTERVAL,
                 _ => peer.since,
             },
-            // Nobody has taken over, and a failed API is better than none: it still serves watches.
+            // No server has taken over, and a failed API is better than none: it still serves watches.
             _ if self.is_last_holder => silent_at,
             _ if is_fit => {
-                silent_at.max(self.passed_check_during_silence()?.finished_at + (LISTEN_TIME - CANDIDACY))
+                silent_at.max(self.passed_check_during_silence()?.finished_at + (HOLD_DOWN_TIME - CANDIDACY))
             }
             _ => return None,
         };
-        Some(at.max(self.listens_until))
+        Some(at.max(self.hold_down_until))
     }
 
     fn passed_check_during_silence(&self) -> Option<PassedCheck> {
@@ -450,11 +451,11 @@ impl Election {
             return None;
         }
 
-        let has_peers = self.has_earlier_release || self.peers.within(ALONE_AFTER, now).next().is_some();
+        let has_peers = self.has_earlier_release || self.peers.seen_within(PEER_EXPIRY, now).next().is_some();
         if has_peers || self.is_leaving {
             Some(LIFETIME)
         } else {
-            Some(LIFETIME_ALONE)
+            Some(LIFETIME_WITHOUT_PEERS)
         }
     }
 
@@ -466,20 +467,24 @@ impl Election {
             return State::LinkDown;
         }
 
-        match self.peers.within(TIMEOUT, now).find(|peer| peer.has_address()) {
+        match self
+            .peers
+            .seen_within(TIMEOUT, now)
+            .find(|peer| peer.has_address())
+        {
             Some(holder) => State::Standby(holder.name.clone()),
             None => State::Vacant,
         }
     }
 
     /// Another device that has recently answered for the address.
-    pub(crate) fn foreign(&self, now: Instant) -> Option<Mac> {
-        self.foreign
+    pub(crate) fn conflicting_mac(&self, now: Instant) -> Option<Mac> {
+        self.conflicting_mac
             .filter(|(_, last_seen)| now < *last_seen + TIMEOUT)
             .map(|(mac, _)| mac)
     }
 
-    fn frames(&mut self, now: Instant) -> Step {
+    fn due_frames(&mut self, now: Instant) -> Step {
         if now < self.next_frames {
             return Step::default();
         }
@@ -493,7 +498,7 @@ impl Election {
         self.next_frames = now + if is_moving { INTERVAL_MIN } else { INTERVAL };
 
         let is_due = now < self.announces_until || now >= self.next_refresh;
-        let announce = self.is_holder() && is_due && now >= self.listens_until;
+        let announce = self.is_holder() && is_due && now >= self.hold_down_until;
         if announce {
             self.next_refresh = now + REFRESH_INTERVAL;
         }

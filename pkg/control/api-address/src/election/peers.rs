@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// The servers that were heard within a period, the latest first.
-    pub(super) fn within(&self, period: Duration, now: Instant) -> impl Iterator<Item = &Peer> {
+    pub(super) fn seen_within(&self, period: Duration, now: Instant) -> impl Iterator<Item = &Peer> {
         self.0
             .iter()
             .rev()
@@ -78,15 +78,18 @@ impl Peers {
     }
 
     pub(super) fn get(&self, mac: Mac, period: Duration, now: Instant) -> Option<&Peer> {
-        self.within(period, now).find(|peer| peer.mac == mac)
+        self.seen_within(period, now).find(|peer| peer.mac == mac)
     }
 
     /// The server that has given the address up, unless another one has taken it.
     pub(super) fn releasing(&self, now: Instant) -> Option<&Peer> {
-        if self.within(TIMEOUT, now).any(|peer| peer.role == Role::Holder) {
+        if self
+            .seen_within(TIMEOUT, now)
+            .any(|peer| peer.role == Role::Holder)
+        {
             return None;
         }
-        self.within(TIMEOUT, now)
+        self.seen_within(TIMEOUT, now)
             .find(|peer| matches!(peer.role, Role::Released(_)))
     }
 
@@ -95,7 +98,7 @@ impl Peers {
         // One heartbeat may be lost.
         const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-        self.within(SILENCE_MAX, now)
+        self.seen_within(SILENCE_MAX, now)
             .filter(|peer| peer.is_signed && peer.fitness >= fitness_min)
             .max_by_key(|peer| (peer.fitness, peer.mac))
             .map(|peer| peer.mac)

@@ -18,7 +18,7 @@ const QUEUE_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
-    Fine,
+    Healthy,
     ApiFails,
     /// Checks time out.
     ApiHangs,
@@ -27,7 +27,7 @@ pub(super) enum Condition {
     Paused,
     Killed,
     /// It reaches neither the other servers nor etcd.
-    CutOff,
+    Isolated,
     /// It reaches etcd, but not the other servers.
     Partitioned,
     LinkDown,
@@ -54,13 +54,13 @@ pub(super) struct Host {
     pub(super) condition: Condition,
     pub(super) release: Release,
     /// Whether it has missed that the cluster has servers of an earlier release.
-    pub(super) is_uninformed: bool,
-    /// The holder according to a client that is beside this host.
+    pub(super) has_stale_membership: bool,
+    /// The holder according to the neighbour cache of a client on this host's side of the link.
     pub(super) neighbour_cache: Option<usize>,
     pub(super) disconnects: usize,
     mac: Mac,
     process: Process,
-    check_begins: Instant,
+    check_starts_at: Instant,
     leased_until: Instant,
     queue: VecDeque<Frame>,
 }
@@ -86,8 +86,8 @@ impl Host {
     }
 
     fn is_connected(&self) -> bool {
-        use Condition::{CutOff, LinkDown, Partitioned};
-        !matches!(self.condition, CutOff | Partitioned | LinkDown)
+        use Condition::{Isolated, LinkDown, Partitioned};
+        !matches!(self.condition, Isolated | Partitioned | LinkDown)
     }
 
     fn is_holder(&self) -> bool {
@@ -99,16 +99,17 @@ impl Host {
 
     /// The result of a check that ends now.
     fn check(&mut self, now: Instant) -> Option<Check> {
-        let started_at = self.check_begins;
+        let started_at = self.check_starts_at;
         let has_passed = match self.condition {
             Condition::Starved => return None,
             _ if now < started_at => return None,
             _ if now >= started_at + CHECK_TIMEOUT => false,
-            Condition::Fine | Condition::Partitioned => true,
+            Condition::Healthy | Condition::Partitioned => true,
             Condition::ApiFails => false,
             _ => return None,
         };
-        self.check_begins = now.max(started_at + INTERVAL);
+
+        self.check_starts_at = now.max(started_at + INTERVAL);
         Some(Check {
             started_at,
             has_passed,
@@ -119,11 +120,11 @@ impl Host {
         let check = self.check(now);
         let (step, lifetime) = match &mut self.process {
             Process::Current(election) => {
-                election.set_earlier_release(has_earlier_release && !self.is_uninformed);
+                election.set_earlier_release(has_earlier_release && !self.has_stale_membership);
                 election.set_carrier(self.condition != Condition::LinkDown, now);
                 for frame in self.queue.drain(..) {
                     match frame {
-                        Frame::Claim(mac) => election.claimed_by(mac, now),
+                        Frame::Claim(mac) => election.observe_claim(mac, now),
                         Frame::Heartbeat(bytes) => {
                             if let Some(heartbeat) = Heartbeat::parse(&bytes, key) {
                                 election.receive(heartbeat, now);
@@ -153,7 +154,7 @@ impl Host {
 }
 
 impl Network {
-    /// Starts the servers at once, and lets them settle.
+    /// Starts the servers at once, and runs them until they have elected a holder.
     pub(super) fn new(seed: u64, releases: &[Release]) -> Self {
         let mut network = Self {
             hosts: Vec::new(),
@@ -166,6 +167,7 @@ impl Network {
             key: Key::new(&[1; 32]),
             in_flight: Vec::new(),
         };
+
         for (index, &release) in releases.iter().enumerate() {
             let mac = [
                 2,
@@ -178,6 +180,7 @@ impl Network {
             let host = network.start(mac, release);
             network.hosts.push(host);
         }
+
         network.run_ms(5000);
         network
     }
@@ -193,15 +196,16 @@ impl Network {
             Release::Current => Process::Current(Box::new(Election::new(identity, self.now))),
             Release::Earlier => Process::Earlier(EarlierElection::new(mac, self.now)),
         };
+
         Host {
-            condition: Condition::Fine,
+            condition: Condition::Healthy,
             release,
-            is_uninformed: false,
+            has_stale_membership: false,
             neighbour_cache: None,
             disconnects: 0,
             mac,
             process,
-            check_begins: self.now + TICK * self.random.random_range(0..40),
+            check_starts_at: self.now + TICK * self.random.random_range(0..40),
             leased_until: self.now,
             queue: VecDeque::new(),
         }
@@ -275,14 +279,16 @@ impl Network {
     }
 
     fn step(&mut self, index: usize) {
-        // A server's record lasts as long as it reaches etcd.
+        // A server is registered for as long as it can reach etcd.
         let has_earlier_release = self.hosts.iter().any(|host| {
-            let has_record = matches!(host.condition, Condition::Fine | Condition::Partitioned);
+            let has_record = matches!(host.condition, Condition::Healthy | Condition::Partitioned);
             host.release == Release::Earlier && has_record
         });
+
         let host = &mut self.hosts[index];
         let was_holder = host.is_holder();
         let step = host.step(&self.key, has_earlier_release, self.now);
+
         if host.is_holder() && !was_holder {
             self.claims.push(index);
         }
@@ -294,6 +300,7 @@ impl Network {
             return;
         };
         let bytes = heartbeat.encode(&self.key);
+
         for to in 0..self.hosts.len() {
             if to == index || !self.hosts[index].is_connected() || !self.hosts[to].is_connected() {
                 continue;
@@ -307,6 +314,7 @@ impl Network {
                 self.send(index, Frame::Claim(self.hosts[to].mac));
             }
         }
+
         self.recording.push(bytes);
     }
 
@@ -359,6 +367,7 @@ impl EarlierElection {
         } else {
             self.own.term = self.own.term.max(other.term);
         }
+
         self.others.retain(|(known, _)| known.mac != other.mac);
         self.others.push((other, now));
     }

@@ -8,18 +8,19 @@ use super::simulation::{Network, TICK, unsigned};
 use crate::heartbeat::Key;
 
 const CONDITIONS: [Condition; 9] = [
-    Fine,
+    Healthy,
     ApiFails,
     ApiHangs,
     Starved,
     Paused,
     Killed,
-    CutOff,
+    Isolated,
     Partitioned,
     LinkDown,
 ];
 
-/// Runs a test with three settled servers and their holder, for several seeds. A failure prints its seed last.
+/// Runs a test with three converged servers and their holder, for several seeds. A failure prints its seed
+/// last.
 fn with_servers(test: impl Fn(&mut Network, usize)) {
     for seed in 0..20 {
         println!("seed {seed}");
@@ -34,10 +35,10 @@ fn with_servers(test: impl Fn(&mut Network, usize)) {
     }
 }
 
-fn suffer(network: &mut Network, host: usize, condition: Condition, milliseconds: u64) {
+fn inject_fault(network: &mut Network, host: usize, condition: Condition, milliseconds: u64) {
     network.hosts[host].condition = condition;
     network.run_ms(milliseconds);
-    network.hosts[host].condition = Fine;
+    network.hosts[host].condition = Healthy;
 }
 
 /// Asserts that one server holds the address, and that all neighbours know it.
@@ -51,7 +52,7 @@ fn assert_converged(network: &Network) {
 
 #[test]
 fn exactly_one_standby_replaces_a_silent_holder_in_time_and_keeps_the_address() {
-    for condition in [Killed, Paused, CutOff, Partitioned, LinkDown] {
+    for condition in [Killed, Paused, Isolated, Partitioned, LinkDown] {
         with_servers(|network, holder| {
             network.hosts[holder].condition = condition;
             network.run_ms(1750);
@@ -60,10 +61,14 @@ fn exactly_one_standby_replaces_a_silent_holder_in_time_and_keeps_the_address() 
             };
 
             network.run_ms(3000);
-            let is_unaware = matches!(condition, CutOff | Partitioned);
-            assert_eq!(network.kernel_has_address(holder), is_unaware, "{condition:?}");
+            let is_still_holder = matches!(condition, Isolated | Partitioned);
+            assert_eq!(
+                network.kernel_has_address(holder),
+                is_still_holder,
+                "{condition:?}"
+            );
 
-            network.hosts[holder].condition = Fine;
+            network.hosts[holder].condition = Healthy;
             network.run_ms(3000);
             assert_eq!(network.claims, [successor], "{condition:?}");
             assert_eq!(network.holder(), successor, "{condition:?}");
@@ -78,6 +83,7 @@ fn a_holder_that_stops_has_one_successor_at_once() {
         network.resign(holder);
         network.run_ms(30);
         assert_ne!(network.holder(), holder);
+
         network.run_ms(3000);
         assert_eq!(network.claims.len(), 1);
     });
@@ -88,8 +94,10 @@ fn another_standby_steps_in_for_a_dead_successor() {
     for dead in 1..3 {
         with_servers(|network, holder| {
             network.hosts[(holder + dead) % 3].condition = Killed;
+
             network.resign(holder);
             network.run_ms(600);
+
             assert_eq!(network.claims, [(holder + 3 - dead) % 3]);
         });
     }
@@ -97,12 +105,13 @@ fn another_standby_steps_in_for_a_dead_successor() {
 
 #[test]
 fn the_failure_of_a_standby_does_not_move_the_address() {
-    for condition in [ApiFails, Starved, Paused, CutOff, LinkDown] {
+    for condition in [ApiFails, Starved, Paused, Isolated, LinkDown] {
         with_servers(|network, holder| {
             for milliseconds_max in [2000, 5000, 20_000] {
                 let milliseconds = network.random.random_range(0..milliseconds_max);
-                suffer(network, (holder + 1) % 3, condition, milliseconds);
+                inject_fault(network, (holder + 1) % 3, condition, milliseconds);
                 network.run_ms(3000);
+
                 assert!(network.claims.is_empty(), "{condition:?} for {milliseconds} ms");
             }
         });
@@ -118,8 +127,9 @@ fn a_short_failure_of_the_holder_does_not_move_the_address() {
         (LinkDown, 700),
     ] {
         with_servers(|network, holder| {
-            suffer(network, holder, condition, milliseconds);
+            inject_fault(network, holder, condition, milliseconds);
             network.run_ms(5000);
+
             assert!(network.claims.is_empty(), "{condition:?}");
             assert_eq!(network.hosts[holder].disconnects, 0);
         });
@@ -130,8 +140,9 @@ fn a_short_failure_of_the_holder_does_not_move_the_address() {
 fn a_holder_whose_api_has_failed_disconnects_its_clients_and_has_one_successor() {
     for condition in [ApiFails, ApiHangs, Starved] {
         with_servers(|network, holder| {
-            suffer(network, holder, condition, 4500);
+            inject_fault(network, holder, condition, 4500);
             network.run_ms(3000);
+
             assert_eq!(network.claims.len(), 1);
             assert_ne!(network.holder(), holder);
             assert_eq!(network.hosts[holder].disconnects, 1);
@@ -151,10 +162,11 @@ fn the_address_stays_while_no_server_works_and_when_all_recover() {
 
             // The holder is the last to recover.
             for host in &mut network.hosts {
-                host.condition = Fine;
+                host.condition = Healthy;
             }
-            suffer(network, holder, condition, 500);
+            inject_fault(network, holder, condition, 500);
             network.run_ms(5000);
+
             assert!(network.claims.is_empty(), "{condition:?}");
             assert_eq!(network.holder(), holder);
         });
@@ -164,15 +176,17 @@ fn the_address_stays_while_no_server_works_and_when_all_recover() {
 #[test]
 fn the_only_server_keeps_the_address_unless_its_link_is_down() {
     let mut network = Network::new(0, &[Current]);
+
     for condition in [ApiFails, ApiHangs, Starved, Paused] {
-        suffer(&mut network, 0, condition, 20_000);
+        inject_fault(&mut network, 0, condition, 20_000);
         assert!(network.kernel_has_address(0), "{condition:?}");
         network.run_ms(1000);
     }
 
-    suffer(&mut network, 0, LinkDown, 1500);
+    inject_fault(&mut network, 0, LinkDown, 1500);
     assert!(!network.kernel_has_address(0));
-    suffer(&mut network, 0, ApiFails, 2000);
+
+    inject_fault(&mut network, 0, ApiFails, 2000);
     assert!(network.kernel_has_address(0));
 }
 
@@ -180,6 +194,7 @@ fn the_only_server_keeps_the_address_unless_its_link_is_down() {
 fn an_address_that_another_device_has_is_not_claimed() {
     let mut network = Network::new(0, &[Current]);
     network.restart(0, Current);
+
     for _ in 0..10 {
         network.inject_claim([4; 6]);
         network.run_ms(400);
@@ -196,12 +211,13 @@ fn unsigned_heartbeats_neither_move_the_address_nor_delay_a_failover() {
     for is_healthy in [true, false] {
         let forged = unsigned([0xfe; 6], u32::MAX, is_healthy).encode(&key);
         with_servers(|network, holder| {
-            for (condition, claims) in [(Fine, 0), (Killed, 1)] {
+            for (condition, claims) in [(Healthy, 0), (Killed, 1)] {
                 network.hosts[holder].condition = condition;
                 for _ in 0..18 {
                     network.inject(&forged);
                     network.run_ms(100);
                 }
+
                 assert_eq!(network.claims.len(), claims);
                 assert_eq!(network.holders().len(), 1);
             }
@@ -220,6 +236,7 @@ fn replayed_heartbeats_neither_move_the_address_nor_delay_a_failover() {
             network.restart(holder, Current);
             network.run_ms(2000);
         }
+
         for index in 0..3 {
             network.restart(index, Current);
         }
@@ -228,7 +245,7 @@ fn replayed_heartbeats_neither_move_the_address_nor_delay_a_failover() {
 
         let holder = network.holder();
         let recording = network.recording.clone();
-        for (condition, claims) in [(Fine, 0), (Killed, 1)] {
+        for (condition, claims) in [(Healthy, 0), (Killed, 1)] {
             network.hosts[holder].condition = condition;
             for tick in 0..175 {
                 for frame in recording.iter().skip(tick).step_by(175) {
@@ -236,6 +253,7 @@ fn replayed_heartbeats_neither_move_the_address_nor_delay_a_failover() {
                 }
                 network.run_ms(10);
             }
+
             assert_eq!(network.claims.len(), claims);
             assert_eq!(network.holders().len(), 1);
         }
@@ -247,6 +265,7 @@ fn a_rolling_upgrade_and_its_rollback_keep_one_holder() {
     for seed in 0..20 {
         println!("seed {seed}");
         let mut network = Network::new(seed, &[Earlier; 3]);
+
         for release in [Current, Earlier] {
             for index in 0..3 {
                 network.resign(index);
@@ -269,8 +288,9 @@ fn holders_of_both_releases_converge_after_a_partition() {
     for seed in 0..40 {
         println!("seed {seed}");
         let mut network = Network::new(seed, &[Current, Earlier]);
+
         let milliseconds = network.random.random_range(3000..12_000);
-        suffer(&mut network, 0, Partitioned, milliseconds);
+        inject_fault(&mut network, 0, Partitioned, milliseconds);
         assert_eq!(network.holders(), [0, 1]);
 
         network.run_ms(6000);
@@ -283,11 +303,12 @@ fn an_earlier_release_yields_to_a_holder_that_does_not_know_about_it() {
     let mut network = Network::new(0, &[Current]);
     network.hosts.extend(Network::new(1, &[Earlier]).hosts);
     network.restart(1, Earlier);
-    network.hosts[0].is_uninformed = true;
+    network.hosts[0].has_stale_membership = true;
 
-    suffer(&mut network, 0, CutOff, 10_000);
+    inject_fault(&mut network, 0, Isolated, 10_000);
     assert_eq!(network.holders(), [0, 1]);
-    suffer(&mut network, 0, ApiFails, 3000);
+
+    inject_fault(&mut network, 0, ApiFails, 3000);
     assert_eq!(network.holder(), 0);
     assert_converged(&network);
 }
@@ -305,19 +326,20 @@ fn servers_converge_after_random_faults() {
         let mut network = Network::new(seed, releases);
 
         for _ in 0..3 {
-            disturb(&mut network);
+            inject_random_faults(&mut network);
             network.run_ms(10_000);
-            assert_works(&network);
+            assert_available(&network);
         }
 
         for index in 0..releases.len() {
-            set_condition(&mut network, index, Fine);
+            set_condition(&mut network, index, Healthy);
         }
         network.run_ms(10_000);
         // An earlier release does not correct what a rival has announced that it never heard.
         if network.hosts[network.holder()].release == Current {
             assert_converged(&network);
         }
+
         network.claims.clear();
         network.run_ms(5000);
         assert!(network.claims.is_empty());
@@ -325,9 +347,10 @@ fn servers_converge_after_random_faults() {
 }
 
 /// Changes the servers' conditions at random, on a link that loses and reorders frames.
-fn disturb(network: &mut Network) {
+fn inject_random_faults(network: &mut Network) {
     network.loss = network.random.random_range(0.0..0.6);
     network.delay_max = Duration::from_millis(network.random.random_range(0..600));
+
     for _ in 0..4 {
         let index = network.random.random_range(0..network.hosts.len());
         let condition = CONDITIONS[network.random.random_range(0..CONDITIONS.len())];
@@ -342,6 +365,7 @@ fn disturb(network: &mut Network) {
         let milliseconds = network.random.random_range(0..4000);
         network.run_ms(milliseconds);
     }
+
     network.loss = 0.0;
     network.delay_max = TICK;
 }
@@ -354,14 +378,14 @@ fn set_condition(network: &mut Network, index: usize, condition: Condition) {
 }
 
 /// Asserts that the connected servers have one holder at most, and a working one if possible.
-fn assert_works(network: &Network) {
+fn assert_available(network: &Network) {
     let conditions: Vec<Condition> = network.hosts.iter().map(|host| host.condition).collect();
     let mut holders = network.holders();
-    holders.retain(|&index| !matches!(conditions[index], CutOff | Partitioned | LinkDown));
+    holders.retain(|&index| !matches!(conditions[index], Isolated | Partitioned | LinkDown));
 
     assert!(holders.len() <= 1, "{holders:?} of {conditions:?}");
-    if conditions.contains(&Fine) {
-        let works = holders.iter().any(|&index| conditions[index] == Fine);
-        assert!(works, "{holders:?} of {conditions:?}");
+    if conditions.contains(&Healthy) {
+        let has_healthy_holder = holders.iter().any(|&index| conditions[index] == Healthy);
+        assert!(has_healthy_holder, "{holders:?} of {conditions:?}");
     }
 }
