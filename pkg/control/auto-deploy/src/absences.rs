@@ -10,7 +10,7 @@ use crate::files::{DELETION_DELAY, Files};
 use crate::folder::Scan;
 
 #[derive(Debug, Default)]
-pub(crate) struct Absences {
+pub(crate) struct AbsenceTracker {
     /// The files that may have a record, with the time at which to retire it if they are absent.
     deadlines: BTreeMap<String, Option<Instant>>,
     /// Whether the records have been listed. The list reveals files that were deleted before the server
@@ -20,7 +20,7 @@ pub(crate) struct Absences {
     needs_scan: bool,
 }
 
-impl Absences {
+impl AbsenceTracker {
     pub(crate) fn update(&mut self, scan: &Scan, now: Instant) {
         self.needs_scan = false;
         for name in scan.files.keys() {
@@ -50,13 +50,13 @@ impl Absences {
             .collect()
     }
 
-    /// Must succeed before files are applied. `scanned` is the time of the last scan.
+    /// Must succeed before files are applied. `scanned_at` is the time of the last scan.
     pub(crate) async fn retire(
         &mut self,
         cluster: &Cluster,
         server: &str,
         files: &Files,
-        scanned: Instant,
+        scanned_at: Instant,
     ) -> Result<(), Error> {
         if !self.has_listed {
             for name in cluster.files_of(server).await? {
@@ -68,13 +68,13 @@ impl Absences {
             self.has_listed = true;
         }
 
-        for name in self.overdue(scanned) {
+        for name in self.overdue(scanned_at) {
             match cluster.retire(&name, server).await {
                 // An invalid record deletes nothing.
                 Ok(()) | Err(Error::InvalidRecord(_)) => {}
                 Err(error) => return Err(error),
             }
-            if files.has(&name) {
+            if files.contains_file(&name) {
                 self.deadlines.insert(name, None);
             } else {
                 self.deadlines.remove(&name);
@@ -101,10 +101,12 @@ mod tests {
     /// The files to retire after three scans: one with the file, and two that are the delay apart.
     fn overdue(first: &Scan, second: &Scan) -> Vec<String> {
         let now = Instant::now();
-        let mut absences = Absences::default();
+        let mut absences = AbsenceTracker::default();
         absences.update(&scan(&["sub/a.yaml"]), now);
+
         absences.update(first, now);
         assert!(absences.overdue(now).is_empty());
+
         absences.update(second, now + DELETION_DELAY);
         absences.overdue(now + DELETION_DELAY)
     }

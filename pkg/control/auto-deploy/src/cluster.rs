@@ -18,7 +18,6 @@ const FIELD_MANAGER: &str = "svcnet-manifests";
 /// The records are ConfigMaps in this collection.
 const RECORDS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const RECORD_KEY: &str = "record.json";
-const JSON: &str = "application/json";
 /// Longer than the maximum timeout of a webhook, whose error is more useful.
 const TIMEOUT: Duration = Duration::from_secs(35);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
@@ -35,7 +34,7 @@ pub(crate) enum Error {
     InvalidRecord(String),
 }
 
-pub(crate) struct Applied {
+pub(crate) struct ApplyResult {
     pub(crate) uid: String,
     /// The server's warnings, such as those about unknown fields.
     pub(crate) warnings: Vec<String>,
@@ -61,6 +60,21 @@ struct Resource {
     namespaced: bool,
 }
 
+/// The body of a request.
+struct Payload<'a> {
+    media_type: &'static str,
+    value: &'a Value,
+}
+
+impl<'a> Payload<'a> {
+    fn json(value: &'a Value) -> Self {
+        Self {
+            media_type: "application/json",
+            value,
+        }
+    }
+}
+
 struct Response {
     body: Value,
     warnings: Vec<String>,
@@ -75,12 +89,16 @@ impl Cluster {
     }
 
     /// Creates or updates an object by server-side apply. The file wins conflicts with other managers.
-    pub(crate) async fn apply(&mut self, document: &Document) -> Result<Applied, Error> {
+    pub(crate) async fn apply(&mut self, document: &Document) -> Result<ApplyResult, Error> {
         let path = self.path(&document.object).await?;
         let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true");
-        let body = ("application/apply-patch+yaml", &document.value);
-        let response = self.send(Method::PATCH, &path, Some(body)).await?;
-        Ok(Applied {
+        let payload = Payload {
+            media_type: "application/apply-patch+yaml",
+            value: &document.value,
+        };
+
+        let response = self.send(Method::PATCH, &path, Some(payload)).await?;
+        Ok(ApplyResult {
             uid: metadata(&response.body).text("uid").to_string(),
             warnings: response.warnings,
         })
@@ -115,7 +133,11 @@ impl Cluster {
             "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
             "preconditions": {"uid": uid},
         });
-        if_found(self.send(Method::DELETE, &path, Some((JSON, &options))).await).map(drop)
+
+        let response = self
+            .send(Method::DELETE, &path, Some(Payload::json(&options)))
+            .await;
+        not_found_as_none(response).map(drop)
     }
 
     pub(crate) async fn record(&self, file: &str) -> Result<StoredRecord, Error> {
@@ -165,9 +187,11 @@ impl Cluster {
 
         let response = if stored.resource_version.is_some() {
             let path = format!("{RECORDS}/{name}");
-            self.send(Method::PUT, &path, Some((JSON, &object))).await?
+            self.send(Method::PUT, &path, Some(Payload::json(&object)))
+                .await?
         } else {
-            self.send(Method::POST, RECORDS, Some((JSON, &object))).await?
+            self.send(Method::POST, RECORDS, Some(Payload::json(&object)))
+                .await?
         };
 
         stored.record = record;
@@ -181,7 +205,7 @@ impl Cluster {
         if !stored.record.has_server(server) {
             return Ok(());
         }
-        if let Some(record) = stored.record.retired(server) {
+        if let Some(record) = stored.record.without_server(server) {
             return self.save(file, &mut stored, record).await;
         }
 
@@ -190,7 +214,11 @@ impl Cluster {
             "apiVersion": "v1", "kind": "DeleteOptions",
             "preconditions": {"resourceVersion": stored.resource_version},
         });
-        if_found(self.send(Method::DELETE, &path, Some((JSON, &options))).await).map(drop)
+
+        let response = self
+            .send(Method::DELETE, &path, Some(Payload::json(&options)))
+            .await;
+        not_found_as_none(response).map(drop)
     }
 
     /// The files whose records list a server.
@@ -249,18 +277,18 @@ impl Cluster {
     }
 
     async fn get(&self, path: &str) -> Result<Option<Value>, Error> {
-        if_found(self.send(Method::GET, path, None).await)
+        not_found_as_none(self.send(Method::GET, path, None).await)
     }
 
     async fn send(
         &self,
         method: Method,
         path: &str,
-        body: Option<(&str, &Value)>,
+        payload: Option<Payload<'_>>,
     ) -> Result<Response, Error> {
         let request = Request::builder().method(method).uri(path);
-        let request = match body {
-            Some((media_type, value)) => request
+        let request = match payload {
+            Some(Payload { media_type, value }) => request
                 .header(header::CONTENT_TYPE, media_type)
                 .body(Body::from(value.to_string().into_bytes())),
             None => request.body(Body::empty()),
@@ -298,7 +326,7 @@ impl Cluster {
     }
 }
 
-fn if_found(response: Result<Response, Error>) -> Result<Option<Value>, Error> {
+fn not_found_as_none(response: Result<Response, Error>) -> Result<Option<Value>, Error> {
     match response {
         Ok(response) => Ok(Some(response.body)),
         Err(Error::Status {

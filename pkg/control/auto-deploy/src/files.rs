@@ -94,7 +94,7 @@ impl Files {
         has_changed
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains_file(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
@@ -128,7 +128,7 @@ impl Files {
                 let first = *first_files.entry(object.identity()).or_insert(name);
                 // Bundles often repeat their Namespace.
                 if first != name.as_str() && object.stage() != Stage::Prerequisite {
-                    problems.push(Problem::AlsoIn(object.clone(), first.to_string()));
+                    problems.push(Problem::Duplicate(object.clone(), first.to_string()));
                 }
             }
             all.insert(name.as_str(), problems);
@@ -140,30 +140,30 @@ impl Files {
     pub(crate) fn fail(&mut self, error: &Error) {
         for file in self.0.values_mut().filter(|file| file.work.is_some()) {
             file.problems.retain(|problem| !problem.is_retried());
-            file.problems.push(Problem::NoRecord(error.clone()));
+            file.problems.push(Problem::RecordUnavailable(error.clone()));
         }
     }
 
     /// Applies the pending objects of all files, and then deletes the objects that were removed from them.
     pub(crate) async fn sync(&mut self, cluster: &mut Cluster, server: &str) {
         let started = Instant::now();
-        let mut claimed = BTreeMap::new();
+        let mut records = BTreeMap::new();
         for (name, file) in &mut self.0 {
             if let Some(record) = file.claim(cluster, name, server).await {
-                claimed.insert(name.clone(), record);
+                records.insert(name.clone(), record);
             }
         }
 
         let mut slow_kinds = BTreeMap::new();
-        for stage in [Stage::Prerequisite, Stage::Ordinary, Stage::Webhook] {
+        for stage in [Stage::Prerequisite, Stage::Regular, Stage::Webhook] {
             for (name, file) in &mut self.0 {
-                if claimed.contains_key(name) {
+                if records.contains_key(name) {
                     file.apply(cluster, stage, &mut slow_kinds).await;
                 }
             }
         }
 
-        for (name, record) in claimed {
+        for (name, record) in records {
             if let Some(mut file) = self.0.remove(&name) {
                 file.finish(cluster, &name, record, self, started).await;
                 self.0.insert(name, file);
@@ -262,7 +262,7 @@ impl File {
         }
     }
 
-    /// Deletes the removed objects once all others are applied. `scanned` is when the file was last seen
+    /// Deletes the removed objects once all others are applied. `scanned_at` is when the file was last seen
     /// unchanged.
     async fn finish(
         &mut self,
@@ -270,27 +270,27 @@ impl File {
         name: &str,
         mut stored: StoredRecord,
         others: &Files,
-        scanned: Instant,
+        scanned_at: Instant,
     ) {
         let Some(work) = self.work.as_ref().filter(|work| work.pending.is_empty()) else {
             return;
         };
 
-        let removed: Vec<ObjectRef> = stored.record.removed(&self.objects).cloned().collect();
-        if !removed.is_empty() {
-            if scanned < work.deletions_after {
+        let removed_objects: Vec<ObjectRef> = stored.record.removed_objects(&self.objects).cloned().collect();
+        if !removed_objects.is_empty() {
+            if scanned_at < work.deletions_after {
                 return;
             }
             if let Some(truncation) = work.truncation {
                 self.problems
-                    .push(Problem::DeletionsHeld(truncation, removed.len()));
+                    .push(Problem::DeletionsSuspended(truncation, removed_objects.len()));
                 self.work = None;
                 return;
             }
         }
 
         let mut record = stored.record.clone();
-        for object in removed {
+        for object in removed_objects {
             if others.contains(&object) {
                 record.forget(&object);
             } else if let Some((other, _)) = others.0.iter().find(|(_, file)| file.may_contain(&object)) {
@@ -303,7 +303,7 @@ impl File {
         }
 
         if let Err(error) = cluster.save(name, &mut stored, record).await {
-            self.problems.push(Problem::NoRecord(error));
+            self.problems.push(Problem::RecordUnavailable(error));
         }
 
         if !self.problems.iter().any(Problem::is_retried) {
@@ -321,21 +321,21 @@ async fn claim_record(
     version: &Checksum,
     objects: &[ObjectRef],
 ) -> Result<StoredRecord, Problem> {
-    let mut stored = cluster.record(file).await.map_err(Problem::NoRecord)?;
-    let joined = stored.record.joined(server, version);
+    let mut stored = cluster.record(file).await.map_err(Problem::RecordUnavailable)?;
+    let record = stored.record.with_server(server, version);
     cluster
-        .save(file, &mut stored, joined)
+        .save(file, &mut stored, record)
         .await
-        .map_err(Problem::NoRecord)?;
+        .map_err(Problem::RecordUnavailable)?;
 
-    let claimed = stored
+    let record = stored
         .record
-        .claimed(server, version, objects)
+        .with_version(server, version, objects)
         .map_err(|SupersededBy(other)| Problem::SupersededBy(other))?;
     cluster
-        .save(file, &mut stored, claimed)
+        .save(file, &mut stored, record)
         .await
-        .map_err(Problem::NoRecord)?;
+        .map_err(Problem::RecordUnavailable)?;
     Ok(stored)
 }
 

@@ -273,6 +273,7 @@ mod tests {
             fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
             fs::write(root.join(file), OBJECT).unwrap();
         }
+
         let watcher = Watcher::new();
         assert!(!scan(&root, &BTreeMap::new(), &watcher).needs_polling);
 
@@ -280,6 +281,7 @@ mod tests {
         symlink("..", root.join("sub/loop")).unwrap();
         symlink("nowhere", root.join("z.yaml")).unwrap();
         let known = [("a.yaml".to_string(), Checksum::of(OBJECT.as_bytes()))].into();
+
         let found = scan(&root, &known, &watcher);
         assert_eq!(
             Vec::from_iter(found.files.keys()),
@@ -297,6 +299,7 @@ mod tests {
         let watcher = Watcher::new();
         let mut file = File::create(dir.path().join("a.yaml")).unwrap();
         file.write_all(OBJECT.as_bytes()).unwrap();
+
         let found = scan(dir.path(), &BTreeMap::new(), &watcher);
         assert!(matches!(found.files["a.yaml"], Content::BeingWritten));
 

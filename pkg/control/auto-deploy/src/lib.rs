@@ -7,7 +7,7 @@
 //! | `record` | decides which server's version of a file applies, and which objects were removed from it |
 //! | `files`, `cluster` | apply and delete objects |
 //! | `absences` | retires the records of deleted files |
-//! | `problem` | the findings |
+//! | `problem` | describes the problems of a file |
 //!
 //! Objects are not watched: a file is applied at start and when it changes. With an empty folder, the role
 //! has no timer and no connection.
@@ -32,7 +32,7 @@ use svcnet_runtime::feature::{self, Feature};
 use svcnet_runtime::{Context, connect, if_any, reason, task};
 use tokio::time::{Instant, sleep};
 
-use crate::absences::Absences;
+use crate::absences::AbsenceTracker;
 use crate::cluster::{Cluster, Error};
 use crate::files::Files;
 use crate::watcher::Watcher;
@@ -49,7 +49,7 @@ pub struct AutoDeploy {
     kubeconfig: PathBuf,
     folder: PathBuf,
     files: Files,
-    absences: Absences,
+    absences: AbsenceTracker,
     /// The problems that have been logged.
     logged: Vec<feature::Problem>,
 }
@@ -62,7 +62,7 @@ impl AutoDeploy {
             kubeconfig,
             folder: context.data_dir.join(FOLDER),
             files: Files::default(),
-            absences: Absences::default(),
+            absences: AbsenceTracker::default(),
             logged: Vec::new(),
         }
     }
@@ -86,14 +86,14 @@ impl AutoDeploy {
             let known = self.files.checksums();
             let watches = watcher.clone();
             let scan = task::spawn_blocking(move || folder::scan(&root, &known, &watches)).await?;
-            let scanned = Instant::now();
-            self.absences.update(&scan, scanned);
-            if self.files.update(scan.files, scanned) {
+            let scanned_at = Instant::now();
+            self.absences.update(&scan, scanned_at);
+            if self.files.update(scan.files, scanned_at) {
                 backoff.reset();
             }
 
-            let has_work = self.files.has_work() || !self.absences.overdue(scanned).is_empty();
-            if has_work && let Err(error) = self.sync(scanned).await {
+            let has_work = self.files.has_work() || !self.absences.overdue(scanned_at).is_empty();
+            if has_work && let Err(error) = self.sync(scanned_at).await {
                 self.files.fail(&error);
             }
             self.report();
@@ -112,7 +112,7 @@ impl AutoDeploy {
         }
     }
 
-    async fn sync(&mut self, scanned: Instant) -> Result<(), Error> {
+    async fn sync(&mut self, scanned_at: Instant) -> Result<(), Error> {
         // The server rewrites the kubeconfig when its address changes.
         let client = connect::client(&self.kubeconfig)
             .await
@@ -121,7 +121,7 @@ impl AutoDeploy {
 
         let server = &self.context.node_name;
         self.absences
-            .retire(&cluster, server, &self.files, scanned)
+            .retire(&cluster, server, &self.files, scanned_at)
             .await?;
         self.files.sync(&mut cluster, server).await;
         Ok(())
@@ -137,7 +137,7 @@ impl AutoDeploy {
         }
 
         for problem in &problems {
-            if !self.logged.iter().any(|logged| is_repetition(logged, problem)) {
+            if !self.logged.iter().any(|logged| is_same_problem(logged, problem)) {
                 tracing::warn!("{}; {}", problem.cause, problem.remedy);
             }
         }
@@ -156,7 +156,10 @@ impl AutoDeploy {
     }
 }
 
-/// The causes of a repeated failure may differ in numbers, such as ports and times.
-fn is_repetition(a: &feature::Problem, b: &feature::Problem) -> bool {
+/// Whether two reports describe the same problem, so that it is logged only once.
+///
+/// This compares text, because a cause quotes errors of the API server, its webhooks and the transport,
+/// which have no structure. Digits are ignored: the errors of one failure may differ in ports and times.
+fn is_same_problem(a: &feature::Problem, b: &feature::Problem) -> bool {
     a.name == b.name && a.cause.replace(char::is_numeric, "") == b.cause.replace(char::is_numeric, "")
 }

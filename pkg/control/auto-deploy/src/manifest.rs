@@ -42,7 +42,7 @@ pub(crate) struct Identity<'a> {
 pub(crate) enum Stage {
     /// Namespaces and CustomResourceDefinitions, which other objects need.
     Prerequisite,
-    Ordinary,
+    Regular,
     /// Webhook configurations. If applied earlier, they would reject the objects that run the webhook's
     /// server.
     Webhook,
@@ -101,7 +101,7 @@ impl ObjectRef {
         match (self.group(), self.kind.as_str()) {
             ("", "Namespace") | ("apiextensions.k8s.io", "CustomResourceDefinition") => Stage::Prerequisite,
             (_, "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration") => Stage::Webhook,
-            _ => Stage::Ordinary,
+            _ => Stage::Regular,
         }
     }
 }
@@ -222,6 +222,7 @@ mod tests {
     #[test]
     fn objects_are_marked_with_their_file() {
         let text = format!("\u{feff}{SECRET}mode: 0644\n").replace('\n', "\r\n");
+
         let manifest = parse(&text).unwrap();
         let value = &manifest.documents[0].value;
         let metadata = serde_json::json!({"name": "a", "annotations": {ANNOTATION_FILE: "app/a.yaml"}});
@@ -242,9 +243,12 @@ mod tests {
         );
     }
 
+    fn truncation(text: &str) -> Option<Truncation> {
+        parse(text).unwrap().truncation
+    }
+
     #[test]
     fn files_that_may_be_cut_off_are_recognized() {
-        let truncation = |text: &str| parse(text).unwrap().truncation;
         assert_eq!(truncation(""), Some(Truncation::NoObjects));
         assert_eq!(truncation("# Copyright\n"), Some(Truncation::NoObjects));
         assert_eq!(truncation(SECRET.trim_end()), Some(Truncation::NoFinalNewline));

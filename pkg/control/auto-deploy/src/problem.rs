@@ -16,21 +16,21 @@ pub(crate) enum Problem {
     Unreadable(String),
     Invalid(String),
     /// The file's record cannot be read or written.
-    NoRecord(Error),
+    RecordUnavailable(Error),
     NotApplied {
         document: String,
         object: ObjectRef,
         error: Error,
     },
     NotDeleted(ObjectRef, Error),
-    DeletionsHeld(Truncation, usize),
+    DeletionsSuspended(Truncation, usize),
     /// A removed object may now be in this other file, which is unusable.
     MayHaveMoved(ObjectRef, String),
     /// The other server, or `None` if it no longer has the file.
     SupersededBy(Option<String>),
     /// A warning of the API server about a document.
     Warning(String),
-    AlsoIn(ObjectRef, String),
+    Duplicate(ObjectRef, String),
 }
 
 impl Problem {
@@ -38,17 +38,17 @@ impl Problem {
     pub(crate) fn is_retried(&self) -> bool {
         !matches!(
             self,
-            Self::Invalid(_) | Self::DeletionsHeld(..) | Self::Warning(_) | Self::AlsoIn(..)
+            Self::Invalid(_) | Self::DeletionsSuspended(..) | Self::Warning(_) | Self::Duplicate(..)
         )
     }
 
     pub(crate) fn report(&self, node: &str, folder: &Path, file: &str) -> feature::Problem {
         let id = match self {
-            Self::DeletionsHeld(..)
+            Self::DeletionsSuspended(..)
             | Self::MayHaveMoved(..)
             | Self::SupersededBy(_)
             | Self::Warning(_)
-            | Self::AlsoIn(..) => ProblemId::ManifestWarning,
+            | Self::Duplicate(..) => ProblemId::ManifestWarning,
             _ => ProblemId::ManifestFailed,
         };
         let cause = self.cause();
@@ -63,7 +63,7 @@ impl Problem {
         match self {
             Self::Unreadable(reason) => format!("cannot be read: {reason}"),
             Self::Invalid(reason) | Self::Warning(reason) => reason.clone(),
-            Self::NoRecord(error) => format!("cannot record its objects: {error}"),
+            Self::RecordUnavailable(error) => format!("cannot record its objects: {error}"),
             // The server's message may quote a value.
             Self::NotApplied {
                 document,
@@ -75,7 +75,7 @@ impl Problem {
             ),
             Self::NotApplied { document, error, .. } => format!("{document}: {error}"),
             Self::NotDeleted(object, error) => format!("cannot delete {object}: {error}"),
-            Self::DeletionsHeld(truncation, count) => {
+            Self::DeletionsSuspended(truncation, count) => {
                 let sign = match truncation {
                     Truncation::NoObjects => "has no objects",
                     Truncation::NoFinalNewline => "does not end with a newline",
@@ -92,28 +92,28 @@ impl Problem {
             Self::SupersededBy(Some(server)) => {
                 format!("not applied, because the server {server} has applied another version")
             }
-            Self::AlsoIn(object, other) => format!("{object} is also in {other}"),
+            Self::Duplicate(object, other) => format!("{object} is also in {other}"),
         }
     }
 
     fn remedy(&self) -> &'static str {
         match self {
-            Self::NoRecord(Error::InvalidRecord(_)) => "delete that ConfigMap",
-            Self::NoRecord(_) | Self::NotDeleted(..) => RETRIED,
+            Self::RecordUnavailable(Error::InvalidRecord(_)) => "delete that ConfigMap",
+            Self::RecordUnavailable(_) | Self::NotDeleted(..) => RETRIED,
             Self::NotApplied { object, error, .. } => remedy_for(object, error),
             Self::Unreadable(_) | Self::Invalid(_) => {
                 "correct or remove the file; its objects stay as they are"
             }
             Self::Warning(_) => "correct the file",
-            Self::DeletionsHeld(Truncation::NoFinalNewline, _) => "if it is complete, add the newline",
-            Self::DeletionsHeld(Truncation::NoObjects, _) => {
+            Self::DeletionsSuspended(Truncation::NoFinalNewline, _) => "if it is complete, add the newline",
+            Self::DeletionsSuspended(Truncation::NoObjects, _) => {
                 "restore its content, or remove the file and delete the objects with kubectl"
             }
             Self::MayHaveMoved(..) => "correct or remove that file",
             Self::SupersededBy(_) => {
                 "give all servers the same file, or keep it on one; an edit applies this version"
             }
-            Self::AlsoIn(..) => "remove it from one of the files",
+            Self::Duplicate(..) => "remove it from one of the files",
         }
     }
 }

@@ -28,22 +28,22 @@ pub(crate) struct SupersededBy(pub(crate) Option<String>);
 impl Record {
     /// The record to store when `server` finds the file. The first version on an additional server is not an
     /// edit and may be older than the current one, so it is recorded but does not become current.
-    pub(crate) fn joined(&self, server: &str, version: &Checksum) -> Self {
-        let mut joined = self.clone();
+    pub(crate) fn with_server(&self, server: &str, version: &Checksum) -> Self {
+        let mut record = self.clone();
         if !self.servers.is_empty() && !self.has_server(server) && self.current != *version {
-            joined.servers.insert(server.to_string(), version.clone());
+            record.servers.insert(server.to_string(), version.clone());
         }
-        joined
+        record
     }
 
     /// The record after the file has been deleted on `server`; `None` if no server has it.
-    pub(crate) fn retired(&self, server: &str) -> Option<Self> {
-        let mut retired = self.clone();
-        retired.servers.remove(server);
-        if retired.servers.is_empty() {
+    pub(crate) fn without_server(&self, server: &str) -> Option<Self> {
+        let mut record = self.clone();
+        record.servers.remove(server);
+        if record.servers.is_empty() {
             return None;
         }
-        Some(retired)
+        Some(record)
     }
 
     pub(crate) fn has_server(&self, server: &str) -> bool {
@@ -52,7 +52,7 @@ impl Record {
 
     /// The record to store before `server` applies its version of the file. It lists the objects before they
     /// exist, so that a crash does not lose track of any.
-    pub(crate) fn claimed(
+    pub(crate) fn with_version(
         &self,
         server: &str,
         version: &Checksum,
@@ -63,15 +63,18 @@ impl Record {
             return Err(SupersededBy(other.map(|(name, _)| name.clone())));
         }
 
-        let mut claimed = self.clone();
-        claimed.current = version.clone();
-        claimed.servers.insert(server.to_string(), version.clone());
-        claimed.objects = self.removed(objects).chain(objects).cloned().collect();
-        Ok(claimed)
+        let mut record = self.clone();
+        record.current = version.clone();
+        record.servers.insert(server.to_string(), version.clone());
+        record.objects = self.removed_objects(objects).chain(objects).cloned().collect();
+        Ok(record)
     }
 
     /// The objects of earlier versions that are not among `objects`.
-    pub(crate) fn removed<'a>(&'a self, objects: &'a [ObjectRef]) -> impl Iterator<Item = &'a ObjectRef> {
+    pub(crate) fn removed_objects<'a>(
+        &'a self,
+        objects: &'a [ObjectRef],
+    ) -> impl Iterator<Item = &'a ObjectRef> {
         let kept: BTreeSet<Identity<'_>> = objects.iter().map(ObjectRef::identity).collect();
         self.objects
             .iter()
@@ -99,19 +102,19 @@ mod tests {
     #[test]
     fn the_latest_edit_wins_among_servers() {
         let [old, new, newest] = [b"1", b"2", b"3"].map(|content| Checksum::of(content));
-        let record = Record::default().claimed("s1", &old, &[]).unwrap();
-        let record = record.claimed("s2", &old, &[]).unwrap();
-        let record = record.claimed("s2", &new, &[]).unwrap();
+        let record = Record::default().with_version("s1", &old, &[]).unwrap();
+        let record = record.with_version("s2", &old, &[]).unwrap();
+        let record = record.with_version("s2", &new, &[]).unwrap();
 
         // Restarts change nothing.
         assert_eq!(
-            record.claimed("s1", &old, &[]),
+            record.with_version("s1", &old, &[]),
             Err(SupersededBy(Some("s2".into())))
         );
-        assert_eq!(record.claimed("s2", &new, &[]).as_ref(), Ok(&record));
+        assert_eq!(record.with_version("s2", &new, &[]).as_ref(), Ok(&record));
 
-        assert_eq!(record.claimed("s2", &old, &[]).unwrap().current, old);
-        assert_eq!(record.claimed("s1", &newest, &[]).unwrap().current, newest);
+        assert_eq!(record.with_version("s2", &old, &[]).unwrap().current, old);
+        assert_eq!(record.with_version("s1", &newest, &[]).unwrap().current, newest);
     }
 
     #[test]
@@ -121,11 +124,13 @@ mod tests {
             namespace: Some("default".to_string()),
             ..object("a.io/v1", "kept")
         }];
+
         let record = Record::default()
-            .claimed("s1", &Checksum::of(b"1"), &before)
+            .with_version("s1", &Checksum::of(b"1"), &before)
             .unwrap();
-        let record = record.claimed("s1", &Checksum::of(b"2"), &after).unwrap();
-        assert_eq!(Vec::from_iter(record.removed(&after)), [&before[1]]);
+        let record = record.with_version("s1", &Checksum::of(b"2"), &after).unwrap();
+
+        assert_eq!(Vec::from_iter(record.removed_objects(&after)), [&before[1]]);
         assert_eq!(record.objects.len(), 2);
     }
 
@@ -133,25 +138,31 @@ mod tests {
     fn a_further_server_wins_only_after_an_edit() {
         let [old, new, newest] = [b"1", b"2", b"3"].map(|content| Checksum::of(content));
         let record = Record::default()
-            .joined("s1", &new)
-            .claimed("s1", &new, &[])
+            .with_server("s1", &new)
+            .with_version("s1", &new, &[])
             .unwrap();
-        assert!(record.joined("s2", &new).claimed("s2", &new, &[]).is_ok());
+        assert!(
+            record
+                .with_server("s2", &new)
+                .with_version("s2", &new, &[])
+                .is_ok()
+        );
 
-        let record = record.joined("s2", &old);
+        let record = record.with_server("s2", &old);
         assert_eq!(
-            record.claimed("s2", &old, &[]),
+            record.with_version("s2", &old, &[]),
             Err(SupersededBy(Some("s1".into())))
         );
-        let edited = record.joined("s2", &newest).claimed("s2", &newest, &[]);
+        let edited = record.with_server("s2", &newest).with_version("s2", &newest, &[]);
         assert_eq!(edited.unwrap().current, newest);
     }
 
     #[test]
     fn a_record_ends_with_its_last_server() {
         let version = Checksum::of(b"1");
-        let record = Record::default().claimed("s1", &version, &[]).unwrap();
-        let record = record.claimed("s2", &version, &[]).unwrap();
-        assert_eq!(record.retired("s1").unwrap().retired("s2"), None);
+        let record = Record::default().with_version("s1", &version, &[]).unwrap();
+        let record = record.with_version("s2", &version, &[]).unwrap();
+
+        assert_eq!(record.without_server("s1").unwrap().without_server("s2"), None);
     }
 }
