@@ -106,10 +106,10 @@ impl Controllers {
         all.add(SchedulerController::default());
 
         let class = config.load_balancer_class;
-        let is_guest = config.selection.is_guest();
-        let node_default = NodeDefault::new(options.node_load_balancer, is_guest);
+        let is_external_cluster = config.selection.is_external_cluster();
+        let node_default = NodeDefault::new(options.node_load_balancer, is_external_cluster);
         if class.as_deref() != Some(crate::config::NO_LOAD_BALANCER) {
-            let pools = LoadBalancerController::new(recorder, class.clone(), is_guest);
+            let pools = LoadBalancerController::new(recorder, class.clone(), is_external_cluster);
             all.add(pools.with_node_default(node_default));
             all.add(UsageController::new(class));
         }
@@ -119,7 +119,11 @@ impl Controllers {
         all.add(NamespaceController::default());
 
         if options.orders_certificates || all.selection.runs(names::NAME) {
-            all.add_task(names::start(context, options.orders_certificates, is_guest));
+            all.add_task(names::start(
+                context,
+                options.orders_certificates,
+                is_external_cluster,
+            ));
         }
 
         Ok(all)

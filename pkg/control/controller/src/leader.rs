@@ -35,11 +35,12 @@ pub async fn lead(
 
 /// Like [`lead`], with optional features.
 pub async fn lead_with(
-    (config, options): (Config, Options),
+    settings: (Config, Options),
     companion: Option<Companion>,
     context: &Context,
     timing: Timing,
 ) -> anyhow::Result<()> {
+    let (config, options) = settings;
     let lease = ObjectKey::new(NAMESPACE, config.selection.lease());
     let has_workloads = companion.is_some() || options.runs_workloads;
     let handover = LeaseHandover::new(context, &config.selection, has_workloads, timing);

@@ -29,7 +29,7 @@ enum Participant {
     Full,
     Core,
     /// A selection of controllers under another Kubernetes, which has its own Lease.
-    Guest,
+    ExternalCluster,
 }
 
 pub(crate) struct LeaseHandover {
@@ -43,7 +43,7 @@ impl LeaseHandover {
         let participant = match (selection, has_workloads) {
             (Selection::All, true) => Participant::Full,
             (Selection::All, false) => Participant::Core,
-            (Selection::Only(_), _) => Participant::Guest,
+            (Selection::Only(_), _) => Participant::ExternalCluster,
         };
 
         Self {

@@ -23,12 +23,16 @@ struct Demand {
 }
 
 /// Subscribes to the Nodes and Gateways, and returns the task. It runs until shutdown.
-pub(crate) fn start(context: &Context, orders_certificates: bool, is_guest: bool) -> BoxFuture<'static, ()> {
+pub(crate) fn start(
+    context: &Context,
+    orders_certificates: bool,
+    is_external_cluster: bool,
+) -> BoxFuture<'static, ()> {
     let context = context.clone();
     let demand = if orders_certificates {
         None
     } else {
-        Some(Demand::subscribe(&context.informers, is_guest))
+        Some(Demand::subscribe(&context.informers, is_external_cluster))
     };
 
     Box::pin(async move {
@@ -43,8 +47,8 @@ pub(crate) fn start(context: &Context, orders_certificates: bool, is_guest: bool
 }
 
 impl Demand {
-    fn subscribe(informers: &Informers, is_guest: bool) -> Self {
-        let gateways = if is_guest {
+    fn subscribe(informers: &Informers, is_external_cluster: bool) -> Self {
+        let gateways = if is_external_cluster {
             None
         } else {
             Some(subscribe_to_gateways(informers))

@@ -30,7 +30,7 @@ pub(crate) const NAME: &str = "node-addresses";
 const LISTED_MAX: usize = 3;
 /// The maximum length of one node's refusal in a message. The node supplies that text.
 const REFUSAL_CHARS_MAX: usize = 200;
-const WAITING: &str = "waiting for a ready node to check the ports";
+const MESSAGE_PENDING: &str = "waiting for a ready node to check the ports";
 
 pub(crate) enum Event {
     Service(Change<Service>),
@@ -65,6 +65,34 @@ struct Status {
     message: Option<String>,
 }
 
+/// The nodes' decisions about the ports of a Service.
+#[derive(Debug)]
+enum Assignment {
+    /// No node has granted or refused the ports yet.
+    Pending,
+    /// No node has granted the ports. The text lists the nodes' reasons.
+    Refused(String),
+    /// Some nodes have granted the ports. `refusals` lists the reasons of the others.
+    Assigned {
+        addresses: Vec<IpAddr>,
+        refusals: String,
+    },
+}
+
+impl Assignment {
+    fn into_status(self) -> Status {
+        let (addresses, message) = match self {
+            Self::Pending => (Vec::new(), MESSAGE_PENDING.to_string()),
+            Self::Refused(refusals) => (Vec::new(), refusals),
+            Self::Assigned { addresses, refusals } => (addresses, refusals),
+        };
+        Status {
+            addresses,
+            message: Some(message),
+        }
+    }
+}
+
 /// The addresses of a ready node, and the ports that it has granted to Services.
 #[derive(Debug, PartialEq)]
 struct NodeState {
@@ -77,6 +105,8 @@ pub(crate) struct Plan {
     service: ObjectKey,
     version: Version,
     status: Status,
+    /// The nodes' reasons, if all have refused the ports. They are reported in an Event.
+    failure: Option<String>,
 }
 
 impl fmt::Display for Plan {
@@ -94,7 +124,7 @@ impl NodeAddressController {
         }
     }
 
-    fn desired(&self, service: &ObjectKey, request: &Request) -> Status {
+    fn desired(&self, service: &ObjectKey, request: &Request) -> Assignment {
         let name = service.to_string();
         let mut addresses = Vec::new();
         let mut refusals = Vec::new();
@@ -133,14 +163,15 @@ impl NodeAddressController {
             refusals.push(format!("{more} more nodes"));
         }
 
-        let message = if addresses.is_empty() && refusals.is_empty() {
-            WAITING.to_string()
+        if !addresses.is_empty() {
+            Assignment::Assigned {
+                addresses,
+                refusals: refusals.join("; "),
+            }
+        } else if refusals.is_empty() {
+            Assignment::Pending
         } else {
-            refusals.join("; ")
-        };
-        Status {
-            addresses,
-            message: Some(message),
+            Assignment::Refused(refusals.join("; "))
         }
     }
 }
@@ -231,11 +262,13 @@ impl Controller for NodeAddressController {
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
         let (version, state) = self.services.get(key)?;
-        let status = state
-            .request
-            .as_ref()
-            .map(|request| self.desired(key, request))
-            .unwrap_or_default();
+        let assignment = state.request.as_ref().map(|request| self.desired(key, request));
+        let failure = match &assignment {
+            Some(Assignment::Refused(refusals)) => Some(refusals.clone()),
+            _ => None,
+        };
+
+        let status = assignment.map(Assignment::into_status).unwrap_or_default();
         if status == state.status {
             return None;
         }
@@ -244,6 +277,7 @@ impl Controller for NodeAddressController {
             service: key.clone(),
             version: version.clone(),
             status,
+            failure,
         })
     }
 
@@ -278,10 +312,7 @@ impl Controller for NodeAddressController {
         let stored = patch_status(&services, &plan.service.name, patch).await?;
         writer.stored(Event::Service, stored);
 
-        if let Some(message) = message
-            && addresses.is_empty()
-            && message != WAITING
-        {
+        if let Some(message) = &plan.failure {
             let object_ref = reference::<Service>(&plan.service, plan.version.uid.as_str());
             writer.recorder.warning(
                 object_ref,
@@ -300,19 +331,21 @@ mod tests {
 
     use super::*;
 
+    fn node(number: u8, ready: &str, grant: Value) -> Arc<Node> {
+        let grants = json!({ "default/web": grant }).to_string();
+        let addresses = [format!("10.0.0.{number}"), format!("fd00::{number}")];
+        let object = json!({
+            "metadata": {"name": format!("n{number}"), "annotations": {node_addresses::ANNOTATION_PORTS: grants}},
+            "status": {
+                "addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address})),
+                "conditions": [{"type": "Ready", "status": ready}],
+            },
+        });
+        Arc::new(serde_json::from_value(object).unwrap())
+    }
+
     #[test]
     fn only_ready_nodes_that_forward_all_ports_are_published() {
-        let node = |number: u8, ready: &str, grant: Value| {
-            let grants = json!({ "default/web": grant }).to_string();
-            let addresses = [format!("10.0.0.{number}"), format!("fd00::{number}")];
-            Arc::new(serde_json::from_value(json!({
-                "metadata": {"name": format!("n{number}"), "annotations": {node_addresses::ANNOTATION_PORTS: grants}},
-                "status": {
-                    "addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address})),
-                    "conditions": [{"type": "Ready", "status": ready}],
-                },
-            })).unwrap())
-        };
         let mut controller = NodeAddressController::new(NodeDefault::default());
         let nodes = vec![
             node(1, "True", json!({"ports": ["80/TCP"]})),
@@ -326,7 +359,9 @@ mod tests {
             ports: [Port(80, svcnet_model::types::Protocol::Tcp)].into(),
             families: vec![Family::V4],
         };
-        let status = controller.desired(&ObjectKey::new("default", "web"), &request);
+        let status = controller
+            .desired(&ObjectKey::new("default", "web"), &request)
+            .into_status();
         assert_eq!(status.addresses, [IpAddr::from([10, 0, 0, 1])]);
         assert_eq!(status.message.unwrap(), "n4: in use");
     }
@@ -339,8 +374,9 @@ mod tests {
             ports: BTreeSet::new(),
             families: Vec::new(),
         };
+
         let full = "n1: a node forwards the ports of at most 400 Services";
-        for (count, expected) in [(SERVICES_MAX - 1, WAITING), (SERVICES_MAX, full)] {
+        for (count, expected) in [(SERVICES_MAX - 1, MESSAGE_PENDING), (SERVICES_MAX, full)] {
             let node = NodeState {
                 addresses: Vec::new(),
                 grants: (0..count)
@@ -348,7 +384,10 @@ mod tests {
                     .collect(),
             };
             controller.nodes.set(ObjectKey::new("", "n1"), Some(node));
-            let status = controller.desired(&ObjectKey::new("a", "late"), &request);
+
+            let status = controller
+                .desired(&ObjectKey::new("a", "late"), &request)
+                .into_status();
             assert_eq!(status.message.as_deref(), Some(expected));
         }
     }

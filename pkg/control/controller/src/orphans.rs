@@ -204,8 +204,8 @@ impl Controller for OrphanController {
             ignore_not_found(patch_status(&pods, &key.name, patch).await)?;
         }
 
-        let now = DeleteParams::default().grace_period(0);
-        delete(&pods, &key.name, &pod.uid, now).await?;
+        let params = DeleteParams::default().grace_period(0);
+        delete(&pods, &key.name, &pod.uid, params).await?;
         tracing::info!(
             object.kind = "Pod",
             object.ns = key.namespace,
@@ -260,38 +260,43 @@ mod tests {
         Arc::new(serde_json::from_value(object).unwrap())
     }
 
-    async fn after(controller: &mut OrphanController, seconds: u64) -> Vec<String> {
+    async fn plans_after(controller: &mut OrphanController, seconds: u64) -> Vec<String> {
         let mut marked = Vec::new();
         for _ in 0..seconds / OrphanController::PERIOD.as_secs() {
             tokio::time::advance(OrphanController::PERIOD).await;
             marked.clear();
             controller.tick(Instant::now(), &mut |key| marked.push(key));
         }
+
         let plans = marked.iter().filter_map(|key| controller.plan(key));
         plans.map(|plan| plan.to_string()).collect()
     }
 
+    /// Why the controller deletes a pod on `node_name`, if the node `n1` has this condition and taint.
+    async fn cause(node_name: &str, ready: &str, taint: &str, is_terminating: bool) -> Option<Cause> {
+        let node = json!({
+            "metadata": {"name": "n1"}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
+            "status": {"conditions": [{"type": "Ready", "status": ready}]},
+        });
+        let mut pod = Pod::clone(&pod("one", node_name));
+        if is_terminating {
+            pod.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+        }
+
+        let mut controller = OrphanController::default();
+        let mut marked = Vec::new();
+        let nodes = vec![Arc::new(serde_json::from_value(node).unwrap())];
+        controller.observe(Event::Node(Change::Reset(nodes)), &mut |_| {});
+        controller.observe(Event::Pod(Change::Reset(vec![Arc::new(pod)])), &mut |key| {
+            marked.push(key)
+        });
+
+        assert!(plans_after(&mut controller, 3600).await.is_empty());
+        controller.plan(marked.first()?).map(|plan| plan.cause)
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_terminating_pod_is_force_deleted_only_if_it_cannot_be_running() {
-        let cause = async |node_name: &str, ready: &str, taint: &str, is_terminating: bool| {
-            let node = json!({
-                "metadata": {"name": "n1"}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
-                "status": {"conditions": [{"type": "Ready", "status": ready}]},
-            });
-            let mut pod = Pod::clone(&pod("one", node_name));
-            let time = is_terminating.then_some("2026-01-01T00:00:00Z");
-            pod.metadata.deletion_timestamp = serde_json::from_value(json!(time)).unwrap();
-
-            let (mut controller, mut marked) = (OrphanController::default(), Vec::new());
-            let nodes = vec![Arc::new(serde_json::from_value(node).unwrap())];
-            controller.observe(Event::Node(Change::Reset(nodes)), &mut |_| {});
-            controller.observe(Event::Pod(Change::Reset(vec![Arc::new(pod)])), &mut |key| {
-                marked.push(key)
-            });
-            assert!(after(&mut controller, 3600).await.is_empty());
-            controller.plan(marked.first()?).map(|plan| plan.cause)
-        };
-
         assert_eq!(
             cause("n1", "Unknown", "node.kubernetes.io/unreachable", true).await,
             None
@@ -308,26 +313,32 @@ mod tests {
         );
     }
 
+    fn observe(controller: &mut OrphanController, event: Event) {
+        controller.observe(event, &mut |_| {});
+    }
+
     #[tokio::test(start_paused = true)]
     async fn pods_of_a_deleted_node_are_deleted_after_the_quarantine() {
         let mut controller = OrphanController::default();
-        let hear = |controller: &mut OrphanController, event| controller.observe(event, &mut |_| {});
-        hear(
+        observe(
             &mut controller,
             Event::Node(Change::Reset(vec![node("n1", "a"), node("n2", "b")])),
         );
         let pods = vec![pod("one", "n1"), pod("two", "n2"), pod("homeless", "")];
-        hear(&mut controller, Event::Pod(Change::Reset(pods)));
-        assert!(after(&mut controller, 200).await.is_empty());
-        hear(&mut controller, Event::Node(Change::Delete(node("n2", "b"))));
-        assert!(after(&mut controller, 40).await.is_empty());
+        observe(&mut controller, Event::Pod(Change::Reset(pods)));
+        assert!(plans_after(&mut controller, 200).await.is_empty());
+
+        observe(&mut controller, Event::Node(Change::Delete(node("n2", "b"))));
+        assert!(plans_after(&mut controller, 40).await.is_empty());
+
         // It registers again in time, and is deleted once more.
-        hear(&mut controller, Event::Node(Change::Apply(node("n2", "c"))));
-        assert!(after(&mut controller, 200).await.is_empty());
-        hear(&mut controller, Event::Node(Change::Delete(node("n2", "c"))));
-        assert!(after(&mut controller, 40).await.is_empty());
+        observe(&mut controller, Event::Node(Change::Apply(node("n2", "c"))));
+        assert!(plans_after(&mut controller, 200).await.is_empty());
+
+        observe(&mut controller, Event::Node(Change::Delete(node("n2", "c"))));
+        assert!(plans_after(&mut controller, 40).await.is_empty());
         assert_eq!(
-            after(&mut controller, 20).await,
+            plans_after(&mut controller, 20).await,
             ["delete pod ns/two: its node n2 no longer exists"]
         );
     }

@@ -43,10 +43,10 @@ pub struct OwnServer;
 impl Selection {
     /// The controllers to run with an API server. By default, svcnet only adds those that another Kubernetes
     /// lacks.
-    pub fn at_server(is_foreign: bool, given: Option<Self>) -> Result<Self, OwnServer> {
-        match given {
+    pub fn at_server(is_foreign: bool, selection: Option<Self>) -> Result<Self, OwnServer> {
+        match selection {
             Some(_) if !is_foreign => Err(OwnServer),
-            Some(given) => Ok(given),
+            Some(selection) => Ok(selection),
             None if is_foreign => Ok(Self::Only([LOADBALANCER].into())),
             None => Ok(Self::All),
         }
@@ -66,7 +66,7 @@ impl Selection {
     }
 
     /// Whether other controllers write to the same objects.
-    pub(crate) fn is_guest(&self) -> bool {
+    pub(crate) fn is_external_cluster(&self) -> bool {
         *self != Self::All
     }
 
@@ -122,14 +122,17 @@ mod tests {
         assert_eq!(Selection::at_server(true, None).unwrap(), one);
         assert!(one.runs("loadbalancer") && one.runs("pool-usage") && !one.runs("endpoints"));
         assert_eq!(one.lease(), LEASE_LOADBALANCER);
+
         let two: Selection = " taints, endpoints,".parse().unwrap();
         assert_eq!(two.to_string(), "endpoints,taints");
         assert!(!two.runs("pool-usage"));
         assert_eq!(Selection::at_server(true, Some(two.clone())).unwrap(), two);
+
         assert_eq!(Selection::at_server(false, None).unwrap(), Selection::All);
         assert!(Selection::at_server(false, Some(two)).is_err());
-        assert!(Selection::All.runs("endpoints") && !Selection::All.is_guest());
+        assert!(Selection::All.runs("endpoints") && !Selection::All.is_external_cluster());
         assert_eq!(Selection::All.lease(), "svcnet-controller");
+
         let unknown = "loadbalancer,endpoint".parse::<Selection>().unwrap_err();
         assert!(
             unknown.starts_with("\"endpoint\" is not a controller (addresses, endpoints,"),

@@ -167,18 +167,23 @@ mod tests {
         updates.into_iter().map(|update| update.old).collect()
     }
 
+    fn old(revision: &str) -> [Option<String>; 1] {
+        [Some(revision.to_string())]
+    }
+
     #[test]
     fn the_newest_state_stays() {
         let mut index = VersionedIndex::default();
-        let old = |revision: &str| [Some(revision.to_string())];
         assert_eq!(take(&mut index, Change::Apply(object("a", "u", 9))), [None]);
         assert_eq!(take(&mut index, Change::Apply(object("a", "u", 8))), []);
+
         let another = Change::Apply(object("a", "u2", 7));
         assert_eq!(
             take(&mut index, another),
             old("9"),
             "another object of the same name"
         );
+
         assert_eq!(take(&mut index, Change::Delete(object("a", "u", 20))), []);
         assert_eq!(take(&mut index, Change::Delete(object("a", "u2", 21))), old("7"));
     }
@@ -188,6 +193,7 @@ mod tests {
         let mut index = VersionedIndex::default();
         take(&mut index, Change::Apply(object("a", "u", 1)));
         take(&mut index, Change::Delete(object("a", "u", 3)));
+
         assert_eq!(take(&mut index, Change::Apply(object("a", "u", 2))), []);
         assert_eq!(take(&mut index, Change::Apply(object("a", "v", 4))), [None]);
     }

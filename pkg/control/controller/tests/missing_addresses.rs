@@ -27,7 +27,7 @@ fn service(name: &str, spec: Value, annotations: Value, addresses: &[&str]) -> S
     serde_json::from_value(service).unwrap()
 }
 
-fn told(pools: &[IPAddressPool], services: &[Service]) -> Vec<String> {
+fn explain(pools: &[IPAddressPool], services: &[Service]) -> Vec<String> {
     let objects = AddressObjects {
         pools,
         config_map: None,
@@ -38,53 +38,59 @@ fn told(pools: &[IPAddressPool], services: &[Service]) -> Vec<String> {
     let missing = missing_addresses(objects);
     missing
         .iter()
-        .map(|one| format!("{} {one}", one.service))
+        .map(|entry| format!("{} {entry}", entry.service))
         .collect()
 }
 
 #[test]
 fn a_service_that_names_no_address_learns_about_the_pools() {
     let web = [service("web", json!({}), json!({}), &[])];
-    let one = |pools: &[IPAddressPool]| told(pools, &web).concat();
+    let explain_web = |pools: &[IPAddressPool]| explain(pools, &web).concat();
+
     assert_eq!(
-        one(&[]),
+        explain_web(&[]),
         "default/web has no LoadBalancer address: there is no IPAddressPool; create one in the namespace metallb-system, with \
          free addresses of your network"
     );
+
     assert_eq!(
-        one(&[pool(
+        explain_web(&[pool(
             "a",
             json!({"addresses": ["10.0.0.1/32"], "serviceAllocation": {"namespaces": ["ma"]}})
         )]),
         "default/web has no LoadBalancer address: the IPAddressPool \"a\" does not admit it (serviceAllocation); add the \
          namespace \"default\" or the Service's labels there, or create a pool for it"
     );
+
     assert_eq!(
-        one(&[pool(
+        explain_web(&[pool(
             "a",
             json!({"addresses": ["10.0.0.1/32"], "autoAssign": false})
         )]),
         "default/web has no LoadBalancer address: all pools have autoAssign: false; set the annotation \
          metallb.io/address-pool, for example to \"a\""
     );
+
     assert_eq!(
-        one(&[pool("a", json!({"addresses": ["fd00::/120"]}))]),
+        explain_web(&[pool("a", json!({"addresses": ["fd00::/120"]}))]),
         "default/web has no LoadBalancer address: the IPAddressPool \"a\" is without IPv4 addresses; add an IPv4 range to a \
          pool that admits it"
     );
+
     let free = pool("a", json!({"addresses": ["10.0.0.1-10.0.0.2"]}));
     assert_eq!(
-        one(std::slice::from_ref(&free)),
+        explain_web(std::slice::from_ref(&free)),
         "",
         "the controller is about to assign it"
     );
+
     let full = [
         web[0].clone(),
         service("s0", json!({}), json!({}), &["10.0.0.1"]),
         service("s1", json!({}), json!({}), &["10.0.0.2"]),
     ];
     assert_eq!(
-        told(&[free], &full),
+        explain(&[free], &full),
         [
             "default/web has no LoadBalancer address: all addresses of the IPAddressPool \"a\" are in use; add addresses, or \
           delete a Service that has one"
@@ -97,7 +103,7 @@ fn the_missing_family_of_a_dual_stack_service_is_named() {
     let spec = json!({"clusterIPs": ["10.96.0.9", "fd00:96::9"], "ipFamilyPolicy": "PreferDualStack"});
     let web = [service("web", spec, json!({}), &["10.0.0.1"])];
     assert_eq!(
-        told(&[pool("a", json!({"addresses": ["10.0.0.0/24"]}))], &web),
+        explain(&[pool("a", json!({"addresses": ["10.0.0.0/24"]}))], &web),
         [
             "default/web has no IPv6 LoadBalancer address: the IPAddressPool \"a\" is without IPv6 addresses; add an IPv6 range to \
           a pool that admits it"
@@ -105,31 +111,38 @@ fn the_missing_family_of_a_dual_stack_service_is_named() {
     );
 }
 
+fn sharing_key(value: &str) -> Value {
+    json!({"metallb.io/allow-shared-ip": value})
+}
+
 #[test]
 fn the_holder_of_a_requested_address_is_named() {
     let pools = [pool("a", json!({"addresses": ["10.0.0.0/24"]}))];
-    let asks = json!({"loadBalancerIP": "10.0.0.1"});
-    let key = |value: &str| json!({"metallb.io/allow-shared-ip": value});
-    let with = |theirs: Value, ours: Value| {
+    let request = json!({"loadBalancerIP": "10.0.0.1"});
+    let explain_sharing = |theirs: Value, ours: Value| {
         let all = [
             service("dns-tcp", json!({}), theirs, &["10.0.0.1"]),
-            service("dns-udp", asks.clone(), ours, &[]),
+            service("dns-udp", request.clone(), ours, &[]),
         ];
-        told(&pools, &all).concat()
+        explain(&pools, &all).concat()
     };
-    let start =
+    let prefix =
         "default/dns-udp has no LoadBalancer address: it requests 10.0.0.1, which default/dns-tcp uses";
+
     assert_eq!(
-        with(json!({}), key("dns")),
+        explain_sharing(json!({}), sharing_key("dns")),
         format!(
-            "{start} without a sharing key; to share it: kubectl -n default annotate service dns-tcp --overwrite \
+            "{prefix} without a sharing key; to share it: kubectl -n default annotate service dns-tcp --overwrite \
              metallb.io/allow-shared-ip=dns"
         )
     );
-    assert!(with(key("dns"), json!({})).contains("annotate service dns-udp --overwrite"));
-    assert!(with(key("a"), key("b")).contains("with the sharing key \"a\", not \"b\""));
-    assert!(with(json!({}), json!({})).contains("the same value on both"));
-    assert!(with(key("a"), key("a")).contains("with the same port tcp/80"));
+    assert!(explain_sharing(sharing_key("dns"), json!({})).contains("annotate service dns-udp --overwrite"));
+    assert!(
+        explain_sharing(sharing_key("a"), sharing_key("b")).contains("with the sharing key \"a\", not \"b\"")
+    );
+    assert!(explain_sharing(json!({}), json!({})).contains("the same value on both"));
+    assert!(explain_sharing(sharing_key("a"), sharing_key("a")).contains("with the same port tcp/80"));
+
     let outside = [service(
         "web",
         json!({"loadBalancerIP": "192.0.2.1"}),
@@ -137,7 +150,7 @@ fn the_holder_of_a_requested_address_is_named() {
         &[],
     )];
     assert!(
-        told(&pools, &outside)
+        explain(&pools, &outside)
             .concat()
             .contains("it requests 192.0.2.1, which is in no IPAddressPool")
     );

@@ -30,6 +30,7 @@ impl Server {
     fn write(&self, old: Option<&Value>, spec: &Value, dry_run: bool) -> Result<Value, ApiError> {
         let mut new = json!({"metadata": {"name": "a", "namespace": "default"}, "spec": spec});
         (kind().default)(&mut new, old);
+
         let request = Request {
             operation: if old.is_some() {
                 Operation::Update
@@ -42,6 +43,7 @@ impl Server {
             old,
             dry_run,
         };
+
         let reservation = self.0.admit(&request, Some(&mut new))?;
         let errors = kind().validate(&new, old);
         if !errors.is_empty() {
@@ -57,7 +59,7 @@ impl Server {
         self.write(None, &spec, false).unwrap()
     }
 
-    fn change(&self, old: &Value, changes: &Value) -> Result<Value, String> {
+    fn update(&self, old: &Value, changes: &Value) -> Result<Value, String> {
         let mut spec = old["spec"].clone();
         for (key, value) in changes.as_object().unwrap() {
             match value {
@@ -68,7 +70,7 @@ impl Server {
         self.write(Some(old), &spec, false).map_err(|e| e.message)
     }
 
-    fn refused(&self, spec: Value) -> String {
+    fn create_error(&self, spec: Value) -> String {
         self.write(None, &spec, false).unwrap_err().message
     }
 }
@@ -77,7 +79,7 @@ fn ports(type_: &str, ports: Value) -> Value {
     json!({"type": type_, "ports": ports})
 }
 
-fn one(type_: &str) -> Value {
+fn with_one_port(type_: &str) -> Value {
     ports(type_, json!([{"port": 80}]))
 }
 
@@ -86,33 +88,40 @@ fn node_ports(service: &Value) -> Vec<i64> {
     all.iter().filter_map(|p| p["nodePort"].as_i64()).collect()
 }
 
+fn node_port_spec(port: i64) -> Value {
+    ports("NodePort", json!([{"port": 80, "nodePort": port}]))
+}
+
 #[test]
 fn node_port_range_and_its_refusals() {
     let server = Server::new(SINGLE, "30000:30017");
-    let ask = |port: i64| ports("NodePort", json!([{"port": 80, "nodePort": port}]));
-    let head = "Service \"a\" is invalid: spec.ports[0].nodePort: Invalid value";
+    let prefix = "Service \"a\" is invalid: spec.ports[0].nodePort: Invalid value";
+
     assert_eq!(
-        server.refused(ask(20000)),
+        server.create_error(node_port_spec(20000)),
         format!(
-            "{head}: 20000: provided port is not in the valid range. The range of valid ports is 30000-30017"
+            "{prefix}: 20000: provided port is not in the valid range. The range of valid ports is 30000-30017"
         )
     );
-    server.create(ask(30003));
+
+    server.create(node_port_spec(30003));
     assert_eq!(
-        server.refused(ask(30003)),
-        format!("{head}: 30003: provided port is already allocated")
+        server.create_error(node_port_spec(30003)),
+        format!("{prefix}: 30003: provided port is already allocated")
     );
+
     // By number, so the other protocol conflicts too.
     let udp = json!([{"port": 53, "protocol": "UDP", "nodePort": 30003}]);
     assert_eq!(
-        server.refused(ports("NodePort", udp)),
-        format!("{head}: 30003: provided port is already allocated")
+        server.create_error(ports("NodePort", udp)),
+        format!("{prefix}: 30003: provided port is already allocated")
     );
+
     for _ in 0..17 {
-        server.create(one("NodePort"));
+        server.create(with_one_port("NodePort"));
     }
     assert_eq!(
-        server.refused(one("NodePort")),
+        server.create_error(with_one_port("NodePort")),
         "Internal error occurred: failed to allocate a nodePort: range is full"
     );
 }
@@ -121,57 +130,69 @@ fn node_port_range_and_its_refusals() {
 fn one_service_shares_a_number_between_protocols_on_create() {
     let server = Server::new(SINGLE, PORTS);
     let both = json!([{"name": "t", "port": 53}, {"name": "u", "port": 53, "protocol": "UDP"}]);
-    let given = node_ports(&server.create(ports("NodePort", both)));
-    assert_eq!(given[0], given[1]);
+    let assigned = node_ports(&server.create(ports("NodePort", both)));
+    assert_eq!(assigned[0], assigned[1]);
 }
 
 #[test]
 fn the_lower_band_is_left_to_explicit_requests() {
     let server = Server::new("10.0.0.0/24", PORTS);
     for _ in 0..200 {
-        let service = server.create(one("NodePort"));
+        let service = server.create(with_one_port("NodePort"));
         assert!(node_ports(&service)[0] >= 30086, "{service}");
         let ip: std::net::Ipv4Addr = service["spec"]["clusterIP"].as_str().unwrap().parse().unwrap();
         assert!((17..255).contains(&ip.octets()[3]), "{ip}");
     }
+
     server.create(
         json!({"type": "NodePort", "clusterIP": "10.0.0.16", "ports": [{"port": 80, "nodePort": 30085}]}),
     );
+
     // The lower band of addresses is used when the upper one is full.
     let lower: BTreeSet<String> = (0..45)
-        .map(|_| server.create(one("ClusterIP"))["spec"]["clusterIP"].to_string())
+        .map(|_| server.create(with_one_port("ClusterIP"))["spec"]["clusterIP"].to_string())
         .collect();
     assert!(lower.contains("\"10.0.0.1\""), "{lower:?}");
+}
+
+fn cluster_ip_spec(ip: &str) -> Value {
+    json!({"clusterIP": ip, "ports": [{"port": 80}]})
+}
+
+fn allocation_error_prefix(ip: &str) -> String {
+    format!(
+        "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{{\"{ip}\"}}: failed to allocate IP {ip}"
+    )
 }
 
 #[test]
 fn cluster_ip_refusals() {
     let server = Server::new(SINGLE, PORTS);
-    let ask = |ip: &str| json!({"clusterIP": ip, "ports": [{"port": 80}]});
-    server.create(ask("10.0.0.7"));
-    let head = |ip: &str| {
-        format!(
-            "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{{\"{ip}\"}}: failed to allocate IP {ip}"
-        )
-    };
+    server.create(cluster_ip_spec("10.0.0.7"));
+
     assert_eq!(
-        server.refused(ask("10.0.0.7")),
-        format!("{}: provided IP is already allocated", head("10.0.0.7"))
+        server.create_error(cluster_ip_spec("10.0.0.7")),
+        format!(
+            "{}: provided IP is already allocated",
+            allocation_error_prefix("10.0.0.7")
+        )
     );
+
     for outside in ["10.1.0.1", "10.0.0.0", "10.0.0.255"] {
         assert_eq!(
-            server.refused(ask(outside)),
+            server.create_error(cluster_ip_spec(outside)),
             format!(
                 "{}: provided IP is not in the valid range. The range of valid IPs is 10.0.0.0/24",
-                head(outside)
+                allocation_error_prefix(outside)
             )
         );
     }
+
     let full = Server::new("10.0.0.0/30", PORTS);
-    full.create(one("ClusterIP"));
-    full.create(one("ClusterIP"));
+    full.create(with_one_port("ClusterIP"));
+    full.create(with_one_port("ClusterIP"));
     assert_eq!(
-        full.refused(one("ClusterIP")),
+        full.create_error(with_one_port("ClusterIP")),
         "Internal error occurred: failed to allocate a serviceIP: range is full"
     );
 }
@@ -180,45 +201,50 @@ fn cluster_ip_refusals() {
 fn a_failure_reverts_everything_and_a_dry_run_takes_nothing() {
     let server = Server::new("10.0.0.0/30", "30000-30000");
     for _ in 0..3 {
-        server.write(None, &one("NodePort"), true).unwrap();
+        server.write(None, &with_one_port("NodePort"), true).unwrap();
         // The address is taken before the second port fails.
         let two = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81}]);
-        server.refused(ports("NodePort", two));
+        server.create_error(ports("NodePort", two));
         // Allocation succeeds, validation fails.
-        server.refused(json!({"type": "NodePort", "sessionAffinity": "Sometimes", "ports": [{"port": 80}]}));
+        server.create_error(
+            json!({"type": "NodePort", "sessionAffinity": "Sometimes", "ports": [{"port": 80}]}),
+        );
     }
-    server.create(one("NodePort"));
-    server.create(one("ClusterIP"));
+
+    server.create(with_one_port("NodePort"));
+    server.create(with_one_port("ClusterIP"));
 }
 
 #[test]
 fn type_changes_release_unused_allocations() {
     let server = Server::new(SINGLE, "30000-30000");
     for type_ in ["NodePort", "LoadBalancer"] {
-        let service = server.create(one(type_));
-        let plain = server.change(&service, &json!({"type": "ClusterIP"})).unwrap();
+        let service = server.create(with_one_port(type_));
+        let plain = server.update(&service, &json!({"type": "ClusterIP"})).unwrap();
         assert_eq!(node_ports(&plain), [0; 0]);
         assert_eq!(plain["spec"]["clusterIP"], service["spec"]["clusterIP"]);
+
         let external = json!({"type": "ExternalName", "externalName": "a.example"});
-        let external = server.change(&plain, &external).unwrap();
+        let external = server.update(&plain, &external).unwrap();
         assert_eq!(external["spec"].get("clusterIP"), None);
+
         let freed = server.create(json!({"clusterIP": plain["spec"]["clusterIP"], "ports": [{"port": 80}]}));
         assert_eq!(freed["spec"]["clusterIP"], plain["spec"]["clusterIP"]);
     }
 }
 
 /// Each row is refused with this text.
-fn all_refused(rows: impl IntoIterator<Item = (&'static str, Value, &'static str)>) {
+fn assert_all_rejected(rows: impl IntoIterator<Item = (&'static str, Value, &'static str)>) {
     let server = Server::new(SINGLE, PORTS);
-    for (row, spec, words) in rows {
-        let refused = server.refused(spec);
-        assert!(refused.contains(words), "{row}: {refused}");
+    for (row, spec, expected) in rows {
+        let refused = server.create_error(spec);
+        assert!(refused.contains(expected), "{row}: {refused}");
     }
 }
 
 #[test]
 fn refused_ports_get_the_messages_of_kubernetes() {
-    all_refused([
+    assert_all_rejected([
         (
             "Ports: a name where there are several",
             ports("ClusterIP", json!([{"port": 80}, {"port": 81, "name": "b"}])),
@@ -257,7 +283,7 @@ fn refused_ports_get_the_messages_of_kubernetes() {
 
 #[test]
 fn refused_policies_get_the_messages_of_kubernetes() {
-    all_refused([
+    assert_all_rejected([
         (
             "Session affinity",
             json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 86401}},
@@ -296,23 +322,28 @@ fn defaults_and_accepted_values() {
         sticky["spec"]["sessionAffinityConfig"],
         json!({"clientIP": {"timeoutSeconds": 10800}})
     );
+
     let longest = json!({"clientIP": {"timeoutSeconds": 86400}});
     server
-        .change(&sticky, &json!({"sessionAffinityConfig": longest}))
+        .update(&sticky, &json!({"sessionAffinityConfig": longest}))
         .unwrap();
+
     for distribution in ["PreferClose", "PreferSameZone", "PreferSameNode"] {
         server.create(json!({"trafficDistribution": distribution, "ports": [{"port": 80}]}));
     }
+
     let padded = json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [" 10.0.0.0/8 "], "ports": [{"port": 80}]});
     server.create(padded);
+
     let none = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "nodePort": 30500}]);
     let none = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": none});
     assert_eq!(node_ports(&server.create(none)), [30500]);
+
     let headless = server.create(json!({"clusterIP": "None", "ports": [{"port": 80}]}));
     assert_eq!(headless["spec"]["ipFamilyPolicy"], "RequireDualStack");
     assert_eq!(headless["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
     assert_eq!(
-        server.create(one("ClusterIP"))["spec"]["ipFamilyPolicy"],
+        server.create(with_one_port("ClusterIP"))["spec"]["ipFamilyPolicy"],
         "SingleStack"
     );
 }
@@ -320,12 +351,13 @@ fn defaults_and_accepted_values() {
 #[test]
 fn released_node_ports_are_free_for_others() {
     let server = Server::new(SINGLE, PORTS);
-    let service = server.create(one("LoadBalancer"));
+    let service = server.create(with_one_port("LoadBalancer"));
     let [port] = node_ports(&service)[..] else {
         panic!("{service}")
     };
+
     let freed = json!({"allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]});
-    let service = server.change(&service, &freed).unwrap();
+    let service = server.update(&service, &freed).unwrap();
     assert_eq!(node_ports(&service), [0; 0]);
     server.create(ports("NodePort", json!([{"port": 80, "nodePort": port}])));
 }
@@ -337,13 +369,19 @@ fn a_health_check_port_belongs_to_local_load_balancers_and_stays() {
     let service = server.create(local);
     let port = service["spec"]["healthCheckNodePort"].as_i64().unwrap();
     assert!((30000..=32767).contains(&port));
+
     let moved = server
-        .change(&service, &json!({"healthCheckNodePort": port + 1}))
+        .update(&service, &json!({"healthCheckNodePort": port + 1}))
         .unwrap_err();
     assert!(moved.contains("field is immutable"), "{moved}");
+
     let cluster = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": null});
-    let service = server.change(&service, &cluster).unwrap();
+    let service = server.update(&service, &cluster).unwrap();
     assert_eq!(service["spec"].get("healthCheckNodePort"), None);
+}
+
+fn cluster_ip(of: &Value, index: usize) -> Value {
+    of["spec"]["clusterIPs"][index].clone()
 }
 
 /// Changes to immutable fields are rejected as such, whatever other Services hold.
@@ -353,30 +391,36 @@ fn a_refused_change_does_not_depend_on_other_services() {
     let others = json!([{"port": 80, "nodePort": 30999}]);
     let others = json!({"type": "NodePort", "ports": others, "ipFamilyPolicy": "RequireDualStack"});
     let other = server.create(others);
+
     let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}],
                        "ipFamilyPolicy": "RequireDualStack"});
     let service = server.create(local);
-    let moved = server.change(&service, &json!({"healthCheckNodePort": 30999}));
+
+    let moved = server.update(&service, &json!({"healthCheckNodePort": 30999}));
     assert_eq!(
         moved.unwrap_err(),
         "Service \"a\" is invalid: spec.healthCheckNodePort: Forbidden: field is immutable"
     );
-    let ips = |of: &Value, index: usize| of["spec"]["clusterIPs"][index].clone();
+
     for (index, taken) in [
-        (0, [ips(&other, 0), ips(&service, 1)]),
-        (1, [ips(&service, 0), ips(&other, 1)]),
+        (0, [cluster_ip(&other, 0), cluster_ip(&service, 1)]),
+        (1, [cluster_ip(&service, 0), cluster_ip(&other, 1)]),
     ] {
-        let moved = server.change(&service, &json!({"clusterIP": taken[0], "clusterIPs": taken}));
-        let words = format!(
+        let moved = server.update(&service, &json!({"clusterIP": taken[0], "clusterIPs": taken}));
+        let expected = format!(
             "spec.clusterIPs[{index}]: Invalid value: {}: may not change once set",
             go_list(&taken)
         );
-        assert_eq!(moved.unwrap_err(), format!("Service \"a\" is invalid: {words}"));
+        assert_eq!(
+            moved.unwrap_err(),
+            format!("Service \"a\" is invalid: {expected}")
+        );
     }
+
     server
         .write(
             None,
-            &json!({"clusterIP": ips(&service, 0), "ports": [{"port": 80}]}),
+            &json!({"clusterIP": cluster_ip(&service, 0), "ports": [{"port": 80}]}),
             false,
         )
         .unwrap_err();
@@ -394,14 +438,16 @@ fn a_health_check_port_is_no_node_port_of_its_service() {
     let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30500,
                        "ports": [{"port": 80, "nodePort": 30501}]});
     let service = server.create(local);
-    let refused = server.change(&service, &json!({"ports": [{"port": 80, "nodePort": 30500}]}));
+
+    let refused = server.update(&service, &json!({"ports": [{"port": 80, "nodePort": 30500}]}));
     assert_eq!(
         refused.unwrap_err(),
         "Service \"a\" is invalid: spec.ports[0].nodePort: Invalid value: 30500: provided port is already allocated"
     );
+
     let cluster = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": null});
-    let service = server.change(&service, &cluster).unwrap();
-    let refused = server.change(
+    let service = server.update(&service, &cluster).unwrap();
+    let refused = server.update(
         &service,
         &json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30501}),
     );
@@ -409,8 +455,9 @@ fn a_health_check_port_is_no_node_port_of_its_service() {
         refused.unwrap_err(),
         "Internal error occurred: failed to allocate requested HealthCheck NodePort 30501: provided port is already allocated"
     );
+
     // The old health check number is free again, for ports too.
-    let moved = server.change(&service, &json!({"ports": [{"port": 80, "nodePort": 30500}]}));
+    let moved = server.update(&service, &json!({"ports": [{"port": 80, "nodePort": 30500}]}));
     assert_eq!(node_ports(&moved.unwrap()), [30500]);
 }
 
@@ -424,34 +471,37 @@ fn an_update_shares_no_number_between_protocols() {
         json!({"type": "ExternalName", "externalName": "a.example", "ports": both}),
     ] {
         let service = server.create(before);
-        let changed = server.change(&service, &json!({"type": "NodePort", "externalName": null}));
-        let given = node_ports(&changed.unwrap());
-        assert!(given.len() == 2 && given[0] != given[1], "{given:?}");
+        let changed = server.update(&service, &json!({"type": "NodePort", "externalName": null}));
+        let assigned = node_ports(&changed.unwrap());
+        assert!(assigned.len() == 2 && assigned[0] != assigned[1], "{assigned:?}");
     }
 }
 
 #[test]
 fn dual_stack_is_gained_and_given_up_by_policy() {
     let server = Server::new(DUAL, PORTS);
-    let single = server.create(one("ClusterIP"));
+    let single = server.create(with_one_port("ClusterIP"));
     for policy in ["PreferDualStack", "RequireDualStack"] {
         let dual = server
-            .change(&single, &json!({"ipFamilyPolicy": policy}))
+            .update(&single, &json!({"ipFamilyPolicy": policy}))
             .unwrap();
         let ips = dual["spec"]["clusterIPs"].as_array().unwrap();
         assert_eq!((ips.len(), &ips[0]), (2, &single["spec"]["clusterIP"]));
+
         let dropped = server
-            .change(&dual, &json!({"clusterIPs": [ips[0]], "ipFamilies": ["IPv4"]}))
+            .update(&dual, &json!({"clusterIPs": [ips[0]], "ipFamilies": ["IPv4"]}))
             .unwrap_err();
         assert!(
             dropped.contains("must be 'SingleStack' to release the secondary cluster IP"),
             "{dropped}"
         );
+
         let again = server
-            .change(&dual, &json!({"ipFamilyPolicy": "SingleStack"}))
+            .update(&dual, &json!({"ipFamilyPolicy": "SingleStack"}))
             .unwrap();
         assert_eq!(again["spec"]["clusterIPs"], json!([ips[0]]));
         assert_eq!(again["spec"]["ipFamilies"], json!(["IPv4"]));
+
         // The second address can be requested again.
         let taken = server.create(json!({"clusterIP": ips[1], "ports": [{"port": 80}]}));
         assert_eq!(taken["spec"]["ipFamilies"], json!(["IPv6"]));
@@ -466,51 +516,60 @@ fn repairs_are_reported_and_keep_traffic_working() {
         "spec": {"type": "NodePort", "clusterIP": "10.9.0.1", "clusterIPs": ["10.9.0.1"], "ipFamilies": ["IPv4"],
                  "ipFamilyPolicy": "SingleStack", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 31000}]},
     });
+
     server.0.restore(kind(), &stored);
-    let told: Vec<(&str, String)> = server
+    let warnings: Vec<(&str, String)> = server
         .0
         .take_warnings()
         .iter()
         .map(|r| (r.warning.reason(), r.warning.to_string()))
         .collect();
-    assert_eq!(told[0].0, "ClusterIPOutOfRange");
+    assert_eq!(warnings[0].0, "ClusterIPOutOfRange");
     assert_eq!(
-        told[1],
+        warnings[1],
         (
             "PortOutOfRange",
             "Port 31000 is not within the port range 30000-30010; please recreate service".to_string()
         )
     );
+
     // It keeps its numbers, even across updates.
     let kept = server
-        .change(&stored, &json!({"sessionAffinity": "ClientIP"}))
+        .update(&stored, &json!({"sessionAffinity": "ClientIP"}))
         .unwrap();
     assert_eq!(node_ports(&kept), [31000]);
     assert_eq!(kept["spec"]["clusterIP"], "10.9.0.1");
 }
 
+/// Creates the Node `n1`, which reports that its processes listen on these ports.
+fn report_host_ports(server: &Server, ports: &str) {
+    let mut object = json!({"metadata": {"name": "n1", "annotations": {"svcnet.io/host-ports": ports}}});
+    let request = Request {
+        operation: Operation::Create,
+        kind: registry::by_kind("v1", "Node").unwrap(),
+        namespace: "",
+        name: "n1",
+        old: None,
+        dry_run: false,
+    };
+    let reservation = server.0.admit(&request, Some(&mut object)).unwrap();
+    reservation.unwrap().commit();
+}
+
 #[test]
 fn ports_that_a_node_reports_are_avoided() {
     let server = Server::new(SINGLE, "30000-30002");
-    let node = registry::by_kind("v1", "Node").unwrap();
-    let report = |ports: &str| {
-        let mut object = json!({"metadata": {"name": "n1", "annotations": {"svcnet.io/host-ports": ports}}});
-        let request = Request {
-            operation: Operation::Create,
-            kind: node,
-            namespace: "",
-            name: "n1",
-            old: None,
-            dry_run: false,
-        };
-        let reservation = server.0.admit(&request, Some(&mut object)).unwrap();
-        reservation.unwrap().commit();
-    };
-    report("22,30000,30001,x");
-    assert_eq!(node_ports(&server.create(one("NodePort"))), [30002]);
-    assert!(server.refused(one("NodePort")).contains("range is full"));
-    let asked = ports("NodePort", json!([{"port": 80, "nodePort": 30001}]));
-    assert_eq!(node_ports(&server.create(asked)), [30001]);
-    report("30001");
-    assert_eq!(node_ports(&server.create(one("NodePort"))), [30000]);
+    report_host_ports(&server, "22,30000,30001,x");
+    assert_eq!(node_ports(&server.create(with_one_port("NodePort"))), [30002]);
+    assert!(
+        server
+            .create_error(with_one_port("NodePort"))
+            .contains("range is full")
+    );
+
+    let request = ports("NodePort", json!([{"port": 80, "nodePort": 30001}]));
+    assert_eq!(node_ports(&server.create(request)), [30001]);
+
+    report_host_ports(&server, "30001");
+    assert_eq!(node_ports(&server.create(with_one_port("NodePort"))), [30000]);
 }

@@ -38,6 +38,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             let patch = json!({"status": {"conditions": [condition]}});
             let stored = patch_status(&cidrs, &cidr, patch).await?;
             writer.stored(Event::Cidr, stored);
+
             tracing::info!(
                 object.kind = "ServiceCIDR",
                 object.name = cidr,

@@ -76,7 +76,7 @@ mod tests {
         ObjectKey::new("default", name)
     }
 
-    fn recorded(service: Option<&str>) -> IpAddressView {
+    fn ip_address(service: Option<&str>) -> IpAddressView {
         IpAddressView {
             address: "10.96.0.7".parse().unwrap(),
             service: service.map(key),
@@ -86,62 +86,77 @@ mod tests {
 
     #[test]
     fn an_ip_address_names_the_service_that_has_it() {
-        let (ip, version) = ("10.96.0.7".parse().unwrap(), Version::default());
+        let ip = "10.96.0.7".parse().unwrap();
+        let version = Version::default();
+
         let create = address(ip, Some(&key("web")), None);
         assert_eq!(
             create.unwrap().to_string(),
             "create IPAddress 10.96.0.7 for default/web"
         );
-        let (web, foreign) = (recorded(Some("web")), recorded(None));
+
+        let web = ip_address(Some("web"));
+        let foreign = ip_address(None);
         assert_eq!(address(ip, Some(&key("web")), Some((&version, &web))), None);
         for other in [Some(key("other")), None] {
             let delete = address(ip, other.as_ref(), Some((&version, &web)));
             assert_eq!(delete.unwrap().to_string(), "delete IPAddress 10.96.0.7");
             assert_eq!(address(ip, other.as_ref(), Some((&version, &foreign))), None);
         }
+
         assert_eq!(address(ip, None, None), None);
+
         let previous = IpAddressView {
             has_former_label: true,
-            ..recorded(Some("web"))
+            ..ip_address(Some("web"))
         };
         let relabel = address(ip, Some(&key("web")), Some((&version, &previous)));
         assert_eq!(relabel, Some(Plan::Relabel { address: ip }));
     }
 
-    #[test]
-    fn a_range_is_finalized_when_no_address_needs_it() {
-        let range = |net: &str, is_deleted: bool| Cidr {
+    fn range(net: &str, is_deleted: bool) -> Cidr {
+        Cidr {
             nets: vec![net.parse().unwrap()],
             is_deleted,
             other_finalizers: Some(vec!["example.com/keep".to_string()]),
             is_terminating: false,
-        };
+        }
+    }
+
+    fn plan(all: &BTreeMap<&str, &Cidr>, used: &[IpAddr]) -> Option<Plan> {
+        cidr("more", &Version::default(), all, used.iter().copied())
+    }
+
+    #[test]
+    fn a_range_is_finalized_when_no_address_needs_it() {
         let name = "more".to_string();
         let deleted = range("10.1.0.0/24", true);
         let mut all = BTreeMap::from([("more", &deleted)]);
         let used: [IpAddr; 2] = ["10.96.0.1".parse().unwrap(), "10.1.0.7".parse().unwrap()];
-        let plan = |all: &BTreeMap<&str, &Cidr>, used: &[IpAddr]| {
-            cidr("more", &Version::default(), all, used.iter().copied())
-        };
+
         assert_eq!(
             plan(&all, &used),
             Some(Plan::SetTerminating { cidr: name.clone() })
         );
+
         let finalize = Some(Plan::Finalize {
             cidr: name.clone(),
             version: Version::default(),
             finalizers: vec!["example.com/keep".to_string()],
         });
         assert_eq!(plan(&all, &used[..1]), finalize);
+
         let other = range("10.0.0.0/8", false);
         all.insert("wider", &other);
         assert_eq!(plan(&all, &used), finalize);
+
         let terminating = Cidr {
             is_terminating: true,
             ..deleted.clone()
         };
         assert_eq!(plan(&BTreeMap::from([("more", &terminating)]), &used), None);
-        let alive = range("10.1.0.0/24", false);
-        assert_eq!(plan(&BTreeMap::from([("more", &alive)]), &[]), None);
+
+        let active = range("10.1.0.0/24", false);
+        assert_eq!(plan(&BTreeMap::from([("more", &active)]), &[]), None);
     }
 }

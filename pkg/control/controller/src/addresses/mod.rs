@@ -133,8 +133,8 @@ impl AddressController {
         let foreign = self
             .addresses
             .iter()
-            .filter(|(_, recorded)| recorded.service.is_none())
-            .map(|(_, recorded)| recorded.address);
+            .filter(|(_, view)| view.service.is_none())
+            .map(|(_, view)| view.address);
         self.holders.keys().copied().chain(foreign)
     }
 
@@ -147,9 +147,9 @@ impl AddressController {
         for Update { key, old } in updates {
             if old.is_none() && self.services.get(&key).is_none() {
                 // An undecodable Service was deleted, so only its IPAddresses identify its addresses.
-                for (_, recorded) in self.addresses.iter() {
-                    if recorded.service.as_ref() == Some(&key) {
-                        mark(Key::Address(recorded.address));
+                for (_, view) in self.addresses.iter() {
+                    if view.service.as_ref() == Some(&key) {
+                        mark(Key::Address(view.address));
                     }
                 }
             }
@@ -193,9 +193,9 @@ impl Controller for AddressController {
                 let is_changed = !updates.is_empty();
 
                 for Update { key, old } in updates {
-                    let new = self.addresses.get(&key).map(|(_, recorded)| recorded);
-                    if let Some(recorded) = new.or(old.as_ref()) {
-                        mark(Key::Address(recorded.address));
+                    let new = self.addresses.get(&key).map(|(_, view)| view);
+                    if let Some(view) = new.or(old.as_ref()) {
+                        mark(Key::Address(view.address));
                     }
                 }
 
@@ -221,13 +221,13 @@ impl Controller for AddressController {
         match key {
             Key::Address(address) => {
                 let holder = self.holders.get(address).and_then(BTreeSet::first);
-                let recorded = self.addresses.get(&ObjectKey::new("", address.to_string()));
-                let service = recorded.and_then(|(_, recorded)| recorded.service.as_ref());
+                let view = self.addresses.get(&ObjectKey::new("", address.to_string()));
+                let service = view.and_then(|(_, view)| view.service.as_ref());
                 if service.is_some_and(|service| self.services.is_unknown(service)) {
                     return None;
                 }
 
-                desired::address(*address, holder, recorded)
+                desired::address(*address, holder, view)
             }
             Key::Cidr(key) => {
                 let (version, _) = self.cidrs.get(key)?;

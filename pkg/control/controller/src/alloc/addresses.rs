@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::number_range::{NumberRange, RangeRejection};
+use super::number_range::{AllocationError, NumberRange};
 use crate::family::{add, to_bits};
 
 /// The shortest IPv6 prefix, so that offsets fit into 64 bits.
@@ -58,13 +58,15 @@ impl AddressAllocator {
         Ok(allocator)
     }
 
-    pub(super) fn take(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
-        let offset = self.offset(address).ok_or(RangeRejection::OutOfRange)?;
-        self.numbers.take(offset)
+    pub(super) fn allocate(&mut self, address: IpAddr) -> Result<(), AllocationError> {
+        let offset = self.offset(address).ok_or(AllocationError::OutOfRange)?;
+        self.numbers.allocate(offset)
     }
 
-    pub(super) fn take_any(&mut self, random: u64) -> Result<IpAddr, RangeRejection> {
-        self.numbers.take_any(random).map(|offset| self.address(offset))
+    pub(super) fn allocate_next(&mut self, random: u64) -> Result<IpAddr, AllocationError> {
+        self.numbers
+            .allocate_next(random)
+            .map(|offset| self.address(offset))
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {
@@ -82,8 +84,8 @@ impl AddressAllocator {
         self.net
     }
 
-    pub(super) fn taken(&self) -> u64 {
-        self.numbers.taken()
+    pub(super) fn allocated(&self) -> u64 {
+        self.numbers.allocated()
     }
 
     fn offset(&self, address: IpAddr) -> Option<u64> {
@@ -125,42 +127,64 @@ mod tests {
             ("10.0.0.0/16", "10.0.1.1"),
             ("10.96.0.0/12", "10.96.1.1"),
         ] {
-            assert_eq!(allocator(net).take_any(0), Ok(address(first_dynamic)), "{net}");
+            assert_eq!(
+                allocator(net).allocate_next(0),
+                Ok(address(first_dynamic)),
+                "{net}"
+            );
         }
-        assert_eq!(allocator("10.0.0.0/28").take_any(0), Ok(address("10.0.0.1")));
-        assert_eq!(allocator("fd00::/108").take_any(0), Ok(address("fd00::101")));
+
+        assert_eq!(allocator("10.0.0.0/28").allocate_next(0), Ok(address("10.0.0.1")));
+        assert_eq!(allocator("fd00::/108").allocate_next(0), Ok(address("fd00::101")));
     }
 
     #[test]
     fn network_and_broadcast_addresses_are_never_allocated() {
         let mut small = allocator("10.0.0.0/29");
-        let assigned: Vec<IpAddr> = std::iter::from_fn(|| small.take_any(5).ok()).collect();
+        let assigned: Vec<IpAddr> = std::iter::from_fn(|| small.allocate_next(5).ok()).collect();
+
         assert_eq!(assigned.len(), 6);
         assert!(!assigned.contains(&address("10.0.0.0")) && !assigned.contains(&address("10.0.0.7")));
-        assert_eq!(small.take_any(0), Err(RangeRejection::Full));
-        assert_eq!(small.take(address("10.0.0.0")), Err(RangeRejection::OutOfRange));
-        assert_eq!(small.take(address("10.0.0.7")), Err(RangeRejection::OutOfRange));
-        assert_eq!(small.take(address("10.0.0.8")), Err(RangeRejection::OutOfRange));
-        assert_eq!(small.take(address("10.0.0.3")), Err(RangeRejection::Taken));
+
+        assert_eq!(small.allocate_next(0), Err(AllocationError::Full));
+        assert_eq!(
+            small.allocate(address("10.0.0.0")),
+            Err(AllocationError::OutOfRange)
+        );
+        assert_eq!(
+            small.allocate(address("10.0.0.7")),
+            Err(AllocationError::OutOfRange)
+        );
+        assert_eq!(
+            small.allocate(address("10.0.0.8")),
+            Err(AllocationError::OutOfRange)
+        );
+        assert_eq!(
+            small.allocate(address("10.0.0.3")),
+            Err(AllocationError::AlreadyAllocated)
+        );
     }
 
     #[test]
     fn ipv6_has_no_broadcast_address() {
-        assert_eq!(allocator("fd00::/112").take(address("fd00::ffff")), Ok(()));
+        assert_eq!(allocator("fd00::/112").allocate(address("fd00::ffff")), Ok(()));
+
         let mut subnet = allocator("fd00::/64");
-        let some = subnet.take_any(u64::MAX / 3).unwrap();
-        assert_eq!(subnet.take(some), Err(RangeRejection::Taken));
-        subnet.release(some);
-        assert_eq!((subnet.take(some), subnet.taken()), (Ok(()), 1));
+        let assigned = subnet.allocate_next(u64::MAX / 3).unwrap();
+        assert_eq!(subnet.allocate(assigned), Err(AllocationError::AlreadyAllocated));
+
+        subnet.release(assigned);
+        assert_eq!((subnet.allocate(assigned), subnet.allocated()), (Ok(()), 1));
     }
 
     #[test]
     fn reserved_addresses_are_given_only_on_request() {
         let dns = address("10.0.0.2");
         let mut range = AddressAllocator::new("10.0.0.0/29".parse().unwrap(), &[dns]).unwrap();
-        let assigned: Vec<IpAddr> = std::iter::from_fn(|| range.take_any(0).ok()).collect();
+        let assigned: Vec<IpAddr> = std::iter::from_fn(|| range.allocate_next(0).ok()).collect();
+
         assert!(assigned.len() == 5 && !assigned.contains(&dns));
-        assert_eq!(range.take(dns), Ok(()));
+        assert_eq!(range.allocate(dns), Ok(()));
     }
 
     #[test]
@@ -172,6 +196,7 @@ mod tests {
                 Err(AddressRangeError::TooSmall(net))
             );
         }
+
         let wide: IpNet = "fd00::/56".parse().unwrap();
         assert_eq!(
             AddressAllocator::new(wide, &[]),

@@ -13,7 +13,7 @@ use svcnet_runtime::ops::series::{Gauge, Labels};
 use super::fields::ServiceFields;
 use super::networks::{Networks, Owner};
 use super::node_ports::NodePortAllocator;
-use super::number_range::RangeRejection;
+use super::number_range::AllocationError;
 use super::service::RestoreWarning;
 use crate::family::join_networks;
 
@@ -35,8 +35,8 @@ pub(super) struct Allocations {
 impl Allocations {
     pub(super) fn of(fields: &ServiceFields) -> Self {
         Self {
-            addresses: fields.held_addresses(),
-            ports: fields.held_ports(),
+            addresses: fields.allocated_addresses(),
+            ports: fields.allocated_ports(),
         }
     }
 
@@ -118,39 +118,39 @@ impl Allocators {
     /// Allocates the addresses and ports that `new` needs and `old` does not have. Changes of immutable
     /// values are left for validation to reject, because an "already allocated" error would depend on other
     /// Services.
-    pub(super) fn take(
+    pub(super) fn allocate(
         &mut self,
         new: &mut ServiceFields,
         old: Option<&ServiceFields>,
-        taken: &mut Allocations,
+        allocated: &mut Allocations,
     ) -> Result<(), Failure> {
         if new.needs_cluster_ip() && !new.is_headless() {
-            self.take_addresses(new, old, taken)?;
+            self.allocate_addresses(new, old, allocated)?;
         }
 
         if new.needs_node_ports() {
-            self.take_node_ports(new, old, taken)?;
+            self.allocate_node_ports(new, old, allocated)?;
         }
 
         if new.needs_health_check() {
-            self.take_health_check(new, old, taken)?;
+            self.allocate_health_check_port(new, old, allocated)?;
         }
 
         Ok(())
     }
 
-    fn take_addresses(
+    fn allocate_addresses(
         &mut self,
         new: &mut ServiceFields,
         old: Option<&ServiceFields>,
-        taken: &mut Allocations,
+        allocated: &mut Allocations,
     ) -> Result<(), Failure> {
         let old_count = old
             .filter(|old| old.needs_cluster_ip())
             .map_or(0, |old| old.cluster_ips.len());
 
         for (index, family) in new.families.clone().into_iter().enumerate() {
-            if !self.addresses.has(family) {
+            if !self.addresses.has_family(family) {
                 // The cluster no longer has this family, but the Service keeps its address.
                 continue;
             }
@@ -158,9 +158,9 @@ impl Allocators {
             let Some(requested) = new.cluster_ips.get(index) else {
                 let address = self
                     .addresses
-                    .take_any(family, rand::random())
+                    .allocate_next(family, rand::random())
                     .map_err(|_| Failure::range_full("serviceIP"))?;
-                taken.addresses.push(address);
+                allocated.addresses.push(address);
                 new.cluster_ips.push(address.to_string());
                 continue;
             };
@@ -171,13 +171,13 @@ impl Allocators {
                 continue;
             };
 
-            if let Err(rejection) = self.addresses.take(address) {
-                let message = match rejection {
-                    RangeRejection::OutOfRange => {
-                        let nets = join_networks(&self.addresses.open_nets(family));
+            if let Err(error) = self.addresses.allocate(address) {
+                let message = match error {
+                    AllocationError::OutOfRange => {
+                        let nets = join_networks(&self.addresses.active_nets(family));
                         format!("provided IP is not in the valid range. The range of valid IPs is {nets}")
                     }
-                    RangeRejection::Taken | RangeRejection::Full => {
+                    AllocationError::AlreadyAllocated | AllocationError::Full => {
                         "provided IP is already allocated".to_string()
                     }
                 };
@@ -190,7 +190,7 @@ impl Allocators {
                 )]));
             }
 
-            taken.addresses.push(address);
+            allocated.addresses.push(address);
         }
 
         if let Some(first) = new.cluster_ips.first() {
@@ -200,15 +200,18 @@ impl Allocators {
         Ok(())
     }
 
-    fn take_node_ports(
+    fn allocate_node_ports(
         &mut self,
         new: &mut ServiceFields,
         old: Option<&ServiceFields>,
-        taken: &mut Allocations,
+        allocated: &mut Allocations,
     ) -> Result<(), Failure> {
         let is_new = old.is_none();
-        let old_ports: HashSet<i64> = old.into_iter().flat_map(ServiceFields::held_node_ports).collect();
-        let mut added: HashSet<i64> = taken.ports.iter().copied().collect();
+        let old_ports: HashSet<i64> = old
+            .into_iter()
+            .flat_map(ServiceFields::allocated_node_ports)
+            .collect();
+        let mut added: HashSet<i64> = allocated.ports.iter().copied().collect();
         // In a new Service, TCP and UDP of the same port share a node port.
         let mut shared: HashMap<i64, i64> = HashMap::new();
         // Reversed, so that the first request for a port number wins.
@@ -235,17 +238,17 @@ impl Allocators {
             };
             let assigned = match requested {
                 None => {
-                    let assigned = self.any_node_port()?;
-                    taken.ports.push(assigned);
+                    let assigned = self.allocate_next_node_port()?;
+                    allocated.ports.push(assigned);
                     assigned
                 }
                 Some(requested) => {
-                    let is_held = old_ports.contains(&requested) || sibling == Some(requested);
-                    if !is_held && (is_new || !added.contains(&requested)) {
+                    let is_allocated = old_ports.contains(&requested) || sibling == Some(requested);
+                    if !is_allocated && (is_new || !added.contains(&requested)) {
                         self.ports
-                            .take(requested)
-                            .map_err(|rejection| self.port_rejected(index, requested, rejection))?;
-                        taken.ports.push(requested);
+                            .allocate(requested)
+                            .map_err(|error| self.invalid_port(index, requested, error))?;
+                        allocated.ports.push(requested);
                     }
                     requested
                 }
@@ -261,11 +264,11 @@ impl Allocators {
         Ok(())
     }
 
-    fn take_health_check(
+    fn allocate_health_check_port(
         &mut self,
         new: &mut ServiceFields,
         old: Option<&ServiceFields>,
-        taken: &mut Allocations,
+        allocated: &mut Allocations,
     ) -> Result<(), Failure> {
         let requested = new.health_check_node_port;
         if old.is_some_and(|old| old.needs_health_check() && old.health_check_node_port != 0) {
@@ -275,55 +278,61 @@ impl Allocators {
         if requested == 0 {
             let assigned = self
                 .ports
-                .take_any(rand::random())
+                .allocate_next(rand::random())
                 .map_err(|_| Failure::range_full("HealthCheck NodePort 0"))?;
-            taken.ports.push(assigned);
+            allocated.ports.push(assigned);
             new.health_check_node_port = assigned;
             return Ok(());
         }
 
-        self.ports.take(requested).map_err(|rejection| {
-            let message = self.port_error(rejection);
+        self.ports.allocate(requested).map_err(|error| {
+            let message = self.port_error_message(error);
             Failure::Internal(format!(
                 "failed to allocate requested HealthCheck NodePort {requested}: {message}"
             ))
         })?;
 
-        taken.ports.push(requested);
+        allocated.ports.push(requested);
         Ok(())
     }
 
-    fn any_node_port(&mut self) -> Result<i64, Failure> {
+    fn allocate_next_node_port(&mut self) -> Result<i64, Failure> {
         self.ports
-            .take_any(rand::random())
+            .allocate_next(rand::random())
             .map_err(|_| Failure::range_full("nodePort"))
     }
 
-    fn port_rejected(&self, index: usize, port: i64, rejection: RangeRejection) -> Failure {
+    fn invalid_port(&self, index: usize, port: i64, error: AllocationError) -> Failure {
         let path = FieldPath::new("spec")
             .child("ports")
             .index(index)
             .child("nodePort");
-        Failure::Invalid(vec![FieldError::invalid(path, port, self.port_error(rejection))])
+        Failure::Invalid(vec![FieldError::invalid(
+            path,
+            port,
+            self.port_error_message(error),
+        )])
     }
 
-    fn port_error(&self, rejection: RangeRejection) -> String {
-        match rejection {
-            RangeRejection::OutOfRange => {
+    fn port_error_message(&self, error: AllocationError) -> String {
+        match error {
+            AllocationError::OutOfRange => {
                 let range = self.ports.range();
                 format!("provided port is not in the valid range. The range of valid ports is {range}")
             }
-            RangeRejection::Taken | RangeRejection::Full => "provided port is already allocated".to_string(),
+            AllocationError::AlreadyAllocated | AllocationError::Full => {
+                "provided port is already allocated".to_string()
+            }
         }
     }
 
-    pub(super) fn restore(&mut self, held: &Allocations) -> Vec<RestoreWarning> {
+    pub(super) fn restore(&mut self, allocated: &Allocations) -> Vec<RestoreWarning> {
         let mut warnings = Vec::new();
 
-        for address in held.addresses.iter().copied() {
+        for address in allocated.addresses.iter().copied() {
             match self.addresses.restore(address) {
                 Ok(()) => {}
-                Err(RangeRejection::OutOfRange) => {
+                Err(AllocationError::OutOfRange) => {
                     let nets: Vec<IpNet> = self.addresses.usage().map(|(net, _)| net).collect();
                     warnings.push(RestoreWarning::ClusterIpOutOfRange(address, nets));
                 }
@@ -331,10 +340,10 @@ impl Allocators {
             }
         }
 
-        for port in held.ports.iter().copied() {
+        for port in allocated.ports.iter().copied() {
             match self.ports.restore(port) {
                 Ok(()) => {}
-                Err(RangeRejection::OutOfRange) => {
+                Err(AllocationError::OutOfRange) => {
                     warnings.push(RestoreWarning::PortOutOfRange(port, self.ports.range()));
                 }
                 Err(_) => warnings.push(RestoreWarning::PortAlreadyAllocated(port)),
@@ -344,12 +353,12 @@ impl Allocators {
         warnings
     }
 
-    pub(super) fn release(&mut self, held: &Allocations) {
-        for address in &held.addresses {
+    pub(super) fn release(&mut self, allocated: &Allocations) {
+        for address in &allocated.addresses {
             self.addresses.release(*address);
         }
 
-        for port in &held.ports {
+        for port in &allocated.ports {
             self.ports.release(*port);
         }
 
@@ -357,28 +366,28 @@ impl Allocators {
     }
 
     /// Applies an allocation or release of another server.
-    pub(super) fn observe(&mut self, claim: &str, taken: bool) {
+    pub(super) fn observe(&mut self, claim: &str, is_allocated: bool) {
         if let Some(Ok(address)) = claim.strip_prefix(ADDRESS_PREFIX).map(str::parse) {
-            self.addresses.observe(address, taken);
+            self.addresses.observe(address, is_allocated);
         } else if let Some((net, owner)) = claim.strip_prefix(NETWORK_PREFIX).and_then(parse_network_claim) {
-            self.observe_network(&owner, net, taken);
+            self.observe_network(&owner, net, is_allocated);
         } else if let Some((ports, node)) = claim
             .strip_prefix(LISTENING_PREFIX)
             .and_then(parse_listening_claim)
         {
-            self.ports.observe_host_ports(node, ports, taken);
+            self.ports.observe_host_ports(node, ports, is_allocated);
         } else if let Some(Ok(port)) = claim.strip_prefix(PORT_PREFIX).map(str::parse) {
-            self.ports.observe(port, taken);
+            self.ports.observe(port, is_allocated);
         }
 
         self.update_metrics();
     }
 
     /// A network whose object is being deleted assigns no new addresses, but may have some in use.
-    fn observe_network(&mut self, owner: &Owner, net: IpNet, open: bool) {
-        if !open {
+    fn observe_network(&mut self, owner: &Owner, net: IpNet, is_active: bool) {
+        if !is_active {
             self.addresses.set_terminating(owner, true);
-        } else if let Err(error) = self.addresses.open(owner, net) {
+        } else if let Err(error) = self.addresses.add(owner, net) {
             tracing::warn!(object.kind = "ServiceCIDR", reason = %error, "cannot allocate from a range added by another server");
         }
     }
@@ -387,12 +396,16 @@ impl Allocators {
         self.gauges = self
             .addresses
             .usage()
-            .map(|(net, taken)| {
+            .map(|(net, allocated)| {
                 let labels = Labels::new(&[("cidr", &net.to_string())]);
-                Gauge::open("svcnet_controller_clusterips_allocated", &labels, count(taken))
+                Gauge::open(
+                    "svcnet_controller_clusterips_allocated",
+                    &labels,
+                    count(allocated),
+                )
             })
             .collect();
-        metrics::gauge!("svcnet_controller_nodeports_allocated").set(count(self.ports.taken()));
+        metrics::gauge!("svcnet_controller_nodeports_allocated").set(count(self.ports.allocated()));
     }
 }
 

@@ -30,8 +30,8 @@ pub(super) fn resolve(
 
     let default = configured.first().copied().unwrap_or(Family::V4);
     let is_dual = policy != FamilyPolicy::Single;
-    let is_external = new.is_headless() && !new.has_selector;
-    if !is_external {
+    let may_be_external = new.is_headless() && !new.has_selector;
+    if !may_be_external {
         check_cluster(new, policy, configured)?;
     }
 
@@ -42,7 +42,7 @@ pub(super) fn resolve(
     // Without a selector the endpoints may be outside the cluster, and have both families even if it has only
     // one.
     if is_dual
-        && (is_external || configured.len() == 2)
+        && (may_be_external || configured.len() == 2)
         && let [only] = new.families[..]
     {
         new.families.push(only.other());
@@ -196,49 +196,50 @@ mod tests {
 
     fn fields(spec: Value) -> ServiceFields {
         let mut fields = ServiceFields::read(&json!({"spec": spec})).unwrap();
-        if let (Some(first), true) = (fields.cluster_ips.first(), fields.cluster_ip.is_empty()) {
+        if fields.cluster_ip.is_empty()
+            && let Some(first) = fields.cluster_ips.first()
+        {
             fields.cluster_ip = first.clone();
         }
         fields
     }
 
-    fn resolved(spec: Value, configured: &[Family]) -> Result<(&'static str, Vec<&'static str>), String> {
+    fn resolve_spec(spec: Value, configured: &[Family]) -> Result<(&'static str, Vec<&'static str>), String> {
         let mut new = fields(spec);
         assert!(is_well_formed(&new), "{new:?}");
-        resolve(&mut new, None, configured).map_err(|errors| {
-            errors
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join("; ")
-        })?;
-        Ok((
-            new.policy.unwrap().as_str(),
-            new.families.iter().map(|f| f.as_str()).collect(),
-        ))
+
+        if let Err(errors) = resolve(&mut new, None, configured) {
+            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            return Err(messages.join("; "));
+        }
+
+        let families = new.families.iter().map(|family| family.as_str()).collect();
+        Ok((new.policy.unwrap().as_str(), families))
     }
 
     #[test]
     fn missing_fields_get_defaults() {
         let single = Ok(("SingleStack", vec!["IPv4"]));
-        assert_eq!(resolved(json!({}), V4), single);
-        assert_eq!(resolved(json!({}), DUAL), single);
+        assert_eq!(resolve_spec(json!({}), V4), single);
+        assert_eq!(resolve_spec(json!({}), DUAL), single);
         assert_eq!(
-            resolved(json!({"clusterIPs": ["fd00::1"]}), DUAL),
+            resolve_spec(json!({"clusterIPs": ["fd00::1"]}), DUAL),
             Ok(("SingleStack", vec!["IPv6"]))
         );
+
         let prefer = json!({"ipFamilyPolicy": "PreferDualStack"});
         assert_eq!(
-            resolved(prefer.clone(), V4),
+            resolve_spec(prefer.clone(), V4),
             Ok(("PreferDualStack", vec!["IPv4"]))
         );
         assert_eq!(
-            resolved(prefer, DUAL),
+            resolve_spec(prefer, DUAL),
             Ok(("PreferDualStack", vec!["IPv4", "IPv6"]))
         );
-        let six_first = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]});
+
+        let ipv6_first = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]});
         assert_eq!(
-            resolved(six_first, DUAL),
+            resolve_spec(ipv6_first, DUAL),
             Ok(("RequireDualStack", vec!["IPv6", "IPv4"]))
         );
     }
@@ -246,40 +247,49 @@ mod tests {
     #[test]
     fn headless_services_without_a_selector_have_both_families() {
         let none = json!({"clusterIPs": ["None"]});
-        assert_eq!(resolved(none, V4), Ok(("RequireDualStack", vec!["IPv4", "IPv6"])));
+        assert_eq!(
+            resolve_spec(none, V4),
+            Ok(("RequireDualStack", vec!["IPv4", "IPv6"]))
+        );
+
         let single = json!({"clusterIPs": ["None"], "ipFamilyPolicy": "SingleStack"});
-        assert_eq!(resolved(single, V4), Ok(("SingleStack", vec!["IPv4"])));
-        let selecting = json!({"clusterIPs": ["None"], "selector": {"a": "b"}});
-        assert_eq!(resolved(selecting, V4), Ok(("SingleStack", vec!["IPv4"])));
+        assert_eq!(resolve_spec(single, V4), Ok(("SingleStack", vec!["IPv4"])));
+
+        let with_selector = json!({"clusterIPs": ["None"], "selector": {"a": "b"}});
+        assert_eq!(resolve_spec(with_selector, V4), Ok(("SingleStack", vec!["IPv4"])));
     }
 
     #[test]
     fn invalid_requests_get_the_errors_of_kubernetes() {
         let require = json!({"ipFamilyPolicy": "RequireDualStack"});
         assert_eq!(
-            resolved(require, V4).unwrap_err(),
+            resolve_spec(require, V4).unwrap_err(),
             "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": this cluster is not configured for dual-stack services"
         );
         assert_eq!(
-            resolved(json!({"ipFamilies": ["IPv6"]}), V4).unwrap_err(),
+            resolve_spec(json!({"ipFamilies": ["IPv6"]}), V4).unwrap_err(),
             "spec.ipFamilies[0]: Invalid value: \"IPv6\": not configured on this cluster"
         );
         assert_eq!(
-            resolved(json!({"clusterIPs": ["fd00::1"]}), V4).unwrap_err(),
+            resolve_spec(json!({"clusterIPs": ["fd00::1"]}), V4).unwrap_err(),
             "spec.clusterIPs[0]: Invalid value: []string{\"fd00::1\"}: IPv6 is not configured on this cluster"
         );
         assert_eq!(
-            resolved(json!({"ipFamilies": ["IPv4", "IPv6"]}), DUAL).unwrap_err(),
+            resolve_spec(json!({"ipFamilies": ["IPv4", "IPv6"]}), DUAL).unwrap_err(),
             "spec.ipFamilyPolicy: Invalid value: \"SingleStack\": must be 'RequireDualStack' or 'PreferDualStack' when \
              multiple IP families are specified"
         );
     }
 
+    fn dual_stack(policy: &str) -> Value {
+        json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv4", "IPv6"], "clusterIPs": ["10.0.0.1", "fd00::1"]})
+    }
+
     #[test]
     fn the_second_family_is_removed_only_on_request() {
-        let dual = |policy: &str| json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv4", "IPv6"], "clusterIPs": ["10.0.0.1", "fd00::1"]});
-        let old = fields(dual("RequireDualStack"));
-        let mut new = fields(dual("SingleStack"));
+        let old = fields(dual_stack("RequireDualStack"));
+        let mut new = fields(dual_stack("SingleStack"));
+
         resolve(&mut new, Some(&old), DUAL).unwrap();
         assert_eq!(
             (new.cluster_ips, new.families),
@@ -289,6 +299,7 @@ mod tests {
         let mut new = fields(
             json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4"], "clusterIPs": ["10.0.0.1"]}),
         );
+
         let errors = resolve(&mut new, Some(&old), DUAL).unwrap_err();
         assert_eq!(
             errors[0].to_string(),

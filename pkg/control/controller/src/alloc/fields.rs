@@ -178,7 +178,7 @@ impl ServiceFields {
         self.type_ == ServiceType::LoadBalancer && self.traffic_local
     }
 
-    pub(super) fn held_addresses(&self) -> Vec<IpAddr> {
+    pub(super) fn allocated_addresses(&self) -> Vec<IpAddr> {
         if !self.needs_cluster_ip() {
             return Vec::new();
         }
@@ -188,13 +188,13 @@ impl ServiceFields {
         } else {
             &self.cluster_ips
         };
-        let mut held: Vec<IpAddr> = texts.iter().filter_map(|text| legacy::address(text)).collect();
+        let mut allocated: Vec<IpAddr> = texts.iter().filter_map(|text| legacy::address(text)).collect();
 
-        held.dedup();
-        held
+        allocated.dedup();
+        allocated
     }
 
-    pub(super) fn held_node_ports(&self) -> Vec<i64> {
+    pub(super) fn allocated_node_ports(&self) -> Vec<i64> {
         if !self.needs_node_ports() {
             return Vec::new();
         }
@@ -207,15 +207,15 @@ impl ServiceFields {
     }
 
     /// All node ports, including the health check port, without duplicates.
-    pub(super) fn held_ports(&self) -> Vec<i64> {
-        let mut held = self.held_node_ports();
+    pub(super) fn allocated_ports(&self) -> Vec<i64> {
+        let mut allocated = self.allocated_node_ports();
         if self.needs_health_check() && self.health_check_node_port != 0 {
-            held.push(self.health_check_node_port);
+            allocated.push(self.health_check_node_port);
         }
 
-        held.compact_sort();
-        held.dedup();
-        held
+        allocated.compact_sort();
+        allocated.dedup();
+        allocated
     }
 }
 
@@ -293,11 +293,13 @@ mod tests {
                 "ports": [{"port": 80, "nodePort": 30001, "protocol": "TCP"}, {"name": "x", "port": 81}],
             },
         });
+
         let fields = ServiceFields::read(&service).unwrap();
         let mut written = service.clone();
         fields.write(&mut written);
+
         assert_eq!(written, service);
-        assert_eq!(fields.held_ports(), [30001]);
+        assert_eq!(fields.allocated_ports(), [30001]);
     }
 
     #[test]
@@ -311,6 +313,7 @@ mod tests {
         ] {
             assert_eq!(ServiceFields::read(&json!({"spec": spec})), None);
         }
+
         assert!(ServiceFields::read(&json!({})).is_some());
     }
 }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::addresses::{AddressAllocator, AddressRangeError};
-use super::number_range::RangeRejection;
+use super::number_range::AllocationError;
 use crate::family::Family;
 
 /// The source of a network.
@@ -29,11 +29,11 @@ struct Network {
 }
 
 impl Network {
-    fn is_open(&self) -> bool {
+    fn is_active(&self) -> bool {
         self.owners.len() > self.terminating.len()
     }
 
-    fn is_open_without(&self, owner: &Owner) -> bool {
+    fn is_active_without(&self, owner: &Owner) -> bool {
         self.owners
             .iter()
             .any(|other| other != owner && !self.terminating.contains(other))
@@ -50,7 +50,7 @@ pub(super) struct Networks {
     networks: Vec<Network>,
     /// The number of Services with each address: stored Services may share one. Includes addresses outside
     /// all networks, because a network that contains them may be added.
-    held: BTreeMap<IpAddr, u32>,
+    refcounts: BTreeMap<IpAddr, u32>,
     reserved: Vec<IpAddr>,
 }
 
@@ -66,7 +66,7 @@ impl Networks {
         };
 
         for net in nets {
-            all.open(&Owner::Flag, net)?;
+            all.add(&Owner::Flag, net)?;
         }
 
         Ok(all)
@@ -77,7 +77,7 @@ impl Networks {
     }
 
     /// Starts to allocate from a network.
-    pub(super) fn open(&mut self, owner: &Owner, net: IpNet) -> Result<(), AddressRangeError> {
+    pub(super) fn add(&mut self, owner: &Owner, net: IpNet) -> Result<(), AddressRangeError> {
         if let Some(network) = self
             .networks
             .iter_mut()
@@ -89,8 +89,8 @@ impl Networks {
         }
 
         let mut allocator = AddressAllocator::new(net, &self.reserved)?;
-        for address in self.held.keys() {
-            _ = allocator.take(*address);
+        for address in self.refcounts.keys() {
+            _ = allocator.allocate(*address);
         }
 
         self.networks.push(Network {
@@ -120,7 +120,7 @@ impl Networks {
     }
 
     /// Removes an owner, and the networks that have no other owner.
-    pub(super) fn close(&mut self, owner: &Owner) {
+    pub(super) fn remove(&mut self, owner: &Owner) {
         for network in &mut self.networks {
             network.owners.remove(owner);
             network.terminating.remove(owner);
@@ -129,109 +129,111 @@ impl Networks {
         self.networks.retain(|network| !network.owners.is_empty());
     }
 
-    /// Returns an allocated address that no open network would contain if the owner were removed.
-    pub(super) fn needed_for(&self, owner: &Owner) -> Option<IpAddr> {
+    /// Returns an allocated address that no active network would contain if the owner were removed.
+    pub(super) fn blocking_address(&self, owner: &Owner) -> Option<IpAddr> {
         let own: Vec<&Network> = self
             .networks
             .iter()
             .filter(|network| network.owners.contains(owner))
             .collect();
-        if own.iter().all(|network| network.is_open_without(owner)) {
+        if own.iter().all(|network| network.is_active_without(owner)) {
             return None;
         }
 
         let others: Vec<&Network> = self
             .networks
             .iter()
-            .filter(|network| network.is_open_without(owner))
+            .filter(|network| network.is_active_without(owner))
             .collect();
-        self.held
+        self.refcounts
             .keys()
             .copied()
             .find(|address| any_contains(&own, *address) && !any_contains(&others, *address))
     }
 
-    pub(super) fn has(&self, family: Family) -> bool {
+    pub(super) fn has_family(&self, family: Family) -> bool {
         self.networks.iter().any(|network| network.has_family(family))
     }
 
     /// The networks of one family that assign new addresses.
-    pub(super) fn open_nets(&self, family: Family) -> Vec<IpNet> {
+    pub(super) fn active_nets(&self, family: Family) -> Vec<IpNet> {
         self.networks
             .iter()
-            .filter(|network| network.is_open() && network.has_family(family))
+            .filter(|network| network.is_active() && network.has_family(family))
             .map(|network| network.allocator.net())
             .collect()
     }
 
     /// Allocates a specific address.
-    pub(super) fn take(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
+    pub(super) fn allocate(&mut self, address: IpAddr) -> Result<(), AllocationError> {
         let is_in_range = self
             .networks
             .iter()
-            .any(|network| network.is_open() && network.allocator.contains(address));
+            .any(|network| network.is_active() && network.allocator.contains(address));
         if !is_in_range {
-            return Err(RangeRejection::OutOfRange);
+            return Err(AllocationError::OutOfRange);
         }
 
         self.claim(address)
     }
 
     /// Allocates an address that may be outside all networks.
-    pub(super) fn claim(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
-        if self.held.contains_key(&address) {
-            return Err(RangeRejection::Taken);
+    pub(super) fn claim(&mut self, address: IpAddr) -> Result<(), AllocationError> {
+        if self.refcounts.contains_key(&address) {
+            return Err(AllocationError::AlreadyAllocated);
         }
 
-        self.hold(address);
+        self.add_reference(address);
         Ok(())
     }
 
     /// Allocates any address of a family, from the first network with a free one. The search starts at
     /// `random`.
-    pub(super) fn take_any(&mut self, family: Family, random: u64) -> Result<IpAddr, RangeRejection> {
+    pub(super) fn allocate_next(&mut self, family: Family, random: u64) -> Result<IpAddr, AllocationError> {
         let address = self
             .networks
             .iter_mut()
-            .filter(|network| network.is_open() && network.has_family(family))
-            .find_map(|network| network.allocator.take_any(random).ok())
-            .ok_or(RangeRejection::Full)?;
+            .filter(|network| network.is_active() && network.has_family(family))
+            .find_map(|network| network.allocator.allocate_next(random).ok())
+            .ok_or(AllocationError::Full)?;
 
-        self.hold(address);
+        self.add_reference(address);
         Ok(address)
     }
 
-    fn hold(&mut self, address: IpAddr) {
-        let holders = self.held.entry(address).or_default();
+    fn add_reference(&mut self, address: IpAddr) {
+        let holders = self.refcounts.entry(address).or_default();
         *holders += 1;
         if *holders == 1 {
             for network in &mut self.networks {
-                _ = network.allocator.take(address);
+                _ = network.allocator.allocate(address);
             }
         }
     }
 
-    /// Marks an address of a stored object as allocated, even if it is outside all networks or taken.
-    pub(super) fn restore(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
-        let taken = self.held.contains_key(&address);
-        let outside = !self
+    /// Marks an address of a stored object as allocated, even if it is outside all networks or in use.
+    pub(super) fn restore(&mut self, address: IpAddr) -> Result<(), AllocationError> {
+        let is_duplicate = self.refcounts.contains_key(&address);
+        let is_out_of_range = !self
             .networks
             .iter()
             .any(|network| network.allocator.contains(address));
-        self.hold(address);
+        self.add_reference(address);
 
-        match (outside, taken) {
-            (true, _) => Err(RangeRejection::OutOfRange),
-            (false, true) => Err(RangeRejection::Taken),
-            (false, false) => Ok(()),
+        if is_out_of_range {
+            Err(AllocationError::OutOfRange)
+        } else if is_duplicate {
+            Err(AllocationError::AlreadyAllocated)
+        } else {
+            Ok(())
         }
     }
 
     pub(super) fn release(&mut self, address: IpAddr) {
-        match self.held.get_mut(&address) {
+        match self.refcounts.get_mut(&address) {
             Some(holders) if *holders > 1 => *holders -= 1,
             Some(_) => {
-                self.held.remove(&address);
+                self.refcounts.remove(&address);
                 for network in &mut self.networks {
                     network.allocator.release(address);
                 }
@@ -241,15 +243,15 @@ impl Networks {
     }
 
     /// Applies a change by another server. Idempotent.
-    pub(super) fn observe(&mut self, address: IpAddr, taken: bool) {
-        if taken == self.held.contains_key(&address) {
+    pub(super) fn observe(&mut self, address: IpAddr, is_allocated: bool) {
+        if is_allocated == self.refcounts.contains_key(&address) {
             return;
         }
 
-        if taken {
-            self.hold(address);
+        if is_allocated {
+            self.add_reference(address);
         } else {
-            self.held.insert(address, 1);
+            self.refcounts.insert(address, 1);
             self.release(address);
         }
     }
@@ -260,7 +262,7 @@ impl Networks {
             .any(|network| network.allocator.net() == net && network.owners.contains(owner))
     }
 
-    pub(super) fn of(&self, owner: &Owner) -> Vec<IpNet> {
+    pub(super) fn owned_by(&self, owner: &Owner) -> Vec<IpNet> {
         self.networks
             .iter()
             .filter(|network| network.owners.contains(owner))
@@ -272,7 +274,7 @@ impl Networks {
     pub(super) fn usage(&self) -> impl Iterator<Item = (IpNet, u64)> {
         self.networks
             .iter()
-            .map(|network| (network.allocator.net(), network.allocator.taken()))
+            .map(|network| (network.allocator.net(), network.allocator.allocated()))
     }
 }
 
@@ -288,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    fn networks(net: &str) -> Networks {
+    fn networks_of_flag(net: &str) -> Networks {
         Networks::new([net.parse().unwrap()].into_iter(), &[]).unwrap()
     }
 
@@ -302,134 +304,178 @@ mod tests {
 
     #[test]
     fn when_a_range_is_full_the_next_one_is_used() {
-        let mut all = networks("10.0.0.0/30");
-        let drawn: Vec<IpAddr> = (0..2).map(|_| all.take_any(Family::V4, 0).unwrap()).collect();
-        assert_eq!(all.take_any(Family::V4, 0), Err(RangeRejection::Full));
-        assert_eq!(all.take_any(Family::V6, 0), Err(RangeRejection::Full));
-        assert_eq!(all.take(address("10.1.0.1")), Err(RangeRejection::OutOfRange));
-        all.open(&object("more"), "10.1.0.0/28".parse().unwrap()).unwrap();
-        assert_eq!(all.take(address("10.1.0.1")), Ok(()));
-        assert_eq!(all.take_any(Family::V4, 0), Ok(address("10.1.0.2")));
-        all.release(drawn[1]);
-        assert_eq!(all.take_any(Family::V4, 0), Ok(drawn[1]));
+        let mut networks = networks_of_flag("10.0.0.0/30");
+        let assigned: Vec<IpAddr> = (0..2)
+            .map(|_| networks.allocate_next(Family::V4, 0).unwrap())
+            .collect();
+        assert_eq!(networks.allocate_next(Family::V4, 0), Err(AllocationError::Full));
+        assert_eq!(networks.allocate_next(Family::V6, 0), Err(AllocationError::Full));
+        assert_eq!(
+            networks.allocate(address("10.1.0.1")),
+            Err(AllocationError::OutOfRange)
+        );
+
+        networks
+            .add(&object("more"), "10.1.0.0/28".parse().unwrap())
+            .unwrap();
+        assert_eq!(networks.allocate(address("10.1.0.1")), Ok(()));
+        assert_eq!(networks.allocate_next(Family::V4, 0), Ok(address("10.1.0.2")));
+
+        networks.release(assigned[1]);
+        assert_eq!(networks.allocate_next(Family::V4, 0), Ok(assigned[1]));
     }
 
     #[test]
     fn addresses_outside_all_ranges_count_once_a_range_contains_them() {
-        let mut all = networks("10.0.0.0/24");
-        assert_eq!(all.restore(address("10.1.0.1")), Err(RangeRejection::OutOfRange));
-        all.open(&object("old"), "10.1.0.0/30".parse().unwrap()).unwrap();
-        assert_eq!(all.take(address("10.1.0.1")), Err(RangeRejection::Taken));
-        assert_eq!(all.needed_for(&object("old")), Some(address("10.1.0.1")));
-        all.release(address("10.1.0.1"));
-        assert_eq!(all.needed_for(&object("old")), None);
+        let mut networks = networks_of_flag("10.0.0.0/24");
+        assert_eq!(
+            networks.restore(address("10.1.0.1")),
+            Err(AllocationError::OutOfRange)
+        );
+
+        networks
+            .add(&object("old"), "10.1.0.0/30".parse().unwrap())
+            .unwrap();
+        assert_eq!(
+            networks.allocate(address("10.1.0.1")),
+            Err(AllocationError::AlreadyAllocated)
+        );
+        assert_eq!(
+            networks.blocking_address(&object("old")),
+            Some(address("10.1.0.1"))
+        );
+
+        networks.release(address("10.1.0.1"));
+        assert_eq!(networks.blocking_address(&object("old")), None);
     }
 
     #[test]
     fn a_terminating_range_gives_no_addresses_and_stays_while_it_is_needed() {
-        let mut all = networks("10.0.0.0/30");
+        let mut networks = networks_of_flag("10.0.0.0/30");
         let more = object("more");
-        all.open(&more, "10.1.0.0/24".parse().unwrap()).unwrap();
-        assert_eq!(all.take(address("10.1.0.7")), Ok(()));
-        assert!(all.set_terminating(&more, true) && !all.set_terminating(&more, true));
-        assert_eq!(all.take(address("10.1.0.8")), Err(RangeRejection::OutOfRange));
-        assert_eq!(all.needed_for(&more), Some(address("10.1.0.7")));
+        networks.add(&more, "10.1.0.0/24".parse().unwrap()).unwrap();
+        assert_eq!(networks.allocate(address("10.1.0.7")), Ok(()));
+
+        assert!(networks.set_terminating(&more, true) && !networks.set_terminating(&more, true));
+        assert_eq!(
+            networks.allocate(address("10.1.0.8")),
+            Err(AllocationError::OutOfRange)
+        );
+        assert_eq!(networks.blocking_address(&more), Some(address("10.1.0.7")));
+
         // A wider range replaces it.
-        all.open(&object("wider"), "10.1.0.0/16".parse().unwrap())
+        networks
+            .add(&object("wider"), "10.1.0.0/16".parse().unwrap())
             .unwrap();
-        assert_eq!(all.needed_for(&more), None);
-        all.close(&more);
-        assert_eq!(all.take(address("10.1.0.7")), Err(RangeRejection::Taken));
-        assert_eq!(all.take(address("10.1.0.8")), Ok(()));
+        assert_eq!(networks.blocking_address(&more), None);
+
+        networks.remove(&more);
+        assert_eq!(
+            networks.allocate(address("10.1.0.7")),
+            Err(AllocationError::AlreadyAllocated)
+        );
+        assert_eq!(networks.allocate(address("10.1.0.8")), Ok(()));
     }
 
     #[test]
     fn the_default_object_shares_the_network_of_the_flag() {
-        let mut all = networks("10.0.0.0/24");
-        all.open(&object("kubernetes"), "10.0.0.0/24".parse().unwrap())
+        let mut networks = networks_of_flag("10.0.0.0/24");
+        networks
+            .add(&object("kubernetes"), "10.0.0.0/24".parse().unwrap())
             .unwrap();
-        let held = all.take_any(Family::V4, 0).unwrap();
-        assert_eq!(all.usage().count(), 1);
-        assert_eq!(all.needed_for(&object("kubernetes")), None);
-        assert_eq!(all.needed_for(&Owner::Flag), None);
-        all.close(&object("kubernetes"));
-        assert_eq!(all.take(held), Err(RangeRejection::Taken));
+        let allocated = networks.allocate_next(Family::V4, 0).unwrap();
+
+        assert_eq!(networks.usage().count(), 1);
+        assert_eq!(networks.blocking_address(&object("kubernetes")), None);
+        assert_eq!(networks.blocking_address(&Owner::Flag), None);
+
+        networks.remove(&object("kubernetes"));
+        assert_eq!(
+            networks.allocate(allocated),
+            Err(AllocationError::AlreadyAllocated)
+        );
     }
 
     #[derive(Debug, Clone)]
     enum Step {
-        Any(u64),
-        Name(u8),
+        AllocateNext(u64),
+        Allocate(u8),
         Release(usize),
-        Open(usize),
-        Close(usize),
-        Leave(usize, bool),
+        Add(usize),
+        Remove(usize),
+        SetTerminating(usize, bool),
     }
 
     const NETS: [&str; 4] = ["10.0.0.0/28", "10.0.0.8/29", "10.0.0.16/28", "10.0.0.0/27"];
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
-            any::<u64>().prop_map(Step::Any),
-            (0u8..34).prop_map(Step::Name),
+            any::<u64>().prop_map(Step::AllocateNext),
+            (0u8..34).prop_map(Step::Allocate),
             (0usize..40).prop_map(Step::Release),
-            (0usize..4).prop_map(Step::Open),
-            (0usize..4).prop_map(Step::Close),
-            (0usize..4, any::<bool>()).prop_map(|(at, on)| Step::Leave(at, on)),
+            (0usize..4).prop_map(Step::Add),
+            (0usize..4).prop_map(Step::Remove),
+            (0usize..4, any::<bool>())
+                .prop_map(|(index, is_terminating)| Step::SetTerminating(index, is_terminating)),
         ];
         prop::collection::vec(step, 0..120)
     }
 
     proptest! {
-        /// While overlapping networks come and go, no address is allocated twice, each is in an open network,
-        /// and a range is full only when all of its addresses are allocated.
+        /// While overlapping networks are added and removed, no address is allocated twice, each is in an
+        /// active network, and a range is full only when all of its addresses are allocated.
         #[test]
         fn no_address_is_allocated_twice(steps in steps()) {
-            let mut all = networks("10.0.0.0/29");
-            let mut held: Vec<IpAddr> = Vec::new();
+            let mut networks = networks_of_flag("10.0.0.0/29");
+            let mut allocated: Vec<IpAddr> = Vec::new();
+
             for step in steps {
                 let assigned = match step {
-                    Step::Any(random) => all.take_any(Family::V4, random),
-                    Step::Name(last) => {
+                    Step::AllocateNext(random) => networks.allocate_next(Family::V4, random),
+                    Step::Allocate(last) => {
                         let requested = address(&format!("10.0.0.{last}"));
-                        all.take(requested).map(|()| requested)
+                        networks.allocate(requested).map(|()| requested)
                     }
-                    Step::Release(at) if at < held.len() => {
-                        all.release(held.swap_remove(at));
+                    Step::Release(index) if index < allocated.len() => {
+                        networks.release(allocated.swap_remove(index));
                         continue;
                     }
                     Step::Release(_) => continue,
-                    Step::Open(at) => {
-                        all.open(&object(NETS[at]), NETS[at].parse().unwrap()).unwrap();
+                    Step::Add(index) => {
+                        networks.add(&object(NETS[index]), NETS[index].parse().unwrap()).unwrap();
                         continue;
                     }
-                    Step::Close(at) => {
-                        all.close(&object(NETS[at]));
+                    Step::Remove(index) => {
+                        networks.remove(&object(NETS[index]));
                         continue;
                     }
-                    Step::Leave(at, on) => {
-                        all.set_terminating(&object(NETS[at]), on);
+                    Step::SetTerminating(index, is_terminating) => {
+                        networks.set_terminating(&object(NETS[index]), is_terminating);
                         continue;
                     }
                 };
+
                 let assigned = match assigned {
                     Ok(assigned) => assigned,
-                    Err(RangeRejection::Full) => {
-                        for net in all.open_nets(Family::V4) {
-                            let last = net.hosts().count();
-                            prop_assert_eq!(net.hosts().take(last).filter(|a| held.contains(a)).count(), last);
+                    Err(AllocationError::Full) => {
+                        for net in networks.active_nets(Family::V4) {
+                            let size = net.hosts().count();
+                            let used = net.hosts().filter(|host| allocated.contains(host)).count();
+                            prop_assert_eq!(used, size);
                         }
                         continue;
                     }
                     Err(_) => continue,
                 };
-                prop_assert!(!held.contains(&assigned), "{} twice", assigned);
-                prop_assert!(all.open_nets(Family::V4).iter().any(|net| net.contains(&assigned)));
-                held.push(assigned);
+
+                prop_assert!(!allocated.contains(&assigned), "{} twice", assigned);
+                prop_assert!(networks.active_nets(Family::V4).iter().any(|net| net.contains(&assigned)));
+                allocated.push(assigned);
             }
-            let distinct: BTreeSet<&IpAddr> = held.iter().collect();
-            prop_assert_eq!(distinct.len(), held.len());
-            prop_assert_eq!(all.held.len(), held.len());
+
+            let distinct: BTreeSet<&IpAddr> = allocated.iter().collect();
+            prop_assert_eq!(distinct.len(), allocated.len());
+            prop_assert_eq!(networks.refcounts.len(), allocated.len());
         }
     }
 }

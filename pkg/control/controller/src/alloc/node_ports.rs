@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use svcnet_model::types::NodePortRange;
 
-use super::number_range::{NumberRange, RangeRejection};
+use super::number_range::{AllocationError, NumberRange};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodePortAllocator {
     range: NodePortRange,
     numbers: NumberRange,
     /// The ports that processes on each node listen on.
-    reported: BTreeMap<String, Vec<u16>>,
+    host_ports: BTreeMap<String, Vec<u16>>,
 }
 
 impl NodePortAllocator {
@@ -22,25 +22,25 @@ impl NodePortAllocator {
         Self {
             range,
             numbers: NumberRange::new(first..end, first + static_band(range.size()), []),
-            reported: BTreeMap::new(),
+            host_ports: BTreeMap::new(),
         }
     }
 
     /// Reserves the ports that a node's own programs listen on: a Service with such a port would get the
     /// program's traffic on that node. They are only assigned on request.
     pub(super) fn reserve_host_ports(&mut self, node: &str, ports: Vec<u16>) {
-        if self.reported.get(node).map_or(&[][..], Vec::as_slice) == ports {
+        if self.host_ports.get(node).map_or(&[][..], Vec::as_slice) == ports {
             return;
         }
 
         if ports.is_empty() {
-            self.reported.remove(node);
+            self.host_ports.remove(node);
         } else {
-            self.reported.insert(node.to_string(), ports);
+            self.host_ports.insert(node.to_string(), ports);
         }
 
         let reserved = self
-            .reported
+            .host_ports
             .values()
             .flatten()
             .map(|port| u64::from(*port))
@@ -52,31 +52,31 @@ impl NodePortAllocator {
     pub(super) fn observe_host_ports(&mut self, node: &str, ports: Vec<u16>, is_current: bool) {
         if is_current {
             self.reserve_host_ports(node, ports);
-        } else if self.reported.get(node) == Some(&ports) {
+        } else if self.host_ports.get(node) == Some(&ports) {
             self.reserve_host_ports(node, Vec::new());
         }
     }
 
-    pub(super) fn take(&mut self, port: i64) -> Result<(), RangeRejection> {
-        let number = u64::try_from(port).map_err(|_| RangeRejection::OutOfRange)?;
-        self.numbers.take(number)
+    pub(super) fn allocate(&mut self, port: i64) -> Result<(), AllocationError> {
+        let number = u64::try_from(port).map_err(|_| AllocationError::OutOfRange)?;
+        self.numbers.allocate(number)
     }
 
-    pub(super) fn take_any(&mut self, random: u64) -> Result<i64, RangeRejection> {
-        self.numbers.take_any(random).map(u64::cast_signed)
+    pub(super) fn allocate_next(&mut self, random: u64) -> Result<i64, AllocationError> {
+        self.numbers.allocate_next(random).map(u64::cast_signed)
     }
 
     /// Marks the port of a stored Service as allocated, even if it is taken.
-    pub(super) fn restore(&mut self, port: i64) -> Result<(), RangeRejection> {
+    pub(super) fn restore(&mut self, port: i64) -> Result<(), AllocationError> {
         match u64::try_from(port) {
             Ok(number) if self.numbers.contains(number) => {
                 if self.numbers.restore(number) {
                     Ok(())
                 } else {
-                    Err(RangeRejection::Taken)
+                    Err(AllocationError::AlreadyAllocated)
                 }
             }
-            _ => Err(RangeRejection::OutOfRange),
+            _ => Err(AllocationError::OutOfRange),
         }
     }
 
@@ -86,9 +86,9 @@ impl NodePortAllocator {
         }
     }
 
-    pub(super) fn observe(&mut self, port: i64, taken: bool) {
+    pub(super) fn observe(&mut self, port: i64, is_allocated: bool) {
         if let Ok(number) = u64::try_from(port) {
-            self.numbers.observe(number, taken);
+            self.numbers.observe(number, is_allocated);
         }
     }
 
@@ -96,8 +96,8 @@ impl NodePortAllocator {
         self.range
     }
 
-    pub(super) fn taken(&self) -> u64 {
-        self.numbers.taken()
+    pub(super) fn allocated(&self) -> u64 {
+        self.numbers.allocated()
     }
 }
 
@@ -121,10 +121,10 @@ mod tests {
 
     #[test]
     fn bands_are_the_same_as_in_kubernetes() {
-        assert_eq!(allocator("30000-32767").take_any(0), Ok(30086));
-        assert_eq!(allocator("30000-30015").take_any(0), Ok(30000));
-        assert_eq!(allocator("30000-30019").take_any(0), Ok(30016));
-        assert_eq!(allocator("1-65535").take_any(0), Ok(129));
+        assert_eq!(allocator("30000-32767").allocate_next(0), Ok(30086));
+        assert_eq!(allocator("30000-30015").allocate_next(0), Ok(30000));
+        assert_eq!(allocator("30000-30019").allocate_next(0), Ok(30016));
+        assert_eq!(allocator("1-65535").allocate_next(0), Ok(129));
     }
 
     #[test]
@@ -132,32 +132,39 @@ mod tests {
         let mut ports = allocator("30000-30002");
         ports.reserve_host_ports("n1", vec![30000, 30001]);
         ports.reserve_host_ports("n2", vec![30001]);
-        assert_eq!(ports.take_any(0), Ok(30002));
-        assert_eq!(ports.take_any(0), Err(RangeRejection::Full));
-        assert_eq!(ports.take(30001), Ok(()));
+
+        assert_eq!(ports.allocate_next(0), Ok(30002));
+        assert_eq!(ports.allocate_next(0), Err(AllocationError::Full));
+        assert_eq!(ports.allocate(30001), Ok(()));
+
         ports.reserve_host_ports("n1", Vec::new());
-        assert_eq!(ports.take_any(0), Ok(30000));
+        assert_eq!(ports.allocate_next(0), Ok(30000));
+
         ports.release(30001);
-        assert_eq!(ports.take_any(0), Err(RangeRejection::Full));
+        assert_eq!(ports.allocate_next(0), Err(AllocationError::Full));
+
         ports.reserve_host_ports("n2", Vec::new());
-        assert_eq!(ports.take_any(0), Ok(30001));
-        assert_eq!(ports, {
-            let mut same = allocator("30000-30002");
-            (30000..30003).for_each(|port| same.take(port).unwrap());
-            same
-        });
+        assert_eq!(ports.allocate_next(0), Ok(30001));
+
+        let mut expected = allocator("30000-30002");
+        for port in 30000..30003 {
+            expected.allocate(port).unwrap();
+        }
+        assert_eq!(ports, expected);
     }
 
     #[test]
     fn ports_outside_the_range_are_refused() {
         let mut ports = allocator("30000-32767");
         for port in [-1, 0, 29999, 32768, 70000] {
-            assert_eq!(ports.take(port), Err(RangeRejection::OutOfRange), "{port}");
+            assert_eq!(ports.allocate(port), Err(AllocationError::OutOfRange), "{port}");
         }
-        assert_eq!(ports.take(32767), Ok(()));
-        assert_eq!(ports.take(32767), Err(RangeRejection::Taken));
+
+        assert_eq!(ports.allocate(32767), Ok(()));
+        assert_eq!(ports.allocate(32767), Err(AllocationError::AlreadyAllocated));
+
         ports.release(32767);
-        assert_eq!(ports.take(32767), Ok(()));
-        assert_eq!(ports.taken(), 1);
+        assert_eq!(ports.allocate(32767), Ok(()));
+        assert_eq!(ports.allocated(), 1);
     }
 }

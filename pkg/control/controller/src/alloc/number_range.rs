@@ -7,9 +7,9 @@ use std::ops::Range;
 use super::slots::Slots;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RangeRejection {
+pub(super) enum AllocationError {
     OutOfRange,
-    Taken,
+    AlreadyAllocated,
     Full,
 }
 
@@ -44,23 +44,23 @@ impl NumberRange {
         (self.band_static.start..self.band_dynamic.end).contains(&number)
     }
 
-    pub(super) fn take(&mut self, number: u64) -> Result<(), RangeRejection> {
+    pub(super) fn allocate(&mut self, number: u64) -> Result<(), AllocationError> {
         if !self.contains(number) {
-            return Err(RangeRejection::OutOfRange);
+            return Err(AllocationError::OutOfRange);
         }
         if self.slots.insert(number) {
             Ok(())
         } else {
-            Err(RangeRejection::Taken)
+            Err(AllocationError::AlreadyAllocated)
         }
     }
 
     /// Allocates any number. The search starts at `random`, in the upper band first.
-    pub(super) fn take_any(&mut self, random: u64) -> Result<u64, RangeRejection> {
+    pub(super) fn allocate_next(&mut self, random: u64) -> Result<u64, AllocationError> {
         let found = self
             .search(&self.band_dynamic, random)
             .or_else(|| self.search(&self.band_static, 0))
-            .ok_or(RangeRejection::Full)?;
+            .ok_or(AllocationError::Full)?;
         self.slots.insert(found);
         Ok(found)
     }
@@ -110,8 +110,8 @@ impl NumberRange {
     }
 
     /// Applies a change by another server. Idempotent.
-    pub(super) fn observe(&mut self, number: u64, taken: bool) {
-        if taken {
+    pub(super) fn observe(&mut self, number: u64, is_allocated: bool) {
+        if is_allocated {
             self.slots.insert(number);
         } else {
             self.shared.remove(&number);
@@ -119,8 +119,8 @@ impl NumberRange {
         }
     }
 
-    pub(super) fn taken(&self) -> u64 {
-        self.slots.taken()
+    pub(super) fn allocated(&self) -> u64 {
+        self.slots.allocated()
     }
 }
 
@@ -133,46 +133,52 @@ mod tests {
     #[test]
     fn the_lower_band_is_used_when_the_upper_one_is_full() {
         let mut range = NumberRange::new(10..20, 15, [16]);
-        let assigned: Vec<u64> = (0..9).map(|_| range.take_any(3).unwrap()).collect();
+
+        let assigned: Vec<u64> = (0..9).map(|_| range.allocate_next(3).unwrap()).collect();
         assert_eq!(assigned, [18, 19, 15, 17, 10, 11, 12, 13, 14]);
-        assert_eq!(range.take_any(0), Err(RangeRejection::Full));
-        assert_eq!(range.take(16), Ok(()));
-        assert_eq!(range.take(16), Err(RangeRejection::Taken));
-        assert_eq!(range.take(20), Err(RangeRejection::OutOfRange));
-        assert_eq!(range.take(9), Err(RangeRejection::OutOfRange));
+        assert_eq!(range.allocate_next(0), Err(AllocationError::Full));
+
+        assert_eq!(range.allocate(16), Ok(()));
+        assert_eq!(range.allocate(16), Err(AllocationError::AlreadyAllocated));
+        assert_eq!(range.allocate(20), Err(AllocationError::OutOfRange));
+        assert_eq!(range.allocate(9), Err(AllocationError::OutOfRange));
     }
 
     #[test]
     fn a_shared_number_is_free_after_both_releases() {
         let mut range = NumberRange::new(0..4, 0, []);
         assert!(range.restore(1) && !range.restore(1));
+
         range.release(1);
-        assert_eq!(range.take(1), Err(RangeRejection::Taken));
+        assert_eq!(range.allocate(1), Err(AllocationError::AlreadyAllocated));
+
         range.release(1);
-        assert_eq!(range.take(1), Ok(()));
+        assert_eq!(range.allocate(1), Ok(()));
     }
 
     proptest! {
         #[test]
         fn no_number_is_allocated_twice(steps in proptest::collection::vec((any::<bool>(), any::<u64>()), 0..200)) {
             let mut range = NumberRange::new(1..40, 9, [20]);
-            let mut held: Vec<u64> = Vec::new();
-            for (give, random) in steps {
-                if give {
-                    match range.take_any(random) {
+            let mut allocated: Vec<u64> = Vec::new();
+
+            for (is_allocation, random) in steps {
+                if is_allocation {
+                    match range.allocate_next(random) {
                         Ok(number) => {
-                            prop_assert!(!held.contains(&number) && (1..40).contains(&number) && number != 20);
-                            held.push(number);
+                            prop_assert!(!allocated.contains(&number) && (1..40).contains(&number) && number != 20);
+                            allocated.push(number);
                         }
-                        Err(rejection) => {
-                            prop_assert_eq!(rejection, RangeRejection::Full);
-                            prop_assert_eq!(held.len(), 38);
+                        Err(error) => {
+                            prop_assert_eq!(error, AllocationError::Full);
+                            prop_assert_eq!(allocated.len(), 38);
                         }
                     }
-                } else if !held.is_empty() {
-                    range.release(held.swap_remove(usize::try_from(random % held.len() as u64).unwrap()));
+                } else if !allocated.is_empty() {
+                    range.release(allocated.swap_remove(usize::try_from(random % allocated.len() as u64).unwrap()));
                 }
-                prop_assert_eq!(range.taken(), held.len() as u64);
+
+                prop_assert_eq!(range.allocated(), allocated.len() as u64);
             }
         }
     }

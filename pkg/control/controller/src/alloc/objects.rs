@@ -68,7 +68,7 @@ pub(super) fn admit(
                 return Ok(None);
             }
 
-            Ok(Some(AllocationChange::Report {
+            Ok(Some(AllocationChange::HostPorts {
                 node: request.name.to_string(),
                 ports,
                 previous,
@@ -86,7 +86,7 @@ pub(super) fn restore(allocators: &mut Allocators, allocation_kind: AllocationKi
             let owner = Owner::Object(name.to_string());
             for net in networks(object) {
                 // An earlier release may have stored a range that would now be rejected.
-                if let Err(error) = allocators.addresses.open(&owner, net) {
+                if let Err(error) = allocators.addresses.add(&owner, net) {
                     tracing::warn!(object.kind = "ServiceCIDR", object.name = name, reason = %error, "cannot allocate from a stored range");
                 }
             }
@@ -112,12 +112,12 @@ fn admit_cidr(
     let owner = Owner::Object(request.name.to_string());
     let new = match (request.operation, new) {
         (Operation::Delete, _) | (_, None) => {
-            if allocators.addresses.needed_for(&owner).is_some() {
+            if allocators.addresses.blocking_address(&owner).is_some() {
                 return Err(ApiError::conflict(request.kind, request.name, STILL_IN_USE));
             }
             // Stop allocating from the range until the write completes.
-            let was_open = allocators.addresses.set_terminating(&owner, true);
-            return Ok(AllocationChange::Close { owner, was_open });
+            let was_active = allocators.addresses.set_terminating(&owner, true);
+            return Ok(AllocationChange::RemoveNetworks { owner, was_active });
         }
         (_, Some(new)) => new,
     };
@@ -146,7 +146,7 @@ fn admit_cidr(
         set_ready(new);
     }
 
-    Ok(AllocationChange::Open(owner, nets))
+    Ok(AllocationChange::AddNetworks(owner, nets))
 }
 
 fn add_finalizer(cidr: &mut Value) {
@@ -234,19 +234,19 @@ fn host_ports(node: &Value) -> Vec<u16> {
 /// The effect of a write on the allocators.
 pub(super) enum AllocationChange {
     Service {
-        taken: Allocations,
+        allocated: Allocations,
         freed: Allocations,
     },
-    Open(Owner, Vec<IpNet>),
+    AddNetworks(Owner, Vec<IpNet>),
     Terminate(Owner),
-    /// If the write fails, a network that was open is opened again.
-    Close {
+    /// If the write fails, a network that was active becomes active again.
+    RemoveNetworks {
         owner: Owner,
-        was_open: bool,
+        was_active: bool,
     },
     Claim(IpAddr),
     Release(IpAddr),
-    Report {
+    HostPorts {
         node: String,
         ports: Vec<u16>,
         previous: Vec<u16>,
@@ -259,28 +259,28 @@ impl AllocationChange {
         let mut claims = Claims::default();
 
         match self {
-            Self::Service { taken, freed } => {
-                claims.taken = taken.claims();
+            Self::Service { allocated, freed } => {
+                claims.taken = allocated.claims();
                 claims.freed = freed.claims();
             }
-            Self::Open(owner, nets) => {
+            Self::AddNetworks(owner, nets) => {
                 claims.taken = nets
                     .iter()
                     .filter(|net| !allocators.addresses.is_owner(owner, **net))
                     .filter_map(|net| owner_claim(owner, *net))
                     .collect();
             }
-            Self::Terminate(owner) | Self::Close { owner, .. } => {
+            Self::Terminate(owner) | Self::RemoveNetworks { owner, .. } => {
                 claims.freed = allocators
                     .addresses
-                    .of(owner)
+                    .owned_by(owner)
                     .into_iter()
                     .filter_map(|net| owner_claim(owner, net))
                     .collect();
             }
             Self::Claim(address) => claims.taken.push(address_claim(*address)),
             Self::Release(address) => claims.freed.push(address_claim(*address)),
-            Self::Report {
+            Self::HostPorts {
                 node,
                 ports,
                 previous,
@@ -316,14 +316,14 @@ pub(super) fn claims(allocation_kind: AllocationKind, object: &Value) -> Vec<Str
 }
 
 /// A pending write. Dropping it applies its effect after a commit, and reverts its allocations otherwise.
-pub(super) struct Pending {
+pub(super) struct PendingWrite {
     allocators: Arc<Mutex<Allocators>>,
     change: AllocationChange,
     claims: Claims,
     committed: bool,
 }
 
-impl Pending {
+impl PendingWrite {
     pub(super) fn new(allocators: Arc<Mutex<Allocators>>, change: AllocationChange) -> Self {
         let claims = change.claims(&allocators.lock());
         Self {
@@ -335,7 +335,7 @@ impl Pending {
     }
 }
 
-impl Reservation for Pending {
+impl Reservation for PendingWrite {
     fn commit(mut self: Box<Self>) {
         self.committed = true;
     }
@@ -345,44 +345,44 @@ impl Reservation for Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingWrite {
     fn drop(&mut self) {
         let mut allocators = self.allocators.lock();
         let addresses = &mut allocators.addresses;
 
         match (&self.change, self.committed) {
             (AllocationChange::Service { freed, .. }, true) => allocators.release(freed),
-            (AllocationChange::Service { taken, .. }, false) => allocators.release(taken),
-            (AllocationChange::Open(owner, nets), true) => {
+            (AllocationChange::Service { allocated, .. }, false) => allocators.release(allocated),
+            (AllocationChange::AddNetworks(owner, nets), true) => {
                 for net in nets {
                     // This cannot fail, because admission has checked the network.
-                    _ = addresses.open(owner, *net);
+                    _ = addresses.add(owner, *net);
                 }
                 addresses.set_terminating(owner, false);
             }
             (AllocationChange::Terminate(owner), true) => {
                 addresses.set_terminating(owner, true);
             }
-            (AllocationChange::Close { owner, .. }, true) => {
-                addresses.close(owner);
+            (AllocationChange::RemoveNetworks { owner, .. }, true) => {
+                addresses.remove(owner);
                 allocators.update_metrics();
             }
-            (AllocationChange::Close { owner, was_open }, false) => {
-                if *was_open {
+            (AllocationChange::RemoveNetworks { owner, was_active }, false) => {
+                if *was_active {
                     addresses.set_terminating(owner, false);
                 }
             }
             (AllocationChange::Claim(address), false) | (AllocationChange::Release(address), true) => {
                 addresses.release(*address)
             }
-            (AllocationChange::Report { node, ports, .. }, true) => {
+            (AllocationChange::HostPorts { node, ports, .. }, true) => {
                 allocators.ports.reserve_host_ports(node, ports.clone())
             }
             (
-                AllocationChange::Open(..)
+                AllocationChange::AddNetworks(..)
                 | AllocationChange::Terminate(_)
                 | AllocationChange::Release(_)
-                | AllocationChange::Report { .. },
+                | AllocationChange::HostPorts { .. },
                 false,
             )
             | (AllocationChange::Claim(_), true) => {}

@@ -22,7 +22,7 @@ use super::families;
 use super::fields::ServiceFields;
 use super::networks::Networks;
 use super::node_ports::NodePortAllocator;
-use super::objects::{self, AllocationChange, AllocationKind, Pending};
+use super::objects::{self, AllocationChange, AllocationKind, PendingWrite};
 use crate::family::{Family, join_networks};
 
 /// Allocates ClusterIPs and node ports. Cheap to clone.
@@ -144,16 +144,16 @@ impl ServiceAllocator {
             }
         }
 
-        let mut taken = Allocations::default();
+        let mut allocated = Allocations::default();
         let mut allocators = self.allocators.lock();
-        if let Err(failure) = allocators.take(new, old, &mut taken) {
-            allocators.release(&taken);
+        if let Err(failure) = allocators.allocate(new, old, &mut allocated) {
+            allocators.release(&allocated);
             return Err(failure);
         }
 
         let before = old.map(Allocations::of).unwrap_or_default();
         let freed = before.without(&Allocations::of(new));
-        Ok(Some(AllocationChange::Service { taken, freed }))
+        Ok(Some(AllocationChange::Service { allocated, freed }))
     }
 
     fn admit_service(
@@ -166,7 +166,7 @@ impl ServiceAllocator {
             Some(new) if request.operation != Operation::Delete => new,
             _ => {
                 return Ok(old.map(|old| AllocationChange::Service {
-                    taken: Allocations::default(),
+                    allocated: Allocations::default(),
                     freed: Allocations::of(&old),
                 }));
             }
@@ -200,7 +200,7 @@ impl Admission for ServiceAllocator {
             return Ok(None);
         };
 
-        let pending = Pending::new(self.allocators.clone(), change);
+        let pending = PendingWrite::new(self.allocators.clone(), change);
         if request.dry_run {
             // Dropping the reservation releases what the dry run allocated.
             return Ok(None);
@@ -219,8 +219,8 @@ impl Admission for ServiceAllocator {
         }
     }
 
-    fn observe(&self, claim: &str, taken: bool) {
-        self.allocators.lock().observe(claim, taken);
+    fn observe(&self, claim: &str, is_allocated: bool) {
+        self.allocators.lock().observe(claim, is_allocated);
     }
 
     fn restore(&self, kind: &'static Kind, object: &Value) {

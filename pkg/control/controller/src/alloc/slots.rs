@@ -12,7 +12,7 @@ const DENSE_MAX: u64 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Slots {
     size: u64,
-    taken: u64,
+    allocated: u64,
     set: Set,
 }
 
@@ -30,7 +30,11 @@ impl Slots {
         } else {
             Set::Sparse(HashSet::new())
         };
-        Self { size, taken: 0, set }
+        Self {
+            size,
+            allocated: 0,
+            set,
+        }
     }
 
     pub(crate) fn contains(&self, number: u64) -> bool {
@@ -38,11 +42,11 @@ impl Slots {
             Set::Dense(words) => words
                 .get(word_of(number))
                 .is_some_and(|word| word & bit_of(number) != 0),
-            Set::Sparse(taken) => taken.contains(&number),
+            Set::Sparse(allocated) => allocated.contains(&number),
         }
     }
 
-    /// Marks a number as taken. Returns false if it was already taken, or is out of range.
+    /// Marks a number as allocated. Returns false if it was already allocated, or is out of range.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
         if number >= self.size || self.contains(number) {
             return false;
@@ -54,12 +58,12 @@ impl Slots {
                     *word |= bit_of(number);
                 }
             }
-            Set::Sparse(taken) => {
-                taken.insert(number);
+            Set::Sparse(allocated) => {
+                allocated.insert(number);
             }
         }
 
-        self.taken += 1;
+        self.allocated += 1;
         true
     }
 
@@ -75,17 +79,17 @@ impl Slots {
                     *word &= !bit_of(number);
                 }
             }
-            Set::Sparse(taken) => {
-                taken.remove(&number);
+            Set::Sparse(allocated) => {
+                allocated.remove(&number);
             }
         }
 
-        self.taken -= 1;
+        self.allocated -= 1;
         true
     }
 
-    pub(crate) fn taken(&self) -> u64 {
-        self.taken
+    pub(crate) fn allocated(&self) -> u64 {
+        self.allocated
     }
 
     /// The first free number of the band from `start` on, wrapping around at its end.
@@ -96,7 +100,7 @@ impl Slots {
 
     fn free_within(&self, mut band: Range<u64>) -> Option<u64> {
         let words = match &self.set {
-            Set::Sparse(taken) => return band.find(|number| !taken.contains(number)),
+            Set::Sparse(allocated) => return band.find(|number| !allocated.contains(number)),
             Set::Dense(words) => words,
         };
 
@@ -135,7 +139,9 @@ mod tests {
             assert_eq!(slots.free_from(&(0..130), number), Some(number));
             assert!(slots.insert(number) && !slots.insert(number));
         }
+
         assert_eq!(slots.free_from(&(0..130), 7), None);
+
         assert!(slots.remove(5) && !slots.remove(5));
         assert_eq!(slots.free_from(&(0..130), 7), Some(5));
         assert_eq!(slots.free_from(&(6..130), 7), None);
@@ -145,21 +151,24 @@ mod tests {
     proptest! {
         #[test]
         fn both_forms_find_the_same_pods(
-            taken in proptest::collection::hash_set(0u64..300, 0..300),
+            allocated in proptest::collection::hash_set(0u64..300, 0..300),
             start in 0u64..300, from in 0u64..300, length in 0u64..300,
         ) {
             let band = from..(from + length).min(300);
             let mut dense = Slots::new(300);
-            let mut sparse = Slots { size: 300, taken: 0, set: Set::Sparse(HashSet::new()) };
-            for number in &taken {
+            let mut sparse = Slots { size: 300, allocated: 0, set: Set::Sparse(HashSet::new()) };
+
+            for number in &allocated {
                 dense.insert(*number);
                 sparse.insert(*number);
             }
+
             let start = start.clamp(band.start, band.end);
-            let naive = (start..band.end).chain(band.start..start).find(|n| !taken.contains(n));
+            let naive = (start..band.end).chain(band.start..start).find(|n| !allocated.contains(n));
+
             prop_assert_eq!(dense.free_from(&band, start), naive);
             prop_assert_eq!(sparse.free_from(&band, start), naive);
-            prop_assert_eq!(dense.taken(), taken.len() as u64);
+            prop_assert_eq!(dense.allocated(), allocated.len() as u64);
         }
     }
 }

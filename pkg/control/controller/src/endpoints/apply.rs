@@ -41,10 +41,12 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             }
             Operation::DeleteSlice { name, version } => {
                 delete(&slices, &name, &version.uid, DeleteParams::default()).await?;
+
                 let deleted = EndpointSlice {
                     metadata: metadata(namespace, &name, trigger, Some(&version)),
                     ..EndpointSlice::default()
                 };
+
                 writer
                     .stored
                     .push(Event::Slice(Change::Delete(Arc::new(deleted))));
@@ -62,10 +64,12 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             }
             Operation::DeleteEndpoints { version } => {
                 delete(&endpoints, service, &version.uid, DeleteParams::default()).await?;
+
                 let deleted = Endpoints {
                     metadata: metadata(namespace, service, trigger, Some(&version)),
                     subsets: None,
                 };
+
                 writer
                     .stored
                     .push(Event::Endpoints(Change::Delete(Arc::new(deleted))));

@@ -14,7 +14,7 @@ use super::model::{
     Labels, MANAGER_MIRRORED, MANAGER_SELECTED, Pod, Port, Service, Subset,
 };
 use super::subsets::{self, SubsetEntry};
-use super::topology::NoHints;
+use super::topology::HintsDisabledReason;
 
 /// Mirrored addresses of one subset of an Endpoints object.
 const MIRRORED_MAX: usize = 1000;
@@ -43,7 +43,7 @@ pub(super) enum Desired {
         /// Time of the newest change that caused it.
         newest: Option<Timestamp>,
         /// The result of assigning topology hints, if the Service requests them.
-        hints_result: Option<Result<(), NoHints>>,
+        hints_result: Option<Result<(), HintsDisabledReason>>,
     },
     /// The Service has Endpoints that a user writes.
     Mirrored {
@@ -56,15 +56,15 @@ pub(super) enum Desired {
     Unchanged { owner: String },
 }
 
-/// The endpoints of the pods that the Service selects. `hint` assigns topology hints to the endpoints of a
-/// family.
+/// The endpoints of the pods that the Service selects. `assign_hints` sets the topology hints of the
+/// endpoints of a family.
 pub(super) fn selected<'a>(
     service: &Service,
     pods: &[&'a Pod],
     zone_of: impl Fn(&str) -> Option<&'a str>,
-    hint: impl Fn(&mut [Group], Family) -> Result<(), NoHints>,
+    assign_hints: impl Fn(&mut [Group], Family) -> Result<(), HintsDisabledReason>,
 ) -> Desired {
-    let served: Vec<&Pod> = pods
+    let addressed_pods: Vec<&Pod> = pods
         .iter()
         .copied()
         .filter(|pod| !pod.addresses.is_empty())
@@ -72,7 +72,7 @@ pub(super) fn selected<'a>(
 
     let mut groups = Vec::new();
     for family in service.families.iter().copied() {
-        let found = groups_of(service, &served, family, &zone_of);
+        let found = groups_of(service, &addressed_pods, family, &zone_of);
         if found.is_empty() {
             groups.push(Group {
                 family,
@@ -84,18 +84,18 @@ pub(super) fn selected<'a>(
     }
 
     let mut hints_result = None;
-    if service.distribution == Distribution::ByCpus {
+    if service.distribution == Distribution::TopologyAware {
         // If one family gets no hints, the other family may still get them.
         let mut result = Ok(());
         for family in &service.families {
-            result = result.and(hint(&mut groups, *family));
+            result = result.and(assign_hints(&mut groups, *family));
         }
         hints_result = Some(result);
     }
 
-    let mut subsets = subsets_of(service, &served);
+    let mut subsets = subsets_of(service, &addressed_pods);
     let over_capacity = subsets::truncate(&mut subsets);
-    let newest = served
+    let newest = addressed_pods
         .iter()
         .filter_map(|pod| pod.ready_since)
         .max()
@@ -150,7 +150,7 @@ pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired 
         for (address, ready) in ready.chain(not_ready).take(MIRRORED_MAX) {
             let family = Family::of(address.ip);
             let group = groups
-                .entry((family, sorted(&subset.ports)))
+                .entry((family, sorted_ports(&subset.ports)))
                 .or_insert_with(|| Group {
                     family,
                     ports: subset.ports.clone(),
@@ -182,7 +182,7 @@ pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired 
 }
 
 /// Ports in a canonical order, for comparison.
-pub(super) fn sorted(ports: &[Port]) -> Vec<Port> {
+pub(super) fn sorted_ports(ports: &[Port]) -> Vec<Port> {
     let mut ports = ports.to_vec();
     ports.compact_sort();
     ports
@@ -206,7 +206,11 @@ fn slice_labels(mut labels: Labels, service: &str, manager: &str) -> Labels {
 }
 
 fn ports_on(service: &Service, pod: &Pod) -> Vec<Port> {
-    service.ports.iter().filter_map(|port| port.on(pod)).collect()
+    service
+        .ports
+        .iter()
+        .filter_map(|port| port.resolve(pod))
+        .collect()
 }
 
 /// The condition `ready` of a pod's endpoint.
@@ -227,7 +231,7 @@ fn groups_of<'a>(
         };
 
         let ports = ports_on(service, pod);
-        let group = groups.entry(sorted(&ports)).or_insert_with(|| Group {
+        let group = groups.entry(sorted_ports(&ports)).or_insert_with(|| Group {
             family,
             ports,
             endpoints: Vec::new(),

@@ -35,7 +35,7 @@ pub(super) fn is_edited(
     }
 
     let is_newest = previous.iter().all(|(slice, _)| version.is_newer_than(slice));
-    is_newest && !skips_mirroring(endpoints) && !is_same(service, endpoints, previous)
+    is_newest && !skips_mirroring(endpoints) && !has_same_addresses(service, endpoints, previous)
 }
 
 /// One port of an address, in a form in which slices and Endpoints can be compared.
@@ -48,7 +48,7 @@ struct ServedPort<'a> {
 
 type Served<'a> = BTreeSet<ServedPort<'a>>;
 
-fn is_same(service: &Service, endpoints: &Endpoints, previous: &[Versioned<'_>]) -> bool {
+fn has_same_addresses(service: &Service, endpoints: &Endpoints, previous: &[Versioned<'_>]) -> bool {
     // Endpoints have only the first family, and no terminating pods unless not-ready addresses are published.
     let family = service.families.first().copied().unwrap_or(Family::V4);
     let mut in_slices = Served::new();

@@ -70,7 +70,7 @@ impl LabelIndex {
     }
 
     /// Returns the names of the objects that have at least one of the labels.
-    pub(super) fn any<'a>(
+    pub(super) fn with_any_label<'a>(
         &self,
         namespace: &str,
         labels: impl IntoIterator<Item = Pair<'a>>,
@@ -89,7 +89,7 @@ impl LabelIndex {
 
     /// Returns the names of the objects with the rarest of the labels. They include all that have every
     /// label.
-    pub(super) fn rarest<'a>(
+    pub(super) fn candidates<'a>(
         &self,
         namespace: &str,
         labels: impl IntoIterator<Item = Pair<'a>>,
@@ -97,8 +97,8 @@ impl LabelIndex {
         let lists = self.namespaces.get(namespace);
         let found: Option<Vec<&BTreeSet<SharedKey>>> =
             labels.into_iter().map(|pair| lists?.get(&entry(pair))).collect();
-        let rarest = found.and_then(|lists| lists.into_iter().min_by_key(|names| names.len()));
-        rarest.into_iter().flatten().map(|object| object.name.as_str())
+        let shortest = found.and_then(|lists| lists.into_iter().min_by_key(|names| names.len()));
+        shortest.into_iter().flatten().map(|object| object.name.as_str())
     }
 }
 
@@ -125,28 +125,35 @@ mod tests {
         for name in ["a", "b", "c"] {
             index.insert("ns", name, &labels(&[("tier", "front"), ("app", name)]));
         }
+
         let found: Vec<&str> = index
-            .rarest("ns", &labels(&[("tier", "front"), ("app", "b")]))
+            .candidates("ns", &labels(&[("tier", "front"), ("app", "b")]))
             .collect();
         assert_eq!(found, ["b"]);
         assert_eq!(
             index
-                .rarest("ns", &labels(&[("tier", "front"), ("app", "x")]))
+                .candidates("ns", &labels(&[("tier", "front"), ("app", "x")]))
                 .count(),
             0
         );
-        assert_eq!(index.rarest("other", &labels(&[("tier", "front")])).count(), 0);
+        assert_eq!(
+            index.candidates("other", &labels(&[("tier", "front")])).count(),
+            0
+        );
+
         assert_eq!(
             index
-                .any("ns", &labels(&[("app", "a"), ("app2", "b"), ("tier", "front")]))
+                .with_any_label("ns", &labels(&[("app", "a"), ("app2", "b"), ("tier", "front")]))
                 .len(),
             3
         );
+
         let both = labels(&[("app", "new"), ("tier", "front")]);
         assert_eq!(
             index.least_common("ns", &both).map(|(key, _)| key.as_str()),
             Some("app")
         );
+
         for name in ["a", "b", "c"] {
             index.remove("ns", name, &labels(&[("tier", "front"), ("app", name)]));
         }

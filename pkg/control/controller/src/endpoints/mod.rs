@@ -37,7 +37,7 @@ use index::LabelIndex;
 use model::{Distribution, Endpoints, Family, Labels, Pod, Service, ServiceSlice, Slice};
 use plan::{Observed, Plan};
 use svcnet_sort::CompactSort as _;
-use topology::{NoHints, NodeZone, ZoneCapacity};
+use topology::{HintsDisabledReason, NodeZone, ZoneCapacity};
 
 pub(crate) enum Event {
     Service(Change<core::Service>),
@@ -63,9 +63,9 @@ pub(crate) struct EndpointsController {
     /// Uids of Endpoints whose Service was deleted.
     orphans: BTreeMap<ObjectKey, String>,
     /// The newest change that has been written for each Service.
-    written_up_to: BTreeMap<ObjectKey, Timestamp>,
+    last_trigger_times: BTreeMap<ObjectKey, Timestamp>,
     /// The result that the last Event about topology hints reported.
-    hints_reported: BTreeMap<ObjectKey, Result<(), NoHints>>,
+    hints_reported: BTreeMap<ObjectKey, Result<(), HintsDisabledReason>>,
 }
 
 impl EndpointsController {
@@ -83,7 +83,7 @@ impl EndpointsController {
             services_by_label: LabelIndex::default(),
             indexed_by: BTreeMap::new(),
             orphans: BTreeMap::new(),
-            written_up_to: BTreeMap::new(),
+            last_trigger_times: BTreeMap::new(),
             hints_reported: BTreeMap::new(),
         }
     }
@@ -105,7 +105,7 @@ impl EndpointsController {
                     self.orphans.remove(&key);
                 }
             } else {
-                self.written_up_to.remove(&key);
+                self.last_trigger_times.remove(&key);
                 self.hints_reported.remove(&key);
                 if let Some((version, _)) = endpoints {
                     self.orphans.insert(key.clone(), version.uid.clone());
@@ -153,7 +153,7 @@ impl EndpointsController {
     }
 
     fn mark_services(&self, namespace: &str, labels: &Labels, mark: Mark<'_, ObjectKey>) {
-        for name in self.services_by_label.any(namespace, labels) {
+        for name in self.services_by_label.with_any_label(namespace, labels) {
             let key = ObjectKey::new(namespace, name);
             let service = self.services.get(&key);
             if service.is_some_and(|(_, service)| service.selects(labels)) {
@@ -182,7 +182,7 @@ impl EndpointsController {
         if zone_capacity != self.zone_capacity {
             self.zone_capacity = zone_capacity;
             for (key, service) in self.services.iter() {
-                if service.distribution == Distribution::ByCpus {
+                if service.distribution == Distribution::TopologyAware {
                     mark(key.clone());
                 }
             }
@@ -223,7 +223,7 @@ impl EndpointsController {
 
         let mut pods: Vec<&Pod> = self
             .pods_by_label
-            .rarest(&key.namespace, &service.selector)
+            .candidates(&key.namespace, &service.selector)
             .filter_map(|name| self.pods.get(&ObjectKey::new(&key.namespace, name)))
             .map(|(_, pod)| pod)
             .filter(|pod| service.selects(&pod.labels))
@@ -235,7 +235,7 @@ impl EndpointsController {
             &pods,
             |node| self.zone_of(node),
             |groups, family| {
-                topology::hint(
+                topology::assign_hints(
                     groups,
                     family,
                     &self.zone_capacity,
@@ -351,7 +351,7 @@ impl EndpointsController {
         };
         let newest = (*newest)?;
 
-        let previous = self.written_up_to.insert(key.clone(), newest);
+        let previous = self.last_trigger_times.insert(key.clone(), newest);
         match previous {
             Some(previous) if previous >= newest => None,
             _ => Some(newest),

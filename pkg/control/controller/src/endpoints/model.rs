@@ -72,7 +72,7 @@ pub(super) enum Distribution {
     /// `PreferSameNode`: clients on the same node, or in the same zone if their node has no endpoint.
     SameNode,
     /// The annotation `topology-mode`, see [`topology`](super::topology).
-    ByCpus,
+    TopologyAware,
 }
 
 impl Distribution {
@@ -82,7 +82,7 @@ impl Distribution {
                 .or_else(|| all.get(ANNOTATION_TOPOLOGY_HINTS))
         });
         if matches!(mode.map(String::as_str), Some("Auto" | "auto")) {
-            return Self::ByCpus;
+            return Self::TopologyAware;
         }
 
         match text {
@@ -320,7 +320,7 @@ impl ServicePort {
     }
 
     /// The port of a pod that serves this one. `None` if the pod has no port of that name.
-    pub(super) fn on(&self, pod: &Pod) -> Option<Port> {
+    pub(super) fn resolve(&self, pod: &Pod) -> Option<Port> {
         let number = match &self.target {
             TargetPort::Number(number) => *number,
             TargetPort::Name(name) => {

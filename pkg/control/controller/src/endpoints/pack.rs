@@ -122,21 +122,21 @@ mod tests {
 
     type Slices = HashMap<String, Vec<Endpoint>>;
 
-    fn packed(slices: &Slices, desired: &BTreeSet<u16>) -> Packing {
+    fn pack_slices(slices: &Slices, desired: &BTreeSet<u16>) -> Packing {
         let mut existing: Vec<(&str, &[Endpoint])> =
             slices.iter().map(|(n, e)| (n.as_str(), e.as_slice())).collect();
         existing.sort_by_key(|(name, _)| *name);
         pack(existing, desired.iter().copied().map(endpoint))
     }
 
-    fn apply(slices: &mut Slices, packing: Packing, made: &mut usize) {
+    fn apply(slices: &mut Slices, packing: Packing, created_count: &mut usize) {
         for name in packing.delete {
             slices.remove(&name);
         }
         slices.extend(packing.update);
         for endpoints in packing.create {
-            *made += 1;
-            slices.insert(format!("s{made}"), endpoints);
+            *created_count += 1;
+            slices.insert(format!("s{created_count}"), endpoints);
         }
     }
 
@@ -146,12 +146,15 @@ mod tests {
 
     #[test]
     fn slices_are_filled_before_new_ones_are_created() {
-        let (mut slices, mut made) = (Slices::new(), 0);
-        let packing = packed(&slices, &(0..250).collect());
+        let mut slices = Slices::new();
+        let mut created_count = 0;
+
+        let packing = pack_slices(&slices, &(0..250).collect());
         let lengths: Vec<usize> = packing.create.iter().map(Vec::len).collect();
         assert_eq!(lengths, [100, 100, 50]);
-        apply(&mut slices, packing, &mut made);
-        let packing = packed(&slices, &(0..251).collect());
+
+        apply(&mut slices, packing, &mut created_count);
+        let packing = pack_slices(&slices, &(0..251).collect());
         assert_eq!((writes(&packing), packing.update[0].1.len()), (1, 51));
     }
 
@@ -161,26 +164,31 @@ mod tests {
             steps in prop::collection::vec(prop::collection::btree_set(0u16..600, 0..12), 1..20),
             first in prop::collection::btree_set(0u16..600, 0..500),
         ) {
-            let (mut slices, mut made) = (Slices::new(), 0);
+            let mut slices = Slices::new();
+            let mut created_count = 0;
             let mut desired = first;
+
             for flips in steps {
-                let packing = packed(&slices, &desired);
-                apply(&mut slices, packing, &mut made);
-                let standing: Vec<u16> = slices.values().flatten().map(|e| match e.address {
+                let packing = pack_slices(&slices, &desired);
+                apply(&mut slices, packing, &mut created_count);
+
+                let stored: Vec<u16> = slices.values().flatten().map(|e| match e.address {
                     std::net::IpAddr::V4(a) => u16::from_be_bytes([a.octets()[2], a.octets()[3]]),
                     std::net::IpAddr::V6(_) => u16::MAX,
                 }).collect();
-                prop_assert_eq!(standing.len(), desired.len());
-                prop_assert_eq!(standing.into_iter().collect::<BTreeSet<_>>(), desired.clone());
+                prop_assert_eq!(stored.len(), desired.len());
+                prop_assert_eq!(stored.into_iter().collect::<BTreeSet<_>>(), desired.clone());
                 prop_assert!(slices.values().all(|endpoints| (1..=SLICE_MAX).contains(&endpoints.len())));
-                let again = packed(&slices, &desired);
+
+                let again = pack_slices(&slices, &desired);
                 prop_assert_eq!(writes(&again), 0, "nothing to do at the fixed point");
+
                 for number in &flips {
                     if !desired.remove(number) {
                         desired.insert(*number);
                     }
                 }
-                prop_assert!(writes(&packed(&slices, &desired)) <= flips.len());
+                prop_assert!(writes(&pack_slices(&slices, &desired)) <= flips.len());
             }
         }
     }

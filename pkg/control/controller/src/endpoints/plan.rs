@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use svcnet_fnv::{BASIS_64, fnv1a_64};
 use svcnet_model::types::ObjectKey;
 
-use super::desired::{Desired, Group, sorted};
+use super::desired::{Desired, Group, sorted_ports};
 use super::model::{ANNOTATION_OVER_CAPACITY, Endpoint, Endpoints, Family, ForeignMetadata, Labels, Slice};
 use super::model::{MANAGER_MIRRORED, MANAGER_SELECTED};
 use super::pack::pack;
@@ -113,16 +113,16 @@ impl fmt::Display for Operation {
 /// The writes that turn `observed` into `desired`; empty if they are equal.
 pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'_>) -> Vec<Operation> {
     let mut ops = match desired {
-        Desired::Nothing => Slices::new(service, None, observed).finish(),
+        Desired::Nothing => SlicePlanner::new(service, None, observed).finish(),
         Desired::Selected {
             groups,
             labels,
             owner,
             ..
         } => {
-            let mut slices = Slices::new(service, Some(MANAGER_SELECTED), observed);
-            slices.fill(groups, labels, None, owner);
-            slices.finish()
+            let mut planner = SlicePlanner::new(service, Some(MANAGER_SELECTED), observed);
+            planner.fill(groups, labels, None, owner);
+            planner.finish()
         }
         Desired::Mirrored {
             groups,
@@ -130,9 +130,9 @@ pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'
             annotations,
             owner,
         } => {
-            let mut slices = Slices::new(service, Some(MANAGER_MIRRORED), observed);
-            slices.fill(groups, labels, Some(annotations), owner);
-            slices.finish()
+            let mut planner = SlicePlanner::new(service, Some(MANAGER_MIRRORED), observed);
+            planner.fill(groups, labels, Some(annotations), owner);
+            planner.finish()
         }
         Desired::Unchanged { owner } => delete_previous(owner, observed),
     };
@@ -207,7 +207,7 @@ fn delete_orphan(desired: &Desired, observed: &Observed<'_>) -> Option<Operation
 }
 
 /// Plans the slices of one Service.
-struct Slices<'a> {
+struct SlicePlanner<'a> {
     service: &'a ObjectKey,
     /// Slices that are not assigned yet. Any that remain are deleted.
     unassigned: BTreeMap<&'a str, (&'a Version, &'a Slice)>,
@@ -217,7 +217,7 @@ struct Slices<'a> {
     writes: Vec<Operation>,
 }
 
-impl<'a> Slices<'a> {
+impl<'a> SlicePlanner<'a> {
     /// Without a `manager`, all slices are deleted.
     fn new(service: &'a ObjectKey, manager: Option<&str>, observed: &Observed<'a>) -> Self {
         let mut unassigned = BTreeMap::new();
@@ -249,11 +249,11 @@ impl<'a> Slices<'a> {
     ) {
         let mut created: Vec<Slice> = Vec::new();
         for group in groups {
-            let ports = sorted(&group.ports);
+            let ports = sorted_ports(&group.ports);
             let existing: BTreeMap<&str, &[Endpoint]> = self
                 .unassigned
                 .iter()
-                .filter(|(_, (_, slice))| slice.family == group.family && sorted(&slice.ports) == ports)
+                .filter(|(_, (_, slice))| slice.family == group.family && sorted_ports(&slice.ports) == ports)
                 .map(|(name, (_, slice))| (*name, slice.endpoints.as_slice()))
                 .collect();
 
@@ -311,7 +311,7 @@ impl<'a> Slices<'a> {
         slice.foreign.clone_from(&current.foreign);
 
         let mut normalized = current.clone();
-        if sorted(&slice.ports) == sorted(&current.ports) {
+        if sorted_ports(&slice.ports) == sorted_ports(&current.ports) {
             normalized.ports.clone_from(&slice.ports);
         }
         if slice != normalized {
@@ -334,7 +334,7 @@ impl<'a> Slices<'a> {
         }
 
         let owner = slice.owner.as_ref().map_or("", |owner| &owner.uid);
-        let name = free_name(&self.service.name, owner, slice.family, &self.names);
+        let name = generate_name(&self.service.name, owner, slice.family, &self.names);
         self.names.insert(name.clone());
         self.writes.push(Operation::WriteSlice {
             name,
@@ -362,7 +362,7 @@ impl<'a> Slices<'a> {
 
 /// A name like those that the API server generates, but deterministic: if the response to a creation is lost,
 /// the slice is not created again under another name.
-fn free_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>) -> String {
+fn generate_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>) -> String {
     let base: String = service.chars().take(NAME_BASE_MAX).collect();
     let mut number = 0u64;
     loop {

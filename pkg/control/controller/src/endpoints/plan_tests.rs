@@ -5,7 +5,7 @@ use svcnet_model::wellknown::LABEL_MANAGED_BY;
 use super::*;
 use crate::endpoints::desired::{mirrored, selected};
 use crate::endpoints::model::{Pod, Service};
-use crate::endpoints::topology::NoHints;
+use crate::endpoints::topology::HintsDisabledReason;
 
 fn service(spec: Value) -> Service {
     let mut spec = spec;
@@ -16,6 +16,7 @@ fn service(spec: Value) -> Service {
         .or_insert(json!([{"port": 80, "targetPort": "http", "protocol": "TCP"}]));
     fields.entry("clusterIP").or_insert(json!("10.96.0.9"));
     fields.entry("ipFamilies").or_insert(json!(["IPv4"]));
+
     let object = json!({
         "metadata": {"name": "nginx", "namespace": "default", "uid": "svc-uid", "labels": {"team": "a"}},
         "spec": spec,
@@ -37,21 +38,24 @@ fn pod_in_phase(phase: &str, name: &str, ip: &str, ready: bool, port: i32) -> Po
     Pod::from_object(&serde_json::from_value(object).unwrap())
 }
 
+fn zone_of<'a>(node: &str) -> Option<&'a str> {
+    if node == "n1" { Some("zone-a") } else { None }
+}
+
 fn desired(service: &Service, pods: &[Pod]) -> Desired {
     let pods: Vec<&Pod> = pods.iter().collect();
-    let zone_of = |node: &str| (node == "n1").then_some("zone-a");
-    selected(service, &pods, zone_of, |_, _| Err(NoHints::OneZone))
+    selected(service, &pods, zone_of, |_, _| Err(HintsDisabledReason::OneZone))
 }
 
 /// The objects on a server.
 #[derive(Default)]
-struct Held {
+struct FakeServer {
     slices: BTreeMap<String, (Version, Slice)>,
     endpoints: Option<(Version, Endpoints)>,
     writes: u64,
 }
 
-impl Held {
+impl FakeServer {
     fn plan(&self, desired: &Desired) -> Vec<Operation> {
         let slices = self
             .slices
@@ -77,6 +81,7 @@ impl Held {
             ops: ops.clone(),
         }
         .to_string();
+
         for op in ops {
             self.writes += 1;
             let version = Version {
@@ -118,6 +123,7 @@ impl Held {
                 }
             }
         }
+
         assert_eq!(self.plan(desired), vec![], "nothing to do at the fixed point");
         text
     }
@@ -129,8 +135,9 @@ impl Held {
 
 #[test]
 fn a_service_without_pods_has_one_empty_slice() {
-    let mut held = Held::default();
-    let text = held.converge(&desired(&service(json!({})), &[]));
+    let mut server = FakeServer::default();
+
+    let text = server.converge(&desired(&service(json!({})), &[]));
     let (first, rest) = text.split_once(" IPv4").unwrap();
     assert!(
         first.starts_with("create slice nginx-") && first.len() == "create slice nginx-".len() + 5,
@@ -140,24 +147,31 @@ fn a_service_without_pods_has_one_empty_slice() {
         rest,
         " ports [] endpoints 0; create endpoints ready 0 not ready 0"
     );
-    let text = held.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
+
+    let text = server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
     assert!(
         text.starts_with("update slice"),
         "the empty one is filled: {text}"
     );
 }
 
+fn address(ip: &str, name: &str) -> Value {
+    json!({"ip": ip, "nodeName": "n1",
+           "targetRef": {"kind": "Pod", "namespace": "default", "name": name, "uid": format!("uid-{name}")}})
+}
+
 #[test]
 fn slices_and_endpoints_are_written_as_kubernetes_does() {
-    let mut held = Held::default();
-    held.converge(&desired(
+    let mut server = FakeServer::default();
+    server.converge(&desired(
         &service(json!({})),
         &[
             pod("a", "10.244.1.5", true, 80),
             pod("b", "10.244.1.6", false, 80),
         ],
     ));
-    let object = serde_json::to_value(held.slice().to_object(Default::default())).unwrap();
+
+    let object = serde_json::to_value(server.slice().to_object(Default::default())).unwrap();
     assert_eq!(
         object,
         json!({
@@ -180,11 +194,8 @@ fn slices_and_endpoints_are_written_as_kubernetes_does() {
             "ports": [{"name": "", "port": 80, "protocol": "TCP"}],
         })
     );
-    let object = serde_json::to_value(held.endpoints.unwrap().1.to_object(Default::default())).unwrap();
-    let address = |ip: &str, name: &str| {
-        json!({"ip": ip, "nodeName": "n1",
-               "targetRef": {"kind": "Pod", "namespace": "default", "name": name, "uid": format!("uid-{name}")}})
-    };
+
+    let object = serde_json::to_value(server.endpoints.unwrap().1.to_object(Default::default())).unwrap();
     assert_eq!(
         object["subsets"],
         json!([{"addresses": [address("10.244.1.5", "a")], "notReadyAddresses": [address("10.244.1.6", "b")],
@@ -198,68 +209,73 @@ fn slices_and_endpoints_are_written_as_kubernetes_does() {
 
 #[test]
 fn pods_that_name_their_port_differently_get_slices_of_their_own() {
-    let mut held = Held::default();
+    let mut server = FakeServer::default();
     let pods = [
         pod("a", "10.244.1.5", true, 80),
         pod("b", "10.244.1.6", true, 8080),
     ];
-    let text = held.converge(&desired(&service(json!({})), &pods));
+
+    let text = server.converge(&desired(&service(json!({})), &pods));
     assert_eq!(text.matches("create slice").count(), 2, "{text}");
+
     // Both have one port again: the endpoint of one slice moves to the other, and the empty slice is deleted.
     let pods = [pod("a", "10.244.1.5", true, 80), pod("b", "10.244.1.6", true, 80)];
-    let text = held.converge(&desired(&service(json!({})), &pods));
-    let (update, delete) = (
-        text.find("update slice").unwrap(),
-        text.find("delete slice").unwrap(),
-    );
-    assert!(update < delete && held.slices.len() == 1, "{text}");
+    let text = server.converge(&desired(&service(json!({})), &pods));
+    let update = text.find("update slice").unwrap();
+    let delete = text.find("delete slice").unwrap();
+    assert!(update < delete && server.slices.len() == 1, "{text}");
 }
 
 #[test]
 fn publishing_not_ready_addresses_makes_them_ready() {
-    let mut held = Held::default();
+    let mut server = FakeServer::default();
     let mut unready = pod("a", "10.244.1.5", false, 80);
     unready.terminating = true;
-    held.converge(&desired(
+
+    server.converge(&desired(
         &service(json!({"publishNotReadyAddresses": true})),
         &[unready.clone()],
     ));
-    let endpoint = &held.slice().endpoints[0];
+    let endpoint = &server.slice().endpoints[0];
     assert_eq!(
         (endpoint.ready, endpoint.serving, endpoint.terminating),
         (true, Some(false), Some(true))
     );
-    assert_eq!(held.endpoints.as_ref().unwrap().1.subsets[0].ready.len(), 1);
-    held.converge(&desired(&service(json!({})), &[unready]));
-    assert!(!held.slice().endpoints[0].ready);
+    assert_eq!(server.endpoints.as_ref().unwrap().1.subsets[0].ready.len(), 1);
+
+    server.converge(&desired(&service(json!({})), &[unready]));
+    assert!(!server.slice().endpoints[0].ready);
     assert!(
-        held.endpoints.unwrap().1.subsets.is_empty(),
+        server.endpoints.unwrap().1.subsets.is_empty(),
         "Endpoints know no terminating pods"
     );
 }
 
 #[test]
 fn both_families_have_slices() {
-    let mut held = Held::default();
+    let mut server = FakeServer::default();
     let dual = service(json!({"ipFamilies": ["IPv4", "IPv6"], "ports": [{"port": 80}]}));
-    held.converge(&desired(&dual, &[pod("a", "10.244.1.5", true, 80)]));
-    let families: Vec<&str> = held
+
+    server.converge(&desired(&dual, &[pod("a", "10.244.1.5", true, 80)]));
+    let families: Vec<&str> = server
         .slices
         .values()
         .map(|(_, slice)| slice.family.as_str())
         .collect();
     assert_eq!(families.len(), 2);
     assert!(families.contains(&"IPv6"));
-    held.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
-    assert_eq!(held.slices.len(), 1);
+
+    server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
+    assert_eq!(server.slices.len(), 1);
 }
 
 #[test]
 fn finished_pods_and_pods_without_an_address_are_no_endpoints() {
     let finished = pod_in_phase("Succeeded", "a", "10.244.1.5", true, 80);
-    let mut homeless = pod("b", "10.244.1.6", true, 80);
-    homeless.addresses.clear();
-    let Desired::Selected { groups, .. } = desired(&service(json!({})), &[finished, homeless]) else {
+    let mut without_address = pod("b", "10.244.1.6", true, 80);
+    without_address.addresses.clear();
+
+    let Desired::Selected { groups, .. } = desired(&service(json!({})), &[finished, without_address]) else {
         panic!()
     };
     assert!(groups.iter().all(|group| group.endpoints.is_empty()));
@@ -267,25 +283,28 @@ fn finished_pods_and_pods_without_an_address_are_no_endpoints() {
 
 #[test]
 fn headless_services_are_marked_and_give_pods_their_names() {
-    let mut held = Held::default();
+    let mut server = FakeServer::default();
     let mut named = pod("a", "10.244.1.5", true, 80);
     named.dns_name = Some(Box::new(crate::endpoints::model::DnsName {
         hostname: "web-0".to_string(),
         subdomain: "nginx".to_string(),
     }));
-    held.converge(&desired(
+
+    server.converge(&desired(
         &service(json!({"clusterIP": "None", "ports": []})),
         &[named],
     ));
+
     assert_eq!(
-        held.slice()
+        server
+            .slice()
             .labels
             .get("service.kubernetes.io/headless")
             .map(String::as_str),
         Some("")
     );
-    assert_eq!(held.slice().endpoints[0].hostname.as_deref(), Some("web-0"));
-    let endpoints = &held.endpoints.unwrap().1;
+    assert_eq!(server.slice().endpoints[0].hostname.as_deref(), Some("web-0"));
+    let endpoints = &server.endpoints.unwrap().1;
     assert_eq!(
         (endpoints.subsets[0].ready.len(), endpoints.subsets[0].ports.len()),
         (1, 0)
@@ -294,7 +313,7 @@ fn headless_services_are_marked_and_give_pods_their_names() {
 
 #[test]
 fn endpoints_beyond_a_thousand_are_cut_and_say_so() {
-    let mut held = Held::default();
+    let mut server = FakeServer::default();
     let mut pods: Vec<Pod> = (0..1200u32)
         .map(|n| {
             pod(
@@ -305,14 +324,16 @@ fn endpoints_beyond_a_thousand_are_cut_and_say_so() {
             )
         })
         .collect();
-    held.converge(&desired(&service(json!({})), &pods));
-    let lengths: Vec<usize> = held
+
+    server.converge(&desired(&service(json!({})), &pods));
+    let lengths: Vec<usize> = server
         .slices
         .values()
         .map(|(_, slice)| slice.endpoints.len())
         .collect();
     assert_eq!((lengths.len(), lengths.iter().sum::<usize>()), (12, 1200));
-    let endpoints = &held.endpoints.as_ref().unwrap().1;
+
+    let endpoints = &server.endpoints.as_ref().unwrap().1;
     assert_eq!(endpoints.subsets[0].ready.len(), 1000);
     assert_eq!(
         endpoints
@@ -321,21 +342,23 @@ fn endpoints_beyond_a_thousand_are_cut_and_say_so() {
             .map(String::as_str),
         Some("truncated")
     );
+
     pods.truncate(1000);
-    let text = held.converge(&desired(&service(json!({})), &pods));
+    let text = server.converge(&desired(&service(json!({})), &pods));
     assert!(!text.contains("create slice"), "{text}");
-    assert!(held.endpoints.unwrap().1.annotations.is_empty());
+    assert!(server.endpoints.unwrap().1.annotations.is_empty());
 }
 
 #[test]
 fn one_pod_that_changes_rewrites_one_slice() {
-    let mut held = Held::default();
+    let mut server = FakeServer::default();
     let mut pods: Vec<Pod> = (0..250u32)
         .map(|n| pod(&format!("p{n}"), &format!("10.244.0.{n}"), true, 80))
         .collect();
-    held.converge(&desired(&service(json!({})), &pods));
+    server.converge(&desired(&service(json!({})), &pods));
+
     pods[7].ready = false;
-    let text = held.converge(&desired(&service(json!({})), &pods));
+    let text = server.converge(&desired(&service(json!({})), &pods));
     assert_eq!(
         (
             text.matches("slice").count(),
@@ -352,8 +375,8 @@ fn endpoints(value: Value) -> Endpoints {
 
 #[test]
 fn hand_made_endpoints_are_mirrored_and_left_alone() {
-    let mut held = Held::default();
-    let by_hand = endpoints(json!({
+    let mut server = FakeServer::default();
+    let user_managed = endpoints(json!({
         "metadata": {"name": "nginx", "labels": {"l": "1"}, "annotations": {"a": "2",
                      "endpoints.kubernetes.io/last-change-trigger-time": "2026-01-01T00:00:00Z"}},
         "subsets": [
@@ -362,20 +385,23 @@ fn hand_made_endpoints_are_mirrored_and_left_alone() {
             {"addresses": [{"ip": "192.168.1.25"}], "ports": [{"port": 3306}]},
         ],
     }));
-    held.endpoints = Some((
+
+    server.endpoints = Some((
         Version {
             uid: "e".to_string(),
             revision: "1".to_string(),
         },
-        by_hand.clone(),
+        user_managed.clone(),
     ));
-    let text = held.converge(&mirrored("nginx", "e", &by_hand));
+
+    let text = server.converge(&mirrored("nginx", "e", &user_managed));
     assert_eq!(text.matches("create slice").count(), 2, "{text}");
     assert!(
         !text.contains("endpoints ready"),
         "the Endpoints are not ours to write: {text}"
     );
-    let (_, v4) = held
+
+    let (_, v4) = server
         .slices
         .values()
         .find(|(_, slice)| slice.family == Family::V4)
@@ -388,15 +414,17 @@ fn hand_made_endpoints_are_mirrored_and_left_alone() {
     assert_eq!(v4.owner.as_ref().unwrap().kind, "Endpoints");
     let ready: Vec<bool> = v4.endpoints.iter().map(|endpoint| endpoint.ready).collect();
     assert_eq!(ready, [true, false, true]);
+
     // The Service gets a selector: the mirrored slices are deleted, and the controller owns the Endpoints.
-    let text = held.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
+    let text = server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
     assert!(
         text.contains("delete slice") && text.contains("update endpoints ready 1"),
         "{text}"
     );
-    let text = held.converge(&Desired::Nothing);
+
+    let text = server.converge(&Desired::Nothing);
     assert_eq!(text.matches("delete").count(), 2, "{text}");
-    assert!(held.slices.is_empty() && held.endpoints.is_none());
+    assert!(server.slices.is_empty() && server.endpoints.is_none());
 }
 
 #[test]
@@ -415,25 +443,30 @@ fn endpoints_can_opt_out_of_mirroring() {
 
 #[test]
 fn names_are_the_same_each_time_and_not_taken() {
-    let first = free_name("nginx", "uid", Family::V4, &HashSet::new());
-    assert_eq!(free_name("nginx", "uid", Family::V4, &HashSet::new()), first);
-    let second = free_name("nginx", "uid", Family::V4, &[first.clone()].into());
+    let first = generate_name("nginx", "uid", Family::V4, &HashSet::new());
+    assert_eq!(generate_name("nginx", "uid", Family::V4, &HashSet::new()), first);
+
+    let second = generate_name("nginx", "uid", Family::V4, &[first.clone()].into());
     assert_ne!(first, second);
-    assert_ne!(free_name("nginx", "other", Family::V4, &HashSet::new()), first);
-    assert!(free_name(&"x".repeat(63), "u", Family::V4, &HashSet::new()).len() <= 63);
+    assert_ne!(
+        generate_name("nginx", "other", Family::V4, &HashSet::new()),
+        first
+    );
+    assert!(generate_name(&"x".repeat(63), "u", Family::V4, &HashSet::new()).len() <= 63);
 }
 
 /// Name, zone hints and node hints of each written endpoint.
 fn hints(distribution: &str, pods: &[Pod]) -> Vec<String> {
     let service = service(json!({ "trafficDistribution": distribution }));
-    let mut held = Held::default();
-    held.converge(&desired(&service, pods));
-    let slices = held
+    let mut server = FakeServer::default();
+    server.converge(&desired(&service, pods));
+
+    let slices = server
         .slices
         .values()
         .map(|(_, slice)| slice.to_object(ObjectMeta::default()));
     let endpoints = slices.flat_map(|slice| slice.endpoints.unwrap_or_default());
-    let mut words: Vec<String> = endpoints
+    let mut lines: Vec<String> = endpoints
         .map(|endpoint| {
             let hints = endpoint.hints.unwrap_or_default();
             let zones: Vec<String> = hints
@@ -451,19 +484,20 @@ fn hints(distribution: &str, pods: &[Pod]) -> Vec<String> {
             format!("{} {zones:?} {nodes:?}", endpoint.addresses[0])
         })
         .collect();
-    words.sort();
-    words
+    lines.sort();
+    lines
 }
 
 #[test]
 fn traffic_distribution_becomes_hints_of_ready_endpoints() {
-    let mut elsewhere = pod("c", "10.244.2.4", true, 80);
-    elsewhere.node = Some("n2".to_string());
+    let mut on_other_node = pod("c", "10.244.2.4", true, 80);
+    on_other_node.node = Some("n2".to_string());
     let pods = [
         pod("a", "10.244.1.2", true, 80),
         pod("b", "10.244.1.3", false, 80),
-        elsewhere,
+        on_other_node,
     ];
+
     let same_zone = [
         "10.244.1.2 [\"zone-a\"] []",
         "10.244.1.3 [] []",
@@ -471,12 +505,14 @@ fn traffic_distribution_becomes_hints_of_ready_endpoints() {
     ];
     assert_eq!(hints("PreferClose", &pods), same_zone);
     assert_eq!(hints("PreferSameZone", &pods), same_zone);
+
     let same_node = [
         "10.244.1.2 [\"zone-a\"] [\"n1\"]",
         "10.244.1.3 [] []",
         "10.244.2.4 [] [\"n2\"]",
     ];
     assert_eq!(hints("PreferSameNode", &pods), same_node);
+
     assert_eq!(
         hints("", &pods),
         ["10.244.1.2 [] []", "10.244.1.3 [] []", "10.244.2.4 [] []"]
@@ -486,12 +522,13 @@ fn traffic_distribution_becomes_hints_of_ready_endpoints() {
 #[test]
 fn outdated_hints_are_removed() {
     let pods = [pod("a", "10.244.1.2", true, 80)];
-    let mut held = Held::default();
-    held.converge(&desired(
+    let mut server = FakeServer::default();
+    server.converge(&desired(
         &service(json!({ "trafficDistribution": "PreferClose" })),
         &pods,
     ));
-    let text = held.converge(&desired(&service(json!({})), &pods));
+
+    let text = server.converge(&desired(&service(json!({})), &pods));
     assert!(text.starts_with("update slice"), "{text}");
 }
 

@@ -20,11 +20,11 @@ pub(super) struct SubsetEntry {
 type AddressId = (std::net::IpAddr, String);
 
 /// Groups addresses by the ports that they serve.
-pub(super) fn repack(serving: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subset> {
+pub(super) fn repack(entries: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subset> {
     let mut addresses: BTreeMap<AddressId, Address> = BTreeMap::new();
     let mut by_port: BTreeMap<Option<Port>, BTreeMap<AddressId, bool>> = BTreeMap::new();
 
-    for SubsetEntry { address, port, ready } in serving {
+    for SubsetEntry { address, port, ready } in entries {
         let uid = address.target.as_ref().map(|target| target.uid.clone());
         let id = (address.ip, uid.unwrap_or_default());
         let is_ready = by_port.entry(port).or_default().entry(id.clone()).or_default();
@@ -122,7 +122,7 @@ mod tests {
         }
     }
 
-    fn serving(last: u16, number: i32, ready: bool) -> SubsetEntry {
+    fn entry(last: u16, number: i32, ready: bool) -> SubsetEntry {
         let [high, low] = last.to_be_bytes();
         let ip = std::net::IpAddr::from([10, 0, high, low]);
         SubsetEntry {
@@ -137,36 +137,32 @@ mod tests {
         }
     }
 
+    fn join_ips(addresses: &[Address]) -> String {
+        let ips: Vec<String> = addresses.iter().map(|address| address.ip.to_string()).collect();
+        ips.join(",")
+    }
+
     fn layout(subsets: &[Subset]) -> Vec<String> {
-        let ips = |list: &[Address]| {
-            list.iter()
-                .map(|a| a.ip.to_string())
-                .collect::<Vec<_>>()
-                .join(",")
-        };
-        let numbers = |s: &Subset| {
-            s.ports
-                .iter()
-                .map(|p| p.number.to_string())
-                .collect::<Vec<_>>()
-                .join(",")
-        };
-        subsets
-            .iter()
-            .map(|s| format!("{}|{} -> {}", ips(&s.ready), ips(&s.not_ready), numbers(s)))
-            .collect()
+        let mut lines = Vec::new();
+        for subset in subsets {
+            let ready = join_ips(&subset.ready);
+            let not_ready = join_ips(&subset.not_ready);
+            let ports: Vec<String> = subset.ports.iter().map(|port| port.number.to_string()).collect();
+            lines.push(format!("{ready}|{not_ready} -> {}", ports.join(",")));
+        }
+        lines
     }
 
     #[test]
     fn addresses_with_the_same_ports_form_a_subset() {
         let subsets = repack([
-            serving(2, 80, true),
-            serving(1, 80, true),
-            serving(1, 443, true),
-            serving(2, 443, true),
-            serving(3, 80, false),
-            serving(3, 443, false),
-            serving(3, 9000, false),
+            entry(2, 80, true),
+            entry(1, 80, true),
+            entry(1, 443, true),
+            entry(2, 443, true),
+            entry(3, 80, false),
+            entry(3, 443, false),
+            entry(3, 9000, false),
         ]);
         assert_eq!(
             layout(&subsets),
@@ -176,7 +172,7 @@ mod tests {
 
     #[test]
     fn endpoints_without_ports_are_kept() {
-        let mut one = serving(1, 0, true);
+        let mut one = entry(1, 0, true);
         one.port = None;
         assert_eq!(layout(&repack([one])), ["10.0.0.1| -> "]);
     }
@@ -184,12 +180,14 @@ mod tests {
     #[test]
     fn ready_addresses_come_first() {
         let all = (0..800)
-            .map(|n| serving(n, 80, true))
-            .chain((800..1200).map(|n| serving(n, 80, false)));
+            .map(|n| entry(n, 80, true))
+            .chain((800..1200).map(|n| entry(n, 80, false)));
         let mut subsets = repack(all);
+
         assert!(truncate(&mut subsets));
         assert_eq!((subsets[0].ready.len(), subsets[0].not_ready.len()), (800, 200));
-        let mut few = repack((0..1000).map(|n| serving(n, 80, true)));
+
+        let mut few = repack((0..1000).map(|n| entry(n, 80, true)));
         assert!(!truncate(&mut few));
     }
 
@@ -199,16 +197,20 @@ mod tests {
             let mut all = Vec::new();
             for (n, (ready, not_ready)) in sizes.iter().enumerate() {
                 let base = u16::try_from(n).unwrap() * 2000;
-                all.extend((0..*ready).map(|i| serving(base + i, 80 + i32::try_from(n).unwrap(), true)));
-                all.extend((0..*not_ready).map(|i| serving(base + 1000 + i, 80 + i32::try_from(n).unwrap(), false)));
+                all.extend((0..*ready).map(|i| entry(base + i, 80 + i32::try_from(n).unwrap(), true)));
+                all.extend((0..*not_ready).map(|i| entry(base + 1000 + i, 80 + i32::try_from(n).unwrap(), false)));
             }
-            let (total, ready): (usize, usize) = (all.len(), all.iter().filter(|s| s.ready).count());
+
+            let total = all.len();
+            let ready = all.iter().filter(|entry| entry.ready).count();
+
             let mut subsets = repack(all);
             prop_assert_eq!(truncate(&mut subsets), total > ADDRESSES_MAX);
-            let left: usize = subsets.iter().map(|s| s.ready.len() + s.not_ready.len()).sum();
-            let left_ready: usize = subsets.iter().map(|s| s.ready.len()).sum();
-            prop_assert_eq!(left, total.min(ADDRESSES_MAX));
-            prop_assert_eq!(left_ready, ready.min(ADDRESSES_MAX));
+
+            let kept: usize = subsets.iter().map(|s| s.ready.len() + s.not_ready.len()).sum();
+            let kept_ready: usize = subsets.iter().map(|s| s.ready.len()).sum();
+            prop_assert_eq!(kept, total.min(ADDRESSES_MAX));
+            prop_assert_eq!(kept_ready, ready.min(ADDRESSES_MAX));
         }
     }
 }

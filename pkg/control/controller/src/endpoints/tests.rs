@@ -18,52 +18,55 @@ fn the_slices_of_an_undecodable_service_are_kept() {
         json!({LABEL_SERVICE_NAME: "web", "endpointslice.kubernetes.io/managed-by": model::MANAGER_SELECTED});
     let slice =
         json!({"metadata": {"name": "web-1", "namespace": "ns", "labels": labels}, "addressType": "IPv4"});
-    let (mut world, key) = (World::new(), ObjectKey::new("ns", "web"));
-    world.hear(Event::Slice(Change::Apply(Arc::new(
+
+    let mut fixture = Fixture::new();
+    let key = ObjectKey::new("ns", "web");
+    fixture.observe(Event::Slice(Change::Apply(Arc::new(
         serde_json::from_value(slice).unwrap(),
     ))));
 
-    world.hear(Event::Service(Change::Reset(vec![placeholder.clone()])));
-    assert_eq!(world.controller.plan(&key), None);
+    fixture.observe(Event::Service(Change::Reset(vec![placeholder.clone()])));
+    assert_eq!(fixture.controller.plan(&key), None);
 
-    world.marked.clear();
-    world.hear(Event::Service(Change::Delete(placeholder)));
-    assert_eq!(world.marked, std::slice::from_ref(&key));
+    fixture.marked.clear();
+    fixture.observe(Event::Service(Change::Delete(placeholder)));
+    assert_eq!(fixture.marked, std::slice::from_ref(&key));
     assert_eq!(
-        world.controller.plan(&key).unwrap().to_string(),
+        fixture.controller.plan(&key).unwrap().to_string(),
         "delete slice web-1"
     );
 }
 
-/// The controller against a server that answers at once.
-struct World {
+/// The controller with a fake server that responds immediately.
+struct Fixture {
     controller: EndpointsController,
     revision: u64,
     slices: BTreeMap<String, Slice>,
     marked: Vec<ObjectKey>,
-    /// How often the pod of each number has been deleted: another pod each time.
-    lives: BTreeMap<u8, u32>,
+    /// How often the pod of each number has been deleted. Each replacement has a new uid.
+    generations: BTreeMap<u8, u32>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        let mut world = Self {
+        let mut fixture = Self {
             controller: EndpointsController::new(Recorder::new("test").0),
             revision: 0,
             slices: BTreeMap::new(),
             marked: Vec::new(),
-            lives: BTreeMap::new(),
+            generations: BTreeMap::new(),
         };
-        world.hear(Event::Service(Change::Reset(vec![])));
-        world.hear(Event::Pod(Change::Reset(vec![])));
-        world.hear(Event::Node(Change::Reset(vec![])));
-        world.hear(Event::Endpoints(Change::Reset(vec![])));
-        world.hear(Event::Slice(Change::Reset(vec![])));
-        assert!(world.controller.is_synced());
-        world
+
+        fixture.observe(Event::Service(Change::Reset(vec![])));
+        fixture.observe(Event::Pod(Change::Reset(vec![])));
+        fixture.observe(Event::Node(Change::Reset(vec![])));
+        fixture.observe(Event::Endpoints(Change::Reset(vec![])));
+        fixture.observe(Event::Slice(Change::Reset(vec![])));
+        assert!(fixture.controller.is_synced());
+        fixture
     }
 
-    fn hear(&mut self, event: Event) {
+    fn observe(&mut self, event: Event) {
         let marked = &mut self.marked;
         self.controller.observe(event, &mut |key| marked.push(key));
     }
@@ -79,16 +82,16 @@ impl World {
             "metadata": {"name": name, "namespace": "ns", "uid": format!("uid-{name}"), "resourceVersion": revision},
             "spec": {"selector": {"app": app}, "clusterIP": "10.0.0.1", "ports": [{"port": 80}]},
         });
-        self.hear(Event::Service(Change::Apply(Arc::new(
+        self.observe(Event::Service(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
     }
 
     fn pod(&mut self, number: u8, app: &str, ready: bool) -> types::Pod {
         let revision = self.revision();
-        let life = self.lives.get(&number).copied().unwrap_or_default();
+        let generation = self.generations.get(&number).copied().unwrap_or_default();
         let object = json!({
-            "metadata": {"name": format!("p{number}"), "namespace": "ns", "uid": format!("pod-{number}-{life}"),
+            "metadata": {"name": format!("p{number}"), "namespace": "ns", "uid": format!("pod-{number}-{generation}"),
                          "resourceVersion": revision, "labels": {"app": app, "tier": "any"}},
             "spec": {"nodeName": "n1", "containers": []},
             "status": {"podIP": format!("10.1.0.{number}"),
@@ -97,25 +100,25 @@ impl World {
         serde_json::from_value(object).unwrap()
     }
 
-    fn hear_pod(&mut self, number: u8, app: &str, ready: bool) {
+    fn observe_pod(&mut self, number: u8, app: &str, ready: bool) {
         let pod = self.pod(number, app, ready);
-        self.hear(Event::Pod(Change::Apply(Arc::new(pod))));
+        self.observe(Event::Pod(Change::Apply(Arc::new(pod))));
     }
 
     /// Applies the plans of all marked keys. Returns the number of plans.
-    fn settle(&mut self) -> usize {
-        let mut worked = 0;
+    fn run_until_idle(&mut self) -> usize {
+        let mut plan_count = 0;
         while let Some(key) = self.marked.pop() {
             let Some(plan) = self.controller.plan(&key) else {
                 continue;
             };
-            worked += 1;
+            plan_count += 1;
             for op in plan.ops {
                 let stored = self.write(&key, op);
-                self.hear(stored);
+                self.observe(stored);
             }
         }
-        worked
+        plan_count
     }
 
     fn write(&mut self, key: &ObjectKey, op: Operation) -> Event {
@@ -127,6 +130,7 @@ impl World {
             resource_version: Some(revision.clone()),
             ..ObjectMeta::default()
         };
+
         match op {
             Operation::WriteSlice {
                 name,
@@ -172,73 +176,79 @@ impl World {
 
 #[tokio::test]
 async fn a_pod_that_changes_its_labels_changes_its_services() {
-    let mut world = World::new();
-    world.service("a", "a");
-    world.service("b", "b");
-    world.hear_pod(1, "a", true);
-    world.settle();
+    let mut fixture = Fixture::new();
+    fixture.service("a", "a");
+    fixture.service("b", "b");
+    fixture.observe_pod(1, "a", true);
+
+    fixture.run_until_idle();
     assert_eq!(
-        (world.endpoints_of("a"), world.endpoints_of("b")),
+        (fixture.endpoints_of("a"), fixture.endpoints_of("b")),
         (vec!["10.1.0.1 true".to_string()], vec![])
     );
-    world.hear_pod(1, "b", true);
-    assert_eq!(world.settle(), 2);
+
+    fixture.observe_pod(1, "b", true);
+    assert_eq!(fixture.run_until_idle(), 2);
     assert_eq!(
-        (world.endpoints_of("a"), world.endpoints_of("b")),
+        (fixture.endpoints_of("a"), fixture.endpoints_of("b")),
         (vec![], vec!["10.1.0.1 true".to_string()])
     );
 }
 
 #[tokio::test]
 async fn a_pod_of_no_service_marks_nothing() {
-    let mut world = World::new();
-    world.service("a", "a");
-    world.settle();
-    world.hear_pod(1, "x", true);
-    assert_eq!(world.marked, []);
+    let mut fixture = Fixture::new();
+    fixture.service("a", "a");
+    fixture.run_until_idle();
+
+    fixture.observe_pod(1, "x", true);
+    assert_eq!(fixture.marked, []);
 }
 
 #[tokio::test]
 async fn an_older_state_changes_nothing() {
-    let mut world = World::new();
-    world.service("a", "a");
-    let old = world.pod(1, "a", false);
-    world.hear_pod(1, "a", true);
-    world.settle();
-    world.hear(Event::Pod(Change::Apply(Arc::new(old))));
-    assert_eq!(world.settle(), 0);
-    assert_eq!(world.endpoints_of("a"), ["10.1.0.1 true"]);
+    let mut fixture = Fixture::new();
+    fixture.service("a", "a");
+    let old = fixture.pod(1, "a", false);
+    fixture.observe_pod(1, "a", true);
+    fixture.run_until_idle();
+
+    fixture.observe(Event::Pod(Change::Apply(Arc::new(old))));
+    assert_eq!(fixture.run_until_idle(), 0);
+    assert_eq!(fixture.endpoints_of("a"), ["10.1.0.1 true"]);
 }
 
 #[tokio::test]
 async fn endpoints_of_a_deleted_service_are_deleted() {
-    let mut world = World::new();
-    world.service("a", "a");
-    world.hear_pod(1, "a", true);
-    world.settle();
-    world.hear(Event::Service(Change::Reset(vec![])));
-    world.settle();
-    assert!(world.slices.is_empty());
+    let mut fixture = Fixture::new();
+    fixture.service("a", "a");
+    fixture.observe_pod(1, "a", true);
+    fixture.run_until_idle();
+
+    fixture.observe(Event::Service(Change::Reset(vec![])));
+    fixture.run_until_idle();
+
+    assert!(fixture.slices.is_empty());
     assert!(
-        world
+        fixture
             .controller
             .endpoints
             .get(&ObjectKey::new("ns", "a"))
             .is_none()
     );
-    assert!(world.controller.slices_of.is_empty());
+    assert!(fixture.controller.slices_of.is_empty());
 }
 
-impl World {
+impl Fixture {
     /// The Service `a` without its selector.
-    fn take_selector(&mut self, uid: &str) {
+    fn remove_selector(&mut self, uid: &str) {
         let revision = self.revision();
         let object = json!({
             "metadata": {"name": "a", "namespace": "ns", "uid": uid, "resourceVersion": revision},
             "spec": {"clusterIP": "10.0.0.1", "ports": [{"port": 80}]},
         });
         let object = Arc::new(serde_json::from_value(object).unwrap());
-        self.hear(Event::Service(Change::Apply(object)));
+        self.observe(Event::Service(Change::Apply(object)));
     }
 
     fn edit_endpoints(&mut self, ip: &str) {
@@ -251,46 +261,54 @@ impl World {
             "subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 80, "protocol": "TCP"}]}],
         });
         let object = Arc::new(serde_json::from_value(object).unwrap());
-        self.hear(Event::Endpoints(Change::Apply(object)));
+        self.observe(Event::Endpoints(Change::Apply(object)));
     }
 }
 
 #[tokio::test]
 async fn endpoints_outlive_the_selector_until_a_user_edits_them() {
-    let mut world = World::new();
-    world.service("a", "a");
-    world.hear_pod(1, "a", true);
-    world.settle();
-    let before = world.slices.clone();
-    world.take_selector("uid-a");
-    assert_eq!(world.settle(), 0);
-    world.hear_pod(1, "a", false);
-    world.hear_pod(2, "a", true);
-    assert_eq!(world.settle(), 0, "pods no longer matter");
-    assert_eq!(world.slices, before);
-    world.edit_endpoints("192.0.2.1");
-    world.settle();
-    assert_eq!(world.endpoints_of("a"), ["192.0.2.1 true"]);
-    world.edit_endpoints("192.0.2.2");
-    world.settle();
-    assert_eq!(world.endpoints_of("a"), ["192.0.2.2 true"]);
-    world.service("a", "a");
-    world.settle();
-    assert_eq!(world.endpoints_of("a"), ["10.1.0.1 false", "10.1.0.2 true"]);
+    let mut fixture = Fixture::new();
+    fixture.service("a", "a");
+    fixture.observe_pod(1, "a", true);
+    fixture.run_until_idle();
+
+    let before = fixture.slices.clone();
+
+    fixture.remove_selector("uid-a");
+    assert_eq!(fixture.run_until_idle(), 0);
+
+    fixture.observe_pod(1, "a", false);
+    fixture.observe_pod(2, "a", true);
+    assert_eq!(fixture.run_until_idle(), 0, "pods no longer matter");
+    assert_eq!(fixture.slices, before);
+
+    fixture.edit_endpoints("192.0.2.1");
+    fixture.run_until_idle();
+    assert_eq!(fixture.endpoints_of("a"), ["192.0.2.1 true"]);
+
+    fixture.edit_endpoints("192.0.2.2");
+    fixture.run_until_idle();
+    assert_eq!(fixture.endpoints_of("a"), ["192.0.2.2 true"]);
+
+    fixture.service("a", "a");
+    fixture.run_until_idle();
+    assert_eq!(fixture.endpoints_of("a"), ["10.1.0.1 false", "10.1.0.2 true"]);
 }
 
 #[tokio::test]
 async fn a_new_service_inherits_nothing_made_from_the_former_selector() {
-    let mut world = World::new();
-    world.service("a", "a");
-    world.hear_pod(1, "a", true);
-    world.settle();
-    world.hear(Event::Service(Change::Reset(vec![])));
-    world.take_selector("another");
-    world.settle();
-    assert_eq!(world.endpoints_of("a"), [""; 0]);
+    let mut fixture = Fixture::new();
+    fixture.service("a", "a");
+    fixture.observe_pod(1, "a", true);
+    fixture.run_until_idle();
+
+    fixture.observe(Event::Service(Change::Reset(vec![])));
+    fixture.remove_selector("another");
+    fixture.run_until_idle();
+
+    assert_eq!(fixture.endpoints_of("a"), [""; 0]);
     assert!(
-        world
+        fixture
             .controller
             .endpoints
             .get(&ObjectKey::new("ns", "a"))
@@ -301,7 +319,7 @@ async fn a_new_service_inherits_nothing_made_from_the_former_selector() {
 #[derive(Debug, Clone)]
 enum Step {
     Pod(u8, u8, bool),
-    PodGone(u8),
+    DeletePod(u8),
     Service(u8, u8),
     Relist,
 }
@@ -309,7 +327,7 @@ enum Step {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         4 => (0u8..20, 0u8..3, any::<bool>()).prop_map(|(n, app, ready)| Step::Pod(n, app, ready)),
-        2 => (0u8..20).prop_map(Step::PodGone),
+        2 => (0u8..20).prop_map(Step::DeletePod),
         1 => (0u8..4, 0u8..3).prop_map(|(n, app)| Step::Service(n, app)),
         1 => Just(Step::Relist),
     ];
@@ -324,39 +342,43 @@ proptest! {
     fn endpoints_follow_the_pods(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _guard = runtime.enter();
-        let mut world = World::new();
-        let (mut pods, mut services) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut fixture = Fixture::new();
+        let mut pods = BTreeMap::new();
+        let mut services = BTreeMap::new();
+
         for step in steps {
             match step {
                 Step::Pod(number, app, ready) => {
-                    world.hear_pod(number, &format!("a{app}"), ready);
+                    fixture.observe_pod(number, &format!("a{app}"), ready);
                     pods.insert(number, (app, ready));
                 }
-                Step::PodGone(number) => {
+                Step::DeletePod(number) => {
                     let Some((app, ready)) = pods.remove(&number) else { continue };
-                    let gone = world.pod(number, &format!("a{app}"), ready);
-                    world.hear(Event::Pod(Change::Delete(Arc::new(gone))));
-                    *world.lives.entry(number).or_default() += 1;
+                    let deleted = fixture.pod(number, &format!("a{app}"), ready);
+                    fixture.observe(Event::Pod(Change::Delete(Arc::new(deleted))));
+                    *fixture.generations.entry(number).or_default() += 1;
                 }
                 Step::Service(number, app) => {
-                    world.service(&format!("s{number}"), &format!("a{app}"));
+                    fixture.service(&format!("s{number}"), &format!("a{app}"));
                     services.insert(number, app);
                 }
                 Step::Relist => {
                     let all: Vec<Arc<types::Pod>> = pods
                         .clone()
                         .into_iter()
-                        .map(|(number, (app, ready))| Arc::new(world.pod(number, &format!("a{app}"), ready)))
+                        .map(|(number, (app, ready))| Arc::new(fixture.pod(number, &format!("a{app}"), ready)))
                         .collect();
-                    world.hear(Event::Pod(Change::Reset(all)));
+                    fixture.observe(Event::Pod(Change::Reset(all)));
                 }
             }
-            world.settle();
+
+            fixture.run_until_idle();
             for (service, app) in &services {
-                let mine = pods.iter().filter(|(_, (other, _))| other == app);
-                let mut wanted: Vec<String> = mine.map(|(n, (_, ready))| format!("10.1.0.{n} {ready}")).collect();
-                wanted.sort();
-                prop_assert_eq!(world.endpoints_of(&format!("s{service}")), wanted);
+                let selected = pods.iter().filter(|(_, (other, _))| other == app);
+                let mut expected: Vec<String> = selected.map(|(n, (_, ready))| format!("10.1.0.{n} {ready}")).collect();
+                expected.sort();
+                prop_assert_eq!(fixture.endpoints_of(&format!("s{service}")), expected);
             }
         }
     }

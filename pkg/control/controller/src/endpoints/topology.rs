@@ -27,12 +27,12 @@ const LABELS_EXCLUDED: [&str; 2] = [
 
 /// Why a Service gets no hints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NoHints {
+pub(super) enum HintsDisabledReason {
     /// A ready node has no zone or no CPUs.
-    NodeInfo,
+    InsufficientNodeInfo,
     OneZone,
     /// Fewer ready endpoints than zones.
-    FewEndpoints {
+    InsufficientEndpoints {
         endpoints: usize,
         zones: usize,
     },
@@ -44,14 +44,14 @@ pub(super) enum NoHints {
 }
 
 /// The messages are those of Kubernetes.
-impl fmt::Display for NoHints {
+impl fmt::Display for HintsDisabledReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NodeInfo => f.write_str(
+            Self::InsufficientNodeInfo => f.write_str(
                 "Insufficient Node information: allocatable CPU or zone not specified on one or more nodes",
             ),
             Self::OneZone => f.write_str("Nodes only ready in one zone"),
-            Self::FewEndpoints { endpoints, zones } => {
+            Self::InsufficientEndpoints { endpoints, zones } => {
                 write!(
                     f,
                     "Insufficient number of endpoints ({endpoints} endpoints, {zones} zones)"
@@ -108,7 +108,7 @@ fn millicpus(quantity: &str) -> Option<u64> {
 
 /// Each zone's share of the cluster's CPUs.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct ZoneCapacity(Result<BTreeMap<String, f64>, NoHints>);
+pub(super) struct ZoneCapacity(Result<BTreeMap<String, f64>, HintsDisabledReason>);
 
 impl ZoneCapacity {
     pub(super) fn of<'a>(node_zones: impl IntoIterator<Item = &'a NodeZone>) -> Self {
@@ -116,13 +116,13 @@ impl ZoneCapacity {
         for node_zone in node_zones {
             match (node_zone.millicpus, &node_zone.zone) {
                 (None, _) => {}
-                (Some(0), _) | (_, None) => return Self(Err(NoHints::NodeInfo)),
+                (Some(0), _) | (_, None) => return Self(Err(HintsDisabledReason::InsufficientNodeInfo)),
                 (Some(cpus), Some(zone)) => *by_zone.entry(zone.clone()).or_default() += cpus,
             }
         }
 
         if by_zone.len() < 2 {
-            return Self(Err(NoHints::OneZone));
+            return Self(Err(HintsDisabledReason::OneZone));
         }
 
         let total: u64 = by_zone.values().sum();
@@ -134,11 +134,11 @@ impl ZoneCapacity {
     }
 
     /// Divides a number of endpoints among the zones.
-    fn allocate(&self, endpoints: usize) -> Result<BTreeMap<&str, Allocation>, NoHints> {
+    fn allocate(&self, endpoints: usize) -> Result<BTreeMap<&str, Allocation>, HintsDisabledReason> {
         let shares = self.0.as_ref().map_err(|reason| *reason)?;
         let zones = shares.len();
         if zones > endpoints {
-            return Err(NoHints::FewEndpoints { endpoints, zones });
+            return Err(HintsDisabledReason::InsufficientEndpoints { endpoints, zones });
         }
 
         let mut allocations: BTreeMap<&str, Allocation> = BTreeMap::new();
@@ -157,7 +157,7 @@ impl ZoneCapacity {
 
         let spare = float(endpoints) - allocations.values().map(|a| a.min).sum::<f64>();
         if spare < 0.0 {
-            return Err(NoHints::Overload { endpoints, zones });
+            return Err(HintsDisabledReason::Overload { endpoints, zones });
         }
         for allocation in allocations.values_mut() {
             allocation.max += spare;
@@ -194,12 +194,12 @@ fn float(count: usize) -> f64 {
 pub(super) type Zones = HashMap<IpAddr, String>;
 
 /// Assigns hints to the ready endpoints of one family.
-pub(super) fn hint(
+pub(super) fn assign_hints(
     groups: &mut [Group],
     family: Family,
     shares: &ZoneCapacity,
-    present: &Zones,
-) -> Result<(), NoHints> {
+    observed: &Zones,
+) -> Result<(), HintsDisabledReason> {
     let mut ready: Vec<&mut Endpoint> = groups
         .iter_mut()
         .filter(|group| group.family == family)
@@ -208,9 +208,9 @@ pub(super) fn hint(
         .collect();
     let allocations = shares.allocate(ready.len())?;
     let zones: Option<Vec<String>> = ready.iter().map(|endpoint| endpoint.zone.clone()).collect();
-    let mut zones = zones.ok_or(NoHints::EndpointWithoutZone)?;
+    let mut zones = zones.ok_or(HintsDisabledReason::EndpointWithoutZone)?;
 
-    let kept: Option<Vec<String>> = ready.iter().map(|e| present.get(&e.address).cloned()).collect();
+    let kept: Option<Vec<String>> = ready.iter().map(|e| observed.get(&e.address).cloned()).collect();
     match kept {
         Some(kept) if is_balanced(&kept, &allocations) => zones = kept,
         _ => balance(&mut zones, &allocations),
@@ -300,30 +300,47 @@ mod tests {
         ZoneCapacity::of(&node_zones)
     }
 
-    /// The hints of endpoints in these zones.
-    fn hints_result(zones: &str, shares: &ZoneCapacity, held: &str) -> Result<String, NoHints> {
-        let address = |number: usize| IpAddr::from([10, 0, 0, u8::try_from(number).unwrap()]);
-        let endpoint = |(number, zone): (usize, char)| Endpoint {
+    fn address(number: usize) -> IpAddr {
+        IpAddr::from([10, 0, 0, u8::try_from(number).unwrap()])
+    }
+
+    /// A ready endpoint in a zone, or without one if the zone is `-`.
+    fn endpoint(number: usize, zone: char) -> Endpoint {
+        Endpoint {
             address: address(number),
             ready: true,
             serving: Some(true),
             terminating: Some(false),
             hostname: None,
             node: None,
-            zone: (zone != '-').then(|| zone.to_string()),
+            zone: if zone == '-' { None } else { Some(zone.to_string()) },
             hints: Hints::default(),
             target: None,
-        };
+        }
+    }
+
+    /// The hints of endpoints in these zones.
+    fn hints_result(
+        zones: &str,
+        shares: &ZoneCapacity,
+        observed: &str,
+    ) -> Result<String, HintsDisabledReason> {
         let mut groups = [Group {
             family: Family::V4,
             ports: Vec::new(),
-            endpoints: zones.chars().enumerate().map(endpoint).collect(),
+            endpoints: zones
+                .chars()
+                .enumerate()
+                .map(|(number, zone)| endpoint(number, zone))
+                .collect(),
         }];
-        let held = held.chars().enumerate();
-        let held = held
+        let observed = observed
+            .chars()
+            .enumerate()
             .map(|(number, zone)| (address(number), zone.to_string()))
             .collect();
-        hint(&mut groups, Family::V4, shares, &held)?;
+
+        assign_hints(&mut groups, Family::V4, shares, &observed)?;
         Ok(groups[0]
             .endpoints
             .iter()
@@ -336,8 +353,10 @@ mod tests {
         let even = shares(&[("a", "4"), ("b", "3500m"), ("b", "0.5")]);
         assert_eq!(hints_result("aabb", &even, "").unwrap(), "aabb");
         assert_eq!(hints_result("aaab", &even, "").unwrap(), "baab");
+
         let uneven = shares(&[("a", "6"), ("b", "2")]);
         assert_eq!(hints_result("aaaabbbb", &uneven, "").unwrap(), "aaaaaabb");
+
         let three = shares(&[("a", "1"), ("b", "1"), ("c", "1")]);
         assert_eq!(hints_result("aaa", &three, "").unwrap(), "bca");
     }
@@ -346,13 +365,15 @@ mod tests {
     fn hints_within_the_threshold_stay() {
         let even = shares(&[("a", "4"), ("b", "4")]);
         // 15 endpoints: each zone needs 7.5, and 7 are enough.
-        let (zones, first) = ("aaaaaaaaaabbbbb", "bbaaaaaaaabbbbb");
+        let zones = "aaaaaaaaaabbbbb";
+        let first = "bbaaaaaaaabbbbb";
         assert_eq!(hints_result(zones, &even, "").unwrap(), first);
         assert_eq!(
             hints_result(zones, &even, first).unwrap(),
             first,
             "the fixed point"
         );
+
         assert_eq!(hints_result("aaaabbbb", &even, "bbbbaaaa").unwrap(), "bbbbaaaa");
         assert_eq!(hints_result("aaaabbbb", &even, "aaaaaabb").unwrap(), "aaaabbbb");
     }
@@ -363,28 +384,35 @@ mod tests {
         let zones = 2;
         assert_eq!(
             hints_result("a", &even, ""),
-            Err(NoHints::FewEndpoints { endpoints: 1, zones })
+            Err(HintsDisabledReason::InsufficientEndpoints { endpoints: 1, zones })
         );
         assert_eq!(
             hints_result("aab", &even, ""),
-            Err(NoHints::Overload { endpoints: 3, zones })
+            Err(HintsDisabledReason::Overload { endpoints: 3, zones })
         );
-        assert_eq!(hints_result("aab-", &even, ""), Err(NoHints::EndpointWithoutZone));
+        assert_eq!(
+            hints_result("aab-", &even, ""),
+            Err(HintsDisabledReason::EndpointWithoutZone)
+        );
         assert_eq!(
             hints_result("aabb", &shares(&[("a", "4")]), ""),
-            Err(NoHints::OneZone)
+            Err(HintsDisabledReason::OneZone)
         );
         assert_eq!(
             hints_result("aabb", &shares(&[("a", "4"), ("b", "0")]), ""),
-            Err(NoHints::NodeInfo)
+            Err(HintsDisabledReason::InsufficientNodeInfo)
         );
+
         let control = ["node-role.kubernetes.io/control-plane"];
-        let left = [
+        let node_zones = [
             node_zone("a", "4", "True", &[]),
             node_zone("b", "4", "True", &control),
             node_zone("c", "4", "False", &[]),
         ];
-        assert_eq!(ZoneCapacity::of(&left), ZoneCapacity(Err(NoHints::OneZone)));
+        assert_eq!(
+            ZoneCapacity::of(&node_zones),
+            ZoneCapacity(Err(HintsDisabledReason::OneZone))
+        );
     }
 
     #[test]

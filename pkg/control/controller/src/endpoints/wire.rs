@@ -331,8 +331,8 @@ fn is_managed_owner(owner: &OwnerReference, service: &str) -> bool {
 
 fn with_labels(mut metadata: ObjectMeta, labels: &Labels, annotations: &Labels) -> ObjectMeta {
     metadata.labels = Some(labels.clone());
-    let present = metadata.annotations.get_or_insert_default();
-    present.extend(annotations.clone());
+    let observed = metadata.annotations.get_or_insert_default();
+    observed.extend(annotations.clone());
     metadata
 }
 

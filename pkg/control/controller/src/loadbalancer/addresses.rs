@@ -46,9 +46,9 @@ pub(super) struct Usage {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum UnassignedReason {
     #[error("no available IPs")]
-    NoneLeft,
+    Exhausted,
     #[error("no available IPs: {0}")]
-    NoneUsable(String),
+    NoUsablePool(String),
     #[error("no available IPs in pool {0:?}")]
     PoolEmpty(String),
     #[error("unknown pool {0:?}")]
@@ -56,18 +56,18 @@ pub(super) enum UnassignedReason {
     #[error("pool {0} not compatible for ip assignment")]
     PoolNotAllowed(String),
     #[error("pool {0:?} assigns no new addresses: {1}")]
-    PoolIdle(String, String),
+    PoolDisabled(String, String),
     #[error("{} is not allowed in config", quoted_list(.0))]
     NotInConfig(Vec<IpAddr>),
     #[error("{address} is the address of {holder}")]
     Reserved { address: IpAddr, holder: Holder },
     #[error("{address} is {range}")]
     Special { address: IpAddr, range: SpecialRange },
-    #[error("can't change sharing key for {service:?}, address also in use by {others}: {why}")]
+    #[error("can't change sharing key for {service:?}, address also in use by {others}: {reason}")]
     NotShared {
         service: String,
         others: String,
-        why: NotShared,
+        reason: SharingConflict,
     },
     #[error("port {port} is already in use on \"{address}\"")]
     PortInUse { port: UsedPort, address: IpAddr },
@@ -80,7 +80,7 @@ pub(super) enum UnassignedReason {
 
 /// Why two Services cannot share.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NotShared {
+pub(super) enum SharingConflict {
     #[error("existing service does not allow sharing")]
     Existing,
     #[error("new service does not allow sharing")]
@@ -137,7 +137,7 @@ impl Addresses {
         pools: &PoolSet,
     ) -> Result<(), UnassignedReason> {
         self.check_all(service, addresses, usage, pools)?;
-        self.put(service, addresses.to_vec(), usage);
+        self.insert(service, addresses.to_vec(), usage);
         Ok(())
     }
 
@@ -172,22 +172,22 @@ impl Addresses {
             .map(|family| self.search(service, *family, pool, pools, usage))
             .collect::<Option<_>>()?;
 
-        self.put(service, found.clone(), usage);
+        self.insert(service, found.clone(), usage);
         Some(found)
     }
 
     /// Adds an address of the other family, from the pool of the Service's current address.
     pub(super) fn extend(&mut self, service: &ObjectKey, family: Family, pools: &PoolSet) -> Option<IpAddr> {
         let Assignment { mut addresses, usage } = self.by_service.get(service)?.clone();
-        let member = pools.of(*addresses.first()?)?;
-        if member.idle.is_some() {
+        let entry = pools.of(*addresses.first()?)?;
+        if entry.disabled_reason.is_some() {
             return None;
         }
 
-        let added = self.search(service, family, &member.pool, pools, &usage)?;
+        let added = self.search(service, family, &entry.pool, pools, &usage)?;
 
         addresses.push(added);
-        self.put(service, addresses, &usage);
+        self.insert(service, addresses, &usage);
         Some(added)
     }
 
@@ -211,7 +211,7 @@ impl Addresses {
         std::mem::take(&mut self.has_released)
     }
 
-    fn put(&mut self, service: &ObjectKey, addresses: Vec<IpAddr>, usage: &Usage) {
+    fn insert(&mut self, service: &ObjectKey, addresses: Vec<IpAddr>, usage: &Usage) {
         if self.of(service).is_some_and(|before| before != addresses) {
             self.release(service);
         }
@@ -294,12 +294,12 @@ impl Addresses {
             return Ok(());
         };
 
-        if let Err(why) = may_share(&first.key, &usage.key) {
+        if let Err(reason) = check_sharing(&first.key, &usage.key) {
             let others: Vec<String> = others.iter().map(|(other, _)| other.to_string()).collect();
             return Err(UnassignedReason::NotShared {
                 service: service.to_string(),
                 others: others.join(","),
-                why,
+                reason,
             });
         }
 
@@ -316,21 +316,21 @@ impl Addresses {
 }
 
 fn is_usable(address: IpAddr, pool: &Pool, pools: &PoolSet) -> bool {
-    pool.offers(address) && pools.reserved_for(address).is_none()
+    pool.is_assignable(address) && pools.reserved_for(address).is_none()
 }
 
-fn may_share(existing: &SharingKey, new: &SharingKey) -> Result<(), NotShared> {
+fn check_sharing(existing: &SharingKey, new: &SharingKey) -> Result<(), SharingConflict> {
     if existing.sharing.is_empty() {
-        Err(NotShared::Existing)
+        Err(SharingConflict::Existing)
     } else if new.sharing.is_empty() {
-        Err(NotShared::New)
+        Err(SharingConflict::New)
     } else if existing.sharing != new.sharing {
-        Err(NotShared::Key {
+        Err(SharingConflict::Key {
             new: new.sharing.clone(),
             existing: existing.sharing.clone(),
         })
     } else if existing.backend != new.backend {
-        Err(NotShared::Backend {
+        Err(SharingConflict::Backend {
             new: new.backend.clone(),
             existing: existing.backend.clone(),
         })
@@ -373,14 +373,16 @@ mod tests {
     }
 
     fn allocate(all: &mut Addresses, pools: &PoolSet, name: &str, usage: &Usage) -> Option<String> {
-        let pool = (&pools.get("a").unwrap().pool, pools);
-        let given = all.allocate(&service(name), &[Family::V4], pool.0, pool.1, usage)?;
-        Some(given[0].to_string())
+        let pool = &pools.get("a").unwrap().pool;
+        let assigned = all.allocate(&service(name), &[Family::V4], pool, pools, usage)?;
+        Some(assigned[0].to_string())
     }
 
     #[test]
     fn addresses_are_assigned_in_order_until_none_is_left() {
-        let (pools, mut all) = (pools(&["10.0.0.1-10.0.0.2"]), Addresses::default());
+        let pools = pools(&["10.0.0.1-10.0.0.2"]);
+        let mut all = Addresses::default();
+
         assert_eq!(
             allocate(&mut all, &pools, "a", &usage(80, "", "")),
             Some("10.0.0.1".to_string())
@@ -390,6 +392,7 @@ mod tests {
             Some("10.0.0.2".to_string())
         );
         assert_eq!(allocate(&mut all, &pools, "c", &usage(80, "", "")), None);
+
         assert!(all.release(&service("a")) && !all.release(&service("a")));
         assert_eq!(
             allocate(&mut all, &pools, "c", &usage(80, "", "")),
@@ -399,36 +402,42 @@ mod tests {
 
     #[test]
     fn services_share_an_address_by_rule() {
-        let (pools, mut all) = (pools(&["10.0.0.1-10.0.0.1"]), Addresses::default());
+        let pools = pools(&["10.0.0.1-10.0.0.1"]);
+        let mut all = Addresses::default();
         let address: [IpAddr; 1] = ["10.0.0.1".parse().unwrap()];
+
         all.assign(&service("a"), &address, &usage(80, "k", ""), &pools)
             .unwrap();
-        let mut refused = |name: &str, usage: Usage| {
+
+        let mut assign_error = |name: &str, usage: Usage| {
             all.assign(&service(name), &address, &usage, &pools)
                 .unwrap_err()
                 .to_string()
         };
         assert_eq!(
-            refused("b", usage(80, "k", "")),
+            assign_error("b", usage(80, "k", "")),
             "port tcp/80 is already in use on \"10.0.0.1\""
         );
-        let head = "can't change sharing key for \"default/b\", address also in use by default/a: ";
+
+        let prefix = "can't change sharing key for \"default/b\", address also in use by default/a: ";
         assert_eq!(
-            refused("b", usage(81, "", "")),
-            format!("{head}new service does not allow sharing")
+            assign_error("b", usage(81, "", "")),
+            format!("{prefix}new service does not allow sharing")
         );
         assert_eq!(
-            refused("b", usage(81, "x", "")),
-            format!("{head}sharing key \"x\" does not match existing sharing key \"k\"")
+            assign_error("b", usage(81, "x", "")),
+            format!("{prefix}sharing key \"x\" does not match existing sharing key \"k\"")
         );
         assert_eq!(
-            refused("b", usage(81, "k", "app=b")),
-            format!("{head}backend key \"app=b\" does not match existing sharing key \"\"")
+            assign_error("b", usage(81, "k", "app=b")),
+            format!("{prefix}backend key \"app=b\" does not match existing sharing key \"\"")
         );
+
         assert_eq!(
             allocate(&mut all, &pools, "b", &usage(81, "k", "")),
             Some("10.0.0.1".to_string())
         );
+
         assert!(
             all.assign(&service("a"), &address, &usage(81, "k", ""), &pools)
                 .is_err(),
@@ -436,6 +445,7 @@ mod tests {
         );
         all.assign(&service("a"), &address, &usage(82, "k", ""), &pools)
             .unwrap();
+
         assert!(all.release(&service("b")));
         all.assign(&service("a"), &address, &usage(81, "other", ""), &pools)
             .expect("alone, it may change its key");
@@ -443,12 +453,14 @@ mod tests {
 
     #[test]
     fn addresses_outside_the_pools_are_refused() {
-        let (pools, mut all) = (pools(&["10.0.0.0/28"]), Addresses::default());
+        let pools = pools(&["10.0.0.0/28"]);
+        let mut all = Addresses::default();
         let outside: [IpAddr; 1] = ["10.9.0.1".parse().unwrap()];
-        let refused = all
+
+        let error = all
             .assign(&service("a"), &outside, &usage(80, "", ""), &pools)
             .unwrap_err();
-        assert_eq!(refused.to_string(), "[\"10.9.0.1\"] is not allowed in config");
+        assert_eq!(error.to_string(), "[\"10.9.0.1\"] is not allowed in config");
     }
 
     proptest! {
@@ -456,21 +468,24 @@ mod tests {
         fn ports_of_one_address_have_one_owner(
             steps in prop::collection::vec((0usize..6, 1u16..4, prop::sample::select(vec!["", "k", "m"]), any::<bool>()), 0..60),
         ) {
-            let (pools, mut all) = (pools(&["10.0.0.1-10.0.0.3"]), Addresses::default());
+            let pools = pools(&["10.0.0.1-10.0.0.3"]);
+            let mut all = Addresses::default();
             let mut holders: BTreeMap<usize, (String, u16, &str)> = BTreeMap::new();
-            for (who, port, sharing, release) in steps {
-                let name = format!("s{who}");
+
+            for (number, port, sharing, release) in steps {
+                let name = format!("s{number}");
                 if release {
-                    prop_assert_eq!(all.release(&service(&name)), holders.remove(&who).is_some());
+                    prop_assert_eq!(all.release(&service(&name)), holders.remove(&number).is_some());
                     continue;
                 }
+
                 all.release(&service(&name));
-                holders.remove(&who);
+                holders.remove(&number);
                 if let Some(address) = allocate(&mut all, &pools, &name, &usage(port, sharing, "")) {
                     for (other, other_port, other_key) in holders.values().filter(|(a, _, _)| *a == address) {
                         prop_assert!(!sharing.is_empty() && *other_key == sharing && *other_port != port, "{}", other);
                     }
-                    holders.insert(who, (address, port, sharing));
+                    holders.insert(number, (address, port, sharing));
                 }
             }
         }

@@ -8,7 +8,7 @@ use svcnet_model::types::{Family, ObjectKey};
 
 use super::addresses::{Addresses, UnassignedReason};
 use super::pool::{Pool, Requester};
-use super::pools::{Member, PoolSet};
+use super::pools::{PoolEntry, PoolSet};
 use super::reservations::Holder;
 use super::service::{AddressRequest, LbService, Request};
 
@@ -24,7 +24,7 @@ pub(super) fn may_keep(
         Request::Address(request) => matches_request(request, addresses, pools),
         // The Service keeps its address until its request is valid.
         Request::Invalid(_) => true,
-        Request::Nothing | Request::OtherClass => false,
+        Request::NotRequired | Request::OtherClass => false,
     };
     if !is_requested {
         return false;
@@ -33,7 +33,7 @@ pub(super) fn may_keep(
     addresses.iter().all(|address| {
         let is_admitted = pools
             .of(*address)
-            .is_some_and(|member| member.pool.admits(requester));
+            .is_some_and(|entry| entry.pool.admits(requester));
         is_admitted && pools.reserved_for(*address) != Some(&Holder::Api)
     })
 }
@@ -55,11 +55,9 @@ fn matches_request(request: &AddressRequest, addresses: &[IpAddr], pools: &PoolS
     let Some(name) = &request.pool else {
         return true;
     };
-    addresses.iter().all(|address| {
-        pools
-            .of(*address)
-            .is_some_and(|member| member.pool.name() == name)
-    })
+    addresses
+        .iter()
+        .all(|address| pools.of(*address).is_some_and(|entry| entry.pool.name() == name))
 }
 
 fn as_set(addresses: &[IpAddr]) -> BTreeSet<IpAddr> {
@@ -79,11 +77,11 @@ pub(super) fn allocate(
     }
 
     if let Some(name) = &request.pool {
-        let Some(member) = pools.get(name) else {
+        let Some(entry) = pools.get(name) else {
             return Err(UnassignedReason::UnknownPool(name.clone()));
         };
-        check(member, requester)?;
-        return allocate_from(all, key, service, request, &[&member.pool], pools)
+        check_pool(entry, requester)?;
+        return allocate_from(all, key, service, request, &[&entry.pool], pools)
             .ok_or_else(|| UnassignedReason::PoolEmpty(name.clone()));
     }
 
@@ -98,10 +96,10 @@ pub(super) fn allocate(
     if candidates.iter().all(Vec::is_empty)
         && let Some(warning) = pools.warnings().first()
     {
-        let why = format!("{}: {}", warning.object, warning.message);
-        return Err(UnassignedReason::NoneUsable(why));
+        let reason = format!("{}: {}", warning.object, warning.message);
+        return Err(UnassignedReason::NoUsablePool(reason));
     }
-    Err(UnassignedReason::NoneLeft)
+    Err(UnassignedReason::Exhausted)
 }
 
 /// Allocates from the first pool that has an address of every family. A Service that only prefers two
@@ -146,7 +144,7 @@ fn assign(
         if let Some(range) = SpecialRange::of(address) {
             return Err(UnassignedReason::Special { address, range });
         }
-        check(owner, requester)?;
+        check_pool(owner, requester)?;
     }
 
     all.check_all(key, &request.addresses, &service.usage, pools)?;
@@ -162,11 +160,11 @@ fn assign(
 }
 
 /// Whether a Service may get a new address from the pool.
-fn check(member: &Member, requester: &Requester<'_>) -> Result<(), UnassignedReason> {
-    let name = member.pool.name();
-    match &member.idle {
-        Some(why) => Err(UnassignedReason::PoolIdle(name.to_string(), why.clone())),
-        None if member.pool.admits(requester) => Ok(()),
+fn check_pool(entry: &PoolEntry, requester: &Requester<'_>) -> Result<(), UnassignedReason> {
+    let name = entry.pool.name();
+    match &entry.disabled_reason {
+        Some(reason) => Err(UnassignedReason::PoolDisabled(name.to_string(), reason.clone())),
+        None if entry.pool.admits(requester) => Ok(()),
         None => Err(UnassignedReason::PoolNotAllowed(name.to_string())),
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use svcnet_model::metallb::CONDITION_ADDRESS;
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
@@ -20,8 +20,8 @@ const FAILED: &str = "AllocationFailed";
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let object = reference::<Service>(&plan.service, plan.version.uid.as_str());
-    if let Some(why) = &plan.failure {
-        let message = format!("Failed to allocate IP for \"{}\": {why}", plan.service);
+    if let Some(reason) = &plan.failure {
+        let message = format!("Failed to allocate IP for \"{}\": {reason}", plan.service);
         writer.recorder.warning(object.clone(), FAILED, message);
     }
 
@@ -29,11 +29,14 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         return Ok(());
     };
 
-    let mut patch = patch(record, &plan.before, Timestamp::now());
-    if plan.changes_addresses() {
-        patch["status"]["loadBalancer"]["ingress"] = ingress(&record.addresses);
-    }
-    let patch = plan.version.conditional(patch);
+    let ingress = if plan.changes_addresses() {
+        Some(ingress(&record.addresses))
+    } else {
+        None
+    };
+    let patch = plan
+        .version
+        .conditional(patch(record, &plan.before, ingress, Timestamp::now()));
 
     let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
     let stored = patch_status(&services, &plan.service.name, patch).await?;
@@ -70,24 +73,35 @@ fn ingress(addresses: &[IpAddr]) -> Value {
         .collect()
 }
 
-/// The strategic patch from one record to another, without the addresses. Other conditions stay.
-fn patch(record: &Record, before: &Record, now: Timestamp) -> Value {
-    let mut patch = json!({});
-    if record.pool != before.pool {
-        patch["metadata"]["annotations"] = json!({ANNOTATION_POOL: record.pool});
+/// The strategic patch from one record to another. The addresses are written only if `ingress` is given.
+/// Other conditions stay.
+fn patch(record: &Record, before: &Record, ingress: Option<Value>, now: Timestamp) -> Value {
+    let mut status = Map::new();
+    if let Some(ingress) = ingress {
+        status.insert("loadBalancer".into(), json!({"ingress": ingress}));
     }
-
     if record.refusal != before.refusal {
-        patch["status"]["conditions"] = match &record.refusal {
-            Some(why) => json!([{
-                "type": CONDITION_ADDRESS, "status": "False", "reason": FAILED, "message": why,
+        let condition = match &record.refusal {
+            Some(reason) => json!({
+                "type": CONDITION_ADDRESS, "status": "False", "reason": FAILED, "message": reason,
                 "lastTransitionTime": now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-            }]),
-            None => json!([{"$patch": "delete", "type": CONDITION_ADDRESS}]),
+            }),
+            None => json!({"$patch": "delete", "type": CONDITION_ADDRESS}),
         };
+        status.insert("conditions".into(), json!([condition]));
     }
 
-    patch
+    let mut patch = Map::new();
+    if record.pool != before.pool {
+        patch.insert(
+            "metadata".into(),
+            json!({"annotations": {ANNOTATION_POOL: record.pool}}),
+        );
+    }
+    if !status.is_empty() {
+        patch.insert("status".into(), status.into());
+    }
+    patch.into()
 }
 
 #[cfg(test)]
@@ -100,21 +114,21 @@ mod tests {
             refusal: Some("no available IPs".to_string()),
             ..Record::default()
         };
-        let given = Record {
+        let assigned = Record {
             addresses: vec!["10.0.0.1".parse().unwrap()],
             pool: Some("a".to_string()),
             refusal: None,
         };
-        let patch = |record: &Record, before: &Record| patch(record, before, Timestamp::UNIX_EPOCH);
+
         assert_eq!(
-            patch(&refused, &Record::default()),
+            patch(&refused, &Record::default(), None, Timestamp::UNIX_EPOCH),
             json!({"status": {"conditions": [{
                 "type": "svcnet.io/LoadBalancerAddress", "status": "False", "reason": "AllocationFailed",
                 "message": "no available IPs", "lastTransitionTime": "1970-01-01T00:00:00Z",
             }]}})
         );
         assert_eq!(
-            patch(&given, &refused),
+            patch(&assigned, &refused, None, Timestamp::UNIX_EPOCH),
             json!({
                 "metadata": {"annotations": {"metallb.io/ip-allocated-from-pool": "a"}},
                 "status": {"conditions": [{"$patch": "delete", "type": "svcnet.io/LoadBalancerAddress"}]},

@@ -19,9 +19,9 @@ use super::reservations::Reservations;
 
 #[derive(Default)]
 pub(super) struct Configuration {
-    pools: Index<Configured<Pool>>,
+    pools: Index<Validated<Pool>>,
     nodes: Index<Vec<IpAddr>>,
-    config_map: Index<Configured<Vec<Pool>>>,
+    config_map: Index<Validated<Vec<Pool>>>,
     /// The addresses and ranges that the servers reserve.
     reserved: Index<Result<Reserved, ConfigError>>,
 }
@@ -33,13 +33,13 @@ pub(super) struct ConfigError(pub(super) String);
 
 /// The last valid state of an object, and the error in the current one.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Configured<T> {
+pub(super) struct Validated<T> {
     uid: Option<String>,
     pub(super) valid: Option<T>,
     pub(super) error: Option<ConfigError>,
 }
 
-impl<T: Clone> Configured<T> {
+impl<T: Clone> Validated<T> {
     fn new(meta: &ObjectMeta, parsed: Result<T, ConfigError>, last: Option<&Self>) -> Self {
         let last = last.filter(|last| last.uid == meta.uid);
         let (valid, error) = match parsed {
@@ -130,7 +130,7 @@ impl Configuration {
         match event {
             Event::Pool(change) => {
                 let updates = self.pools.take_with(change, |pool, last| {
-                    Some(Configured::new(&pool.metadata, Pool::read(pool), last))
+                    Some(Validated::new(&pool.metadata, Pool::read(pool), last))
                 });
                 !updates.is_empty()
             }
@@ -139,7 +139,7 @@ impl Configuration {
                     if ObjectKey::of(&map.metadata) != config_map_key() {
                         return None;
                     }
-                    Some(Configured::new(&map.metadata, read_legacy(map), last))
+                    Some(Validated::new(&map.metadata, read_legacy(map), last))
                 });
                 !updates.is_empty()
             }

@@ -17,7 +17,7 @@ use super::pools::PoolSet;
 use super::service::{AddressRequest, LbService, Request};
 
 /// Maximum number of pools that are listed by name.
-const NAMED_MAX: usize = 3;
+const LISTED_MAX: usize = 3;
 
 /// A Service without one or all of its LoadBalancer addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub fn missing_addresses(objects: AddressObjects<'_>) -> Vec<MissingAddress> {
             Some((namespace.metadata.name.clone()?, labels))
         })
         .collect();
-    let state = State {
+    let state = Snapshot {
         pools: configuration.pool_set(),
         services,
         namespaces,
@@ -111,13 +111,13 @@ fn explanation(cause: impl Into<String>, remedy: impl Into<String>) -> Explanati
     }
 }
 
-struct State {
+struct Snapshot {
     pools: PoolSet,
     services: BTreeMap<ObjectKey, LbService>,
     namespaces: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-impl State {
+impl Snapshot {
     fn explain(&self, key: &ObjectKey, service: &LbService) -> Option<MissingAddress> {
         let request = match &service.request {
             Request::Address(request) => request,
@@ -125,28 +125,28 @@ impl State {
                 let remedy = "correct spec.loadBalancerIP or the annotation metallb.io/loadBalancerIPs";
                 return Some(explanation(reason, remedy).for_service(key, None));
             }
-            Request::Invalid(_) | Request::Nothing | Request::OtherClass => return None,
+            Request::Invalid(_) | Request::NotRequired | Request::OtherClass => return None,
         };
 
-        let present = &service.record.addresses;
+        let assigned = &service.record.addresses;
         let missing_families: Vec<Family> = request
             .families
             .iter()
             .copied()
-            .filter(|family| !present.iter().any(|address| Family::of(*address) == *family))
+            .filter(|family| !assigned.iter().any(|address| Family::of(*address) == *family))
             .collect();
         let first = *missing_families.first()?;
 
         let reason = if request.addresses.is_empty() {
-            self.any_address(key, service, request, &missing_families)?
+            self.explain_automatic(key, service, request, &missing_families)?
         } else {
             request
                 .addresses
                 .iter()
-                .filter(|address| !present.contains(address))
-                .find_map(|address| self.requested(key, service, request, *address))?
+                .filter(|address| !assigned.contains(address))
+                .find_map(|address| self.explain_requested(key, service, request, *address))?
         };
-        let missing_family = if present.is_empty() {
+        let missing_family = if assigned.is_empty() {
             None
         } else {
             Some(first.as_str())
@@ -163,7 +163,7 @@ impl State {
     }
 
     /// Why a Service does not get the address that it requests.
-    fn requested(
+    fn explain_requested(
         &self,
         key: &ObjectKey,
         service: &LbService,
@@ -185,17 +185,21 @@ impl State {
             return Some(explanation(cause, "request another address"));
         }
 
-        if let Some(reason) = &owner.idle {
-            return Some(idle(pool, reason));
+        if let Some(reason) = &owner.disabled_reason {
+            return Some(explain_disabled(pool, reason));
         }
         if !owner.pool.admits(&self.requester(key, service)) {
-            return Some(not_admitted(&[pool], &key.namespace));
+            return Some(explain_not_admitted(&[pool], &key.namespace));
         }
 
-        if let Some(named) = request.pool.as_ref().filter(|named| *named != pool) {
+        if let Some(requested_pool) = request
+            .pool
+            .as_ref()
+            .filter(|requested_pool| *requested_pool != pool)
+        {
             let cause = format!(
                 "it requests {address} from the pool {pool:?}, but its address-pool annotation specifies \
-                 {named:?}"
+                 {requested_pool:?}"
             );
             return Some(explanation(cause, "remove one of the two"));
         }
@@ -204,11 +208,11 @@ impl State {
             .services
             .iter()
             .find(|(other, holder)| *other != key && holder.record.addresses.contains(&address))?;
-        not_shared(address, key, service, other, holder)
+        explain_sharing_conflict(address, key, service, other, holder)
     }
 
     /// Why a Service without a specific request does not get an address of these families.
-    fn any_address(
+    fn explain_automatic(
         &self,
         key: &ObjectKey,
         service: &LbService,
@@ -224,27 +228,27 @@ impl State {
                     let remedy = format!("create the IPAddressPool {name:?}, or correct the annotation");
                     return Some(explanation(cause, remedy));
                 }
-                Some(member) => match &member.idle {
-                    Some(reason) => return Some(idle(name, reason)),
-                    None if !member.pool.admits(&requester) => {
-                        return Some(not_admitted(&[name], &key.namespace));
+                Some(entry) => match &entry.disabled_reason {
+                    Some(reason) => return Some(explain_disabled(name, reason)),
+                    None if !entry.pool.admits(&requester) => {
+                        return Some(explain_not_admitted(&[name], &key.namespace));
                     }
-                    None => vec![&member.pool],
+                    None => vec![&entry.pool],
                 },
             },
             None => self.pools.candidates(&requester).concat(),
         };
 
         if pools.is_empty() {
-            return Some(self.no_candidate(key));
+            return Some(self.explain_no_candidate(key));
         }
 
-        let with_all: Vec<&Pool> = pools
+        let matching_pools: Vec<&Pool> = pools
             .iter()
             .copied()
             .filter(|pool| families.iter().all(|family| pool.size(*family) > 0))
             .collect();
-        if with_all.is_empty() {
+        if matching_pools.is_empty() {
             let families: Vec<&str> = families.iter().map(|family| family.as_str()).collect();
             let families = families.join(" and ");
             let verb = if pools.len() == 1 { "is" } else { "are" };
@@ -255,14 +259,14 @@ impl State {
             ));
         }
 
-        let are_all_full = with_all
+        let are_all_full = matching_pools
             .iter()
-            .all(|pool| families.iter().any(|family| self.free(pool, *family) == 0));
+            .all(|pool| families.iter().any(|family| self.free_count(pool, *family) == 0));
         if !are_all_full {
             return None;
         }
 
-        let cause = format!("all addresses of {} are in use", describe_pools(&with_all));
+        let cause = format!("all addresses of {} are in use", describe_pools(&matching_pools));
         Some(explanation(
             cause,
             "add addresses, or delete a Service that has one",
@@ -270,7 +274,7 @@ impl State {
     }
 
     /// Why no pool is used for a Service without a specific request.
-    fn no_candidate(&self, key: &ObjectKey) -> Explanation {
+    fn explain_no_candidate(&self, key: &ObjectKey) -> Explanation {
         if let Some(warning) = self.pools.warnings().first() {
             return explanation(
                 format!("no pool can be used: {}: {}", warning.object, warning.message),
@@ -278,7 +282,7 @@ impl State {
             );
         }
 
-        let all: Vec<&Pool> = self.pools.iter().map(|member| &member.pool).collect();
+        let all: Vec<&Pool> = self.pools.iter().map(|entry| &entry.pool).collect();
         let automatic: Vec<&str> = all.iter().filter(|p| p.auto_assign).map(|p| p.name()).collect();
 
         match (all.first(), automatic.is_empty()) {
@@ -293,16 +297,16 @@ impl State {
                     first.name()
                 ),
             ),
-            (Some(_), false) => not_admitted(&automatic, &key.namespace),
+            (Some(_), false) => explain_not_admitted(&automatic, &key.namespace),
         }
     }
 
-    fn free(&self, pool: &Pool, family: Family) -> u128 {
+    fn free_count(&self, pool: &Pool, family: Family) -> u128 {
         let used: BTreeSet<&IpAddr> = self
             .services
             .values()
             .flat_map(|service| &service.record.addresses)
-            .filter(|address| Family::of(**address) == family && pool.offers(**address))
+            .filter(|address| Family::of(**address) == family && pool.is_assignable(**address))
             .collect();
 
         let used = used.len() + self.pools.reserved_in(pool, family);
@@ -312,15 +316,15 @@ impl State {
 }
 
 /// Formats pool names for a message, such as `the IPAddressPool "a"`.
-fn named(pools: &[&str]) -> String {
+fn describe_pool_names(pools: &[&str]) -> String {
     let shown: Vec<String> = pools
         .iter()
-        .take(NAMED_MAX)
+        .take(LISTED_MAX)
         .map(|name| format!("{name:?}"))
         .collect();
 
     let plural = if pools.len() == 1 { "" } else { "s" };
-    let more = match pools.len().saturating_sub(NAMED_MAX) {
+    let more = match pools.len().saturating_sub(LISTED_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
@@ -330,26 +334,29 @@ fn named(pools: &[&str]) -> String {
 
 fn describe_pools(pools: &[&Pool]) -> String {
     let names: Vec<&str> = pools.iter().map(|pool| pool.name()).collect();
-    named(&names)
+    describe_pool_names(&names)
 }
 
-fn idle(pool: &str, reason: &str) -> Explanation {
+fn explain_disabled(pool: &str, reason: &str) -> Explanation {
     explanation(
         format!("the IPAddressPool {pool:?} assigns no new addresses: {reason}"),
         "correct the pool",
     )
 }
 
-fn not_admitted(pools: &[&str], namespace: &str) -> Explanation {
+fn explain_not_admitted(pools: &[&str], namespace: &str) -> Explanation {
     let verb = if pools.len() == 1 { "does" } else { "do" };
     explanation(
-        format!("{} {verb} not admit it (serviceAllocation)", named(pools)),
+        format!(
+            "{} {verb} not admit it (serviceAllocation)",
+            describe_pool_names(pools)
+        ),
         format!("add the namespace {namespace:?} or the Service's labels there, or create a pool for it"),
     )
 }
 
 /// The remedy that sets a Service's sharing key.
-fn annotate(service: &ObjectKey, sharing_key: &str) -> String {
+fn annotate_remedy(service: &ObjectKey, sharing_key: &str) -> String {
     format!(
         "to share it: kubectl -n {} annotate service {} --overwrite metallb.io/allow-shared-ip={sharing_key}",
         service.namespace, service.name
@@ -357,7 +364,7 @@ fn annotate(service: &ObjectKey, sharing_key: &str) -> String {
 }
 
 /// Why two Services do not share an address (MetalLB's rules).
-fn not_shared(
+fn explain_sharing_conflict(
     address: IpAddr,
     key: &ObjectKey,
     service: &LbService,
@@ -367,24 +374,27 @@ fn not_shared(
     let new = &service.usage.key;
     let old = &holder.usage.key;
 
-    let held = format!("it requests {address}, which {other} uses");
+    let conflict = format!("it requests {address}, which {other} uses");
 
     Some(match (new.sharing.as_str(), old.sharing.as_str()) {
         ("", "") => explanation(
-            held,
+            conflict,
             "request another address, or set the annotation metallb.io/allow-shared-ip to the same value on both",
         ),
         ("", theirs) => explanation(
-            format!("{held} with the sharing key {theirs:?}"),
-            annotate(key, theirs),
+            format!("{conflict} with the sharing key {theirs:?}"),
+            annotate_remedy(key, theirs),
         ),
-        (ours, "") => explanation(format!("{held} without a sharing key"), annotate(other, ours)),
+        (ours, "") => explanation(
+            format!("{conflict} without a sharing key"),
+            annotate_remedy(other, ours),
+        ),
         (ours, theirs) if ours != theirs => explanation(
-            format!("{held} with the sharing key {theirs:?}, not {ours:?}"),
-            annotate(key, theirs),
+            format!("{conflict} with the sharing key {theirs:?}, not {ours:?}"),
+            annotate_remedy(key, theirs),
         ),
         _ if new.backend != old.backend => explanation(
-            format!("{held}, and with externalTrafficPolicy Local both must select the same pods"),
+            format!("{conflict}, and with externalTrafficPolicy Local both must select the same pods"),
             "set externalTrafficPolicy to Cluster on both, or request another address",
         ),
         _ => {
@@ -394,7 +404,7 @@ fn not_shared(
                 .iter()
                 .find(|port| holder.usage.ports.contains(port))?;
             explanation(
-                format!("{held} with the same port {port}"),
+                format!("{conflict} with the same port {port}"),
                 "use another port, or request another address",
             )
         }

@@ -89,8 +89,8 @@ impl fmt::Display for Plan {
             None => f.write_str("keep the status")?,
         }
 
-        if let Some(why) = &self.failure {
-            write!(f, "; report: {why}")?;
+        if let Some(reason) = &self.failure {
+            write!(f, "; report: {reason}")?;
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ pub(crate) struct LoadBalancerController {
     /// The `loadBalancerClass` of the Services that get addresses.
     class: Option<String>,
     /// Whether other controllers also write Service statuses.
-    is_guest: bool,
+    is_external_cluster: bool,
     node_default: NodeDefault,
     services: VersionedIndex<LbService>,
     /// The labels of each namespace.
@@ -123,19 +123,19 @@ enum Decision {
     /// The status is correct, or belongs to another controller.
     Keep,
     Assign(Vec<IpAddr>),
-    Refuse {
-        why: String,
+    Reject {
+        reason: String,
         /// Whether the Service keeps its current address.
         keeps_address: bool,
     },
 }
 
 impl LoadBalancerController {
-    pub(crate) fn new(recorder: Recorder, class: Option<String>, is_guest: bool) -> Self {
+    pub(crate) fn new(recorder: Recorder, class: Option<String>, is_external_cluster: bool) -> Self {
         Self {
             recorder,
             class,
-            is_guest,
+            is_external_cluster,
             node_default: NodeDefault::default(),
             services: VersionedIndex::default(),
             namespaces: Index::default(),
@@ -229,7 +229,7 @@ impl LoadBalancerController {
     /// Whether another controller wrote the status: it has addresses, but neither from our pools nor our
     /// annotation.
     fn is_foreign(&self, service: &LbService) -> bool {
-        self.is_guest
+        self.is_external_cluster
             && service.has_status
             && service.record.pool.is_none()
             && !service
@@ -245,10 +245,10 @@ impl LoadBalancerController {
         }
 
         match &service.request {
-            Request::Nothing if service.has_status || service.record != Record::default() => {
+            Request::NotRequired if service.has_status || service.record != Record::default() => {
                 return Decision::Assign(Vec::new());
             }
-            Request::Nothing | Request::OtherClass => return Decision::Keep,
+            Request::NotRequired | Request::OtherClass => return Decision::Keep,
             Request::Invalid(_) | Request::Address(_) => {}
         }
 
@@ -275,17 +275,17 @@ impl LoadBalancerController {
         let request = match &service.request {
             Request::Address(_) if is_undecided => return Decision::Keep,
             Request::Address(request) => request,
-            Request::Invalid(why) => {
+            Request::Invalid(reason) => {
                 let keeps_address = keeps_address || is_undecided || current_addresses.is_empty();
                 if !keeps_address {
                     table.release(key);
                 }
-                return Decision::Refuse {
-                    why: why.clone(),
+                return Decision::Reject {
+                    reason: reason.clone(),
                     keeps_address,
                 };
             }
-            Request::Nothing | Request::OtherClass => return Decision::Keep,
+            Request::NotRequired | Request::OtherClass => return Decision::Keep,
         };
 
         if keeps_address {
@@ -304,8 +304,8 @@ impl LoadBalancerController {
         table.release(key);
         match allocate(table, key, service, request, &requester, pools) {
             Ok(addresses) => Decision::Assign(addresses),
-            Err(why) => Decision::Refuse {
-                why: why.to_string(),
+            Err(reason) => Decision::Reject {
+                reason: reason.to_string(),
                 keeps_address: false,
             },
         }
@@ -434,19 +434,22 @@ impl Controller for LoadBalancerController {
 
                 let owner = addresses.first().and_then(|address| self.pools.of(*address));
                 let record = Record {
-                    pool: owner.map(|member| member.pool.name().to_string()),
+                    pool: owner.map(|entry| entry.pool.name().to_string()),
                     addresses,
                     refusal: None,
                 };
                 (record, None, false)
             }
-            Decision::Refuse { why, keeps_address } => {
+            Decision::Reject {
+                reason,
+                keeps_address,
+            } => {
                 self.partial.remove(key);
-                let reported = self.waiting.insert(key.clone(), why.clone());
-                let failure = if reported.as_ref() == Some(&why) {
+                let reported = self.waiting.insert(key.clone(), reason.clone());
+                let failure = if reported.as_ref() == Some(&reason) {
                     None
                 } else {
-                    Some(why.clone())
+                    Some(reason.clone())
                 };
 
                 let kept = if keeps_address {
@@ -454,7 +457,7 @@ impl Controller for LoadBalancerController {
                 } else {
                     Record::default()
                 };
-                let refusal = Some(printable(&why).into_owned());
+                let refusal = Some(printable(&reason).into_owned());
                 (Record { refusal, ..kept }, failure, keeps_address)
             }
         };

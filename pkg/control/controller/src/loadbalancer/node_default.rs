@@ -11,12 +11,15 @@ use super::service::ANNOTATION_POOL;
 pub(crate) struct NodeDefault {
     is_enabled: bool,
     /// Whether other controllers also write Service statuses.
-    is_guest: bool,
+    is_external_cluster: bool,
 }
 
 impl NodeDefault {
-    pub(crate) fn new(is_enabled: bool, is_guest: bool) -> Self {
-        Self { is_enabled, is_guest }
+    pub(crate) fn new(is_enabled: bool, is_external_cluster: bool) -> Self {
+        Self {
+            is_enabled,
+            is_external_cluster,
+        }
     }
 
     /// Whether the Service should get the nodes' addresses. The default does not apply to a Service that
@@ -24,7 +27,8 @@ impl NodeDefault {
     pub(crate) fn is_requested(self, object: &Service) -> bool {
         let has_address = !service::load_balancer_ingress(object).is_empty();
         let annotations = object.metadata.annotations.as_ref();
-        let is_ours = !self.is_guest || annotations.is_some_and(|all| all.contains_key(ANNOTATION_POOL));
+        let is_ours =
+            !self.is_external_cluster || annotations.is_some_and(|all| all.contains_key(ANNOTATION_POOL));
         let has_pool_address = has_address && is_ours && !node_addresses::is_in_use(object);
         node_addresses::is_requested(object, self.is_enabled && !has_pool_address)
     }
@@ -38,11 +42,12 @@ mod tests {
     use super::*;
     use crate::requests::condition;
 
+    fn service(status: Value) -> Service {
+        serde_json::from_value(json!({"spec": {"type": "LoadBalancer"}, "status": status})).unwrap()
+    }
+
     #[test]
     fn the_default_does_not_move_a_service_off_its_pool_address() {
-        let service = |status: Value| -> Service {
-            serde_json::from_value(json!({"spec": {"type": "LoadBalancer"}, "status": status})).unwrap()
-        };
         let address = json!({"ingress": [{"ip": "10.0.0.1"}]});
         let on_nodes = condition(CONDITION, "True", Some("Assigned"), Some(""));
 

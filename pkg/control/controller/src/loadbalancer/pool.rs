@@ -64,13 +64,13 @@ impl Pool {
         self.rank.name()
     }
 
-    pub(super) fn holds(&self, address: IpAddr) -> bool {
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
         !(self.avoid_buggy && is_buggy(address)) && self.ranges.iter().any(|range| range.contains(address))
     }
 
     /// Whether a Service that does not have the address yet may get it, unless it is reserved.
-    pub(super) fn offers(&self, address: IpAddr) -> bool {
-        self.holds(address) && SpecialRange::of(address).is_none()
+    pub(super) fn is_assignable(&self, address: IpAddr) -> bool {
+        self.contains(address) && SpecialRange::of(address).is_none()
     }
 
     /// Number of addresses of a family that the pool offers.
@@ -191,11 +191,17 @@ mod tests {
         Pool::read(&serde_json::from_value(object).unwrap()).unwrap()
     }
 
+    fn contains(pool: &Pool, address: &str) -> bool {
+        pool.contains(address.parse().unwrap())
+    }
+
     #[test]
     fn buggy_addresses_are_left_out_on_request() {
         let pool = pool(&["10.0.0.0/23", "fd00::/64"], true);
-        let holds = |address: &str| pool.holds(address.parse().unwrap());
-        assert!(!holds("10.0.0.255") && !holds("10.0.1.0") && holds("10.0.1.1"));
+
+        assert!(!contains(&pool, "10.0.0.255"));
+        assert!(!contains(&pool, "10.0.1.0"));
+        assert!(contains(&pool, "10.0.1.1"));
         assert_eq!((pool.size(Family::V4), pool.size(Family::V6)), (508, 1 << 64));
     }
 
@@ -204,9 +210,10 @@ mod tests {
         fn the_size_counts_what_is_held(first: u32, length in 0u32..2000) {
             let last = first.saturating_add(length);
             let range = format!("{}-{}", std::net::Ipv4Addr::from(first), std::net::Ipv4Addr::from(last));
+
             let pool = pool(&[&range], true);
-            let held = pool.ranges[0].iter().filter(|address| pool.offers(*address)).count();
-            prop_assert_eq!(pool.size(Family::V4), held as u128);
+            let assignable = pool.ranges[0].iter().filter(|address| pool.is_assignable(*address)).count();
+            prop_assert_eq!(pool.size(Family::V4), assignable as u128);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! An error in one object does not affect the others. An object that becomes invalid keeps its last valid
 //! state. If two pools overlap, the first ([`svcnet_model::metallb::Rank`]) stays in use, and the other is
-//! idle: it assigns no new addresses, but Services keep theirs.
+//! disabled: it assigns no new addresses, but Services keep theirs.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
-use super::configuration::Configured;
+use super::configuration::Validated;
 use super::pool::{Pool, Requester};
 use super::reservations::{Holder, POOLED_PER_NODE_MAX, Reservations};
 use super::service::{LbService, Request};
@@ -59,7 +59,7 @@ impl WarningReason {
 /// All pools, in order of precedence.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PoolSet {
-    pools: Vec<Member>,
+    pools: Vec<PoolEntry>,
     reservations: Reservations,
     warnings: Vec<Warning>,
     /// Whether an object never had a valid state.
@@ -67,16 +67,16 @@ pub(super) struct PoolSet {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Member {
+pub(super) struct PoolEntry {
     pub(super) pool: Pool,
     /// Why it assigns no new addresses.
-    pub(super) idle: Option<String>,
+    pub(super) disabled_reason: Option<String>,
 }
 
 impl PoolSet {
     pub(super) fn new(
-        objects: &Index<Configured<Pool>>,
-        config_map: Option<&Configured<Vec<Pool>>>,
+        objects: &Index<Validated<Pool>>,
+        config_map: Option<&Validated<Vec<Pool>>>,
         reservations: Reservations,
     ) -> Self {
         let mut set = Self {
@@ -110,11 +110,11 @@ impl PoolSet {
         set
     }
 
-    fn warn_of_error<T>(&mut self, configured: &Configured<T>, object: ReportedObject) {
-        self.incomplete |= configured.valid.is_none();
-        let Some(error) = &configured.error else { return };
+    fn warn_of_error<T>(&mut self, validated: &Validated<T>, object: ReportedObject) {
+        self.incomplete |= validated.valid.is_none();
+        let Some(error) = &validated.error else { return };
 
-        let effect = if configured.valid.is_some() {
+        let effect = if validated.valid.is_some() {
             "the last valid configuration stays in use"
         } else {
             "Services keep their addresses, but no new ones are assigned from it"
@@ -127,21 +127,21 @@ impl PoolSet {
     }
 
     fn add(&mut self, pool: &Pool, object: ReportedObject) {
-        let idle = self.conflict(pool).or_else(|| self.reservations.conflict(pool));
-        let standing = pool.rank.standing();
+        let disabled_reason = self.conflict(pool).or_else(|| self.reservations.conflict(pool));
+        let namespace_effect = pool.rank.standing();
 
-        let warning = match (standing, &idle) {
-            (NamespaceEffect::Ignored, _) => Some((WarningReason::WrongNamespace, ignored())),
+        let warning = match (namespace_effect, &disabled_reason) {
+            (NamespaceEffect::Ignored, _) => Some((WarningReason::WrongNamespace, ignored_warning())),
             (NamespaceEffect::Older, None) => {
                 Some((WarningReason::WrongNamespace, wrong_namespace_warning()))
             }
-            (NamespaceEffect::Older, Some(why)) => Some((
+            (NamespaceEffect::Older, Some(conflict)) => Some((
                 WarningReason::WrongNamespace,
-                format!("{why}; delete this one once its Services work with the other"),
+                format!("{conflict}; delete this one once its Services work with the other"),
             )),
-            (_, Some(why)) => {
+            (_, Some(conflict)) => {
                 let effect = "it assigns no new addresses, and Services keep those they already have from it";
-                Some((WarningReason::InvalidConfig, format!("{why}; {effect}")))
+                Some((WarningReason::InvalidConfig, format!("{conflict}; {effect}")))
             }
             (NamespaceEffect::Home, None) => None,
         };
@@ -153,14 +153,14 @@ impl PoolSet {
             });
         }
 
-        if standing == NamespaceEffect::Ignored {
+        if namespace_effect == NamespaceEffect::Ignored {
             return;
         }
 
         self.warn_of_reserved(pool, &object);
-        self.pools.push(Member {
+        self.pools.push(PoolEntry {
             pool: pool.clone(),
-            idle,
+            disabled_reason,
         });
     }
 
@@ -196,17 +196,17 @@ impl PoolSet {
     /// Why a pool conflicts with an earlier one.
     fn conflict(&self, pool: &Pool) -> Option<String> {
         let name = pool.name();
-        if self.pools.iter().any(|member| member.pool.name() == name) {
+        if self.pools.iter().any(|entry| entry.pool.name() == name) {
             return Some(format!("duplicate definition of pool {name:?}"));
         }
 
         for &range in &pool.ranges {
             for other in &self.pools {
-                if let Some(&there) = other.pool.ranges.iter().find(|there| there.overlaps(range)) {
+                if let Some(&other_range) = other.pool.ranges.iter().find(|other| other.overlaps(range)) {
                     let conflict = Conflict::Pool {
                         range,
                         pool: name.to_string(),
-                        there,
+                        there: other_range,
                         other: other.pool.name().to_string(),
                     };
                     return Some(conflict.to_string());
@@ -271,12 +271,12 @@ impl PoolSet {
         self.reservations.holder(address)
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&Member> {
-        self.pools.iter().find(|member| member.pool.name() == name)
+    pub(super) fn get(&self, name: &str) -> Option<&PoolEntry> {
+        self.pools.iter().find(|entry| entry.pool.name() == name)
     }
 
-    pub(super) fn of(&self, address: IpAddr) -> Option<&Member> {
-        self.pools.iter().find(|member| member.pool.holds(address))
+    pub(super) fn of(&self, address: IpAddr) -> Option<&PoolEntry> {
+        self.pools.iter().find(|entry| entry.pool.contains(address))
     }
 
     /// Number of a pool's addresses that are reserved.
@@ -287,7 +287,7 @@ impl PoolSet {
             .count()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PoolEntry> {
         self.pools.iter()
     }
 
@@ -297,8 +297,8 @@ impl PoolSet {
         let mut found: Vec<(u64, &Pool)> = self
             .pools
             .iter()
-            .filter(|member| member.idle.is_none())
-            .filter_map(|member| Some((member.pool.priority(requester)?, &member.pool)))
+            .filter(|entry| entry.disabled_reason.is_none())
+            .filter_map(|entry| Some((entry.pool.priority(requester)?, &entry.pool)))
             .collect();
         found.compact_sort_by_key(|(priority, pool)| (*priority, pool.name()));
 
@@ -317,7 +317,7 @@ fn reason_of(holder: &Holder) -> WarningReason {
     }
 }
 
-fn ignored() -> String {
+fn ignored_warning() -> String {
     format!("this pool has no effect: svcnet uses only IPAddressPools in the namespace {NAMESPACE_METALLB:?}")
 }
 
@@ -379,7 +379,7 @@ mod tests {
     }
 
     fn owner<'a>(set: &'a PoolSet, address: &str) -> Option<&'a str> {
-        set.of(address.parse().unwrap()).map(|member| member.pool.name())
+        set.of(address.parse().unwrap()).map(|entry| entry.pool.name())
     }
 
     #[test]
@@ -405,6 +405,7 @@ mod tests {
                 "priority": 9, "serviceSelectors": [{"matchLabels": {"tier": "front"}}]}}),
             ),
         ]);
+
         assert_eq!(
             candidates(&set, &requester("a", &labels)),
             ["first", "labelled", "late", "all"]
@@ -421,6 +422,7 @@ mod tests {
             pool("first", json!({"addresses": ["172.30.0.220-172.30.0.229"]})),
             pool("broken", json!({"addresses": ["x"]})),
         ]);
+
         let all = BTreeMap::new();
         assert_eq!(candidates(&set, &requester("a", &all)), ["first", "third"]);
         assert_eq!(owner(&set, "172.30.0.227"), Some("first"));
@@ -429,13 +431,14 @@ mod tests {
             Some("second"),
             "Services keep what they have"
         );
-        let told: Vec<String> = set
+
+        let warnings: Vec<String> = set
             .warnings()
             .iter()
             .map(|r| format!("{}: {}", r.object, r.message))
             .collect();
         assert_eq!(
-            told,
+            warnings,
             [
                 "IPAddressPool metallb-system/second: CIDR \"172.30.0.225-172.30.0.240\" in pool \"second\" overlaps with \
                  already defined CIDR \"172.30.0.220-172.30.0.229\" of pool \"first\"; it assigns no new addresses, and \
@@ -450,19 +453,22 @@ mod tests {
         );
     }
 
+    fn pool_in_default_namespace(name: &str, range: &str, annotations: Value) -> IPAddressPool {
+        let metadata = json!({"name": name, "namespace": "default", "annotations": annotations});
+        serde_json::from_value(json!({"metadata": metadata, "spec": {"addresses": [range]}})).unwrap()
+    }
+
     #[test]
     fn pools_in_metallb_system_take_precedence() {
-        let elsewhere = |name: &str, range: &str, annotations: Value| -> IPAddressPool {
-            let metadata = json!({"name": name, "namespace": "default", "annotations": annotations});
-            serde_json::from_value(json!({"metadata": metadata, "spec": {"addresses": [range]}})).unwrap()
-        };
-        let older = elsewhere("lan", "10.0.0.0/28", json!({}));
-        let marked = elsewhere("new", "10.0.1.0/28", json!({ANNOTATION_IGNORED: "x"}));
-        let set = set_of(&[older.clone(), marked]);
+        let older = pool_in_default_namespace("lan", "10.0.0.0/28", json!({}));
+        let ignored_pool = pool_in_default_namespace("new", "10.0.1.0/28", json!({ANNOTATION_IGNORED: "x"}));
+
+        let set = set_of(&[older.clone(), ignored_pool]);
         assert_eq!(candidates(&set, &requester("a", &BTreeMap::new())), ["lan"]);
         assert_eq!(owner(&set, "10.0.1.1"), None);
         let reasons: Vec<&str> = set.warnings().iter().map(|r| r.reason.as_str()).collect();
         assert_eq!(reasons, ["WrongNamespace", "WrongNamespace"]);
+
         let moved = set_of(&[older, pool("lan", json!({"addresses": ["10.0.0.0/28"]}))]);
         assert_eq!(
             moved

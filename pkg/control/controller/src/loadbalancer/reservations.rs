@@ -57,7 +57,7 @@ impl Reservations {
         let mut excess = BTreeMap::new();
         for (node, addresses) in nodes.iter() {
             let mut pooled = addresses.iter().copied().filter(|address| {
-                !reserved.api.contains(address) && pools.iter().any(|pool| pool.holds(*address))
+                !reserved.api.contains(address) && pools.iter().any(|pool| pool.contains(*address))
             });
             for address in pooled.by_ref().take(POOLED_PER_NODE_MAX) {
                 holders.insert(address, Holder::Node(node.name.clone()));
@@ -89,21 +89,23 @@ impl Reservations {
 
     /// The reserved addresses in a pool.
     pub(super) fn within(&self, pool: &Pool) -> impl Iterator<Item = (&IpAddr, &Holder)> {
-        self.holders.iter().filter(|(address, _)| pool.holds(**address))
+        self.holders
+            .iter()
+            .filter(|(address, _)| pool.contains(**address))
     }
 
     /// The nodes that have more addresses in a pool than they may reserve, each with the first of those.
     pub(super) fn excess_within(&self, pool: &Pool) -> impl Iterator<Item = (&String, &IpAddr)> {
         self.excess.iter().filter_map(|(node, addresses)| {
-            let first = addresses.iter().find(|address| pool.holds(**address))?;
+            let first = addresses.iter().find(|address| pool.contains(**address))?;
             Some((node, first))
         })
     }
 
     /// Why a pool must assign no new address at all.
     pub(super) fn conflict(&self, pool: &Pool) -> Option<String> {
-        if let Some(why) = &self.unknown {
-            return Some(format!("the reserved addresses are unknown: {why}"));
+        if let Some(reason) = &self.unknown {
+            return Some(format!("the reserved addresses are unknown: {reason}"));
         }
 
         let overlap = pool

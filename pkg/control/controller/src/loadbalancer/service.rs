@@ -42,7 +42,7 @@ pub(super) struct LbService {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
     /// The Service has another type or no ClusterIP.
-    Nothing,
+    NotRequired,
     /// `loadBalancerClass` selects another implementation.
     OtherClass,
     Address(AddressRequest),
@@ -113,7 +113,7 @@ impl LbService {
 
 fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class: Option<&str>) -> Request {
     if !service::is_load_balancer(object) {
-        return Request::Nothing;
+        return Request::NotRequired;
     }
     if service::load_balancer_class(object) != class || svcnet_model::node_addresses::is_in_use(object) {
         return Request::OtherClass;
@@ -121,18 +121,18 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
 
     let mut families: Vec<Family> = service::cluster_ips(object).map(Family::of).collect();
     if families.is_empty() {
-        return Request::Nothing;
+        return Request::NotRequired;
     }
 
-    let named = service::requested_load_balancer_ip(object);
+    let from_spec = service::requested_load_balancer_ip(object);
     let annotated = annotation(annotations, "loadBalancerIPs");
-    if named.is_some() && annotated.is_some() {
-        let why = "service can not have both metallb.io/loadBalancerIPs and svc.Spec.LoadBalancerIP";
-        return Request::Invalid(why.to_string());
+    if from_spec.is_some() && annotated.is_some() {
+        let reason = "service can not have both metallb.io/loadBalancerIPs and svc.Spec.LoadBalancerIP";
+        return Request::Invalid(reason.to_string());
     }
 
     let mut addresses: Vec<IpAddr> = Vec::new();
-    if let Some(list) = named.or(annotated) {
+    if let Some(list) = from_spec.or(annotated) {
         for text in list.split(',') {
             match text.trim().parse() {
                 Ok(address) => addresses.push(address),
@@ -194,6 +194,7 @@ mod tests {
         let object = spec.as_object_mut().unwrap();
         object.entry("type").or_insert(json!("LoadBalancer"));
         object.entry("clusterIPs").or_insert(json!(["10.96.0.9"]));
+
         let object = json!({"metadata": {"name": "a", "annotations": annotations}, "spec": spec});
         LbService::from_object(&serde_json::from_value(object).unwrap(), None)
     }
@@ -214,6 +215,7 @@ mod tests {
             };
             assert_eq!(request.addresses, [address]);
         }
+
         let both = json!({"metallb.io/address-pool": "p", "metallb.io/allow-shared-ip": "k"});
         let service = read(
             both,
@@ -226,31 +228,35 @@ mod tests {
                 backend: "a=b,c=d".to_string()
             }
         );
+
         let Request::Address(request) = service.request else {
             panic!("a request")
         };
         assert_eq!(request.pool.as_deref(), Some("p"));
     }
 
+    fn invalid_reason(annotations: Value, spec: Value) -> String {
+        match read(annotations, spec).request {
+            Request::Invalid(reason) => reason,
+            other => panic!("{other:?}"),
+        }
+    }
+
     #[test]
     fn invalid_requests_have_a_reason() {
-        let malformed = |annotations: Value, spec: Value| match read(annotations, spec).request {
-            Request::Invalid(why) => why,
-            other => panic!("{other:?}"),
-        };
         assert_eq!(
-            malformed(
+            invalid_reason(
                 json!({"metallb.io/loadBalancerIPs": "1.1.1.1"}),
                 json!({"loadBalancerIP": "1.1.1.1"})
             ),
             "service can not have both metallb.io/loadBalancerIPs and svc.Spec.LoadBalancerIP"
         );
         assert_eq!(
-            malformed(json!({"metallb.io/loadBalancerIPs": "x"}), json!({})),
+            invalid_reason(json!({"metallb.io/loadBalancerIPs": "x"}), json!({})),
             "invalid loadBalancerIPs \"x\""
         );
         assert_eq!(
-            malformed(json!({}), json!({"loadBalancerIP": "fd00::1"})),
+            invalid_reason(json!({}), json!({"loadBalancerIP": "fd00::1"})),
             "requested loadBalancer IP(s) [\"fd00::1\"] does not match the ipFamily of the service"
         );
     }
@@ -259,11 +265,11 @@ mod tests {
     fn other_types_and_classes_get_no_address() {
         assert_eq!(
             read(json!({}), json!({"type": "NodePort"})).request,
-            Request::Nothing
+            Request::NotRequired
         );
         assert_eq!(
             read(json!({}), json!({"clusterIPs": ["None"]})).request,
-            Request::Nothing
+            Request::NotRequired
         );
         assert_eq!(
             read(json!({}), json!({"loadBalancerClass": "example.com/x"})).request,

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::Event;
 use super::configuration::Configuration;
-use super::pools::{Member, PoolSet};
+use super::pools::{PoolEntry, PoolSet};
 use super::service::LbService;
 use crate::requests::{ignore_not_found, merge_status};
 
@@ -70,53 +70,53 @@ impl UsageController {
 
         let mut gauges = BTreeMap::new();
         self.usage.clear();
-        for (member, status) in usage(&pools, &addresses) {
-            let rank = &member.pool.rank;
+        for (entry, status) in usage(&pools, &addresses) {
+            let rank = &entry.pool.rank;
             self.usage
                 .insert(ObjectKey::new(rank.namespace(), rank.name()), status);
             // If two pools have the same name, the addresses count for the first.
             gauges
-                .entry(member.pool.name().to_string())
+                .entry(entry.pool.name().to_string())
                 .or_insert_with_key(|name| open_gauges(name, &status));
         }
         self.gauges = gauges;
     }
 }
 
-fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a Member, IPAddressPoolStatus)> {
-    let owners: Vec<(Family, &Member)> = addresses
+fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a PoolEntry, IPAddressPoolStatus)> {
+    let owners: Vec<(Family, &PoolEntry)> = addresses
         .iter()
         .filter_map(|address| Some((Family::of(*address), pools.of(*address)?)))
         .collect();
 
     let mut usage = Vec::new();
-    for member in pools.iter() {
-        let (assigned_ipv4, available_ipv4) = counts(pools, &owners, member, Family::V4);
-        let (assigned_ipv6, available_ipv6) = counts(pools, &owners, member, Family::V6);
+    for entry in pools.iter() {
+        let (assigned_ipv4, available_ipv4) = counts(pools, &owners, entry, Family::V4);
+        let (assigned_ipv6, available_ipv6) = counts(pools, &owners, entry, Family::V6);
         let status = IPAddressPoolStatus {
             assigned_ipv4,
             assigned_ipv6,
             available_ipv4,
             available_ipv6,
         };
-        usage.push((member, status));
+        usage.push((entry, status));
     }
     usage
 }
 
 /// The numbers of assigned and of available addresses of one family in a pool. `owners` has the family and
 /// the pool of each address in use.
-fn counts(pools: &PoolSet, owners: &[(Family, &Member)], member: &Member, family: Family) -> (i64, i64) {
+fn counts(pools: &PoolSet, owners: &[(Family, &PoolEntry)], entry: &PoolEntry, family: Family) -> (i64, i64) {
     let assigned = owners
         .iter()
-        .filter(|(used_family, owner)| *used_family == family && std::ptr::eq(*owner, member))
+        .filter(|(used_family, owner)| *used_family == family && std::ptr::eq(*owner, entry))
         .count();
-    let taken = assigned + pools.reserved_in(&member.pool, family);
+    let taken = assigned + pools.reserved_in(&entry.pool, family);
 
-    let size = if member.idle.is_some() {
+    let size = if entry.disabled_reason.is_some() {
         0
     } else {
-        member.pool.size(family)
+        entry.pool.size(family)
     };
     let available = size.saturating_sub(taken as u128);
 
@@ -245,20 +245,22 @@ mod tests {
     use super::super::pools::set_of;
     use super::*;
 
+    fn pool(name: &str, addresses: &[&str]) -> IPAddressPool {
+        let metadata = json!({"name": name, "namespace": "metallb-system"});
+        serde_json::from_value(json!({"metadata": metadata, "spec": {"addresses": addresses}})).unwrap()
+    }
+
     #[test]
     fn usage_counts_assigned_and_available_addresses() {
-        let pool = |name: &str, addresses: &[&str]| -> IPAddressPool {
-            let metadata = json!({"name": name, "namespace": "metallb-system"});
-            serde_json::from_value(json!({"metadata": metadata, "spec": {"addresses": addresses}})).unwrap()
-        };
         let pools = set_of(&[
             pool("a", &["10.0.0.0/28", "fd00::/64"]),
             pool("b", &["10.0.0.8/28"]),
         ]);
         let addresses = ["10.0.0.1", "10.0.0.2", "fd00::1", "192.0.2.1"].map(|text| text.parse().unwrap());
+
         let statuses: Vec<String> = usage(&pools, &addresses.into())
             .into_iter()
-            .map(|(member, status)| format!("{}: {}", member.pool.name(), json!(status)))
+            .map(|(entry, status)| format!("{}: {}", entry.pool.name(), json!(status)))
             .collect();
         assert_eq!(
             statuses,

@@ -13,19 +13,19 @@ use svcnet_runtime::reason;
 
 use super::conditions::RemainingContent;
 use super::content::Content;
-use super::discovery::{Discovered, is_pod};
+use super::discovery::{Discovery, is_pod};
 use super::{FINALIZER, Plan};
 use crate::requests::{ignore_not_found, merge_status};
 use crate::versioned_index::Version;
 
 pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Error> {
-    let discovered = discover(client).await?;
+    let discovery = discover(client).await?;
     let mut remaining = RemainingContent {
-        undiscovered: discovered.stale,
+        undiscovered: discovery.stale,
         ..RemainingContent::default()
     };
 
-    for kind in discovered.kinds {
+    for kind in discovery.kinds {
         if let Err(error) = delete_all(client, &plan.namespace, &kind, &mut remaining).await {
             // Continue with the other kinds.
             let failure = format!("{}: {}", resource(&kind), message(&error));
@@ -79,7 +79,7 @@ fn message(error: &kube::Error) -> String {
     }
 }
 
-async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
+async fn discover(client: &Client) -> Result<Discovery, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await?;
     let others = client.list_api_groups_aggregated().await?;
 
@@ -92,7 +92,7 @@ async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
         return Err(kube::Error::Api(status.with_code(406).boxed()));
     }
 
-    Ok(Discovered::new(core.items.into_iter().chain(others.items)))
+    Ok(Discovery::new(core.items.into_iter().chain(others.items)))
 }
 
 /// Deletes all objects of a kind, and counts those that finalizers or grace periods keep.

@@ -58,13 +58,13 @@ impl RemainingContent {
     /// The conditions of the namespace, if they differ from the current ones. Those of other types are kept.
     pub(super) fn conditions(
         &self,
-        present: &[NamespaceCondition],
+        observed: &[NamespaceCondition],
         now: Timestamp,
     ) -> Option<Vec<NamespaceCondition>> {
-        let mut desired = present.to_vec();
+        let mut desired = observed.to_vec();
         for (type_, state) in self.states() {
             let status = if state.is_problem { "True" } else { "False" };
-            let before = present.iter().find(|c| c.type_ == type_ && c.status == status);
+            let before = observed.iter().find(|c| c.type_ == type_ && c.status == status);
             let since = before.and_then(|before| before.last_transition_time.clone());
 
             let condition = NamespaceCondition {
@@ -81,7 +81,7 @@ impl RemainingContent {
             }
         }
 
-        if desired == present { None } else { Some(desired) }
+        if desired == observed { None } else { Some(desired) }
     }
 
     /// The state of each condition, by type.
@@ -135,7 +135,10 @@ impl RemainingContent {
             return State::ok("ContentRemoved", "All content successfully removed");
         }
 
-        let message = format!("Some resources are remaining: {}", counted(&self.objects, "has"));
+        let message = format!(
+            "Some resources are remaining: {}",
+            format_counts(&self.objects, "has")
+        );
         State::problem("SomeResourcesRemain", message)
     }
 
@@ -149,13 +152,13 @@ impl RemainingContent {
 
         let message = format!(
             "Some content in the namespace has finalizers remaining: {}",
-            counted(&self.finalizers, "in")
+            format_counts(&self.finalizers, "in")
         );
         State::problem("SomeFinalizersRemain", message)
     }
 }
 
-fn counted(counts: &BTreeMap<String, usize>, verb: &str) -> String {
+fn format_counts(counts: &BTreeMap<String, usize>, verb: &str) -> String {
     let counts: Vec<String> = counts
         .iter()
         .map(|(name, count)| format!("{name} {verb} {count} resource instances"))
@@ -203,6 +206,10 @@ mod tests {
         assert_eq!(remaining.conditions(&written, Timestamp::MAX), None);
     }
 
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
     #[test]
     fn conditions_keep_their_time_until_they_change() {
         let mut remaining = RemainingContent {
@@ -210,7 +217,7 @@ mod tests {
             finalizers: [("example.com/hold".to_string(), 2)].into(),
             ..RemainingContent::default()
         };
-        let at = |second| Timestamp::from_second(second).unwrap();
+
         let first = remaining.conditions(&[], at(1)).unwrap();
         let problems: Vec<String> = first
             .iter()
@@ -225,7 +232,9 @@ mod tests {
                  example.com/hold in 2 resource instances",
             ]
         );
+
         assert_eq!(remaining.conditions(&first, at(2)), None, "nothing has changed");
+
         remaining.objects.insert("configmaps.".to_string(), 1);
         let second = remaining.conditions(&first, at(2)).unwrap();
         assert_eq!(second[3].last_transition_time, Some(Time(at(1))));

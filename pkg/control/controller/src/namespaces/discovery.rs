@@ -8,25 +8,25 @@ use kube::core::discovery::verbs;
 use svcnet_sort::CompactSort as _;
 
 #[derive(Debug, Default)]
-pub(super) struct Discovered {
+pub(super) struct Discovery {
     /// In the order of deletion.
     pub(super) kinds: Vec<ApiResource>,
     /// The group versions of unavailable extension API servers. Their objects cannot be listed.
     pub(super) stale: Vec<String>,
 }
 
-impl Discovered {
+impl Discovery {
     pub(super) fn new(groups: impl IntoIterator<Item = APIGroupDiscovery>) -> Self {
-        let mut discovered = Self::default();
+        let mut discovery = Self::default();
         for group in groups {
-            discovered.add(group);
+            discovery.add(group);
         }
 
         // Pods are deleted first, and Events last, because deleting other objects may create Events.
-        discovered
+        discovery
             .kinds
             .compact_sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
-        discovered
+        discovery
     }
 
     /// Adds each resource once, in the most preferred version that has it. Versions are listed by preference.
@@ -85,9 +85,10 @@ mod tests {
     use super::*;
 
     fn version(name: &str, freshness: &str, plurals: &[&str]) -> Value {
-        let resource =
-            |plural| json!({"resource": plural, "scope": "Namespaced", "verbs": ["list", "delete"]});
-        let resources: Vec<Value> = plurals.iter().map(resource).collect();
+        let resources: Vec<Value> = plurals
+            .iter()
+            .map(|plural| json!({"resource": plural, "scope": "Namespaced", "verbs": ["list", "delete"]}))
+            .collect();
         json!({"version": name, "freshness": freshness, "resources": resources})
     }
 
@@ -102,11 +103,14 @@ mod tests {
             {"metadata": {}, "versions": [version("v1", "Current", &["pods"])]},
         ]);
 
-        let discovered = Discovered::new(serde_json::from_value::<Vec<_>>(groups).unwrap());
+        let discovery = Discovery::new(serde_json::from_value::<Vec<_>>(groups).unwrap());
 
-        let path = |kind: &ApiResource| format!("{}/{}", kind.api_version, kind.plural);
-        let paths: Vec<String> = discovered.kinds.iter().map(path).collect();
+        let paths: Vec<String> = discovery
+            .kinds
+            .iter()
+            .map(|kind| format!("{}/{}", kind.api_version, kind.plural))
+            .collect();
         assert_eq!(paths, ["v1/pods", "a.test/v1/widgets", "a.test/v1alpha1/gadgets"]);
-        assert_eq!(discovered.stale, ["b.test/v1"]);
+        assert_eq!(discovery.stale, ["b.test/v1"]);
     }
 }

@@ -37,12 +37,12 @@ impl fmt::Display for Plan {
 #[derive(Default)]
 pub(crate) struct NamespaceController {
     /// The uids of namespaces that are being deleted.
-    deleting: Index<String>,
+    terminating: Index<String>,
     /// The deadlines of the grace periods of these namespaces.
-    waiting: BTreeMap<ObjectKey, Instant>,
+    grace_deadlines: BTreeMap<ObjectKey, Instant>,
 }
 
-fn deleting(namespace: &Namespace) -> Option<String> {
+fn terminating_uid(namespace: &Namespace) -> Option<String> {
     namespace.metadata.deletion_timestamp.as_ref()?;
     let finalizers = namespace.spec.as_ref()?.finalizers.as_ref()?;
     if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
@@ -64,9 +64,10 @@ impl Controller for NamespaceController {
     }
 
     fn observe(&mut self, change: Change<Namespace>, mark: Mark<'_, ObjectKey>) {
-        for update in self.deleting.take(change, deleting) {
-            if self.deleting.get(&update.key).is_some() {
-                self.waiting.insert(update.key, Instant::now() + GRACE_PERIOD);
+        for update in self.terminating.take(change, terminating_uid) {
+            if self.terminating.get(&update.key).is_some() {
+                self.grace_deadlines
+                    .insert(update.key, Instant::now() + GRACE_PERIOD);
             } else {
                 // Clears the key's back-off.
                 mark(update.key);
@@ -75,13 +76,13 @@ impl Controller for NamespaceController {
     }
 
     fn is_synced(&self) -> bool {
-        self.deleting.is_synced()
+        self.terminating.is_synced()
     }
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
         Some(Plan {
             namespace: key.name.clone(),
-            uid: self.deleting.get(key)?.clone(),
+            uid: self.terminating.get(key)?.clone(),
         })
     }
 
@@ -91,17 +92,17 @@ impl Controller for NamespaceController {
 
     /// Requeues the namespaces whose grace period has passed, because objects with finalizers may remain.
     fn tick(&mut self, now: Instant, mark: Mark<'_, ObjectKey>) {
-        self.waiting.retain(|_, end| *end > now);
+        self.grace_deadlines.retain(|_, end| *end > now);
 
-        for (key, _) in self.deleting.iter() {
-            if !self.waiting.contains_key(key) {
+        for (key, _) in self.terminating.iter() {
+            if !self.grace_deadlines.contains_key(key) {
                 mark(key.clone());
             }
         }
     }
 
     fn next_tick(&self) -> Option<Instant> {
-        self.waiting.values().min().copied()
+        self.grace_deadlines.values().min().copied()
     }
 }
 
@@ -118,7 +119,8 @@ mod tests {
             "spec": {"finalizers": [FINALIZER]},
         });
         let change = Change::Apply(Arc::new(serde_json::from_value(namespace).unwrap()));
-        let (mut controller, mut marked) = (NamespaceController::default(), Vec::new());
+        let mut controller = NamespaceController::default();
+        let mut marked = Vec::new();
         let before = Instant::now();
 
         controller.observe(change, &mut |key| marked.push(key.name));

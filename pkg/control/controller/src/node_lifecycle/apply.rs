@@ -24,7 +24,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             node,
             version,
             renewal,
-            verdict,
+            lease_status,
         } => {
             // The watch may lag behind, especially after the server was down.
             let leases: Api<Lease> = Api::namespaced(writer.client.clone(), NAMESPACE_NODE_LEASE);
@@ -35,7 +35,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 return Ok(());
             }
 
-            let (reason, message) = match verdict {
+            let (reason, message) = match lease_status {
                 LeaseStatus::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
                 _ => (REASON_UNKNOWN, "Kubelet stopped posting node status."),
             };

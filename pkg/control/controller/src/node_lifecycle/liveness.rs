@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::time::Instant;
 
-use super::reception::Reception;
+use super::reception::PartitionDetector;
 
 /// How long a node is considered up without a renewal if its Lease has no duration.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
@@ -32,7 +32,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1500);
 const STORE_STALL_MIN: Duration = Duration::from_millis(3500);
 /// The number of nodes whose simultaneous silence is suspicious. A single other node is more likely to have
 /// failed.
-const MASS_SILENCE_MIN: usize = 2;
+const SILENT_NODES_MIN: usize = 2;
 /// A node's deadline is no longer extended once its Lease has been expired for this long, counting only time
 /// in which this process and the store were working.
 const EXTENSION_MAX: Duration = Duration::from_secs(18);
@@ -70,11 +70,11 @@ impl Renewal {
 pub(super) struct Liveness {
     nodes: BTreeMap<String, Record>,
     last_check: Option<Instant>,
-    reception: Reception,
+    partition_detector: PartitionDetector,
     /// How long this host was partitioned during the current silence of all nodes.
     partitioned_for: Duration,
     /// When the store last accepted a write of this process. `None` without leader election.
-    pub(super) store_verified: Option<Instant>,
+    pub(super) last_store_write: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -115,14 +115,14 @@ struct ObservedRenewal {
 }
 
 impl Liveness {
-    pub(super) fn new(reception: Reception) -> Self {
+    pub(super) fn new(partition_detector: PartitionDetector) -> Self {
         Self {
-            reception,
+            partition_detector,
             ..Self::default()
         }
     }
 
-    pub(super) fn node_seen(&mut self, node: &str, now: Instant) {
+    pub(super) fn observe_node(&mut self, node: &str, now: Instant) {
         self.record(node, now);
     }
 
@@ -135,12 +135,12 @@ impl Liveness {
         })
     }
 
-    pub(super) fn node_deleted(&mut self, node: &str) {
+    pub(super) fn remove_node(&mut self, node: &str) {
         self.nodes.remove(node);
     }
 
     /// Records a Lease. `is_new` is true if it has just been written, rather than found in a list.
-    pub(super) fn lease_seen(&mut self, node: &str, renewal: Renewal, is_new: bool, now: Instant) {
+    pub(super) fn observe_lease(&mut self, node: &str, renewal: Renewal, is_new: bool, now: Instant) {
         let record = self.record(node, now);
         match &mut record.last {
             Some(seen) if seen.renewal.time == renewal.time => seen.renewal = renewal,
@@ -163,7 +163,7 @@ impl Liveness {
 
     /// Decides whether a node is up. A node that is marked as down (`is_marked_down`) needs an observed
     /// renewal.
-    pub(super) fn verdict(&self, node: &str, is_marked_down: bool, now: Instant) -> LeaseStatus {
+    pub(super) fn lease_status(&self, node: &str, is_marked_down: bool, now: Instant) -> LeaseStatus {
         let Some(record) = self.nodes.get(node) else {
             return LeaseStatus::Undecided;
         };
@@ -188,16 +188,16 @@ impl Liveness {
         }
     }
 
-    /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each verdict that
-    /// marks a node as down. `is_witness` selects the nodes whose renewals prove that this host is connected.
-    pub(super) fn check(&mut self, now: Instant, is_witness: impl Fn(&str) -> bool) {
+    /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each decision that
+    /// marks a node as down. `is_peer` selects the nodes whose renewals prove that this host is connected.
+    pub(super) fn check(&mut self, now: Instant, is_peer: impl Fn(&str) -> bool) {
         let elapsed = self
             .last_check
             .map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
         self.last_check = Some(now);
 
         let is_store_stalled = self
-            .store_verified
+            .last_store_write
             .is_some_and(|at| now.saturating_duration_since(at) > STORE_STALL_MIN);
         let may_miss_renewals = elapsed > PAUSE_MIN || is_store_stalled;
         if !may_miss_renewals {
@@ -206,10 +206,10 @@ impl Liveness {
             }
         }
 
-        let are_all_silent = self.are_all_silent(is_witness);
+        let are_all_silent = self.are_all_silent(is_peer);
         if !are_all_silent {
             self.partitioned_for = Duration::ZERO;
-        } else if !may_miss_renewals && self.reception.is_partitioned(now) {
+        } else if !may_miss_renewals && self.partition_detector.is_partitioned(now) {
             self.partitioned_for += elapsed;
         }
 
@@ -223,10 +223,10 @@ impl Liveness {
         }
     }
 
-    fn are_all_silent(&self, is_witness: impl Fn(&str) -> bool) -> bool {
+    fn are_all_silent(&self, is_peer: impl Fn(&str) -> bool) -> bool {
         let mut silent = 0;
         for (node, record) in &self.nodes {
-            if record.last.is_none() || !is_witness(node) {
+            if record.last.is_none() || !is_peer(node) {
                 continue;
             }
             if record.silence <= record.duration() / 2 {
@@ -234,7 +234,7 @@ impl Liveness {
             }
             silent += 1;
         }
-        silent >= MASS_SILENCE_MIN
+        silent >= SILENT_NODES_MIN
     }
 }
 
@@ -253,90 +253,110 @@ mod tests {
 
     #[test]
     fn a_node_without_renewals_is_dead() {
-        let (mut liveness, start) = (Liveness::default(), Instant::now());
-        liveness.node_seen("n1", start);
-        assert_eq!(liveness.verdict("n1", false, start), LeaseStatus::Undecided);
-        liveness.lease_seen("n1", renewal(1), false, start + SECOND);
-        liveness.lease_seen("n1", renewal(3), false, start + 3 * SECOND);
-        liveness.lease_seen("n1", renewal(3), false, start + 8 * SECOND);
+        let mut liveness = Liveness::default();
+        let start = Instant::now();
+        liveness.observe_node("n1", start);
+        assert_eq!(liveness.lease_status("n1", false, start), LeaseStatus::Undecided);
+
+        liveness.observe_lease("n1", renewal(1), false, start + SECOND);
+        liveness.observe_lease("n1", renewal(3), false, start + 3 * SECOND);
+        liveness.observe_lease("n1", renewal(3), false, start + 8 * SECOND);
         assert_eq!(
-            liveness.verdict("n1", false, start + 9 * SECOND),
+            liveness.lease_status("n1", false, start + 9 * SECOND),
             LeaseStatus::Alive
         );
         assert_eq!(
-            liveness.verdict("n1", false, start + 10 * SECOND),
+            liveness.lease_status("n1", false, start + 10 * SECOND),
             LeaseStatus::LeaseExpired
         );
-        liveness.lease_seen("n1", renewal(11), false, start + 11 * SECOND);
+
+        liveness.observe_lease("n1", renewal(11), false, start + 11 * SECOND);
         assert_eq!(
-            liveness.verdict("n1", true, start + 11 * SECOND),
+            liveness.lease_status("n1", true, start + 11 * SECOND),
             LeaseStatus::Alive
         );
-        liveness.node_deleted("n1");
+
+        liveness.remove_node("n1");
         assert_eq!(
-            liveness.verdict("n1", true, start + 60 * SECOND),
+            liveness.lease_status("n1", true, start + 60 * SECOND),
             LeaseStatus::Undecided
         );
     }
 
     #[test]
     fn a_lease_from_a_list_does_not_prove_that_a_suspect_is_alive() {
-        let (mut liveness, start) = (Liveness::default(), Instant::now());
-        liveness.lease_seen("n1", renewal(1), false, start);
-        liveness.node_seen("n1", start);
-        assert_eq!(liveness.verdict("n1", true, start), LeaseStatus::Undecided);
-        assert_eq!(liveness.verdict("n1", false, start), LeaseStatus::Alive);
-        liveness.lease_seen("n1", renewal(2), false, start + SECOND);
-        assert_eq!(liveness.verdict("n1", true, start + SECOND), LeaseStatus::Alive);
+        let mut liveness = Liveness::default();
+        let start = Instant::now();
+        liveness.observe_lease("n1", renewal(1), false, start);
+        liveness.observe_node("n1", start);
+
+        assert_eq!(liveness.lease_status("n1", true, start), LeaseStatus::Undecided);
+        assert_eq!(liveness.lease_status("n1", false, start), LeaseStatus::Alive);
+
+        liveness.observe_lease("n1", renewal(2), false, start + SECOND);
+        assert_eq!(
+            liveness.lease_status("n1", true, start + SECOND),
+            LeaseStatus::Alive
+        );
     }
 
     #[test]
     fn the_first_lease_may_take_a_while() {
-        let (mut liveness, start) = (Liveness::default(), Instant::now());
-        liveness.node_seen("n1", start);
+        let mut liveness = Liveness::default();
+        let start = Instant::now();
+        liveness.observe_node("n1", start);
+
         assert_eq!(
-            liveness.verdict("n1", false, start + 20 * SECOND),
+            liveness.lease_status("n1", false, start + 20 * SECOND),
             LeaseStatus::Undecided
         );
         assert_eq!(
-            liveness.verdict("n1", false, start + 21 * SECOND),
+            liveness.lease_status("n1", false, start + 21 * SECOND),
             LeaseStatus::NeverRenewed
         );
     }
 
     #[test]
     fn nodes_do_not_die_while_the_server_cannot_store_their_renewals() {
-        let (mut liveness, start) = (Liveness::default(), Instant::now());
-        liveness.lease_seen("n1", renewal(1), true, start);
+        let mut liveness = Liveness::default();
+        let start = Instant::now();
+        liveness.observe_lease("n1", renewal(1), true, start);
         let failed = start + 30 * SECOND;
-        assert_eq!(liveness.verdict("n1", false, failed), LeaseStatus::LeaseExpired);
+        assert_eq!(
+            liveness.lease_status("n1", false, failed),
+            LeaseStatus::LeaseExpired
+        );
+
         liveness.server_failed(failed);
         assert_eq!(
-            liveness.verdict("n1", false, failed + 6 * SECOND),
+            liveness.lease_status("n1", false, failed + 6 * SECOND),
             LeaseStatus::Alive
         );
-        // Died before the failure.
+
+        // A node that was down before the failure stays down.
         assert_eq!(
-            liveness.verdict("n1", true, failed + 6 * SECOND),
+            liveness.lease_status("n1", true, failed + 6 * SECOND),
             LeaseStatus::Undecided
         );
         assert_eq!(
-            liveness.verdict("n1", false, failed + 7 * SECOND),
+            liveness.lease_status("n1", false, failed + 7 * SECOND),
             LeaseStatus::LeaseExpired
         );
     }
 
     #[test]
     fn a_pause_of_this_process_does_not_kill_nodes() {
-        let (mut liveness, start) = (Liveness::default(), Instant::now());
-        liveness.lease_seen("n1", renewal(1), false, start);
+        let mut liveness = Liveness::default();
+        let start = Instant::now();
+        liveness.observe_lease("n1", renewal(1), false, start);
         liveness.check(start, |_| true);
         liveness.check(start + SECOND, |_| true);
+
         let late = start + 100 * SECOND;
         liveness.check(late, |_| true);
-        assert_eq!(liveness.verdict("n1", false, late), LeaseStatus::Alive);
+        assert_eq!(liveness.lease_status("n1", false, late), LeaseStatus::Alive);
         assert_eq!(
-            liveness.verdict("n1", false, late + 7 * SECOND),
+            liveness.lease_status("n1", false, late + 7 * SECOND),
             LeaseStatus::LeaseExpired
         );
     }

@@ -25,7 +25,7 @@ use crate::pods::{Key, node_key, node_of};
 use crate::versioned_index::{Version, VersionedIndex};
 
 use liveness::{LeaseStatus, Liveness, Renewal};
-use reception::Reception;
+use reception::PartitionDetector;
 
 /// Reason of the Ready condition of a pod on a node that is down. Only pods with this reason are marked as
 /// ready again.
@@ -47,9 +47,9 @@ pub(crate) enum Event {
 
 /// The state of a Ready condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ready {
-    Yes,
-    No,
+enum Readiness {
+    Ready,
+    NotReady,
     /// Not ready, set by this controller.
     Revoked,
 }
@@ -57,7 +57,7 @@ enum Ready {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PodState {
     node: SharedKey,
-    ready: Ready,
+    ready: Readiness,
 }
 
 /// One change of a Ready condition.
@@ -68,7 +68,7 @@ pub(crate) enum Plan {
         version: Version,
         /// The last known renewal. The Lease is read again first, because the watch may lag behind.
         renewal: Option<Renewal>,
-        verdict: LeaseStatus,
+        lease_status: LeaseStatus,
     },
     NodeReady {
         node: String,
@@ -87,7 +87,9 @@ pub(crate) enum Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NodeUnknown { node, verdict, .. } => write!(f, "mark node {node} unknown ({verdict:?})"),
+            Self::NodeUnknown {
+                node, lease_status, ..
+            } => write!(f, "mark node {node} unknown ({lease_status:?})"),
             Self::NodeReady { node, .. } => write!(f, "mark node {node} ready"),
             Self::PodNotReady { pod, .. } => write!(f, "mark pod {pod} not ready"),
             Self::PodReady { pod, .. } => write!(f, "mark pod {pod} ready again"),
@@ -102,7 +104,7 @@ pub(crate) struct NodeLifecycleController {
     /// The renewals of the controllers' Lease.
     own_renewals: Option<watch::Receiver<Option<Instant>>>,
     liveness: Liveness,
-    nodes: VersionedIndex<Ready>,
+    nodes: VersionedIndex<Readiness>,
     /// When nodes with pods were deleted.
     deleted: BTreeMap<ObjectKey, Instant>,
     leases_listed: bool,
@@ -115,24 +117,26 @@ impl NodeLifecycleController {
         Self {
             own_node: own_node.to_string(),
             own_renewals,
-            liveness: Liveness::new(Reception::of_this_host()),
+            liveness: Liveness::new(PartitionDetector::of_this_host()),
             ..Self::default()
         }
     }
 
     /// Checks whether renewals of the nodes can be observed at present.
     fn check_liveness(&mut self) {
-        self.liveness.store_verified = self.own_renewals.as_ref().and_then(|renewals| *renewals.borrow());
+        self.liveness.last_store_write = self.own_renewals.as_ref().and_then(|renewals| *renewals.borrow());
         self.liveness.check(Instant::now(), |name| {
             let node = self.nodes.get(&node_key(name));
-            name != self.own_node && node.is_some_and(|(_, ready)| *ready != Ready::Revoked)
+            name != self.own_node && node.is_some_and(|(_, ready)| *ready != Readiness::Revoked)
         });
     }
 
-    fn verdict(&self, node: &ObjectKey, now: Instant) -> Option<(LeaseStatus, Ready)> {
+    fn lease_status(&self, node: &ObjectKey, now: Instant) -> Option<(LeaseStatus, Readiness)> {
         let (_, ready) = self.nodes.get(node)?;
-        let verdict = self.liveness.verdict(&node.name, *ready == Ready::Revoked, now);
-        Some((verdict, *ready))
+        let lease_status = self
+            .liveness
+            .lease_status(&node.name, *ready == Readiness::Revoked, now);
+        Some((lease_status, *ready))
     }
 
     /// Whether a node was deleted and its agent did not register it again.
@@ -143,15 +147,15 @@ impl NodeLifecycleController {
 
     fn observe_nodes(&mut self, change: Change<Node>, mark: Mark<'_, Key>) {
         let now = Instant::now();
-        for Update { key, old } in self.nodes.take(change, |node| Some(Ready::of_node(node))) {
+        for Update { key, old } in self.nodes.take(change, |node| Some(Readiness::of_node(node))) {
             let Some((_, ready)) = self.nodes.get(&key) else {
-                self.liveness.node_deleted(&key.name);
+                self.liveness.remove_node(&key.name);
                 self.deleted.insert(key, now);
                 continue;
             };
 
             self.deleted.remove(&key);
-            self.liveness.node_seen(&key.name, now);
+            self.liveness.observe_node(&key.name, now);
 
             if old != Some(*ready) {
                 for pod in self.pods_on.get(&key).into_iter().flatten() {
@@ -176,28 +180,29 @@ impl NodeLifecycleController {
         }
     }
 
-    fn lease_seen(&mut self, lease: &Lease, is_new: bool) {
+    fn observe_lease(&mut self, lease: &Lease, is_new: bool) {
         let name = lease.metadata.name.as_deref().unwrap_or_default();
         self.liveness
-            .lease_seen(name, Renewal::of(lease), is_new, Instant::now());
+            .observe_lease(name, Renewal::of(lease), is_new, Instant::now());
     }
 
     fn plan_node(&self, node: &ObjectKey) -> Option<Plan> {
-        let (verdict, ready) = self.verdict(node, Instant::now())?;
+        let (lease_status, ready) = self.lease_status(node, Instant::now())?;
         let (version, _) = self.nodes.get(node)?;
         let node = node.name.clone();
         let version = version.clone();
 
-        match (verdict, ready) {
-            (LeaseStatus::LeaseExpired | LeaseStatus::NeverRenewed, Ready::Yes | Ready::No) => {
-                Some(Plan::NodeUnknown {
-                    renewal: self.liveness.renewal(&node),
-                    node,
-                    version,
-                    verdict,
-                })
-            }
-            (LeaseStatus::Alive, Ready::Revoked) => Some(Plan::NodeReady { node, version }),
+        match (lease_status, ready) {
+            (
+                LeaseStatus::LeaseExpired | LeaseStatus::NeverRenewed,
+                Readiness::Ready | Readiness::NotReady,
+            ) => Some(Plan::NodeUnknown {
+                renewal: self.liveness.renewal(&node),
+                node,
+                version,
+                lease_status,
+            }),
+            (LeaseStatus::Alive, Readiness::Revoked) => Some(Plan::NodeReady { node, version }),
             _ => None,
         }
     }
@@ -207,23 +212,27 @@ impl NodeLifecycleController {
         let (version, state) = self.pods.get(key)?;
         let pod = key.clone();
 
-        match (self.verdict(&state.node, now), state.ready) {
-            (None, Ready::Yes) if self.is_deleted(&state.node, now) => Some(Plan::PodNotReady {
+        match (self.lease_status(&state.node, now), state.ready) {
+            (None, Readiness::Ready) if self.is_deleted(&state.node, now) => Some(Plan::PodNotReady {
                 pod,
                 version: version.unpack(),
             }),
             // Skip a node that is alive again: it will soon be ready, and its runtime then determines the
             // state of its pods.
-            (Some((verdict, Ready::Revoked)), Ready::Yes) if verdict != LeaseStatus::Alive => {
+            (Some((lease_status, Readiness::Revoked)), Readiness::Ready)
+                if lease_status != LeaseStatus::Alive =>
+            {
                 Some(Plan::PodNotReady {
                     pod,
                     version: version.unpack(),
                 })
             }
-            (Some((LeaseStatus::Alive, Ready::Yes | Ready::No)), Ready::Revoked) => Some(Plan::PodReady {
-                pod,
-                version: version.unpack(),
-            }),
+            (Some((LeaseStatus::Alive, Readiness::Ready | Readiness::NotReady)), Readiness::Revoked) => {
+                Some(Plan::PodReady {
+                    pod,
+                    version: version.unpack(),
+                })
+            }
             _ => None,
         }
     }
@@ -253,13 +262,13 @@ impl Controller for NodeLifecycleController {
         match event {
             Event::Node(change) => self.observe_nodes(change, mark),
             Event::Pod(change) => self.observe_pods(change, mark),
-            Event::Lease(Change::Apply(lease)) => self.lease_seen(&lease, true),
+            Event::Lease(Change::Apply(lease)) => self.observe_lease(&lease, true),
             // The node will be considered down, unless it creates another Lease.
             Event::Lease(Change::Delete(_)) => {}
             Event::Lease(Change::Reset(leases)) => {
                 self.leases_listed = true;
                 for lease in &leases {
-                    self.lease_seen(lease, false);
+                    self.observe_lease(lease, false);
                 }
             }
         }
@@ -304,22 +313,22 @@ impl Controller for NodeLifecycleController {
 
         // Requeue the pods whose node was still undecided when they were last planned.
         for (key, pod) in self.pods.iter() {
-            if pod.ready == Ready::Revoked {
+            if pod.ready == Readiness::Revoked {
                 mark(Key::Pod(key.clone()));
             }
         }
     }
 }
 
-impl Ready {
+impl Readiness {
     fn of_node(node: &Node) -> Self {
         let Some(condition) = node::ready(node) else {
-            return Self::No;
+            return Self::NotReady;
         };
         match (condition.status.as_str(), condition.reason.as_deref()) {
-            ("True", _) => Self::Yes,
+            ("True", _) => Self::Ready,
             ("Unknown", Some(REASON_UNKNOWN | REASON_NEVER_UPDATED)) => Self::Revoked,
-            _ => Self::No,
+            _ => Self::NotReady,
         }
     }
 }
@@ -327,9 +336,11 @@ impl Ready {
 impl PodState {
     fn of(pod: &Pod) -> Option<Self> {
         let ready = match pod::ready(pod) {
-            Some(condition) if condition.status == "True" => Ready::Yes,
-            Some(condition) if condition.reason.as_deref() == Some(REASON_NODE_NOT_READY) => Ready::Revoked,
-            _ => Ready::No,
+            Some(condition) if condition.status == "True" => Readiness::Ready,
+            Some(condition) if condition.reason.as_deref() == Some(REASON_NODE_NOT_READY) => {
+                Readiness::Revoked
+            }
+            _ => Readiness::NotReady,
         };
 
         Some(Self {

@@ -12,30 +12,33 @@ const SILENCE_MIN: Duration = Duration::from_secs(3);
 const LOCAL_LINK_PREFIXES: [&str; 2] = ["svcnet", "veth"];
 
 #[derive(Debug)]
-pub(super) struct Reception {
+pub(super) struct PartitionDetector {
     /// Returns the number of packets received so far, if known.
-    read: fn() -> Option<u64>,
+    read_counter: fn() -> Option<u64>,
     /// The last count, and since when it has not changed.
     last: Option<(u64, Instant)>,
 }
 
-impl Default for Reception {
+impl Default for PartitionDetector {
     fn default() -> Self {
         Self::new(|| None)
     }
 }
 
-impl Reception {
-    pub(super) fn new(read: fn() -> Option<u64>) -> Self {
-        Self { read, last: None }
+impl PartitionDetector {
+    pub(super) fn new(read_counter: fn() -> Option<u64>) -> Self {
+        Self {
+            read_counter,
+            last: None,
+        }
     }
 
     pub(super) fn of_this_host() -> Self {
-        Self::new(|| packets(&std::fs::read_to_string("/proc/thread-self/net/dev").ok()?))
+        Self::new(|| received_packets(&std::fs::read_to_string("/proc/thread-self/net/dev").ok()?))
     }
 
     pub(super) fn is_partitioned(&mut self, now: Instant) -> bool {
-        self.last = (self.read)().map(|count| match self.last {
+        self.last = (self.read_counter)().map(|count| match self.last {
             Some((before, since)) if before == count => (count, since),
             _ => (count, now),
         });
@@ -44,7 +47,7 @@ impl Reception {
 }
 
 /// Sums the received packets in `/proc/net/dev`, the second number of each link (proc_pid_net(5)).
-fn packets(table: &str) -> Option<u64> {
+fn received_packets(table: &str) -> Option<u64> {
     let mut total: Option<u64> = None;
     for (name, numbers) in table.lines().filter_map(|line| line.trim_start().split_once(':')) {
         if name == "lo" || LOCAL_LINK_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
@@ -64,9 +67,9 @@ mod tests {
     #[test]
     fn only_links_to_other_hosts_count() {
         let local = "Inter-|   Receive\n face |bytes    packets errs\n    lo: 900 9 0\nsvcnet0: 800 8 0\nveth12: 700 7 0\n";
-        assert_eq!(packets(local), None);
+        assert_eq!(received_packets(local), None);
         assert_eq!(
-            packets(&format!("{local}  eth0: 500 5 0\n wlan0:300 3 0\n")),
+            received_packets(&format!("{local}  eth0: 500 5 0\n wlan0:300 3 0\n")),
             Some(8)
         );
     }

@@ -4,13 +4,13 @@ use serde_json::json;
 
 use super::*;
 
-struct World {
+struct Fixture {
     controller: NodeLifecycleController,
     marked: Vec<Key>,
     revision: u64,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         Self {
             controller: NodeLifecycleController::default(),
@@ -19,7 +19,7 @@ impl World {
         }
     }
 
-    fn hear(&mut self, event: Event) {
+    fn observe(&mut self, event: Event) {
         let marked = &mut self.marked;
         self.controller.observe(event, &mut |key| marked.push(key));
     }
@@ -38,7 +38,7 @@ impl World {
         metadata["namespace"].take();
         let object = json!({"metadata": metadata,
             "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]}});
-        self.hear(Event::Node(Change::Apply(Arc::new(
+        self.observe(Event::Node(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
     }
@@ -46,7 +46,7 @@ impl World {
     fn pod(&mut self, name: &str, status: &str, reason: &str) {
         let object = json!({"metadata": self.meta(name), "spec": {"nodeName": "n1", "containers": []},
             "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]}});
-        self.hear(Event::Pod(Change::Apply(Arc::new(
+        self.observe(Event::Pod(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
     }
@@ -59,7 +59,7 @@ impl World {
         let time = jiff::Timestamp::from_second(second).unwrap();
         let object =
             json!({"metadata": self.meta(node), "spec": {"leaseDurationSeconds": 6, "renewTime": time}});
-        self.hear(Event::Lease(Change::Apply(Arc::new(
+        self.observe(Event::Lease(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
     }
@@ -71,6 +71,7 @@ impl World {
             let marked = &mut self.marked;
             self.controller.tick(Instant::now(), &mut |key| marked.push(key));
         }
+
         let mut keys = std::mem::take(&mut self.marked);
         keys.sort();
         keys.dedup();
@@ -83,175 +84,190 @@ impl World {
 
 #[tokio::test(start_paused = true)]
 async fn pods_of_a_dead_node_are_not_ready_until_it_is_back() {
-    let mut world = World::new();
-    world.node("True", "KubeletReady");
-    world.pod("a", "True", "");
-    world.pod("b", "False", "ContainersNotReady");
-    world.lease(100);
-    assert!(world.plans_after(5).await.is_empty());
+    let mut fixture = Fixture::new();
+    fixture.node("True", "KubeletReady");
+    fixture.pod("a", "True", "");
+    fixture.pod("b", "False", "ContainersNotReady");
+    fixture.lease(100);
+    assert!(fixture.plans_after(5).await.is_empty());
+
     assert_eq!(
-        world.plans_after(3).await,
+        fixture.plans_after(3).await,
         ["mark node n1 unknown (LeaseExpired)"]
     );
-    world.node("Unknown", "NodeStatusUnknown");
-    assert_eq!(world.plans_after(1).await, ["mark pod ns/a not ready"]);
-    world.pod("a", "False", "NodeNotReady");
-    assert!(world.plans_after(5).await.is_empty());
-    world.lease(120);
-    assert_eq!(world.plans_after(1).await, ["mark node n1 ready"]);
-    world.node("True", "KubeletReady");
-    assert_eq!(world.plans_after(1).await, ["mark pod ns/a ready again"]);
-    world.pod("a", "True", "");
-    assert!(world.plans_after(1).await.is_empty());
+
+    fixture.node("Unknown", "NodeStatusUnknown");
+    assert_eq!(fixture.plans_after(1).await, ["mark pod ns/a not ready"]);
+
+    fixture.pod("a", "False", "NodeNotReady");
+    assert!(fixture.plans_after(5).await.is_empty());
+
+    fixture.lease(120);
+    assert_eq!(fixture.plans_after(1).await, ["mark node n1 ready"]);
+
+    fixture.node("True", "KubeletReady");
+    assert_eq!(fixture.plans_after(1).await, ["mark pod ns/a ready again"]);
+
+    fixture.pod("a", "True", "");
+    assert!(fixture.plans_after(1).await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_appears_on_a_dead_node_is_not_ready() {
-    let mut world = World::new();
-    world.node("Unknown", "NodeStatusUnknown");
-    world.pod("late", "True", "");
-    assert_eq!(world.plans_after(0).await, ["mark pod ns/late not ready"]);
+    let mut fixture = Fixture::new();
+    fixture.node("Unknown", "NodeStatusUnknown");
+    fixture.pod("late", "True", "");
+    assert_eq!(fixture.plans_after(0).await, ["mark pod ns/late not ready"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_lease_may_take_longer() {
-    let mut world = World::new();
-    world.node("True", "KubeletReady");
-    assert!(world.plans_after(19).await.is_empty());
+    let mut fixture = Fixture::new();
+    fixture.node("True", "KubeletReady");
+    assert!(fixture.plans_after(19).await.is_empty());
     assert_eq!(
-        world.plans_after(3).await,
+        fixture.plans_after(3).await,
         ["mark node n1 unknown (NeverRenewed)"]
     );
 }
 
+fn node_at_revision(revision: u64) -> Arc<Node> {
+    let object =
+        json!({"metadata": {"name": "n1", "uid": "uid-n1", "resourceVersion": revision.to_string()}});
+    Arc::new(serde_json::from_value::<Node>(object).unwrap())
+}
+
 #[tokio::test(start_paused = true)]
 async fn pods_of_a_deleted_node_are_not_ready_unless_it_registers_again() {
-    let mut world = World::new();
-    let node = |revision: u64| {
-        let object =
-            json!({"metadata": {"name": "n1", "uid": "uid-n1", "resourceVersion": revision.to_string()}});
-        Arc::new(serde_json::from_value::<Node>(object).unwrap())
-    };
-    world.node("True", "KubeletReady");
-    world.pod("a", "True", "");
-    world.lease(1);
-    assert!(world.plans_after(1).await.is_empty());
-    world.hear(Event::Node(Change::Delete(node(90))));
-    assert!(world.plans_after(1).await.is_empty());
-    assert_eq!(world.plans_after(2).await, ["mark pod ns/a not ready"]);
-    world.pod("a", "False", "NodeNotReady");
-    assert!(world.plans_after(2).await.is_empty());
-    let again = json!({"metadata": {"name": "n1", "uid": "another", "resourceVersion": "91"},
+    let mut fixture = Fixture::new();
+    fixture.node("True", "KubeletReady");
+    fixture.pod("a", "True", "");
+    fixture.lease(1);
+    assert!(fixture.plans_after(1).await.is_empty());
+
+    fixture.observe(Event::Node(Change::Delete(node_at_revision(90))));
+    assert!(fixture.plans_after(1).await.is_empty());
+    assert_eq!(fixture.plans_after(2).await, ["mark pod ns/a not ready"]);
+
+    fixture.pod("a", "False", "NodeNotReady");
+    assert!(fixture.plans_after(2).await.is_empty());
+
+    let recreated = json!({"metadata": {"name": "n1", "uid": "another", "resourceVersion": "91"},
         "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}]}});
-    let again = Arc::new(serde_json::from_value(again).unwrap());
-    world.hear(Event::Node(Change::Apply(again)));
+    let recreated = Arc::new(serde_json::from_value(recreated).unwrap());
+    fixture.observe(Event::Node(Change::Apply(recreated)));
     assert!(
-        world.plans_after(1).await.is_empty(),
+        fixture.plans_after(1).await.is_empty(),
         "nothing proves that it lives"
     );
-    world.lease(9);
-    assert_eq!(world.plans_after(1).await, ["mark pod ns/a ready again"]);
+
+    fixture.lease(9);
+    assert_eq!(fixture.plans_after(1).await, ["mark pod ns/a ready again"]);
 }
 
 /// Ready nodes that have just renewed their Leases, and a controller on the node `server`.
-fn world_of(nodes: &[&str], own_renewals: Option<watch::Receiver<Option<Instant>>>) -> World {
-    let mut world = World::new();
-    world.controller = NodeLifecycleController::new("server", own_renewals);
-    world.controller.liveness = Liveness::default();
+fn fixture_with_nodes(nodes: &[&str], own_renewals: Option<watch::Receiver<Option<Instant>>>) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.controller = NodeLifecycleController::new("server", own_renewals);
+    fixture.controller.liveness = Liveness::default();
     for node in nodes {
-        world.named_node(node, "True", "KubeletReady");
-        world.lease_of(node, 1);
+        fixture.named_node(node, "True", "KubeletReady");
+        fixture.lease_of(node, 1);
     }
-    world
+    fixture
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_resumed_controller_marks_no_node_before_its_next_tick() {
-    let mut world = world_of(&["n1"], None);
-    assert!(world.plans_after(1).await.is_empty());
+    let mut fixture = fixture_with_nodes(&["n1"], None);
+    assert!(fixture.plans_after(1).await.is_empty());
 
     tokio::time::advance(Duration::from_secs(60)).await;
-    assert_eq!(world.controller.plan(&Key::Node(node_key("n1"))), None);
-    assert!(world.plans_after(5).await.is_empty());
+    assert_eq!(fixture.controller.plan(&Key::Node(node_key("n1"))), None);
+    assert!(fixture.plans_after(5).await.is_empty());
     assert_eq!(
-        world.plans_after(2).await,
+        fixture.plans_after(2).await,
         ["mark node n1 unknown (LeaseExpired)"]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_node_is_marked_while_the_store_accepts_no_writes() {
-    let own = watch::Sender::new(Some(Instant::now()));
-    let mut world = world_of(&["n1"], Some(own.subscribe()));
-    assert!(world.plans_after(120).await.is_empty());
+    let own_renewals = watch::Sender::new(Some(Instant::now()));
+    let mut fixture = fixture_with_nodes(&["n1"], Some(own_renewals.subscribe()));
+    assert!(fixture.plans_after(120).await.is_empty());
 
     let mut plans = Vec::new();
     for _ in 0..4 {
-        own.send_replace(Some(Instant::now()));
-        plans.push(world.plans_after(2).await.len());
+        own_renewals.send_replace(Some(Instant::now()));
+        plans.push(fixture.plans_after(2).await.len());
     }
     assert_eq!(plans, [0, 0, 0, 1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_chronically_slow_store_does_not_hide_a_dead_node() {
-    let own = watch::Sender::new(None);
-    let mut world = world_of(&["n1"], Some(own.subscribe()));
+    let own_renewals = watch::Sender::new(None);
+    let mut fixture = fixture_with_nodes(&["n1"], Some(own_renewals.subscribe()));
     for _ in 0..12 {
-        own.send_replace(Some(Instant::now()));
-        world.plans_after(5).await;
+        own_renewals.send_replace(Some(Instant::now()));
+        fixture.plans_after(5).await;
     }
     assert_eq!(
-        world.plans_after(1).await,
+        fixture.plans_after(1).await,
         ["mark node n1 unknown (LeaseExpired)"]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_silence_of_all_other_nodes_is_tolerated_for_a_while() {
-    let mut world = world_of(&["server", "n1", "n2"], None);
+    let mut fixture = fixture_with_nodes(&["server", "n1", "n2"], None);
+
     let mut plans = Vec::new();
     for second in 1..=16 {
-        world.lease_of("server", 2 * second);
-        plans.push(world.plans_after(2).await.len());
+        fixture.lease_of("server", 2 * second);
+        plans.push(fixture.plans_after(2).await.len());
     }
+
     assert_eq!(plans[..14], [0; 14]);
     assert_eq!(plans[15], 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_receives_no_packets_waits_five_minutes() {
-    let mut world = world_of(&["n1", "n2"], None);
-    world.controller.liveness = Liveness::new(Reception::new(|| Some(7)));
-    world.lease_of("n1", 2);
-    world.lease_of("n2", 2);
-    assert!(world.plans_after(305).await.is_empty());
-    assert_eq!(world.plans_after(10).await.len(), 2);
+    let mut fixture = fixture_with_nodes(&["n1", "n2"], None);
+    fixture.controller.liveness = Liveness::new(PartitionDetector::new(|| Some(7)));
+    fixture.lease_of("n1", 2);
+    fixture.lease_of("n2", 2);
+
+    assert!(fixture.plans_after(305).await.is_empty());
+    assert_eq!(fixture.plans_after(10).await.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_return_from_a_common_silence_one_after_another() {
-    let mut world = world_of(&["n1", "n2"], None);
-    assert!(world.plans_after(15).await.is_empty());
+    let mut fixture = fixture_with_nodes(&["n1", "n2"], None);
+    assert!(fixture.plans_after(15).await.is_empty());
 
     for second in [16, 18] {
-        world.lease_of("n1", second);
-        assert!(world.plans_after(2).await.is_empty());
+        fixture.lease_of("n1", second);
+        assert!(fixture.plans_after(2).await.is_empty());
     }
-    world.lease_of("n1", 20);
+    fixture.lease_of("n1", 20);
     assert_eq!(
-        world.plans_after(3).await,
+        fixture.plans_after(3).await,
         ["mark node n2 unknown (LeaseExpired)"]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_only_other_node_is_marked_when_its_lease_expires() {
-    let mut world = world_of(&["server", "n1"], None);
-    assert!(world.plans_after(3).await.is_empty());
-    world.lease_of("server", 4);
+    let mut fixture = fixture_with_nodes(&["server", "n1"], None);
+    assert!(fixture.plans_after(3).await.is_empty());
+
+    fixture.lease_of("server", 4);
     assert_eq!(
-        world.plans_after(4).await,
+        fixture.plans_after(4).await,
         ["mark node n1 unknown (LeaseExpired)"]
     );
 }

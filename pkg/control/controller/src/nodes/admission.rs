@@ -28,20 +28,20 @@ impl PodNetworkAdmission {
         let list = spec.list("podCIDRs");
 
         let path = FieldPath::new("spec");
-        let mut given = Vec::new();
+        let mut candidates = Vec::new();
         for (index, net) in list.iter().enumerate() {
-            given.push((
+            candidates.push((
                 path.child("podCIDRs").index(index),
                 net.as_str().unwrap_or_default(),
             ));
         }
         // `podCIDR` contains the first of `podCIDRs`.
         if list.first().is_none_or(|first| first != single) {
-            given.push((path.child("podCIDR"), single));
+            candidates.push((path.child("podCIDR"), single));
         }
 
         let mut errors = Vec::new();
-        for (path, text) in given {
+        for (path, text) in candidates {
             if old.is_some_and(|old| has_network(old, text)) {
                 continue;
             }
@@ -50,11 +50,11 @@ impl PodNetworkAdmission {
             if let Some(net) = legacy::network(text)
                 && !self.contains(&net)
             {
-                let why = format!(
+                let message = format!(
                     "must be within the cluster CIDR, {} (--cluster-cidr)",
                     self.cluster
                 );
-                errors.push(FieldError::invalid(path, net.to_string(), why));
+                errors.push(FieldError::invalid(path, net.to_string(), message));
             }
         }
         errors
@@ -101,17 +101,20 @@ mod tests {
 
     use super::*;
 
+    /// The errors for a Node with this spec. `old` is its previous spec.
+    fn errors(old: Option<Value>, spec: Value) -> Vec<String> {
+        let admission = PodNetworkAdmission::new("10.244.0.0/16,fd00:244::/48".parse().unwrap());
+        let old = old.map(|spec| json!({"spec": spec}));
+        let errors = admission.errors(old.as_ref(), &json!({"spec": spec}));
+        errors.iter().map(ToString::to_string).collect()
+    }
+
     #[test]
     fn a_pod_network_lies_within_the_clusters() {
-        let admission = PodNetworkAdmission::new("10.244.0.0/16,fd00:244::/48".parse().unwrap());
-        let errors = |old: Option<Value>, spec: Value| -> Vec<String> {
-            let old = old.map(|spec| json!({"spec": spec}));
-            let errors = admission.errors(old.as_ref(), &json!({"spec": spec}));
-            errors.iter().map(ToString::to_string).collect()
-        };
         let both = json!({"podCIDR": "10.244.3.0/24", "podCIDRs": ["10.244.3.0/24", "fd00:244:0:3::/64"]});
         assert!(errors(None, both).is_empty());
         assert!(errors(None, json!({})).is_empty());
+
         let foreign = json!({"podCIDR": "198.51.100.0/24", "podCIDRs": ["198.51.100.0/24"]});
         assert_eq!(
             errors(None, foreign.clone()),
@@ -120,6 +123,7 @@ mod tests {
                  10.244.0.0/16,fd00:244::/48 (--cluster-cidr)"
             ]
         );
+
         for net in [
             "0.0.0.0/1",
             "127.0.0.0/8",
@@ -133,6 +137,7 @@ mod tests {
                 1
             );
         }
+
         // Stored by an earlier release, or before the flag changed: the Node can still be written.
         assert!(errors(Some(foreign.clone()), foreign).is_empty());
     }

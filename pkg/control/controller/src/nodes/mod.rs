@@ -37,14 +37,14 @@ const REASON_EXHAUSTED: &str = "CIDRNotAvailable";
 const REASON_ASSIGNED: &str = "CIDRAssigned";
 
 pub(crate) struct NodeNetworkController {
-    nodes: VersionedIndex<Observed>,
+    nodes: VersionedIndex<NodeState>,
     networks: NodeNetworks,
     /// The networks that each node has, or that are about to be written.
     assigned: BTreeMap<ObjectKey, Vec<IpNet>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Observed {
+struct NodeState {
     pod_cidrs: Vec<IpNet>,
     /// The networks of the node's running pods.
     requested: Vec<IpNet>,
@@ -99,7 +99,7 @@ impl NodeNetworkController {
         for net in nets {
             let is_shared = self.assigned.values().flatten().any(|other| *other == net);
             if !is_shared {
-                self.networks.free(net);
+                self.networks.release(net);
             }
         }
 
@@ -111,7 +111,7 @@ impl NodeNetworkController {
     }
 }
 
-impl Observed {
+impl NodeState {
     fn of(object: &Node) -> Self {
         let requested = match object.annotations().get(ANNOTATION_POD_NETWORKS) {
             Some(nets) => nets.split(',').filter_map(|net| net.parse().ok()).collect(),
@@ -140,7 +140,7 @@ impl Controller for NodeNetworkController {
     }
 
     fn observe(&mut self, change: Change<Node>, mark: Mark<'_, ObjectKey>) {
-        for Update { key, .. } in self.nodes.take(change, |node| Some(Observed::of(node))) {
+        for Update { key, .. } in self.nodes.take(change, |node| Some(NodeState::of(node))) {
             let Some((_, node)) = self.nodes.get(&key) else {
                 self.release(&key, mark);
                 continue;
@@ -173,8 +173,8 @@ impl Controller for NodeNetworkController {
                 .assigned
                 .get(key)
                 .cloned()
-                .or_else(|| self.networks.take_exact(&node.requested))
-                .or_else(|| self.networks.take());
+                .or_else(|| self.networks.allocate_exact(&node.requested))
+                .or_else(|| self.networks.allocate());
             match nets {
                 Some(nets) => {
                     self.assigned.insert(key.clone(), nets.clone());
@@ -243,9 +243,9 @@ impl Controller for NodeNetworkController {
                     "no pod network is left"
                 );
 
-                let about = reference::<Node>(&ObjectKey::new("", &node), version.uid);
+                let object_ref = reference::<Node>(&ObjectKey::new("", &node), version.uid);
                 let message = format!("Node {node} status is now: {REASON_EXHAUSTED}");
-                writer.recorder.warning(about, REASON_EXHAUSTED, message);
+                writer.recorder.warning(object_ref, REASON_EXHAUSTED, message);
 
                 let message = "no pod network is left in the cluster CIDR";
                 condition(CONDITION, "True", Some(REASON_EXHAUSTED), Some(message))

@@ -46,7 +46,7 @@ impl NodeNetworks {
     }
 
     /// One free network of each family, if all families have one.
-    pub(super) fn take(&mut self) -> Option<Vec<IpNet>> {
+    pub(super) fn allocate(&mut self) -> Option<Vec<IpNet>> {
         let slots: Vec<u64> = self
             .families
             .iter()
@@ -55,21 +55,21 @@ impl NodeNetworks {
         self.families
             .iter_mut()
             .zip(slots)
-            .map(|(family, slot)| family.take(slot))
+            .map(|(family, slot)| family.allocate(slot))
             .collect()
     }
 
     /// Allocates exactly these networks, if they are free and there is one per family.
-    pub(super) fn take_exact(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
-        let mut taken = Vec::new();
+    pub(super) fn allocate_exact(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
+        let mut allocated = Vec::new();
         for family in &self.families {
-            taken.push(*nets.iter().find(|net| family.is_free(**net))?);
+            allocated.push(*nets.iter().find(|net| family.is_free(**net))?);
         }
 
-        for net in &taken {
+        for net in &allocated {
             self.occupy(*net);
         }
-        Some(taken)
+        Some(allocated)
     }
 
     /// Marks a network as used, and returns whether it was free. Networks outside the cluster CIDR are
@@ -84,7 +84,7 @@ impl NodeNetworks {
         is_free
     }
 
-    pub(super) fn free(&mut self, net: IpNet) {
+    pub(super) fn release(&mut self, net: IpNet) {
         for family in &mut self.families {
             for slot in family.slots_of(net) {
                 family.slots.remove(slot);
@@ -121,7 +121,7 @@ impl FamilyNetworks {
         self.slots.free_from(&(0..self.count), self.next)
     }
 
-    fn take(&mut self, slot: u64) -> Option<IpNet> {
+    fn allocate(&mut self, slot: u64) -> Option<IpNet> {
         self.slots.insert(slot);
         self.next = (slot + 1) % self.count;
         self.network(slot)
@@ -170,44 +170,54 @@ mod tests {
     #[test]
     fn a_node_gets_a_network_of_each_family() {
         let mut all = networks("10.244.0.0/16,fd00:244::/48");
-        assert_eq!(texts(all.take()), ["10.244.0.0/24", "fd00:244::/64"]);
-        assert_eq!(texts(all.take()), ["10.244.1.0/24", "fd00:244:0:1::/64"]);
+        assert_eq!(texts(all.allocate()), ["10.244.0.0/24", "fd00:244::/64"]);
+        assert_eq!(texts(all.allocate()), ["10.244.1.0/24", "fd00:244:0:1::/64"]);
     }
 
     #[test]
     fn freed_networks_are_reused_last() {
         let mut all = networks("10.244.0.0/22");
-        let given: Vec<IpNet> = (0..4).flat_map(|_| all.take().unwrap()).collect();
-        assert_eq!(all.take(), None);
-        all.free(given[2]);
-        assert_eq!(all.take().unwrap(), [given[2]]);
+        let assigned: Vec<IpNet> = (0..4).flat_map(|_| all.allocate().unwrap()).collect();
+        assert_eq!(all.allocate(), None);
+
+        all.release(assigned[2]);
+        assert_eq!(all.allocate().unwrap(), [assigned[2]]);
     }
 
     #[test]
     fn nothing_is_taken_while_a_family_is_exhausted() {
         let mut all = networks("10.244.0.0/16,fd00::/64");
-        all.take().unwrap();
-        assert_eq!(all.take(), None);
-        all.free("fd00::/64".parse().unwrap());
-        assert_eq!(texts(all.take()), ["10.244.1.0/24", "fd00::/64"]);
+        all.allocate().unwrap();
+        assert_eq!(all.allocate(), None);
+
+        all.release("fd00::/64".parse().unwrap());
+        assert_eq!(texts(all.allocate()), ["10.244.1.0/24", "fd00::/64"]);
+    }
+
+    fn parse_nets(texts: [&str; 2]) -> [IpNet; 2] {
+        texts.map(|text| text.parse::<IpNet>().unwrap())
     }
 
     #[test]
     fn a_node_may_keep_its_network_while_it_is_free() {
         let mut all = networks("10.244.0.0/16,fd00:244::/48");
-        let nets = |texts: [&str; 2]| texts.map(|text| text.parse::<IpNet>().unwrap());
+
         // Bridges list the families in any order.
-        let asked = nets(["fd00:244:0:7::/64", "10.244.7.0/24"]);
-        let again = all.take_exact(&asked).unwrap();
-        assert_eq!(texts(Some(again)), ["10.244.7.0/24", "fd00:244:0:7::/64"]);
-        assert_eq!(all.take_exact(&asked), None, "another node has them");
+        let requested = parse_nets(["fd00:244:0:7::/64", "10.244.7.0/24"]);
+        let allocated = all.allocate_exact(&requested).unwrap();
+        assert_eq!(texts(Some(allocated)), ["10.244.7.0/24", "fd00:244:0:7::/64"]);
+        assert_eq!(all.allocate_exact(&requested), None, "another node has them");
+
         assert_eq!(
-            all.take_exact(&nets(["10.244.8.0/25", "fd00:244:0:8::/64"])),
+            all.allocate_exact(&parse_nets(["10.244.8.0/25", "fd00:244:0:8::/64"])),
             None
         );
-        assert_eq!(all.take_exact(&nets(["10.99.8.0/24", "fd00:244:0:8::/64"])), None);
-        assert_eq!(all.take_exact(&asked[..1]), None);
-        assert_eq!(texts(all.take()), ["10.244.0.0/24", "fd00:244::/64"]);
+        assert_eq!(
+            all.allocate_exact(&parse_nets(["10.99.8.0/24", "fd00:244:0:8::/64"])),
+            None
+        );
+        assert_eq!(all.allocate_exact(&requested[..1]), None);
+        assert_eq!(texts(all.allocate()), ["10.244.0.0/24", "fd00:244::/64"]);
     }
 
     #[test]
@@ -219,7 +229,8 @@ mod tests {
             all.occupy("192.168.0.0/24".parse().unwrap()),
             "not of the cluster"
         );
-        assert_eq!(texts(all.take()), ["10.244.2.0/24"]);
+        assert_eq!(texts(all.allocate()), ["10.244.2.0/24"]);
+
         let net: IpNet = "10.244.0.0/25".parse().unwrap();
         assert_eq!(
             NodeNetworks::new(&"10.244.0.0/25".parse().unwrap()).err(),
@@ -231,18 +242,19 @@ mod tests {
         #[test]
         fn no_network_is_assigned_twice(steps in prop::collection::vec(any::<(bool, prop::sample::Index)>(), 0..100)) {
             let mut all = networks("10.244.0.0/20");
-            let mut held: Vec<IpNet> = Vec::new();
-            for (give, which) in steps {
-                if give || held.is_empty() {
-                    match all.take() {
+            let mut allocated: Vec<IpNet> = Vec::new();
+
+            for (is_allocation, index) in steps {
+                if is_allocation || allocated.is_empty() {
+                    match all.allocate() {
                         Some(nets) => {
-                            prop_assert!(!held.contains(&nets[0]));
-                            held.extend(nets);
+                            prop_assert!(!allocated.contains(&nets[0]));
+                            allocated.extend(nets);
                         }
-                        None => prop_assert_eq!(held.len(), 16),
+                        None => prop_assert_eq!(allocated.len(), 16),
                     }
                 } else {
-                    all.free(held.swap_remove(which.index(held.len())));
+                    all.release(allocated.swap_remove(index.index(allocated.len())));
                 }
             }
         }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Taint;
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
-use super::constraints::{Constraints, Labels, PodFacts, PodTerm, SpreadConstraint};
+use super::constraints::{Constraints, Labels, PodInfo, PodTerm, SpreadConstraint};
 use super::node::{Candidate, Usage};
 use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 
@@ -16,7 +16,7 @@ use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 #[derive(Debug)]
 pub(super) struct Cluster<'a> {
     pub(super) nodes: Vec<NodeInfo<'a>>,
-    pub(super) pods: Vec<(&'a str, &'a PodFacts)>,
+    pub(super) pods: Vec<(&'a str, &'a PodInfo)>,
     /// The labels of the namespaces.
     pub(super) namespaces: &'a Index<Labels>,
 }
@@ -45,7 +45,7 @@ pub(super) enum UnschedulableReason {
     /// The total number of nodes, and why a claim rules out all of them.
     Claim(usize, ClaimProblem),
     /// The total number of nodes, and the number that do not fit for each reason.
-    NoneFits(usize, BTreeMap<UnfitReason, usize>),
+    NoFeasibleNode(usize, BTreeMap<UnfitReason, usize>),
 }
 
 /// Why a pod does not fit on a node.
@@ -58,9 +58,9 @@ pub(super) enum UnfitReason {
     Features,
     AntiAffinity,
     Affinity,
-    SpreadingLabel,
+    MissingTopologyLabel,
     SpreadConstraint,
-    OthersAntiAffinity,
+    ExistingAntiAffinity,
     Taint,
     Unschedulable,
     Volume(VolumeConflict),
@@ -76,11 +76,11 @@ impl fmt::Display for UnfitReason {
             Self::Features => "node(s) didn't match Pod's required features",
             Self::AntiAffinity => "node(s) didn't match pod anti-affinity rules",
             Self::Affinity => "node(s) didn't match pod affinity rules",
-            Self::SpreadingLabel => {
+            Self::MissingTopologyLabel => {
                 "node(s) didn't match pod topology spread constraints (missing required label)"
             }
             Self::SpreadConstraint => "node(s) didn't match pod topology spread constraints",
-            Self::OthersAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
+            Self::ExistingAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Unschedulable => "node(s) were unschedulable",
             Self::Volume(conflict) => return conflict.fmt(f),
@@ -89,7 +89,7 @@ impl fmt::Display for UnfitReason {
 }
 
 pub(super) fn choose<'a>(
-    pod: &PodFacts,
+    pod: &PodInfo,
     constraints: &Constraints,
     volumes: &PodVolumes<'_>,
     cluster: &Cluster<'a>,
@@ -108,21 +108,21 @@ pub(super) fn choose<'a>(
 
     let mut unfit_reasons: BTreeMap<UnfitReason, usize> = BTreeMap::new();
     let mut best: Option<Rank<'a>> = None;
-    for info in &cluster.nodes {
-        let NodeInfo { name, node, usage } = *info;
-        let mut found = node_unfit_reasons(pod, constraints, *info);
-        if found.is_empty()
+    for node_info in &cluster.nodes {
+        let NodeInfo { name, node, usage } = *node_info;
+        let mut reasons = node_unfit_reasons(pod, constraints, *node_info);
+        if reasons.is_empty()
             && let Some(reason) = topology.unfit_reason(node)
         {
-            found.push(reason);
+            reasons.push(reason);
         }
-        if found.is_empty()
+        if reasons.is_empty()
             && let Err(conflict) = volumes.reservations_on(name, &node.labels)
         {
-            found.push(UnfitReason::Volume(conflict));
+            reasons.push(UnfitReason::Volume(conflict));
         }
 
-        if found.is_empty() {
+        if reasons.is_empty() {
             let rank = Rank {
                 soft_taints: node.soft_taints,
                 siblings: siblings.get(name).copied().unwrap_or_default(),
@@ -134,21 +134,24 @@ pub(super) fn choose<'a>(
             }
         }
 
-        for unfit_reason in found {
+        for unfit_reason in reasons {
             *unfit_reasons.entry(unfit_reason).or_default() += 1;
         }
     }
 
     match best {
         Some(best) => Ok(best.name),
-        None => Err(UnschedulableReason::NoneFits(cluster.nodes.len(), unfit_reasons)),
+        None => Err(UnschedulableReason::NoFeasibleNode(
+            cluster.nodes.len(),
+            unfit_reasons,
+        )),
     }
 }
 
 /// The reasons why the node itself does not fit. As in kube-scheduler, only insufficient resources are listed
 /// together.
 fn node_unfit_reasons(
-    pod: &PodFacts,
+    pod: &PodInfo,
     constraints: &Constraints,
     NodeInfo { name, node, usage }: NodeInfo<'_>,
 ) -> Vec<UnfitReason> {
@@ -184,12 +187,12 @@ fn node_unfit_reasons(
     }
 
     let mut unfit_reasons = Vec::new();
-    if !node.has("pods", usage.pods as u128 + 1) {
+    if !node.can_allocate("pods", usage.pods as u128 + 1) {
         unfit_reasons.push(UnfitReason::Pods);
     }
     for (resource, amount) in pod.requests.iter() {
         let used = usage.requests.get(resource).unwrap_or_default();
-        if !node.has(resource, used.saturating_add(amount)) {
+        if !node.can_allocate(resource, used.saturating_add(amount)) {
             unfit_reasons.push(UnfitReason::Insufficient(resource.to_string()));
         }
     }
@@ -202,7 +205,7 @@ type Domain<'a> = (&'a str, &'a str);
 /// The effect of inter-pod constraints on each topology domain.
 struct Topology<'a> {
     constraints: &'a Constraints,
-    pod: &'a PodFacts,
+    pod: &'a PodInfo,
     /// The domains that this pod's anti-affinity excludes.
     anti_affinity_domains: BTreeSet<Domain<'a>>,
     /// The domains that the anti-affinity of existing pods excludes.
@@ -222,9 +225,12 @@ struct SpreadCounts<'a> {
 }
 
 impl<'a> Topology<'a> {
-    fn new(pod: &'a PodFacts, constraints: &'a Constraints, cluster: &Cluster<'a>) -> Self {
-        let nodes: BTreeMap<&str, &'a Candidate> =
-            cluster.nodes.iter().map(|info| (info.name, info.node)).collect();
+    fn new(pod: &'a PodInfo, constraints: &'a Constraints, cluster: &Cluster<'a>) -> Self {
+        let nodes: BTreeMap<&str, &'a Candidate> = cluster
+            .nodes
+            .iter()
+            .map(|node_info| (node_info.name, node_info.node))
+            .collect();
 
         let mut anti_affinity_domains = BTreeSet::new();
         for term in &pod.anti_affinity {
@@ -260,7 +266,7 @@ impl<'a> Topology<'a> {
             existing_anti_affinity_domains,
             affinity_domains,
             spread: constraints
-                .spreading
+                .spread_constraints
                 .iter()
                 .map(|rule| spread(rule, pod, constraints, cluster))
                 .collect(),
@@ -269,9 +275,9 @@ impl<'a> Topology<'a> {
 
     /// Why the pod cannot be in the domains of a node.
     fn unfit_reason(&self, node: &Candidate) -> Option<UnfitReason> {
-        for (rule, counts) in self.constraints.spreading.iter().zip(&self.spread) {
+        for (rule, counts) in self.constraints.spread_constraints.iter().zip(&self.spread) {
             let Some(domain) = node.labels.get(&rule.topology_key) else {
-                return Some(UnfitReason::SpreadingLabel);
+                return Some(UnfitReason::MissingTopologyLabel);
             };
             let mut count = counts.by_domain.get(domain.as_str()).copied().unwrap_or_default();
             if rule.counts(&self.pod.namespace, self.pod) {
@@ -295,7 +301,7 @@ impl<'a> Topology<'a> {
         if is_in(node, &self.anti_affinity_domains) {
             Some(UnfitReason::AntiAffinity)
         } else if is_in(node, &self.existing_anti_affinity_domains) {
-            Some(UnfitReason::OthersAntiAffinity)
+            Some(UnfitReason::ExistingAntiAffinity)
         } else {
             None
         }
@@ -329,7 +335,7 @@ fn is_in(node: &Candidate, domains: &BTreeSet<Domain<'_>>) -> bool {
 
 fn spread<'a>(
     rule: &'a SpreadConstraint,
-    pod: &PodFacts,
+    pod: &PodInfo,
     constraints: &Constraints,
     cluster: &Cluster<'a>,
 ) -> SpreadCounts<'a> {
@@ -372,7 +378,7 @@ impl fmt::Display for UnschedulableReason {
                  containerd, CRI-O or podman: its Pod appears by itself",
             ),
             Self::Claim(nodes, problem) => write!(f, "0/{nodes} nodes are available: {problem}."),
-            Self::NoneFits(nodes, unfit_reasons) => {
+            Self::NoFeasibleNode(nodes, unfit_reasons) => {
                 let mut reasons: Vec<String> = unfit_reasons
                     .iter()
                     .map(|(unfit_reason, count)| format!("{count} {unfit_reason}"))
@@ -394,22 +400,23 @@ mod tests {
     use super::*;
 
     fn node(name: &str, more: Value) -> Candidate {
-        let info = json!({
+        let node_info = json!({
             "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
             "kubeletVersion": "v1.34.3", "machineID": "", "operatingSystem": "", "osImage": "", "systemUUID": "",
         });
         let zone = if name < "c" { "west" } else { "east" };
         let mut node = json!({
             "metadata": {"name": name, "labels": {"zone": zone, "host": name, "disk": "ssd"}}, "spec": more,
-            "status": {"nodeInfo": info, "conditions": [{"type": "Ready", "status": "True"}]},
+            "status": {"nodeInfo": node_info, "conditions": [{"type": "Ready", "status": "True"}]},
         });
         node["status"]["allocatable"] = json!({
             "cpu": "1", "memory": "1Gi", "pods": "3", "example.com/card": "2", "hugepages-2Mi": "2", "ephemeral-storage": "2",
         });
+
         Candidate::of(&serde_json::from_value::<Node>(node).unwrap()).unwrap()
     }
 
-    fn pod(spec: Value) -> (PodFacts, Constraints) {
+    fn pod(spec: Value) -> (PodInfo, Constraints) {
         let mut pod = json!({
             "metadata": {"name": "p", "namespace": "default", "labels": {"app": spec["app"].as_str().unwrap_or("web")}},
             "spec": spec,
@@ -418,9 +425,9 @@ mod tests {
             pod["spec"]["containers"] = json!([{"name": "c"}]);
         }
         let pod: PodWithRequests = serde_json::from_value(pod).unwrap();
-        let facts = PodFacts::of(&pod);
-        let constraints = Constraints::of(&pod, &facts);
-        (facts, constraints)
+        let pod_info = PodInfo::of(&pod);
+        let constraints = Constraints::of(&pod, &pod_info);
+        (pod_info, constraints)
     }
 
     #[test]
@@ -428,27 +435,29 @@ mod tests {
         let spec = json!({"containers": [{"name": "c", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
         let mut nodes = [("a", node("a", json!({}))), ("b", node("b", json!({})))];
         assert_eq!(
-            chosen(spec.clone(), &nodes, &[]),
+            schedule(spec.clone(), &nodes, &[]),
             "0/2 nodes are available: 2 node(s) didn't match Pod's required features."
         );
 
         nodes[1].1.declared_features = vec!["RestartAllContainersOnContainerExits".to_string()];
-        assert_eq!(chosen(spec, &nodes, &[]), "b");
+        assert_eq!(schedule(spec, &nodes, &[]), "b");
     }
 
-    /// The node for a pod beside others, which run on the nodes with their names.
-    fn chosen(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
-        let others: Vec<(&str, PodFacts)> = others
+    /// The node for a pod, or why there is none. `others` are the existing pods, each with its node.
+    fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
+        let others: Vec<(&str, PodInfo)> = others
             .iter()
             .map(|(node, spec)| (*node, pod(spec.clone()).0))
             .collect();
+
         let mut usage: BTreeMap<&str, Usage> = BTreeMap::new();
-        nodes
-            .iter()
-            .for_each(|(name, _)| _ = usage.entry(name).or_default());
-        others
-            .iter()
-            .for_each(|(node, other)| usage.entry(node).or_default().add(other));
+        for (name, _) in nodes {
+            usage.entry(name).or_default();
+        }
+        for (node, other) in &others {
+            usage.entry(node).or_default().add(other);
+        }
+
         let namespaces = Index::default();
         let cluster = Cluster {
             nodes: nodes
@@ -462,14 +471,15 @@ mod tests {
             pods: others.iter().map(|(node, other)| (*node, other)).collect(),
             namespaces: &namespaces,
         };
-        let (facts, constraints) = pod(spec);
-        match choose(&facts, &constraints, &PodVolumes::default(), &cluster) {
+
+        let (pod_info, constraints) = pod(spec);
+        match choose(&pod_info, &constraints, &PodVolumes::default(), &cluster) {
             Ok(node) => node.to_string(),
             Err(reason) => reason.to_string(),
         }
     }
 
-    fn three() -> Vec<(&'static str, Candidate)> {
+    fn three_nodes() -> Vec<(&'static str, Candidate)> {
         ["a", "b", "c"].map(|name| (name, node(name, json!({})))).into()
     }
 
@@ -480,59 +490,63 @@ mod tests {
     #[test]
     fn the_emptiest_node_that_fits_is_chosen() {
         let others = [("a", json!({})), ("b", requests("900m", "0"))];
-        assert_eq!(chosen(json!({}), &three(), &others), "c");
+        assert_eq!(schedule(json!({}), &three_nodes(), &others), "c");
         assert_eq!(
-            chosen(json!({"nodeSelector": {"zone": "west"}}), &three(), &others),
+            schedule(json!({"nodeSelector": {"zone": "west"}}), &three_nodes(), &others),
             "a"
         );
         assert_eq!(
-            chosen(requests("2", "1Mi"), &three(), &others),
+            schedule(requests("2", "1Mi"), &three_nodes(), &others),
             "0/3 nodes are available: 3 Insufficient cpu."
         );
         assert_eq!(
-            chosen(requests("500m", "2Gi"), &three(), &others),
+            schedule(requests("500m", "2Gi"), &three_nodes(), &others),
             "0/3 nodes are available: 1 Insufficient cpu, 3 Insufficient memory."
         );
         assert_eq!(
-            chosen(json!({"nodeSelector": {"disk": "tape"}}), &three(), &[]),
+            schedule(json!({"nodeSelector": {"disk": "tape"}}), &three_nodes(), &[]),
             "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector."
         );
-        assert!(chosen(json!({}), &[], &[]).starts_with("svcnet runs no containers, and no kubelet"));
+        assert!(schedule(json!({}), &[], &[]).starts_with("svcnet runs no containers, and no kubelet"));
+    }
+
+    fn limits(name: &str, amount: &str) -> Value {
+        json!({"containers": [{"name": "c", "resources": {"limits": {name: amount}}}]})
     }
 
     #[test]
     fn every_resource_is_counted() {
-        let nodes = three();
-        let asking = |name: &str, amount: &str| json!({"containers": [{"name": "c", "resources": {"limits": {name: amount}}}]});
+        let nodes = three_nodes();
         for name in ["example.com/card", "hugepages-2Mi", "ephemeral-storage"] {
             let others = [
-                ("a", asking(name, "2")),
-                ("b", asking(name, "1")),
-                ("c", asking(name, "8Ei")),
+                ("a", limits(name, "2")),
+                ("b", limits(name, "1")),
+                ("c", limits(name, "8Ei")),
             ];
-            assert_eq!(chosen(asking(name, "1"), &nodes, &others), "b");
+            assert_eq!(schedule(limits(name, "1"), &nodes, &others), "b");
             assert_eq!(
-                chosen(asking(name, "2"), &nodes, &others),
+                schedule(limits(name, "2"), &nodes, &others),
                 format!("0/3 nodes are available: 3 Insufficient {name}.")
             );
         }
 
         assert_eq!(
-            chosen(asking("example.com/absent", "1"), &nodes, &[]),
+            schedule(limits("example.com/absent", "1"), &nodes, &[]),
             "0/3 nodes are available: 3 Insufficient example.com/absent."
         );
-        assert_eq!(chosen(asking("example.com/absent", "0"), &nodes, &[]), "a");
+        assert_eq!(schedule(limits("example.com/absent", "0"), &nodes, &[]), "a");
     }
 
     #[test]
     fn ports_and_the_number_of_pods_are_limited() {
         let port = json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]});
         let others = [("a", port.clone()), ("b", port.clone())];
-        assert_eq!(chosen(port.clone(), &three(), &others), "c");
+        assert_eq!(schedule(port.clone(), &three_nodes(), &others), "c");
+
         let full = ["c"; 3].map(|node| (node, json!({})));
         let others: Vec<(&str, Value)> = others.into_iter().chain(full).collect();
         assert_eq!(
-            chosen(port, &three(), &others),
+            schedule(port, &three_nodes(), &others),
             "0/3 nodes are available: 1 Too many pods, 2 node(s) didn't have free ports for the requested pod ports."
         );
     }
@@ -546,72 +560,91 @@ mod tests {
             ("b", node("b", json!({"unschedulable": true}))),
         ];
         assert_eq!(
-            chosen(json!({}), &nodes, &[]),
+            schedule(json!({}), &nodes, &[]),
             "0/2 nodes are available: 1 node(s) had untolerated taint(s), 1 node(s) were unschedulable."
         );
         assert_eq!(
-            chosen(
+            schedule(
                 json!({"tolerations": [{"key": "dedicated", "operator": "Exists"}]}),
                 &nodes,
                 &[]
             ),
             "a"
         );
+
         let nodes = [
             ("a", node("a", json!({"taints": [soft]}))),
             ("b", node("b", json!({}))),
         ];
-        assert_eq!(chosen(json!({}), &nodes, &[("b", json!({}))]), "b");
+        assert_eq!(schedule(json!({}), &nodes, &[("b", json!({}))]), "b");
+    }
+
+    fn term(key: &str, app: &str) -> Value {
+        json!({"requiredDuringSchedulingIgnoredDuringExecution": [
+            {"topologyKey": key, "labelSelector": {"matchLabels": {"app": app}}},
+        ]})
+    }
+
+    fn anti_affinity(key: &str, app: &str) -> Value {
+        json!({"affinity": {"podAntiAffinity": term(key, app)}})
+    }
+
+    fn affinity(key: &str, app: &str) -> Value {
+        json!({"affinity": {"podAffinity": term(key, app)}})
     }
 
     #[test]
     fn pods_join_and_avoid_others() {
-        let term = |key: &str, app: &str| {
-            json!({"requiredDuringSchedulingIgnoredDuringExecution": [
-                {"topologyKey": key, "labelSelector": {"matchLabels": {"app": app}}},
-            ]})
-        };
-        let apart = |key: &str, app: &str| json!({"affinity": {"podAntiAffinity": term(key, app)}});
-        let together = |key: &str, app: &str| json!({"affinity": {"podAffinity": term(key, app)}});
         let db = [("a", json!({"app": "db"}))];
-        assert_eq!(chosen(apart("zone", "db"), &three(), &db), "c");
-        assert_eq!(chosen(together("host", "db"), &three(), &db), "a");
-        assert_eq!(chosen(together("zone", "db"), &three(), &db), "b");
+        assert_eq!(schedule(anti_affinity("zone", "db"), &three_nodes(), &db), "c");
+        assert_eq!(schedule(affinity("host", "db"), &three_nodes(), &db), "a");
+        assert_eq!(schedule(affinity("zone", "db"), &three_nodes(), &db), "b");
+
         // The first one of a group.
-        assert_eq!(chosen(together("zone", "web"), &three(), &db), "b");
+        assert_eq!(schedule(affinity("zone", "web"), &three_nodes(), &db), "b");
         assert_eq!(
-            chosen(together("zone", "cache"), &three(), &db),
+            schedule(affinity("zone", "cache"), &three_nodes(), &db),
             "0/3 nodes are available: 3 node(s) didn't match pod affinity rules."
         );
-        let each = ["a", "b", "c"].map(|node| (node, json!({})));
+
+        let on_each_node = ["a", "b", "c"].map(|node| (node, json!({})));
         assert_eq!(
-            chosen(apart("host", "web"), &three(), &each),
+            schedule(anti_affinity("host", "web"), &three_nodes(), &on_each_node),
             "0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."
         );
         assert_eq!(
-            chosen(json!({}), &three()[..2], &[("b", apart("zone", "web"))]),
+            schedule(
+                json!({}),
+                &three_nodes()[..2],
+                &[("b", anti_affinity("zone", "web"))]
+            ),
             "0/2 nodes are available: 2 node(s) didn't satisfy existing pods anti-affinity rules."
         );
     }
 
+    fn spread_over(key: &str) -> Value {
+        json!({"topologySpreadConstraints": [{
+            "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": {"matchLabels": {"app": "web"}},
+        }]})
+    }
+
     #[test]
     fn pods_are_spread_over_zones() {
-        let spread = |key: &str| {
-            json!({"topologySpreadConstraints": [{
-                "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule",
-                "labelSelector": {"matchLabels": {"app": "web"}},
-            }]})
-        };
         let others = [
             ("a", json!({})),
             ("c", json!({"app": "db"})),
             ("c", json!({"app": "db"})),
         ];
-        assert_eq!(chosen(spread("zone"), &three(), &others), "c");
+        assert_eq!(schedule(spread_over("zone"), &three_nodes(), &others), "c");
         assert_eq!(
-            chosen(spread("rack"), &three(), &others),
+            schedule(spread_over("rack"), &three_nodes(), &others),
             "0/3 nodes are available: 3 node(s) didn't match pod topology spread constraints (missing required label)."
         );
+    }
+
+    fn cpu(milli: u64) -> Value {
+        requests(&format!("{milli}m"), "0")
     }
 
     proptest! {
@@ -619,16 +652,16 @@ mod tests {
         #[test]
         fn no_node_is_overcommitted(
             placed in proptest::collection::vec((0_usize..3, 0_u64..700), 0..8),
-            asked in 1_u64..1200,
+            requested in 1_u64..1200,
         ) {
             let names = ["a", "b", "c"];
-            let cpu = |milli: u64| requests(&format!("{milli}m"), "0");
             let others: Vec<(&str, Value)> = placed.iter().map(|(node, milli)| (names[*node], cpu(*milli))).collect();
             let fits = |name: &str| {
-                let here = placed.iter().filter(|(node, _)| names[*node] == name);
-                here.clone().count() < 3 && here.map(|(_, milli)| milli).sum::<u64>() + asked <= 1000
+                let on_node = placed.iter().filter(|(node, _)| names[*node] == name);
+                on_node.clone().count() < 3 && on_node.map(|(_, milli)| milli).sum::<u64>() + requested <= 1000
             };
-            let node = chosen(cpu(asked), &three(), &others);
+
+            let node = schedule(cpu(requested), &three_nodes(), &others);
             if names.iter().any(|name| fits(name)) {
                 prop_assert!(fits(&node), "{}", node);
             } else {

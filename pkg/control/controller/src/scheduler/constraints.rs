@@ -1,4 +1,4 @@
-//! The requirements of a pod, and the facts about it that matter to other pods.
+//! The requirements of a pod, and its properties that affect the scheduling of other pods.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,7 +19,7 @@ pub(super) type Labels = BTreeMap<String, String>;
 
 /// The scheduling-relevant properties of a pod that is bound or pending.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct PodFacts {
+pub(super) struct PodInfo {
     pub(super) namespace: String,
     pub(super) labels: SharedLabels,
     /// The uid of the pod's controller.
@@ -32,27 +32,27 @@ pub(super) struct PodFacts {
     pub(super) anti_affinity: Vec<PodTerm>,
 }
 
-/// The facts of the most recently observed pods. The pods of a workload have equal facts and are created and
-/// listed together, so they can share one copy.
+/// The [`PodInfo`] of the most recently observed pods. The pods of a workload have equal values and are
+/// created and listed together, so they can share one copy.
 #[derive(Debug, Default)]
-pub(super) struct RecentFacts(RefCell<VecDeque<Weak<PodFacts>>>);
+pub(super) struct PodInfoCache(RefCell<VecDeque<Weak<PodInfo>>>);
 
-impl RecentFacts {
+impl PodInfoCache {
     const LENGTH: usize = 32;
 
-    pub(super) fn share(&self, facts: Arc<PodFacts>) -> Arc<PodFacts> {
+    pub(super) fn intern(&self, pod_info: Arc<PodInfo>) -> Arc<PodInfo> {
         let mut recent = self.0.borrow_mut();
         if let Some(equal) = recent
             .iter()
             .filter_map(Weak::upgrade)
-            .find(|other| *other == facts)
+            .find(|other| *other == pod_info)
         {
             return equal;
         }
 
         recent.truncate(Self::LENGTH - 1);
-        recent.push_front(Arc::downgrade(&facts));
-        facts
+        recent.push_front(Arc::downgrade(&pod_info));
+        pod_info
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Constraints {
     pub(super) selector: NodeSelector,
     pub(super) tolerations: Vec<Toleration>,
     pub(super) affinity_terms: Vec<PodTerm>,
-    pub(super) spreading: Vec<SpreadConstraint>,
+    pub(super) spread_constraints: Vec<SpreadConstraint>,
     /// The features that the node must declare.
     pub(super) features: Vec<&'static str>,
 }
@@ -133,7 +133,7 @@ impl PodTerm {
     }
 
     /// `namespaces` has the labels of each namespace.
-    pub(super) fn matches(&self, pod: &PodFacts, namespaces: &Index<Labels>) -> bool {
+    pub(super) fn matches(&self, pod: &PodInfo, namespaces: &Index<Labels>) -> bool {
         self.selects_namespace(&pod.namespace, namespaces) && selects(self.selector.as_ref(), &pod.labels)
     }
 
@@ -150,7 +150,7 @@ impl PodTerm {
 
 impl SpreadConstraint {
     /// Whether the constraint of a pod in `namespace` counts another pod.
-    pub(super) fn counts(&self, namespace: &str, pod: &PodFacts) -> bool {
+    pub(super) fn counts(&self, namespace: &str, pod: &PodInfo) -> bool {
         pod.namespace == namespace && selects(self.selector.as_ref(), &pod.labels)
     }
 }
@@ -159,7 +159,7 @@ fn selects(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
     selector.is_some_and(|selector| selector.matches_labels(Some(labels)))
 }
 
-impl PodFacts {
+impl PodInfo {
     pub(super) fn of(PodWithRequests { pod, requests, .. }: &PodWithRequests) -> Self {
         let spec = pod.spec.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
@@ -194,7 +194,7 @@ impl PodFacts {
             || !self.anti_affinity.is_empty()
             || !other.anti_affinity.is_empty()
             || !constraints.affinity_terms.is_empty()
-            || !constraints.spreading.is_empty()
+            || !constraints.spread_constraints.is_empty()
     }
 }
 
@@ -210,7 +210,7 @@ pub(super) fn is_schedulable(pod: &Pod) -> bool {
 }
 
 impl Constraints {
-    pub(super) fn of(watched: &PodWithRequests, facts: &PodFacts) -> Self {
+    pub(super) fn of(watched: &PodWithRequests, pod_info: &PodInfo) -> Self {
         let spec = watched.pod.spec.clone().unwrap_or_default();
         Self {
             selector: NodeSelector::new(
@@ -218,8 +218,8 @@ impl Constraints {
                 spec.affinity.as_ref(),
             ),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
-            affinity_terms: terms(&spec, "podAffinity", &facts.namespace, &facts.labels),
-            spreading: spreading(&spec, &facts.labels),
+            affinity_terms: terms(&spec, "podAffinity", &pod_info.namespace, &pod_info.labels),
+            spread_constraints: spread_constraints(&spec, &pod_info.labels),
             features: watched.node_features.clone(),
         }
     }
@@ -265,7 +265,7 @@ fn terms(spec: &PodSpec, affinity: &str, namespace: &str, labels: &Labels) -> Ve
         .collect()
 }
 
-fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> {
+fn spread_constraints(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> {
     spec.topology_spread_constraints
         .iter()
         .flatten()
@@ -308,50 +308,62 @@ mod tests {
 
     use super::*;
 
-    fn facts(spec: Value) -> PodFacts {
+    fn pod_info(spec: Value) -> PodInfo {
         let pod = json!({"metadata": {"name": "p", "namespace": "a", "labels": {"app": "web", "hash": "1"}}, "spec": spec});
-        PodFacts::of(&serde_json::from_value(pod).unwrap())
+        PodInfo::of(&serde_json::from_value(pod).unwrap())
+    }
+
+    fn host_ports_on(ip: &str) -> Vec<HostPort> {
+        let port = json!({"containerPort": 80, "hostPort": 80, "hostIP": ip, "protocol": "TCP"});
+        pod_info(json!({"containers": [{"name": "c", "ports": [port, {"containerPort": 81}]}]})).host_ports
     }
 
     #[test]
     fn ports_of_the_host_conflict_by_address() {
-        let port = |ip: &str| {
-            let port = json!({"containerPort": 80, "hostPort": 80, "hostIP": ip, "protocol": "TCP"});
-            facts(json!({"containers": [{"name": "c", "ports": [port, {"containerPort": 81}]}]})).host_ports
-        };
-        let (any, one, other) = (port(""), port("192.0.2.1"), port("192.0.2.2"));
+        let any = host_ports_on("");
+        let one = host_ports_on("192.0.2.1");
+        let other = host_ports_on("192.0.2.2");
+
         assert_eq!(any.len(), 1);
         assert!(any[0].conflicts(&one[0]) && one[0].conflicts(&any[0]) && !one[0].conflicts(&other[0]));
     }
 
+    fn term(more: Value) -> PodTerm {
+        let mut term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}});
+        term.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+        let spec = json!({"containers": [], "affinity": {"podAntiAffinity": {REQUIRED: [term]}}});
+        pod_info(spec).anti_affinity.remove(0)
+    }
+
+    fn team(name: &str) -> Value {
+        json!({"namespaceSelector": {"matchLabels": {"team": name}}})
+    }
+
     #[test]
     fn terms_select_pods_of_their_namespace_and_version() {
-        let term = |more: Value| {
-            let mut term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}});
-            term.as_object_mut()
-                .unwrap()
-                .extend(more.as_object().unwrap().clone());
-            let spec = json!({"containers": [], "affinity": {"podAntiAffinity": {REQUIRED: [term]}}});
-            facts(spec).anti_affinity.remove(0)
-        };
         let namespace = json!({"metadata": {"name": "b", "labels": {"team": "x"}}});
         let namespace: Namespace = serde_json::from_value(namespace).unwrap();
         let mut namespaces = Index::default();
         namespaces.take(Change::Apply(Arc::new(namespace)), |namespace: &Namespace| {
             namespace.metadata.labels.clone()
         });
-        let mut other = facts(json!({"containers": []}));
-        let matches = |other: &PodFacts, more: Value| term(more).matches(other, &namespaces);
+
+        let mut other = pod_info(json!({"containers": []}));
+        let matches = |other: &PodInfo, more: Value| term(more).matches(other, &namespaces);
         assert!(matches(&other, json!({})));
+
         let mut labels = Labels::clone(&other.labels);
         labels.insert("hash".to_string(), "2".to_string());
         other.labels = SharedLabels::new(Some(&labels));
         assert!(!matches(&other, json!({"matchLabelKeys": ["hash"]})));
+
         other.namespace = "b".to_string();
         assert!(!matches(&other, json!({})));
         assert!(matches(&other, json!({"namespaces": ["b"]})));
         assert!(matches(&other, json!({"namespaceSelector": {}})));
-        let team = |name: &str| json!({"namespaceSelector": {"matchLabels": {"team": name}}});
+
         assert!(matches(&other, team("x")) && !matches(&other, team("y")));
     }
 }

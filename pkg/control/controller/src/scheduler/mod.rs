@@ -23,7 +23,7 @@ use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, SharedKey, U
 use tokio::time::Instant;
 
 use self::choice::{Cluster, NodeInfo, UnschedulableReason, choose};
-use self::constraints::{Constraints, Labels, PodFacts, RecentFacts, is_schedulable};
+use self::constraints::{Constraints, Labels, PodInfo, PodInfoCache, is_schedulable};
 use self::node::{Candidate, Usage};
 use self::volumes::{CLAIMS, CLASSES, ClaimProblem, PodVolumes, Reservation, Storage, VOLUMES};
 use crate::pods::{node_key, node_of};
@@ -54,13 +54,13 @@ pub(crate) enum Event {
 
 #[derive(Debug, Clone, PartialEq)]
 struct PodState {
-    facts: Arc<PodFacts>,
+    pod_info: Arc<PodInfo>,
     placement: Placement,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum Placement {
-    On(SharedKey),
+    Bound(SharedKey),
     Pending {
         uid: String,
         constraints: Box<Constraints>,
@@ -99,7 +99,7 @@ impl fmt::Display for Plan {
 
 /// An unscheduled pod.
 #[derive(Debug)]
-struct Waiting {
+struct PendingPod {
     since: Instant,
     reported: Option<UnschedulableReason>,
 }
@@ -109,8 +109,8 @@ pub(crate) struct SchedulerController {
     nodes: Index<Candidate>,
     /// Pods that have a node, or wait for one.
     pods: Index<PodState>,
-    recent_facts: RecentFacts,
-    waiting: BTreeMap<ObjectKey, Waiting>,
+    pod_info_cache: PodInfoCache,
+    pending: BTreeMap<ObjectKey, PendingPod>,
     /// The node of each pod, including pods that are being bound.
     assignments: BTreeMap<SharedKey, SharedKey>,
     /// Resource usage by node.
@@ -132,35 +132,35 @@ impl PodState {
             return None;
         }
 
-        let facts = Arc::new(PodFacts::of(watched));
+        let pod_info = Arc::new(PodInfo::of(watched));
         let placement = match node_of(pod) {
-            Some(node) => Placement::On(node),
+            Some(node) => Placement::Bound(node),
             None if !is_schedulable(pod) => return None,
             None => Placement::Pending {
                 uid: pod.metadata.uid.clone()?,
-                constraints: Box::new(Constraints::of(watched, &facts)),
+                constraints: Box::new(Constraints::of(watched, &pod_info)),
             },
         };
-        Some(Self { facts, placement })
+        Some(Self { pod_info, placement })
     }
 }
 
 impl SchedulerController {
-    fn assume(&mut self, pod: &ObjectKey, node: SharedKey, facts: &PodFacts) {
-        self.usage.entry(node.to_value()).or_default().add(facts);
+    fn assume(&mut self, pod: &ObjectKey, node: SharedKey, pod_info: &PodInfo) {
+        self.usage.entry(node.to_value()).or_default().add(pod_info);
         self.assignments.insert(SharedKey::of(pod), node);
     }
 
     /// Releases a pod's resources. Returns whether it had a node.
-    fn unassign(&mut self, pod: &ObjectKey, facts: Option<&PodFacts>) -> bool {
+    fn unassign(&mut self, pod: &ObjectKey, pod_info: Option<&PodInfo>) -> bool {
         let Some(node) = self.assignments.remove(pod) else {
             return false;
         };
 
-        if let Some(facts) = facts
+        if let Some(pod_info) = pod_info
             && let Some(usage) = self.usage.get_mut(&*node)
         {
-            usage.remove(facts);
+            usage.remove(pod_info);
             if usage.pods == 0 {
                 self.usage.remove(&*node);
             }
@@ -169,8 +169,8 @@ impl SchedulerController {
     }
 
     /// Gives up the node that was assumed for an unschedulable pod.
-    fn release_assumed_node(&mut self, pod: &ObjectKey, facts: &PodFacts) {
-        let had_node = self.unassign(pod, Some(facts));
+    fn release_assumed_node(&mut self, pod: &ObjectKey, pod_info: &PodInfo) {
+        let had_node = self.unassign(pod, Some(pod_info));
         if had_node {
             self.has_freed_capacity = true;
         }
@@ -180,23 +180,23 @@ impl SchedulerController {
         let mut has_freed_capacity = false;
         let updates = self.pods.take_with(change, |pod, known| {
             let mut state = PodState::of(pod)?;
-            state.facts = match known {
-                Some(known) if known.facts == state.facts => known.facts.clone(),
-                _ => self.recent_facts.share(state.facts),
+            state.pod_info = match known {
+                Some(known) if known.pod_info == state.pod_info => known.pod_info.clone(),
+                _ => self.pod_info_cache.intern(state.pod_info),
             };
             Some(state)
         });
 
         for Update { key, old } in updates {
             self.storage.cancel(&key);
-            has_freed_capacity |= self.unassign(&key, old.as_ref().map(|old| &*old.facts));
+            has_freed_capacity |= self.unassign(&key, old.as_ref().map(|old| &*old.pod_info));
             match self.pods.get(&key).cloned() {
                 Some(PodState {
-                    facts,
-                    placement: Placement::On(node),
-                }) => self.assume(&key, node, &facts),
+                    pod_info,
+                    placement: Placement::Bound(node),
+                }) => self.assume(&key, node, &pod_info),
                 Some(_) => {
-                    self.waiting.entry(key.clone()).or_insert_with(|| Waiting {
+                    self.pending.entry(key.clone()).or_insert_with(|| PendingPod {
                         since: Instant::now(),
                         reported: None,
                     });
@@ -205,11 +205,11 @@ impl SchedulerController {
                 }
                 None => {}
             }
-            self.waiting.remove(&key);
+            self.pending.remove(&key);
         }
 
         if has_freed_capacity {
-            self.mark_waiting(mark);
+            self.mark_pending(mark);
         }
     }
 
@@ -224,24 +224,24 @@ impl SchedulerController {
         }
 
         // A change of the pod during the request has released its assumed node.
-        let facts = state.facts.clone();
-        self.unassign(pod, Some(&facts));
-        self.assume(pod, SharedKey::of(&node_key(node)), &facts);
-        self.waiting.remove(pod);
+        let pod_info = state.pod_info.clone();
+        self.unassign(pod, Some(&pod_info));
+        self.assume(pod, SharedKey::of(&node_key(node)), &pod_info);
+        self.pending.remove(pod);
     }
 
-    fn mark_waiting(&self, mark: Mark<'_, ObjectKey>) {
-        for pod in self.waiting.keys() {
+    fn mark_pending(&self, mark: Mark<'_, ObjectKey>) {
+        for pod in self.pending.keys() {
             mark(pod.clone());
         }
     }
 
     /// Marks the waiting pods that have a claim for which `is_affected` holds.
     fn mark_consumers(&self, is_affected: impl Fn(&ObjectKey) -> bool, mark: Mark<'_, ObjectKey>) {
-        for key in self.waiting.keys() {
+        for key in self.pending.keys() {
             let Some(pod) = self.pods.get(key) else { continue };
             if pod
-                .facts
+                .pod_info
                 .claims
                 .iter()
                 .any(|claim| is_affected(&ObjectKey::new(&key.namespace, claim)))
@@ -256,16 +256,16 @@ impl SchedulerController {
         &mut self,
         pod: &ObjectKey,
         uid: &str,
-        facts: &PodFacts,
+        pod_info: &PodInfo,
         constraints: &Constraints,
     ) -> Result<Plan, UnschedulableReason> {
         let others = self
             .assignments
             .keys()
             .filter(|other| ***other != *pod && other.namespace == pod.namespace)
-            .filter_map(|other| Some(&*self.pods.get(other)?.facts));
-        let chosen = match self.storage.volumes_of(pod, facts, others) {
-            Ok(volumes) => self.choose(pod, facts, constraints, &volumes),
+            .filter_map(|other| Some(&*self.pods.get(other)?.pod_info));
+        let chosen = match self.storage.volumes_of(pod, pod_info, others) {
+            Ok(volumes) => self.choose(pod, pod_info, constraints, &volumes),
             Err(problem) => Err(UnschedulableReason::Claim(self.nodes.len(), problem)),
         };
 
@@ -274,7 +274,7 @@ impl SchedulerController {
             Err(reason @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(reason),
             Err(reason) => {
                 self.storage.cancel(pod);
-                self.release_assumed_node(pod, facts);
+                self.release_assumed_node(pod, pod_info);
                 return Err(reason);
             }
             Ok(chosen) => chosen,
@@ -287,8 +287,8 @@ impl SchedulerController {
         {
             self.has_freed_capacity = true;
         }
-        self.unassign(pod, Some(facts));
-        self.assume(pod, SharedKey::of(&node_key(&node)), facts);
+        self.unassign(pod, Some(pod_info));
+        self.assume(pod, SharedKey::of(&node_key(&node)), pod_info);
         self.storage.reserve(pod, &node, &reservations);
 
         let pod = pod.clone();
@@ -311,7 +311,7 @@ impl SchedulerController {
     fn choose(
         &self,
         pod: &ObjectKey,
-        facts: &PodFacts,
+        pod_info: &PodInfo,
         constraints: &Constraints,
         volumes: &PodVolumes<'_>,
     ) -> Result<(String, Vec<Reservation>), UnschedulableReason> {
@@ -322,7 +322,7 @@ impl SchedulerController {
             .and_then(|node| self.usage.get(node))
             .cloned()
             .unwrap_or_default();
-        usage_without_pod.remove(facts);
+        usage_without_pod.remove(pod_info);
 
         let nodes = self.nodes.iter().map(|(key, node)| {
             let usage = if own_node == Some(key) {
@@ -339,14 +339,14 @@ impl SchedulerController {
         let pods = self
             .pods
             .iter()
-            .filter(|(key, other)| other.facts.may_affect(facts, constraints) && *key != pod)
-            .filter_map(|(key, other)| Some((self.assignments.get(key)?.name.as_str(), &*other.facts)));
+            .filter(|(key, other)| other.pod_info.may_affect(pod_info, constraints) && *key != pod)
+            .filter_map(|(key, other)| Some((self.assignments.get(key)?.name.as_str(), &*other.pod_info)));
         let cluster = Cluster {
             nodes: nodes.collect(),
             pods: pods.collect(),
             namespaces: &self.namespaces,
         };
-        let name = choose(facts, constraints, volumes, &cluster)?;
+        let name = choose(pod_info, constraints, volumes, &cluster)?;
 
         let node = self.nodes.get(&node_key(name));
         let reservations = node.and_then(|node| volumes.reservations_on(name, &node.labels).ok());
@@ -385,19 +385,19 @@ impl Controller for SchedulerController {
             Event::Node(change) => {
                 let updates = self.nodes.take(change, Candidate::of);
                 if !updates.is_empty() {
-                    self.mark_waiting(mark);
+                    self.mark_pending(mark);
                 }
             }
             Event::Claim(change) => {
-                let changed = self.storage.take_claims(change);
+                let changed = self.storage.observe_claims(change);
                 self.mark_consumers(|claim| changed.contains(claim), mark);
             }
             Event::Volume(change) => {
-                self.storage.take_volumes(change);
+                self.storage.observe_volumes(change);
                 self.mark_consumers(|_| true, mark);
             }
             Event::Class(change) => {
-                self.storage.take_classes(change);
+                self.storage.observe_classes(change);
                 self.mark_consumers(|_| true, mark);
             }
             Event::Namespace(change) => {
@@ -405,15 +405,15 @@ impl Controller for SchedulerController {
                     Some(namespace.metadata.labels.clone().unwrap_or_default())
                 });
                 if !updates.is_empty() {
-                    self.mark_waiting(mark);
+                    self.mark_pending(mark);
                 }
             }
             Event::Pod(change) => self.observe_pods(change, mark),
             Event::Bound { pod, uid, node } => self.observe_binding(&pod, &uid, &node),
-            Event::Lease(Change::Apply(lease)) => self.kube_scheduler = renewed(&lease),
+            Event::Lease(Change::Apply(lease)) => self.kube_scheduler = renewal_time(&lease),
             Event::Lease(Change::Reset(leases)) => {
                 self.leases_listed = true;
-                self.kube_scheduler = leases.iter().find_map(|lease| renewed(lease));
+                self.kube_scheduler = leases.iter().find_map(|lease| renewal_time(lease));
             }
             Event::Lease(Change::Delete(_)) => self.kube_scheduler = None,
         }
@@ -428,23 +428,23 @@ impl Controller for SchedulerController {
     }
 
     fn plan(&mut self, pod: &ObjectKey) -> Option<Plan> {
-        if !self.waiting.contains_key(pod) {
+        if !self.pending.contains_key(pod) {
             return None;
         }
 
-        let PodState { facts, placement } = self.pods.get(pod)?.clone();
+        let PodState { pod_info, placement } = self.pods.get(pod)?.clone();
         let Placement::Pending { uid, constraints } = placement else {
             return None;
         };
 
         if self
             .kube_scheduler
-            .is_some_and(|renewed| renewed.elapsed() < KUBE_SCHEDULER_LEASE_DURATION)
+            .is_some_and(|renewed_at| renewed_at.elapsed() < KUBE_SCHEDULER_LEASE_DURATION)
         {
             return None;
         }
 
-        let reason = match self.schedule(pod, &uid, &facts, &constraints) {
+        let reason = match self.schedule(pod, &uid, &pod_info, &constraints) {
             Ok(plan) => return Some(plan),
             Err(reason) => reason,
         };
@@ -454,22 +454,22 @@ impl Controller for SchedulerController {
             _ => REPORT_DELAY,
         };
 
-        let waiting = self.waiting.get_mut(pod)?;
-        if waiting.reported.as_ref() == Some(&reason) {
+        let pending = self.pending.get_mut(pod)?;
+        if pending.reported.as_ref() == Some(&reason) {
             return None;
         }
 
-        waiting.reported = None;
-        if waiting.since.elapsed() < grace {
+        pending.reported = None;
+        if pending.since.elapsed() < grace {
             return None;
         }
 
         let text = reason.to_string();
-        waiting.reported = Some(reason);
+        pending.reported = Some(reason);
 
         // A volume that is never provisioned must not keep resources reserved on a node.
         self.storage.cancel(pod);
-        self.release_assumed_node(pod, &facts);
+        self.release_assumed_node(pod, &pod_info);
         Some(Plan::Report {
             pod: pod.clone(),
             uid,
@@ -487,7 +487,7 @@ impl Controller for SchedulerController {
         }
         self.has_freed_capacity = false;
 
-        for pod in self.waiting.keys() {
+        for pod in self.pending.keys() {
             if !self.assignments.contains_key(pod) {
                 mark(pod.clone());
             }
@@ -497,8 +497,8 @@ impl Controller for SchedulerController {
     /// Retries the pods that are not reported as unschedulable yet. The others wait for a change in the
     /// cluster.
     fn tick(&mut self, _: Instant, mark: Mark<'_, ObjectKey>) {
-        for (pod, waiting) in &self.waiting {
-            if waiting.reported.is_none() {
+        for (pod, pending) in &self.pending {
+            if pending.reported.is_none() {
                 mark(pod.clone());
             }
         }
@@ -513,7 +513,7 @@ fn scope_of(resource: ResourceName) -> Scope {
 }
 
 /// The current time, if the Lease has a holder.
-fn renewed(lease: &Lease) -> Option<Instant> {
+fn renewal_time(lease: &Lease) -> Option<Instant> {
     let holder = lease.spec.as_ref()?.holder_identity.as_ref()?;
     if holder.is_empty() {
         None

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use svcnet_model::read::node;
 use svcnet_model::types::ResourceAmounts;
 
-use super::constraints::{HostPort, PodFacts};
+use super::constraints::{HostPort, PodInfo};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 /// Every node has these resources, so they are unlimited if a node does not report them. Lab nodes report no
@@ -68,7 +68,7 @@ impl Candidate {
     }
 
     /// Whether pods may request this amount of a resource in total.
-    pub(super) fn has(&self, resource: &str, amount: u128) -> bool {
+    pub(super) fn can_allocate(&self, resource: &str, amount: u128) -> bool {
         match self.allocatable.get(resource) {
             Some(allocatable) => amount <= allocatable,
             None => STANDARD_RESOURCES.contains(&resource),
@@ -77,13 +77,13 @@ impl Candidate {
 }
 
 impl Usage {
-    pub(super) fn add(&mut self, pod: &PodFacts) {
+    pub(super) fn add(&mut self, pod: &PodInfo) {
         self.pods += 1;
         self.requests.add(&pod.requests);
         self.host_ports.extend(pod.host_ports.iter().cloned());
     }
 
-    pub(super) fn remove(&mut self, pod: &PodFacts) {
+    pub(super) fn remove(&mut self, pod: &PodInfo) {
         self.pods = self.pods.saturating_sub(1);
         self.requests.subtract(&pod.requests);
         for port in &pod.host_ports {

@@ -15,7 +15,7 @@ use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 use svcnet_runtime::{Change, Index, ResourceName, WholeObject};
 
-use super::constraints::{Labels, PodFacts};
+use super::constraints::{Labels, PodInfo};
 use crate::versioned_index::Version;
 
 pub(super) const CLAIMS: ResourceName = resource("", "PersistentVolumeClaim", "persistentvolumeclaims");
@@ -104,20 +104,20 @@ impl Reservation {
 
 impl Storage {
     /// Returns the claims that changed.
-    pub(super) fn take_claims(&mut self, change: Change<WholeObject>) -> BTreeSet<ObjectKey> {
+    pub(super) fn observe_claims(&mut self, change: Change<WholeObject>) -> BTreeSet<ObjectKey> {
         let updates = self.claims.take(change, |WholeObject { metadata, fields }| {
             Some((Version::of(metadata), Claim::of(metadata, fields)))
         });
         updates.into_iter().map(|update| update.key).collect()
     }
 
-    pub(super) fn take_volumes(&mut self, change: Change<WholeObject>) {
+    pub(super) fn observe_volumes(&mut self, change: Change<WholeObject>) {
         self.volumes.take(change, |WholeObject { metadata, fields }| {
             Some((Version::of(metadata), Volume::of(metadata, fields)))
         });
     }
 
-    pub(super) fn take_classes(&mut self, change: Change<WholeObject>) {
+    pub(super) fn observe_classes(&mut self, change: Change<WholeObject>) {
         self.classes
             .take(change, |class| Some(Class::of(&class.metadata, &class.fields)));
     }
@@ -147,8 +147,8 @@ impl Storage {
     pub(super) fn volumes_of<'a>(
         &self,
         pod: &ObjectKey,
-        facts: &PodFacts,
-        others: impl Iterator<Item = &'a PodFacts> + Clone,
+        pod_info: &PodInfo,
+        others: impl Iterator<Item = &'a PodInfo> + Clone,
     ) -> Result<PodVolumes<'_>, ClaimProblem> {
         let own = self
             .reserving
@@ -159,8 +159,8 @@ impl Storage {
             ..PodVolumes::default()
         };
 
-        for name in &facts.claims {
-            let Some((version, claim)) = self.claims.get(&ObjectKey::new(&facts.namespace, name)) else {
+        for name in &pod_info.claims {
+            let Some((version, claim)) = self.claims.get(&ObjectKey::new(&pod_info.namespace, name)) else {
                 return Err(ClaimProblem::Missing(name.clone()));
             };
             if claim.is_terminating {
@@ -259,7 +259,7 @@ impl Storage {
     }
 }
 
-fn is_used<'a>(claim: &str, mut pods: impl Iterator<Item = &'a PodFacts>) -> bool {
+fn is_used<'a>(claim: &str, mut pods: impl Iterator<Item = &'a PodInfo>) -> bool {
     pods.any(|pod| pod.claims.contains(claim))
 }
 

@@ -158,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    fn tainted(spec: Value, ready: &str) -> Option<Vec<String>> {
+    fn desired_taints(spec: Value, ready: &str) -> Option<Vec<String>> {
         let object = json!({"metadata": {}, "spec": spec,
             "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let node = NodeState::of(&serde_json::from_value(object).unwrap());
@@ -168,64 +168,87 @@ mod tests {
 
     #[test]
     fn taints_follow_the_state_of_the_node_and_those_of_users_stay() {
-        let own = json!([{"key": "gpu", "effect": "NoSchedule"}]);
-        assert_eq!(tainted(json!({}), "True"), None);
+        let user_taints = json!([{"key": "gpu", "effect": "NoSchedule"}]);
+        assert_eq!(desired_taints(json!({}), "True"), None);
         assert_eq!(
-            tainted(json!({"taints": own}), "Unknown").unwrap(),
+            desired_taints(json!({"taints": user_taints}), "Unknown").unwrap(),
             [
                 "gpu:NoSchedule",
                 "node.kubernetes.io/unreachable:NoSchedule",
                 "node.kubernetes.io/unreachable:NoExecute"
             ]
         );
+
         let not_ready = [
             "node.kubernetes.io/not-ready:NoSchedule",
             "node.kubernetes.io/not-ready:NoExecute",
         ];
         let before = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]);
-        assert_eq!(tainted(json!({"taints": before}), "False").unwrap(), not_ready);
-        assert_eq!(tainted(json!({"taints": before}), "True").unwrap(), [""; 0]);
         assert_eq!(
-            tainted(json!({"unschedulable": true}), "True").unwrap(),
+            desired_taints(json!({"taints": before}), "False").unwrap(),
+            not_ready
+        );
+        assert_eq!(
+            desired_taints(json!({"taints": before}), "True").unwrap(),
+            [""; 0]
+        );
+
+        assert_eq!(
+            desired_taints(json!({"unschedulable": true}), "True").unwrap(),
             ["node.kubernetes.io/unschedulable:NoSchedule"]
         );
-        let held = json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"},
+
+        let current = json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"},
             {"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]);
-        assert_eq!(tainted(json!({"taints": held}), "False"), None, "in any order");
+        assert_eq!(
+            desired_taints(json!({"taints": current}), "False"),
+            None,
+            "in any order"
+        );
+    }
+
+    /// How long a pod with these tolerations stays on a node with NoExecute taints of these keys.
+    fn tolerated_seconds(tolerations: Value, keys: &[&str]) -> Option<u64> {
+        let tolerations: Vec<Toleration> = serde_json::from_value(tolerations).unwrap();
+        let taints = keys
+            .iter()
+            .map(|key| json!({"key": key, "value": "now", "effect": NO_EXECUTE}))
+            .collect();
+        let taints: Vec<Taint> = serde_json::from_value(taints).unwrap();
+        tolerated_for(&tolerations, taints.iter()).map(|time| time.as_secs())
+    }
+
+    fn exists(key: &str, seconds: i64) -> Value {
+        json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds})
     }
 
     #[test]
     fn the_shortest_toleration_of_all_taints_counts() {
-        let stays = |tolerations: Value, keys: &[&str]| {
-            let tolerations: Vec<Toleration> = serde_json::from_value(tolerations).unwrap();
-            let taint = |key: &&str| json!({"key": key, "value": "now", "effect": NO_EXECUTE});
-            let taints: Vec<Taint> = serde_json::from_value(keys.iter().map(taint).collect()).unwrap();
-            tolerated_for(&tolerations, taints.iter()).map(|time| time.as_secs())
-        };
-        let exists =
-            |key: &str, seconds: i64| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds});
-
-        assert_eq!(stays(json!([]), &[]), None);
-        assert_eq!(stays(json!([]), &[UNREACHABLE]), Some(300));
-        assert_eq!(stays(json!([]), &["repair"]), Some(0));
+        assert_eq!(tolerated_seconds(json!([]), &[]), None);
+        assert_eq!(tolerated_seconds(json!([]), &[UNREACHABLE]), Some(300));
+        assert_eq!(tolerated_seconds(json!([]), &["repair"]), Some(0));
         assert_eq!(
-            stays(json!([{"operator": "Exists"}]), &[UNREACHABLE, "repair"]),
+            tolerated_seconds(json!([{"operator": "Exists"}]), &[UNREACHABLE, "repair"]),
             None
         );
         assert_eq!(
-            stays(json!([{"key": "repair", "value": "now"}]), &["repair"]),
+            tolerated_seconds(json!([{"key": "repair", "value": "now"}]), &["repair"]),
             None
         );
         assert_eq!(
-            stays(json!([{"key": "repair", "value": "later"}]), &["repair"]),
+            tolerated_seconds(json!([{"key": "repair", "value": "later"}]), &["repair"]),
             Some(0)
         );
-        assert_eq!(stays(json!([exists("repair", -1)]), &["repair"]), Some(0));
+        assert_eq!(
+            tolerated_seconds(json!([exists("repair", -1)]), &["repair"]),
+            Some(0)
+        );
+
         let three = json!([
             exists(UNREACHABLE, 20),
             exists(NOT_READY, 1),
             exists("repair", i64::MAX)
         ]);
-        assert_eq!(stays(three, &[UNREACHABLE, "repair"]), Some(20));
+        assert_eq!(tolerated_seconds(three, &[UNREACHABLE, "repair"]), Some(20));
     }
 }

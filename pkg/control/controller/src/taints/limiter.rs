@@ -224,7 +224,9 @@ mod tests {
 
     #[test]
     fn nodes_that_fail_and_recover_seconds_apart_are_never_tainted() {
-        let (mut limiter, mut now) = (EvictionLimiter::default(), Instant::now());
+        let mut limiter = EvictionLimiter::default();
+        let mut now = Instant::now();
+
         for (failed, seconds) in [(1, 2), (2, 2), (3, 100), (2, 2), (1, 2), (0, 10)] {
             assert_eq!(run(&mut limiter, &mut now, &[(4 - failed, failed)], seconds), 0);
         }
@@ -232,7 +234,9 @@ mod tests {
 
     #[test]
     fn the_limiter_also_stops_evictions_that_are_under_way() {
-        let (mut limiter, mut now) = (EvictionLimiter::default(), Instant::now());
+        let mut limiter = EvictionLimiter::default();
+        let mut now = Instant::now();
+
         assert_eq!(run(&mut limiter, &mut now, &[(3, 1)], 10), 1);
         assert_eq!(run(&mut limiter, &mut now, &[(1, 3)], 1), 0);
         assert_eq!(run(&mut limiter, &mut now, &[(3, 1)], 10), 1);

@@ -78,6 +78,10 @@ impl Cluster {
     }
 }
 
+fn taint(effect: &str) -> Value {
+    json!({"taints": [{"key": "repair", "effect": effect}]})
+}
+
 #[tokio::test(start_paused = true)]
 async fn every_no_execute_taint_evicts_when_its_toleration_expires() {
     let mut cluster = Cluster::new(1);
@@ -89,7 +93,6 @@ async fn every_no_execute_taint_evicts_when_its_toleration_expires() {
         None,
         json!({"svcnet.io/not-for-kubelets": "true"}),
     );
-    let taint = |effect: &str| json!({"taints": [{"key": "repair", "effect": effect}]});
 
     cluster.edit_node("n1", "spec", taint("NoExecute"));
     assert_eq!(cluster.run(20).await, ["lone"]);

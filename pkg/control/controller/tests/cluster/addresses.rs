@@ -4,7 +4,7 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, becomes, eventually};
+use crate::harness::{Cluster, eventually, wait_for_value};
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 
@@ -20,15 +20,17 @@ fn range(name: &str, cidrs: &[&str]) -> Value {
     })
 }
 
-async fn said(addresses: &Api<IPAddress>) -> Vec<String> {
+async fn list_addresses(addresses: &Api<IPAddress>) -> Vec<String> {
     let list = addresses.list(&ListParams::default()).await.unwrap();
-    let line = |address: &IPAddress| {
+
+    let mut all = Vec::new();
+    for address in &list.items {
         let parent = &address.spec.parent_ref;
         let namespace = parent.namespace.as_deref().unwrap_or_default();
         let name = address.metadata.name.as_deref().unwrap_or_default();
-        format!("{name} {} {namespace}/{}", parent.resource, parent.name)
-    };
-    let mut all: Vec<String> = list.items.iter().map(line).collect();
+        all.push(format!("{name} {} {namespace}/{}", parent.resource, parent.name));
+    }
+
     all.sort();
     all
 }
@@ -37,37 +39,42 @@ async fn said(addresses: &Api<IPAddress>) -> Vec<String> {
 async fn every_cluster_ip_has_its_object() {
     let cluster = Cluster::start().await;
     let addresses: Api<IPAddress> = Api::all(cluster.client.clone());
+
     cluster
         .create(service("web", json!({"clusterIP": "10.96.7.7"})))
         .await;
     cluster
         .create(service("none", json!({"clusterIP": "None"})))
         .await;
+
     let system = [
         "10.96.0.1 services default/kubernetes",
         "10.96.0.10 services kube-system/kube-dns",
     ];
-    let with = [system[0], system[1], "10.96.7.7 services default/web"].map(str::to_string);
-    becomes(with.to_vec(), async || said(&addresses).await).await;
+    let with_web = [system[0], system[1], "10.96.7.7 services default/web"].map(str::to_string);
+    wait_for_value(with_web.to_vec(), async || list_addresses(&addresses).await).await;
     let labels = addresses.get("10.96.7.7").await.unwrap().metadata.labels.unwrap();
     assert_eq!(labels["ipaddress.kubernetes.io/ip-family"], "IPv4");
+
     // The label of earlier releases is replaced.
     let previous = json!({"metadata": {"labels": {MANAGED_BY: "ipallocator.svcnet.io"}}});
     addresses
         .patch("10.96.7.7", &PatchParams::default(), &Patch::Merge(&previous))
         .await
         .unwrap();
-    becomes("ipallocator.k8s.io".to_string(), async || {
+    wait_for_value("ipallocator.k8s.io".to_string(), async || {
         let labels = addresses.get("10.96.7.7").await.unwrap().metadata.labels.unwrap();
         labels[MANAGED_BY].clone()
     })
     .await;
+
     // A deleted IPAddress does not free the address.
     addresses
         .delete("10.96.7.7", &DeleteParams::default())
         .await
         .unwrap();
-    becomes(with.to_vec(), async || said(&addresses).await).await;
+    wait_for_value(with_web.to_vec(), async || list_addresses(&addresses).await).await;
+
     // While the controllers are stopped, another Service takes the address. They update the object once
     // restarted.
     let mut cluster = cluster;
@@ -79,10 +86,11 @@ async fn every_cluster_ip_has_its_object() {
         .await;
     cluster.start_controllers().await;
     let other = [system[0], system[1], "10.96.7.7 services default/other"].map(str::to_string);
-    becomes(other.to_vec(), async || said(&addresses).await).await;
+    wait_for_value(other.to_vec(), async || list_addresses(&addresses).await).await;
+
     services.delete("other", &DeleteParams::default()).await.unwrap();
-    becomes(system.map(str::to_string).to_vec(), async || {
-        said(&addresses).await
+    wait_for_value(system.map(str::to_string).to_vec(), async || {
+        list_addresses(&addresses).await
     })
     .await;
 }
@@ -95,20 +103,27 @@ async fn an_address_of_others_is_kept_from_services() {
         "spec": {"parentRef": {"group": "gateway.networking.k8s.io", "resource": "gateways", "name": "edge"}},
     });
     cluster.create(gateway.clone()).await;
-    let ask = service("web", json!({"clusterIP": "10.96.5.5"}));
-    let refused = cluster.try_create(ask.clone()).await.unwrap_err();
+
+    let request = service("web", json!({"clusterIP": "10.96.5.5"}));
+    let error = cluster.try_create(request.clone()).await.unwrap_err();
     assert!(
-        refused.contains("failed to allocate IP 10.96.5.5: provided IP is already allocated"),
-        "{refused}"
+        error.contains("failed to allocate IP 10.96.5.5: provided IP is already allocated"),
+        "{error}"
     );
+
     let addresses: Api<IPAddress> = Api::all(cluster.client.clone());
     addresses
         .delete("10.96.5.5", &DeleteParams::default())
         .await
         .unwrap();
-    cluster.create(ask).await;
-    let refused = cluster.try_create(gateway).await.unwrap_err();
-    assert!(refused.contains("already exists"), "{refused}");
+    cluster.create(request).await;
+
+    let error = cluster.try_create(gateway).await.unwrap_err();
+    assert!(error.contains("already exists"), "{error}");
+}
+
+fn service_in_new_range(name: &str) -> Value {
+    service(name, json!({"clusterIP": "10.200.0.7"}))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,17 +133,18 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
     let default = cidrs.get("kubernetes").await.unwrap();
     assert_eq!(default.spec.unwrap().cidrs.unwrap(), ["10.96.0.0/12"]);
 
-    let ask = |name: &str| service(name, json!({"clusterIP": "10.200.0.7"}));
-    let refused = cluster.try_create(ask("web")).await.unwrap_err();
+    let error = cluster.try_create(service_in_new_range("web")).await.unwrap_err();
     assert!(
-        refused.contains("The range of valid IPs is 10.96.0.0/12"),
-        "{refused}"
+        error.contains("The range of valid IPs is 10.96.0.0/12"),
+        "{error}"
     );
-    let made = cluster.create(range("more", &["10.200.0.0/24"])).await;
-    assert_eq!(made["status"]["conditions"][0]["type"], "Ready");
-    assert_eq!(made["status"]["conditions"][0]["status"], "True");
-    cluster.create(ask("web")).await;
-    for (wrong, words) in [
+
+    let created = cluster.create(range("more", &["10.200.0.0/24"])).await;
+    assert_eq!(created["status"]["conditions"][0]["type"], "Ready");
+    assert_eq!(created["status"]["conditions"][0]["status"], "True");
+    cluster.create(service_in_new_range("web")).await;
+
+    for (invalid, expected) in [
         (
             range("wide", &["fd00::/56"]),
             "spec.cidrs[0]: Invalid value: \"fd00::/56\": shortest allowed prefix length for service CIDR is 64, got 56",
@@ -138,12 +154,12 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
             "service network 10.201.0.0/32 has no usable address; use a larger one, such as 10.96.0.0/12",
         ),
     ] {
-        let refused = cluster.try_create(wrong).await.unwrap_err();
-        assert!(refused.contains(words), "{refused}");
+        let error = cluster.try_create(invalid).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
 
     cidrs.delete("more", &DeleteParams::default()).await.unwrap();
-    let told = eventually("the range reports that it is in use", async || {
+    let condition = eventually("the range reports that it is in use", async || {
         let conditions = cidrs.get("more").await.unwrap().status?.conditions?;
         conditions
             .into_iter()
@@ -152,17 +168,19 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
     })
     .await;
     assert_eq!(
-        told,
+        condition,
         (
             "Terminating".to_string(),
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR"
                 .to_string()
         )
     );
+
     // The finalizer cannot be forced off, and the range hands out no new addresses.
     let force = Patch::Merge(json!({"metadata": {"finalizers": null}}));
-    let refused = cidrs.patch("more", &PatchParams::default(), &force).await;
-    assert!(refused.unwrap_err().to_string().contains("still IPAddresses"));
+    let error = cidrs.patch("more", &PatchParams::default(), &force).await;
+    assert!(error.unwrap_err().to_string().contains("still IPAddresses"));
+
     let late = service("late", json!({"clusterIP": "10.200.0.8"}));
     assert!(
         cluster
@@ -171,9 +189,11 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
             .unwrap_err()
             .contains("not in the valid range")
     );
+
     let services: Api<Service> = cluster.api();
     services.delete("web", &DeleteParams::default()).await.unwrap();
-    becomes(true, async || cidrs.get_opt("more").await.unwrap().is_none()).await;
+    wait_for_value(true, async || cidrs.get_opt("more").await.unwrap().is_none()).await;
+
     // The default range is always in use, and addresses still come from the flag's range.
     cidrs
         .delete("kubernetes", &DeleteParams::default())

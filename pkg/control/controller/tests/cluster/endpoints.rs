@@ -3,7 +3,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, becomes, eventually};
+use crate::harness::{Cluster, eventually, wait_for_value};
 
 fn service(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
@@ -13,6 +13,7 @@ fn service(name: &str, spec: Value) -> Value {
 async fn slices(cluster: &Cluster, service: &str) -> Vec<String> {
     let selector = ListParams::default().labels(&format!("kubernetes.io/service-name={service}"));
     let list = cluster.api::<EndpointSlice>().list(&selector).await.unwrap();
+
     let mut found = Vec::new();
     for slice in list.items {
         let ports: Vec<String> = slice
@@ -31,6 +32,7 @@ async fn slices(cluster: &Cluster, service: &str) -> Vec<String> {
             found.push(format!("{} {} {ready}", endpoint.addresses[0], ports.join(",")));
         }
     }
+
     found.sort();
     found
 }
@@ -38,7 +40,8 @@ async fn slices(cluster: &Cluster, service: &str) -> Vec<String> {
 /// Ready and not-ready addresses in the Endpoints of a Service.
 async fn endpoints(cluster: &Cluster, service: &str) -> Option<(Vec<String>, Vec<String>)> {
     let object = cluster.api::<Endpoints>().get_opt(service).await.unwrap()?;
-    let (mut ready, mut not_ready) = (Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut not_ready = Vec::new();
     for subset in object.subsets.iter().flatten() {
         ready.extend(
             subset
@@ -62,12 +65,13 @@ async fn endpoints(cluster: &Cluster, service: &str) -> Option<(Vec<String>, Vec
 async fn endpoints_follow_pods_and_the_service() {
     let cluster = Cluster::start().await;
     let spec = json!({"selector": {"app": "nginx"}, "ports": [{"port": 80, "targetPort": "http"}]});
-    let made = cluster.create(service("nginx", spec)).await;
-    assert!(made["spec"]["clusterIP"].as_str().unwrap().starts_with("10."));
+    let created = cluster.create(service("nginx", spec)).await;
+    assert!(created["spec"]["clusterIP"].as_str().unwrap().starts_with("10."));
+
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
     cluster.pod("b", "nginx", "n2", "10.244.2.5").await;
     cluster.pod("c", "other", "n2", "10.244.2.6").await;
-    becomes(
+    wait_for_value(
         vec![
             "10.244.1.5 8080 true".to_string(),
             "10.244.2.5 8080 true".to_string(),
@@ -76,32 +80,39 @@ async fn endpoints_follow_pods_and_the_service() {
     )
     .await;
     let both = vec!["10.244.1.5".to_string(), "10.244.2.5".to_string()];
-    becomes(Some((both, vec![])), async || endpoints(&cluster, "nginx").await).await;
+    wait_for_value(Some((both, vec![])), async || endpoints(&cluster, "nginx").await).await;
+
     cluster.pod_ready("a", None, false).await;
-    let (up, down) = (vec!["10.244.2.5".to_string()], vec!["10.244.1.5".to_string()]);
-    becomes(Some((up, down)), async || endpoints(&cluster, "nginx").await).await;
+    let ready = vec!["10.244.2.5".to_string()];
+    let not_ready = vec!["10.244.1.5".to_string()];
+    wait_for_value(Some((ready, not_ready)), async || {
+        endpoints(&cluster, "nginx").await
+    })
+    .await;
+
     cluster
         .api::<Pod>()
         .delete("a", &DeleteParams::default().grace_period(0))
         .await
         .unwrap();
-    becomes(vec!["10.244.2.5 8080 true".to_string()], async || {
+    wait_for_value(vec!["10.244.2.5 8080 true".to_string()], async || {
         slices(&cluster, "nginx").await
     })
     .await;
+
     cluster
         .api::<Service>()
         .delete("nginx", &DeleteParams::default())
         .await
         .unwrap();
-    becomes((vec![], None), async || {
+    wait_for_value((vec![], None), async || {
         (
             slices(&cluster, "nginx").await,
             endpoints(&cluster, "nginx").await,
         )
     })
     .await;
-    becomes(0, async || {
+    wait_for_value(0, async || {
         let selector = ListParams::default().labels("kubernetes.io/service-name=nginx");
         cluster
             .api::<EndpointSlice>()
@@ -120,35 +131,39 @@ async fn hand_made_endpoints_are_mirrored() {
     cluster
         .create(service("db", json!({"ports": [{"port": 3306}]})))
         .await;
+
     cluster
         .create(json!({
             "apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "db"},
             "subsets": [{"addresses": [{"ip": "192.168.1.23"}], "ports": [{"port": 3306}]}],
         }))
         .await;
-    becomes(vec!["192.168.1.23 3306 true".to_string()], async || {
+    wait_for_value(vec!["192.168.1.23 3306 true".to_string()], async || {
         slices(&cluster, "db").await
     })
     .await;
+
     let change = json!({"subsets": [{"addresses": [{"ip": "192.168.1.24"}], "ports": [{"port": 3306}]}]});
     cluster
         .api::<Endpoints>()
         .patch("db", &PatchParams::default(), &Patch::Merge(&change))
         .await
         .unwrap();
-    becomes(vec!["192.168.1.24 3306 true".to_string()], async || {
+    wait_for_value(vec!["192.168.1.24 3306 true".to_string()], async || {
         slices(&cluster, "db").await
     })
     .await;
+
     cluster
         .api::<Service>()
         .delete("db", &DeleteParams::default())
         .await
         .unwrap();
-    becomes((vec![], None), async || {
+    wait_for_value((vec![], None), async || {
         (slices(&cluster, "db").await, endpoints(&cluster, "db").await)
     })
     .await;
+
     let own = cluster.api::<EndpointSlice>().get("kubernetes").await.unwrap();
     assert_eq!(
         own.endpoints.unwrap().len(),
@@ -162,6 +177,21 @@ async fn hand_made_endpoints_are_mirrored() {
     );
 }
 
+/// The zone in the hint of each endpoint of the Service `nginx`, sorted. It is empty without a hint.
+async fn zone_hints(cluster: &Cluster) -> Vec<String> {
+    let selector = ListParams::default().labels("kubernetes.io/service-name=nginx");
+    let slices = cluster.api::<EndpointSlice>().list(&selector).await.unwrap();
+
+    let mut zones: Vec<String> = slices
+        .into_iter()
+        .flat_map(|slice| slice.endpoints.unwrap_or_default())
+        .map(|endpoint| Some(endpoint.hints?.for_zones?.first()?.name.clone()))
+        .map(Option::unwrap_or_default)
+        .collect();
+    zones.sort();
+    zones
+}
+
 /// Users may write endpoints themselves, and request topology hints.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_keeps_its_endpoints_without_a_selector() {
@@ -172,30 +202,26 @@ async fn a_service_keeps_its_endpoints_without_a_selector() {
             "status": {"allocatable": {"cpu": "2"}, "conditions": [{"type": "Ready", "status": "True"}]}});
         cluster.create(node).await;
     }
+
     let spec = json!({"selector": {"app": "nginx"}, "ports": [{"port": 80, "targetPort": "http"}]});
     let mut object = service("nginx", spec);
     object["metadata"]["annotations"] = json!({"service.kubernetes.io/topology-mode": "Auto"});
     cluster.create(object).await;
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
     cluster.pod("b", "nginx", "n2", "10.244.2.5").await;
-    let hints = async || {
-        let slices = cluster.api::<EndpointSlice>();
-        let selector = ListParams::default().labels("kubernetes.io/service-name=nginx");
-        let slices = slices.list(&selector).await.unwrap().items.into_iter();
-        let endpoints = slices.flat_map(|slice| slice.endpoints.unwrap_or_default());
-        let zones = endpoints.map(|e| Some(e.hints?.for_zones?.first()?.name.clone()));
-        let mut zones: Vec<String> = zones.map(Option::unwrap_or_default).collect();
-        zones.sort();
-        zones
-    };
-    becomes(vec!["a".to_string(), "b".to_string()], hints).await;
-    let bare = json!({"spec": {"selector": null}});
+    wait_for_value(vec!["a".to_string(), "b".to_string()], async || {
+        zone_hints(&cluster).await
+    })
+    .await;
+
+    let without_selector = json!({"spec": {"selector": null}});
     let services = cluster.api::<Service>();
     let params = PatchParams::default();
     services
-        .patch("nginx", &params, &Patch::Merge(&bare))
+        .patch("nginx", &params, &Patch::Merge(&without_selector))
         .await
         .unwrap();
+
     let both = vec![
         "10.244.1.5 8080 true".to_string(),
         "10.244.2.5 8080 true".to_string(),
@@ -207,15 +233,16 @@ async fn a_service_keeps_its_endpoints_without_a_selector() {
             json!({"selector": {"app": "nginx"}, "ports": [{"port": 8080}]}),
         ))
         .await;
-    becomes(both.clone(), async || slices(&cluster, "next").await).await;
+    wait_for_value(both.clone(), async || slices(&cluster, "next").await).await;
     assert_eq!(slices(&cluster, "nginx").await, both);
+
     let change = json!({"subsets": [{"addresses": [{"ip": "192.168.1.24"}], "ports": [{"port": 3306}]}]});
     let endpoints = cluster.api::<Endpoints>();
     endpoints
         .patch("nginx", &params, &Patch::Merge(&change))
         .await
         .unwrap();
-    becomes(vec!["192.168.1.24 3306 true".to_string()], async || {
+    wait_for_value(vec!["192.168.1.24 3306 true".to_string()], async || {
         slices(&cluster, "nginx").await
     })
     .await;
@@ -228,10 +255,11 @@ async fn controllers_that_were_away_catch_up() {
     cluster.create(service("nginx", spec.clone())).await;
     cluster.create(service("gone", spec)).await;
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
-    becomes(vec!["10.244.1.5 80 true".to_string()], async || {
+    wait_for_value(vec!["10.244.1.5 80 true".to_string()], async || {
         slices(&cluster, "gone").await
     })
     .await;
+
     cluster.stop_controllers().await;
     cluster
         .api::<Service>()
@@ -240,12 +268,13 @@ async fn controllers_that_were_away_catch_up() {
         .unwrap();
     cluster.pod("b", "nginx", "n1", "10.244.1.6").await;
     cluster.start_controllers().await;
-    becomes(
+
+    wait_for_value(
         vec!["10.244.1.5 80 true".to_string(), "10.244.1.6 80 true".to_string()],
         async || slices(&cluster, "nginx").await,
     )
     .await;
-    becomes((vec![], None), async || {
+    wait_for_value((vec![], None), async || {
         (slices(&cluster, "gone").await, endpoints(&cluster, "gone").await)
     })
     .await;
@@ -257,6 +286,7 @@ async fn changes_by_other_clients_are_repaired() {
     let spec = json!({"selector": {"app": "nginx"}, "ports": [{"port": 80}]});
     cluster.create(service("nginx", spec)).await;
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
+
     let name = eventually("a slice with the pod", async || {
         let selector = ListParams::default().labels("kubernetes.io/service-name=nginx");
         let list = cluster.api::<EndpointSlice>().list(&selector).await.unwrap();
@@ -268,22 +298,24 @@ async fn changes_by_other_clients_are_repaired() {
     })
     .await;
     assert!(name.starts_with("nginx-"), "{name}");
+
     cluster
         .api::<EndpointSlice>()
         .delete(&name, &DeleteParams::default())
         .await
         .unwrap();
-    becomes(vec!["10.244.1.5 80 true".to_string()], async || {
+    wait_for_value(vec!["10.244.1.5 80 true".to_string()], async || {
         slices(&cluster, "nginx").await
     })
     .await;
+
     let emptied = json!({"subsets": null});
     cluster
         .api::<Endpoints>()
         .patch("nginx", &PatchParams::default(), &Patch::Merge(&emptied))
         .await
         .unwrap();
-    becomes(Some((vec!["10.244.1.5".to_string()], vec![])), async || {
+    wait_for_value(Some((vec!["10.244.1.5".to_string()], vec![])), async || {
         endpoints(&cluster, "nginx").await
     })
     .await;
@@ -295,8 +327,9 @@ async fn updates_keep_the_owners_and_finalizers_of_others() {
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
     cluster.create(service("web", spec)).await;
     cluster.pod("a", "web", "n1", "10.244.0.2").await;
-    becomes(1, async || slices(&cluster, "web").await.len()).await;
+    wait_for_value(1, async || slices(&cluster, "web").await.len()).await;
     eventually("the Endpoints exist", async || endpoints(&cluster, "web").await).await;
+
     let selector = ListParams::default().labels("kubernetes.io/service-name=web");
     let slice = cluster
         .api::<EndpointSlice>()
@@ -322,9 +355,10 @@ async fn updates_keep_the_owners_and_finalizers_of_others() {
         .patch("web", &params, &patch)
         .await
         .unwrap();
+
     cluster.pod("b", "web", "n1", "10.244.0.3").await;
-    becomes(2, async || slices(&cluster, "web").await.len()).await;
-    becomes(2, async || endpoints(&cluster, "web").await.unwrap().0.len()).await;
+    wait_for_value(2, async || slices(&cluster, "web").await.len()).await;
+    wait_for_value(2, async || endpoints(&cluster, "web").await.unwrap().0.len()).await;
 
     for (object, owners) in [(json!(slice), 2), (json!(legacy), 1)] {
         let metadata = cluster.reload(&object).await["metadata"].take();

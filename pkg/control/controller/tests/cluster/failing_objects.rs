@@ -40,19 +40,19 @@ const EXPECTED: [(&str, &str); 20] = [
 const CHANGES: usize = 10;
 /// Twelve attempts until the delay reaches a minute, one a minute until the timeout, and some after changes.
 const ATTEMPTS_MAX: usize = 12 + 5 + CHANGES + 5;
-/// Without any attempt or write for this long, the cluster is at rest.
-const QUIET: Duration = Duration::from_secs(3);
+/// The cluster counts as idle after this long without an attempt or a write.
+const IDLE_PERIOD: Duration = Duration::from_secs(3);
 /// The first attempt to delete an orphaned pod comes after up to a minute.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Refuses and counts writes, once it is enabled.
 #[derive(Default)]
-struct Refusals {
+struct RejectingAdmission {
     is_enabled: AtomicBool,
     attempts: Mutex<BTreeMap<String, usize>>,
 }
 
-impl Admission for Refusals {
+impl Admission for RejectingAdmission {
     fn admit(
         &self,
         request: &Request<'_>,
@@ -96,17 +96,22 @@ fn is_permitted(request: &Request<'_>, write: &str) -> bool {
     }
 }
 
+/// The first field of `spec` or `status` that an update changes.
+fn changed_field(old: Option<&Value>, new: Option<&Value>, part: &str) -> Option<String> {
+    let old = old?;
+    let fields = new?[part].as_object()?;
+    let (field, _) = fields.iter().find(|(field, value)| old[part][field] != **value)?;
+    Some(format!("{part}.{field}"))
+}
+
 fn describe(request: &Request<'_>, new: Option<&Value>) -> String {
     let prefix = new.and_then(|new| new["metadata"]["generateName"].as_str());
-    let changed = |part: &str| {
-        let (old, fields) = (request.old?, new?[part].as_object()?);
-        let (field, _) = fields.iter().find(|(field, value)| old[part][field] != **value)?;
-        Some(format!("{part}.{field}"))
-    };
     let field = match request.operation {
         Operation::Create => Some("create".to_string()),
         Operation::Delete => Some("delete".to_string()),
-        Operation::Update => changed("spec").or_else(|| changed("status")),
+        Operation::Update => {
+            changed_field(request.old, new, "spec").or_else(|| changed_field(request.old, new, "status"))
+        }
     };
     format!(
         "{} {} {}",
@@ -127,6 +132,7 @@ async fn send(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value
     } else {
         body.to_string().into_bytes()
     };
+
     let request = http::Request::builder()
         .method(method)
         .uri(path)
@@ -152,7 +158,9 @@ async fn create(cluster: &Cluster, kind: &str, name: &str, mut object: Value) ->
     let path = format!("{collection}/{name}");
 
     object["metadata"]["name"] = json!(name);
-    (object["apiVersion"], object["kind"]) = (json!(kind.api_version()), json!(kind.kind));
+    object["apiVersion"] = json!(kind.api_version());
+    object["kind"] = json!(kind.kind);
+
     send(cluster, "POST", &collection, object.clone()).await;
     if let Some(status) = object.get("status") {
         send(
@@ -170,14 +178,15 @@ fn pod_spec() -> Value {
     json!({"containers": [{"name": "c", "image": "none"}]})
 }
 
+fn node(cidr: &str, ready: &str) -> Value {
+    let resources = json!({"cpu": "1", "memory": "1Gi", "pods": "110"});
+    json!({"spec": {"podCIDR": cidr}, "status": {
+        "nodeInfo": {"kubeletVersion": "v1.36.0"}, "capacity": resources, "allocatable": resources,
+        "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}],
+    }})
+}
+
 async fn create_cluster_objects(cluster: &Cluster) {
-    let node = |cidr: &str, ready: &str| {
-        let resources = json!({"cpu": "1", "memory": "1Gi", "pods": "110"});
-        json!({"spec": {"podCIDR": cidr}, "status": {
-            "nodeInfo": {"kubeletVersion": "v1.36.0"}, "capacity": resources, "allocatable": resources,
-            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}],
-        }})
-    };
     create(cluster, "Node", "bare", json!({})).await;
     create(cluster, "Node", "silent", node("10.244.1.0/24", "True")).await;
     let mut down = node("10.244.2.0/24", "Unknown");
@@ -200,6 +209,7 @@ async fn create_cluster_objects(cluster: &Cluster) {
         json!({"spec": {"type": "LoadBalancer", "ports": ports}}),
     )
     .await;
+
     let pool =
         json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": ["192.0.2.128/28"]}});
     create(cluster, "IPAddressPool", "pool", pool).await;
@@ -215,12 +225,13 @@ async fn create_cluster_objects(cluster: &Cluster) {
     send(cluster, "DELETE", &namespace, Value::Null).await;
 }
 
+fn workload(name: &str) -> Value {
+    let labels = json!({"app": name});
+    let template = json!({"metadata": {"labels": labels}, "spec": pod_spec()});
+    json!({"spec": {"selector": {"matchLabels": labels}, "template": template}})
+}
+
 async fn create_workloads(cluster: &Cluster) {
-    let workload = |name: &str| {
-        let labels = json!({"app": name});
-        let template = json!({"metadata": {"labels": labels}, "spec": pod_spec()});
-        json!({"spec": {"selector": {"matchLabels": labels}, "template": template}})
-    };
     for kind in ["DaemonSet", "Deployment", "ReplicationController", "StatefulSet"] {
         let name = kind.to_lowercase();
         let mut object = workload(&name);
@@ -244,36 +255,54 @@ async fn create_workloads(cluster: &Cluster) {
 
     let budget = json!({"spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}}});
     create(cluster, "PodDisruptionBudget", "budget", budget).await;
+
     let claim = json!({
         "metadata": {"annotations": {"volume.kubernetes.io/selected-node": "silent"}},
         "spec": {"storageClassName": "local-path", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     });
     create(cluster, "PersistentVolumeClaim", "claim", claim).await;
+
     let mut user = json!({"spec": pod_spec()});
     user["spec"]["nodeName"] = json!("silent");
     user["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "claim"}}]);
     create(cluster, "Pod", "user", user).await;
 }
 
-/// The revision of the store, and the attempts so far.
-async fn activity(cluster: &Cluster, refusals: &Refusals) -> (Value, BTreeMap<String, usize>) {
+#[derive(PartialEq)]
+struct Activity {
+    /// The revision of the store.
+    revision: Value,
+    /// The number of rejected attempts of each write.
+    attempts: BTreeMap<String, usize>,
+}
+
+impl Activity {
+    fn has_retried(&self, write: &str) -> bool {
+        self.attempts
+            .iter()
+            .any(|(seen, count)| seen.starts_with(write) && *count >= 4)
+    }
+}
+
+async fn activity(cluster: &Cluster, admission: &RejectingAdmission) -> Activity {
     let mut list = send(cluster, "GET", "/api/v1/namespaces", Value::Null).await;
-    (
-        list["metadata"]["resourceVersion"].take(),
-        refusals.attempts.lock().unwrap().clone(),
-    )
+    Activity {
+        revision: list["metadata"]["resourceVersion"].take(),
+        attempts: admission.attempts.lock().unwrap().clone(),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_that_keeps_failing_comes_to_rest_in_each_controller() {
-    let refusals = Arc::new(Refusals::default());
-    let mut cluster = Cluster::start_with_admission(refusals.clone()).await;
+    let admission = Arc::new(RejectingAdmission::default());
+    let mut cluster = Cluster::start_with_admission(admission.clone()).await;
     create_cluster_objects(&cluster).await;
     create_workloads(&cluster).await;
 
-    refusals.is_enabled.store(true, Ordering::SeqCst);
+    admission.is_enabled.store(true, Ordering::SeqCst);
     cluster.start_controllers().await;
     cluster.start_workloads();
+
     for change in 0..CHANGES {
         let patch = json!({"metadata": {"annotations": {"change": change.to_string()}}});
         send(
@@ -288,21 +317,19 @@ async fn an_object_that_keeps_failing_comes_to_rest_in_each_controller() {
 
     let start = Instant::now();
     loop {
-        let before = activity(&cluster, &refusals).await;
-        tokio::time::sleep(QUIET).await;
-        let after = activity(&cluster, &refusals).await;
-        let attempts = &after.1;
+        let before = activity(&cluster, &admission).await;
+        tokio::time::sleep(IDLE_PERIOD).await;
+        let after = activity(&cluster, &admission).await;
+        let attempts = &after.attempts;
         assert!(
             attempts.values().all(|count| *count <= ATTEMPTS_MAX),
             "too many attempts: {attempts:#?}"
         );
 
-        let is_retried = |write: &str| {
-            attempts
-                .iter()
-                .any(|(seen, count)| seen.starts_with(write) && *count >= 4)
-        };
-        let missing: Vec<_> = EXPECTED.iter().filter(|(_, write)| !is_retried(write)).collect();
+        let missing: Vec<_> = EXPECTED
+            .iter()
+            .filter(|(_, write)| !after.has_retried(write))
+            .collect();
         if missing.is_empty() && before == after {
             break;
         }
@@ -315,8 +342,8 @@ async fn an_object_that_keeps_failing_comes_to_rest_in_each_controller() {
     let events = send(&cluster, "GET", "/api/v1/events", Value::Null).await;
     let mut counts: BTreeMap<String, i64> = BTreeMap::new();
     for event in events.list("items") {
-        let about = format!("{} {}", event["involvedObject"]["name"], event["type"]);
-        *counts.entry(about).or_default() += event.number("count");
+        let key = format!("{} {}", event["involvedObject"]["name"], event["type"]);
+        *counts.entry(key).or_default() += event.number("count");
     }
     assert!(
         !counts.is_empty() && counts.values().all(|count| *count <= 26),

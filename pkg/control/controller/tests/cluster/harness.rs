@@ -28,7 +28,7 @@ pub(crate) struct Cluster {
     controllers: Option<(DropGuard, JoinHandle<()>)>,
     agent_kubeconfig: std::path::PathBuf,
     cluster_cidr: CidrList,
-    /// From the next start of the controllers.
+    /// These settings take effect at the next start of the controllers.
     pub(crate) selection: Selection,
     pub(crate) load_balancer_class: Option<String>,
     dir: TempDir,
@@ -56,11 +56,13 @@ impl Cluster {
         let shutdown = CancellationToken::new();
         let mut config = server_config(dir.path());
         config.admissions.extend(admission);
+
         let server = ApiServer::start(config).await.unwrap();
         // The administrator's kubeconfig has the advertised address, which is not served here.
         let client = connect::client(server.controller_kubeconfig()).await.unwrap();
         let agent_kubeconfig = server.agent_kubeconfig().to_path_buf();
         tokio::spawn(server.run(shutdown.clone()));
+
         Self {
             client,
             _stop: shutdown.clone().drop_guard(),
@@ -84,11 +86,14 @@ impl Cluster {
             selection: self.selection.clone(),
             load_balancer_class: self.load_balancer_class.clone(),
         };
+
         let controllers = Controllers::new(config, &context).unwrap();
         let task = tokio::spawn(async move { controllers.run().await.unwrap() });
         self.controllers = Some((stop.drop_guard(), task));
+
         eventually("the controllers are ready", async || {
-            context.health.report().0.then_some(())
+            let (is_ready, _) = context.health.report();
+            if is_ready { Some(()) } else { None }
         })
         .await;
     }
@@ -169,10 +174,8 @@ impl Cluster {
     }
 
     fn dynamic(&self, object: &Value, namespace: &str) -> Api<DynamicObject> {
-        let (group, version) = {
-            let text = object["apiVersion"].as_str().unwrap();
-            text.split_once('/').unwrap_or(("", text))
-        };
+        let api_version = object["apiVersion"].as_str().unwrap();
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let kind = object["kind"].as_str().unwrap();
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
         match kind {
@@ -213,11 +216,11 @@ impl Cluster {
     pub(crate) async fn events(&self, namespace: &str, reason: &str) -> Vec<String> {
         let events: Api<k8s_openapi::api::core::v1::Event> = Api::namespaced(self.client.clone(), namespace);
         let list = events.list(&ListParams::default()).await.unwrap();
-        let told = list
-            .items
+        list.items
             .into_iter()
-            .filter(|event| event.reason.as_deref() == Some(reason));
-        told.filter_map(|event| event.message).collect()
+            .filter(|event| event.reason.as_deref() == Some(reason))
+            .filter_map(|event| event.message)
+            .collect()
     }
 }
 
@@ -249,10 +252,10 @@ fn server_config(dir: &Path) -> svcnet_apiserver::Config {
     }
 }
 
-pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
         assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
@@ -260,15 +263,18 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
     }
 }
 
-/// Waits until `look` returns `wanted`; panics with the last value otherwise.
-pub(crate) async fn becomes<T: PartialEq + std::fmt::Debug>(wanted: T, mut look: impl AsyncFnMut() -> T) {
+/// Waits until `poll` returns `expected`; panics with the last value otherwise.
+pub(crate) async fn wait_for_value<T: PartialEq + std::fmt::Debug>(
+    expected: T,
+    mut poll: impl AsyncFnMut() -> T,
+) {
     let start = Instant::now();
     loop {
-        let seen = look().await;
-        if seen == wanted {
+        let seen = poll().await;
+        if seen == expected {
             return;
         }
-        assert!(start.elapsed() < TIMEOUT, "wanted {wanted:?}, saw {seen:?}");
+        assert!(start.elapsed() < TIMEOUT, "wanted {expected:?}, saw {seen:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

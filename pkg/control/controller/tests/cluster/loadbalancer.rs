@@ -3,7 +3,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, becomes};
+use crate::harness::{Cluster, wait_for_value};
 
 async fn address(cluster: &Cluster, name: &str) -> Option<String> {
     let status = cluster.api::<Service>().get(name).await.unwrap().status?;
@@ -15,55 +15,59 @@ fn load_balancer(name: &str) -> Value {
            "spec": {"type": "LoadBalancer", "selector": {"app": "nginx"}, "ports": [{"port": 80}]}})
 }
 
-async fn metallb_namespace(cluster: &Cluster) {
-    let made = cluster
-        .try_create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "metallb-system"}}));
+async fn create_metallb_namespace(cluster: &Cluster) {
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "metallb-system"}});
     // The server may have created it.
-    _ = made.await;
+    _ = cluster.try_create(namespace).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn addresses_come_from_pools_and_stay() {
     let mut cluster = Cluster::start().await;
-    metallb_namespace(&cluster).await;
+    create_metallb_namespace(&cluster).await;
+
     cluster.create(load_balancer("a")).await;
-    becomes(
+    wait_for_value(
         vec!["Failed to allocate IP for \"default/a\": no available IPs".to_string()],
         async || cluster.events("default", "AllocationFailed").await,
     )
     .await;
     assert_eq!(address(&cluster, "a").await, None);
+
     cluster
         .create(json!({
             "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool",
             "metadata": {"name": "p", "namespace": "metallb-system"}, "spec": {"addresses": ["172.30.0.240-172.30.0.241"]},
         }))
         .await;
-    becomes(Some("172.30.0.240".to_string()), async || {
+    wait_for_value(Some("172.30.0.240".to_string()), async || {
         address(&cluster, "a").await
     })
     .await;
-    becomes(vec!["Assigned IP [\"172.30.0.240\"]".to_string()], async || {
+    wait_for_value(vec!["Assigned IP [\"172.30.0.240\"]".to_string()], async || {
         cluster.events("default", "IPAllocated").await
     })
     .await;
+
     cluster.stop_controllers().await;
     cluster.create(load_balancer("b")).await;
     cluster.start_controllers().await;
-    becomes(Some("172.30.0.241".to_string()), async || {
+    wait_for_value(Some("172.30.0.241".to_string()), async || {
         address(&cluster, "b").await
     })
     .await;
     assert_eq!(address(&cluster, "a").await.as_deref(), Some("172.30.0.240"));
+
     let plain = json!({"spec": {"type": "ClusterIP"}});
     cluster
         .api::<Service>()
         .patch("a", &PatchParams::default(), &Patch::Merge(&plain))
         .await
         .unwrap();
-    becomes(None, async || address(&cluster, "a").await).await;
+    wait_for_value(None, async || address(&cluster, "a").await).await;
+
     cluster.create(load_balancer("c")).await;
-    becomes(Some("172.30.0.240".to_string()), async || {
+    wait_for_value(Some("172.30.0.240".to_string()), async || {
         address(&cluster, "c").await
     })
     .await;
@@ -72,8 +76,9 @@ async fn addresses_come_from_pools_and_stay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_older_configuration_works_too() {
     let cluster = Cluster::start().await;
-    metallb_namespace(&cluster).await;
+    create_metallb_namespace(&cluster).await;
     cluster.create(load_balancer("a")).await;
+
     let text =
         "address-pools:\n- name: default\n  protocol: layer2\n  addresses:\n  - 172.30.0.240-172.30.0.250\n";
     cluster
@@ -82,7 +87,8 @@ async fn the_older_configuration_works_too() {
             "metadata": {"name": "config", "namespace": "metallb-system"}, "data": {"config": text},
         }))
         .await;
-    becomes(Some("172.30.0.240".to_string()), async || {
+
+    wait_for_value(Some("172.30.0.240".to_string()), async || {
         address(&cluster, "a").await
     })
     .await;
@@ -96,22 +102,25 @@ async fn selected_controllers_touch_only_their_class() {
     cluster.selection = "loadbalancer".parse().unwrap();
     cluster.load_balancer_class = Some("example.com/lan".to_string());
     cluster.start_controllers().await;
-    metallb_namespace(&cluster).await;
+
+    create_metallb_namespace(&cluster).await;
     cluster
         .create(json!({
             "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool",
             "metadata": {"name": "p", "namespace": "metallb-system"}, "spec": {"addresses": ["172.30.0.240-172.30.0.241"]},
         }))
         .await;
+
     cluster.create(load_balancer("others")).await;
     let mut own = load_balancer("own");
     own["spec"]["loadBalancerClass"] = json!("example.com/lan");
     cluster.create(own).await;
-    becomes(Some("172.30.0.240".to_string()), async || {
+    wait_for_value(Some("172.30.0.240".to_string()), async || {
         address(&cluster, "own").await
     })
     .await;
     assert_eq!(address(&cluster, "others").await, None);
+
     // The controller for endpoints would have created one for each Service.
     let slices = cluster
         .api::<EndpointSlice>()

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use svcnet_controller::Selection;
 
-use crate::harness::{Cluster, becomes};
+use crate::harness::{Cluster, wait_for_value};
 
 fn of_gateway_api(kind: &str, spec: &Value) -> Value {
     json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": kind, "metadata": {"name": "web"}, "spec": spec})
@@ -15,9 +15,9 @@ fn listeners(hostname: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_starts_the_record_of_claims() {
-    for is_guest in [false, true] {
+    for is_external_cluster in [false, true] {
         let mut cluster = Cluster::start().await;
-        if is_guest {
+        if is_external_cluster {
             cluster.stop_controllers().await;
             cluster.selection = Selection::at_server(true, None).unwrap();
             cluster.start_controllers().await;
@@ -35,7 +35,7 @@ async fn a_gateway_starts_the_record_of_claims() {
 
         let metadata = json!({"namespace": "kube-system", "name": "svcnet-names"});
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
-        becomes(
+        wait_for_value(
             json!("a.test Gateway/default/web\nb.test ListenerSet/default/web\n"),
             async || cluster.reload(&map).await["data"]["claims"].clone(),
         )

@@ -3,7 +3,7 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, becomes, eventually};
+use crate::harness::{Cluster, eventually, wait_for_value};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_goes_with_all_that_is_in_it() {
@@ -12,6 +12,7 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
     cluster
         .create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "gone"}}))
         .await;
+
     for object in [
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "namespace": "gone"},
                "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}}),
@@ -22,6 +23,7 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
     ] {
         cluster.create(object).await;
     }
+
     namespaces.delete("gone", &DeleteParams::default()).await.unwrap();
     let configs: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "gone");
     eventually("the object with a finalizer is marked for deletion", async || {
@@ -34,15 +36,17 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
         Some("Terminating"),
         "an object with a finalizer keeps the namespace"
     );
+
     let reasons = eventually("the namespace reports what blocks its deletion", async || {
         let status = namespaces.get("gone").await.unwrap().status.unwrap();
-        let held = status
+        let reasons: Vec<String> = status
             .conditions
             .into_iter()
             .flatten()
-            .filter(|c| c.status == "True");
-        let reasons: Vec<String> = held.filter_map(|condition| condition.message).collect();
-        (!reasons.is_empty()).then_some(reasons)
+            .filter(|condition| condition.status == "True")
+            .filter_map(|condition| condition.message)
+            .collect();
+        if reasons.is_empty() { None } else { Some(reasons) }
     })
     .await;
     assert_eq!(
@@ -52,19 +56,21 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
             "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances",
         ]
     );
-    let free = json!({"metadata": {"finalizers": null}});
+
+    let remove_finalizers = json!({"metadata": {"finalizers": null}});
     configs
-        .patch("held", &PatchParams::default(), &Patch::Merge(&free))
+        .patch("held", &PatchParams::default(), &Patch::Merge(&remove_finalizers))
         .await
         .unwrap();
-    becomes(true, async || namespaces.get_opt("gone").await.unwrap().is_none()).await;
+    wait_for_value(true, async || namespaces.get_opt("gone").await.unwrap().is_none()).await;
+
     // The name can be reused; the new namespace holds only the default certificate ConfigMap.
     cluster
         .create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "gone"}}))
         .await;
-    let mut left = configs.list(&Default::default()).await.unwrap().items;
-    left.retain(|config| config.metadata.name.as_deref() != Some("kube-root-ca.crt"));
-    assert_eq!(left, []);
+    let mut remaining = configs.list(&Default::default()).await.unwrap().items;
+    remaining.retain(|config| config.metadata.name.as_deref() != Some("kube-root-ca.crt"));
+    assert_eq!(remaining, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,6 +86,7 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": {"podSelector": {}}}),
     ];
+
     for object in [&namespace, &pod].into_iter().chain(&others) {
         cluster.create(object.clone()).await;
     }
@@ -88,9 +95,7 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
     namespaces.delete("shop", &DeleteParams::default()).await.unwrap();
     eventually("the namespace reports its pod", async || {
         let conditions = cluster.reload(&namespace).await["status"]["conditions"].to_string();
-        conditions
-            .contains("pods. has 1 resource instances")
-            .then_some(())
+        conditions.find("pods. has 1 resource instances")
     })
     .await;
     for object in &others {
@@ -98,9 +103,11 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
     }
 
     let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "shop");
-    let free = Patch::Merge(json!({"metadata": {"finalizers": null}}));
-    pods.patch("a", &PatchParams::default(), &free).await.unwrap();
-    becomes(true, async || cluster.reload(&namespace).await.is_null()).await;
+    let remove_finalizers = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+    pods.patch("a", &PatchParams::default(), &remove_finalizers)
+        .await
+        .unwrap();
+    wait_for_value(true, async || cluster.reload(&namespace).await.is_null()).await;
 }
 
 /// Defines the kind Note, which is stored as `v1` and preferred as `v2`.
@@ -140,7 +147,7 @@ async fn delete_namespace(cluster: &Cluster, name: &str) {
 }
 
 /// Waits for a true condition with this reason, and returns its message.
-async fn reported(cluster: &Cluster, namespace: &Value, reason: &str) -> String {
+async fn wait_for_condition(cluster: &Cluster, namespace: &Value, reason: &str) -> String {
     eventually(reason, async || {
         let namespace = cluster.reload(namespace).await;
         let mut conditions = namespace["status"]["conditions"].as_array()?.iter();
@@ -156,6 +163,7 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
     let definition = define_notes(&cluster).await;
     let empty = create_namespace(&cluster, "empty").await;
     let used = create_namespace(&cluster, "used").await;
+
     let metadata = json!({"name": "a", "namespace": "used", "finalizers": ["example.com/hold"]});
     let note = json!({"apiVersion": "example.com/v1", "kind": "Note", "metadata": metadata});
     let note = cluster.create(note).await;
@@ -163,6 +171,7 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "a", "namespace": "used"},
     });
     let role = cluster.create(role).await;
+
     let client = json!({"service": {"namespace": "default", "name": "missing"}});
     let webhook = json!({"clientConfig": client, "conversionReviewVersions": ["v1"]});
     let conversion = json!({"strategy": "Webhook", "webhook": webhook});
@@ -172,8 +181,8 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
 
     delete_namespace(&cluster, "empty").await;
     delete_namespace(&cluster, "used").await;
-    becomes(true, async || cluster.reload(&empty).await.is_null()).await;
-    let message = reported(&cluster, &used, "ContentDeletionFailed").await;
+    wait_for_value(true, async || cluster.reload(&empty).await.is_null()).await;
+    let message = wait_for_condition(&cluster, &used, "ContentDeletionFailed").await;
     let expected =
         "Failed to delete all resource types, 1 remaining: notes.example.com: conversion webhook for";
     assert!(
@@ -187,14 +196,14 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
         .merge(&definition, json!({"spec": {"conversion": conversion}}))
         .await;
     assert_eq!(
-        reported(&cluster, &used, "SomeResourcesRemain").await,
+        wait_for_condition(&cluster, &used, "SomeResourcesRemain").await,
         "Some resources are remaining: notes.example.com has 1 resource instances"
     );
 
     cluster
         .merge(&note, json!({"metadata": {"finalizers": null}}))
         .await;
-    becomes(true, async || cluster.reload(&used).await.is_null()).await;
+    wait_for_value(true, async || cluster.reload(&used).await.is_null()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,13 +217,14 @@ async fn an_unavailable_api_holds_an_emptied_namespace() {
         },
     });
     cluster.create(api_service.clone()).await;
+
     let namespace = create_namespace(&cluster, "shop").await;
     let map =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}});
     let map = cluster.create(map).await;
 
     delete_namespace(&cluster, "shop").await;
-    let message = reported(&cluster, &namespace, "DiscoveryFailed").await;
+    let message = wait_for_condition(&cluster, &namespace, "DiscoveryFailed").await;
     assert!(
         message.contains("fish.example.com/v1: stale GroupVersion discovery"),
         "{message}"
@@ -224,5 +234,5 @@ async fn an_unavailable_api_holds_an_emptied_namespace() {
     cluster
         .merge(&api_service, json!({"spec": {"service": null}}))
         .await;
-    becomes(true, async || cluster.reload(&namespace).await.is_null()).await;
+    wait_for_value(true, async || cluster.reload(&namespace).await.is_null()).await;
 }

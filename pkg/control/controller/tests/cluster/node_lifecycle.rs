@@ -6,7 +6,7 @@ use serde_json::json;
 use svcnet_node::{Config, Machine, NodeRole};
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, becomes};
+use crate::harness::{Cluster, wait_for_value};
 
 /// Status and reason of the Ready condition of the server's own node.
 async fn node_ready(cluster: &Cluster) -> Option<String> {
@@ -51,61 +51,73 @@ async fn start_role(cluster: &Cluster) -> CancellationToken {
     stop
 }
 
+async fn node_taints(nodes: &Api<Node>) -> Vec<String> {
+    let taints = nodes.get("server").await.unwrap().spec.unwrap().taints;
+    taints
+        .into_iter()
+        .flatten()
+        .map(|taint| format!("{}:{}", taint.key, taint.effect))
+        .collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_dies_with_its_lease_and_comes_back_with_it() {
     let cluster = Cluster::start().await;
     let stop = start_role(&cluster).await;
     let ready = Some("True KubeletReady".to_string());
-    becomes(ready.clone(), async || node_ready(&cluster).await).await;
+    wait_for_value(ready.clone(), async || node_ready(&cluster).await).await;
+
     let nodes: Api<Node> = Api::all(cluster.client.clone());
-    becomes(Some("10.244.0.0/24".to_string()), async || {
+    wait_for_value(Some("10.244.0.0/24".to_string()), async || {
         nodes.get("server").await.unwrap().spec?.pod_cidr
     })
     .await;
     let leases: Api<Lease> = Api::namespaced(cluster.client.clone(), "kube-node-lease");
-    becomes(true, async || leases.get_opt("server").await.unwrap().is_some()).await;
+    wait_for_value(true, async || leases.get_opt("server").await.unwrap().is_some()).await;
+
     cluster.pod("a", "nginx", "server", "10.244.0.5").await;
     cluster.pod("down", "nginx", "server", "10.244.0.6").await;
     cluster.pod_ready("down", None, false).await;
     cluster.pod("elsewhere", "nginx", "other", "10.244.1.5").await;
 
     stop.cancel();
-    becomes(Some("Unknown NodeStatusUnknown".to_string()), async || {
+    wait_for_value(Some("Unknown NodeStatusUnknown".to_string()), async || {
         node_ready(&cluster).await
     })
     .await;
-    becomes("False NodeNotReady".to_string(), async || {
+    wait_for_value("False NodeNotReady".to_string(), async || {
         pod_ready(&cluster, "a").await
     })
     .await;
     assert_eq!(pod_ready(&cluster, "elsewhere").await, "True ");
-    let taints = async || {
-        let taints = nodes.get("server").await.unwrap().spec.unwrap().taints;
-        let taints = taints.into_iter().flatten();
-        taints
-            .map(|taint| format!("{}:{}", taint.key, taint.effect))
-            .collect::<Vec<_>>()
-    };
+
     let unreachable =
         ["NoSchedule", "NoExecute"].map(|effect| format!("node.kubernetes.io/unreachable:{effect}"));
-    becomes(unreachable.to_vec(), taints).await;
+    wait_for_value(unreachable.to_vec(), async || node_taints(&nodes).await).await;
     assert_eq!(pod_ready(&cluster, "down").await, "False ");
 
     start_role(&cluster).await;
-    becomes(ready, async || node_ready(&cluster).await).await;
-    becomes(vec![], taints).await;
-    becomes("True ".to_string(), async || pod_ready(&cluster, "a").await).await;
+    wait_for_value(ready, async || node_ready(&cluster).await).await;
+    wait_for_value(vec![], async || node_taints(&nodes).await).await;
+    wait_for_value("True ".to_string(), async || pod_ready(&cluster, "a").await).await;
     assert_eq!(pod_ready(&cluster, "down").await, "False ");
+}
+
+async fn node_addresses(nodes: &Api<Node>) -> Vec<String> {
+    let status = nodes.get("server").await.unwrap().status.unwrap();
+    let addresses = status.addresses.unwrap_or_default();
+    addresses.into_iter().map(|entry| entry.address).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_node_that_runs_registers_again() {
     let cluster = Cluster::start().await;
     start_role(&cluster).await;
-    becomes(Some("True KubeletReady".to_string()), async || {
+    wait_for_value(Some("True KubeletReady".to_string()), async || {
         node_ready(&cluster).await
     })
     .await;
+
     let nodes: Api<Node> = Api::all(cluster.client.clone());
     let first = nodes.get("server").await.unwrap();
     let patch = kube::api::Patch::Merge(
@@ -115,23 +127,18 @@ async fn a_deleted_node_that_runs_registers_again() {
         .patch_status("server", &Default::default(), &patch)
         .await
         .unwrap();
-    let addresses = async || {
-        let status = nodes.get("server").await.unwrap().status.unwrap();
-        status
-            .addresses
-            .unwrap_or_default()
-            .into_iter()
-            .map(|a| a.address)
-            .collect::<Vec<_>>()
-    };
-    becomes(vec!["192.0.2.11".to_string(), "server".to_string()], addresses).await;
+    wait_for_value(vec!["192.0.2.11".to_string(), "server".to_string()], async || {
+        node_addresses(&nodes).await
+    })
+    .await;
+
     nodes.delete("server", &DeleteParams::default()).await.unwrap();
-    becomes(true, async || {
+    wait_for_value(true, async || {
         let again = nodes.get_opt("server").await.unwrap();
         again.is_some_and(|node| node.metadata.uid != first.metadata.uid)
     })
     .await;
-    becomes(Some("True KubeletReady".to_string()), async || {
+    wait_for_value(Some("True KubeletReady".to_string()), async || {
         node_ready(&cluster).await
     })
     .await;
@@ -146,6 +153,7 @@ async fn tainting_a_failed_node_out_of_service_removes_its_pods() {
     cluster
         .create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "off"}, "status": status}))
         .await;
+
     cluster.pod("a", "db", "off", "10.244.0.5").await;
     let started = kube::api::Patch::Merge(json!({"status": {"startTime": "2026-01-01T00:00:00Z"}}));
     let pods = cluster.api::<Pod>();
@@ -156,8 +164,8 @@ async fn tainting_a_failed_node_out_of_service_removes_its_pods() {
     let nodes: Api<Node> = Api::all(cluster.client.clone());
     let patch = kube::api::Patch::Merge(json!({"spec": {"taints": taints}}));
     nodes.patch("off", &Default::default(), &patch).await.unwrap();
-    becomes(true, async || pods.get_opt("a").await.unwrap().is_none()).await;
-    becomes(
+    wait_for_value(true, async || pods.get_opt("a").await.unwrap().is_none()).await;
+    wait_for_value(
         vec!["Marking for deletion Pod default/a".to_string()],
         async || cluster.events("default", "TaintManagerEviction").await,
     )

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, becomes, eventually};
+use crate::harness::{Cluster, eventually, wait_for_value};
 
 /// Has the nodes n1 and n2. Their Leases last for a day, so they stay ready.
 async fn start() -> Cluster {
@@ -13,6 +13,7 @@ async fn start() -> Cluster {
     cluster.start_workloads();
     let mut info = json!(NodeSystemInfo::default());
     info["kubeletVersion"] = json!("v1.34.3");
+
     for name in ["n1", "n2"] {
         let metadata = json!({"name": name, "labels": {"kubernetes.io/hostname": name}});
         let status = json!({"nodeInfo": info, "conditions": [{"type": "Ready", "status": "True"}]});
@@ -28,30 +29,30 @@ async fn start() -> Cluster {
     cluster
 }
 
-fn with(mut object: Value, more: Value) -> Value {
+fn merged(mut object: Value, fields: Value) -> Value {
     object
         .as_object_mut()
         .unwrap()
-        .extend(more.as_object().unwrap().clone());
+        .extend(fields.as_object().unwrap().clone());
     object
 }
 
 async fn claim(cluster: &Cluster, name: &str, spec: Value) -> Value {
     let base = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": with(base, spec)});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": merged(base, spec)});
     cluster.create(claim).await
 }
 
 async fn volume(cluster: &Cluster, name: &str, spec: Value) -> Value {
     let base = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "5Gi"}, "hostPath": {"path": "/mnt"}});
     let metadata = json!({"name": name, "labels": {"disk": name}});
-    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": with(base, spec)});
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": merged(base, spec)});
     cluster.create(volume).await
 }
 
 async fn class(cluster: &Cluster, name: &str, fields: Value) {
     let base = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name}});
-    cluster.create(with(base, fields)).await;
+    cluster.create(merged(base, fields)).await;
 }
 
 async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: Option<&str>) -> Value {
@@ -65,18 +66,15 @@ async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: Option<&str>
 }
 
 async fn node_of(cluster: &Cluster, pod: &Value) -> String {
-    let node = async || {
-        Some(
-            cluster.reload(pod).await["spec"]["nodeName"]
-                .as_str()?
-                .to_string(),
-        )
-    };
-    eventually("the pod has a node", node).await
+    eventually("the pod has a node", async || {
+        let pod = cluster.reload(pod).await;
+        pod["spec"]["nodeName"].as_str().map(str::to_string)
+    })
+    .await
 }
 
 async fn volume_of(cluster: &Cluster, claim: &Value) -> Value {
-    becomes(json!("Bound"), async || {
+    wait_for_value(json!("Bound"), async || {
         cluster.reload(claim).await["status"]["phase"].take()
     })
     .await;
@@ -92,15 +90,12 @@ fn affinity(node: &str) -> Value {
     json!({"required": {"nodeSelectorTerms": [term]}})
 }
 
-async fn reports(cluster: &Cluster, reason: &str, text: &str) {
-    let found = async || {
-        cluster
-            .events("default", reason)
-            .await
-            .into_iter()
-            .find(|message| message.contains(text))
-    };
-    eventually(text, found).await;
+async fn wait_for_event(cluster: &Cluster, reason: &str, text: &str) {
+    eventually(text, async || {
+        let messages = cluster.events("default", reason).await;
+        messages.into_iter().find(|message| message.contains(text))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,24 +115,24 @@ async fn pods_that_share_a_claim_run_on_the_node_of_its_directory() {
         nodes.insert(node_of(&cluster, pod).await);
     }
     assert_eq!(nodes.len(), 1, "{nodes:?}");
-    let home = nodes.first().unwrap();
+    let selected_node = nodes.first().unwrap();
     assert_eq!(
         volume_of(&cluster, &shared).await["spec"]["nodeAffinity"],
-        affinity(home)
+        affinity(selected_node)
     );
 
     // A node name decides, although the other node is emptier.
-    consumer(&cluster, "pinned", "second", Some(home)).await;
+    consumer(&cluster, "pinned", "second", Some(selected_node)).await;
     let follower = consumer(&cluster, "follower", "second", None).await;
     claim(&cluster, "second", json!({})).await;
-    assert_eq!(&node_of(&cluster, &follower).await, home);
+    assert_eq!(&node_of(&cluster, &follower).await, selected_node);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn static_volumes_bind_by_class_name_and_selector() {
     let cluster = start().await;
     volume(&cluster, "other", json!({})).await;
-    for (name, class, more) in [
+    for (name, class, fields) in [
         ("by-class", "manual", json!({})),
         ("by-name", "", json!({"volumeName": "by-name"})),
         (
@@ -146,7 +141,7 @@ async fn static_volumes_bind_by_class_name_and_selector() {
             json!({"selector": {"matchLabels": {"disk": "by-label"}}}),
         ),
     ] {
-        let claim = claim(&cluster, name, with(json!({"storageClassName": class}), more)).await;
+        let claim = claim(&cluster, name, merged(json!({"storageClassName": class}), fields)).await;
         volume(&cluster, name, json!({"storageClassName": class})).await;
 
         let bound = volume_of(&cluster, &claim).await;
@@ -160,28 +155,31 @@ async fn static_volumes_bind_by_class_name_and_selector() {
 
     let huge = json!({"storageClassName": "", "resources": {"requests": {"storage": "1Ti"}}});
     claim(&cluster, "huge", huge).await;
-    reports(
+    wait_for_event(
         &cluster,
         "FailedBinding",
         "volume \"other\": requested PV is too small",
     )
     .await;
+
     claim(
         &cluster,
         "thief",
         json!({"storageClassName": "", "volumeName": "by-name"}),
     )
     .await;
-    reports(&cluster, "FailedBinding", "already bound to a different claim").await;
+    wait_for_event(&cluster, "FailedBinding", "already bound to a different claim").await;
+
     claim(
         &cluster,
         "block",
         json!({"storageClassName": "", "volumeName": "other", "volumeMode": "Block"}),
     )
     .await;
-    reports(&cluster, "VolumeMismatch", "incompatible volumeMode").await;
+    wait_for_event(&cluster, "VolumeMismatch", "incompatible volumeMode").await;
+
     claim(&cluster, "typo", json!({"storageClassName": "typo"})).await;
-    reports(&cluster, "ProvisioningFailed", "\"typo\" not found").await;
+    wait_for_event(&cluster, "ProvisioningFailed", "\"typo\" not found").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,7 +190,8 @@ async fn a_local_volume_is_bound_for_its_first_consumer() {
     class(&cluster, "disks", fields).await;
     let pinned = claim(&cluster, "pinned", json!({"storageClassName": "disks"})).await;
     let free = claim(&cluster, "free", json!({"storageClassName": "disks"})).await;
-    reports(&cluster, "WaitForFirstConsumer", "waiting for first consumer").await;
+    wait_for_event(&cluster, "WaitForFirstConsumer", "waiting for first consumer").await;
+
     for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n2")] {
         volume(
             &cluster,
@@ -220,6 +219,7 @@ async fn further_classes_are_provisioned() {
     let fields = json!({"provisioner": "svcnet.io/local-path", "reclaimPolicy": "Retain", "allowedTopologies": topologies});
     class(&cluster, "kept", fields).await;
     let kept = claim(&cluster, "kept", json!({"storageClassName": "kept"})).await;
+
     let spec = volume_of(&cluster, &kept).await["spec"].take();
     assert_eq!(spec["nodeAffinity"], affinity("n2"));
     assert_eq!(
@@ -229,7 +229,7 @@ async fn further_classes_are_provisioned() {
 
     class(&cluster, "nfs", json!({"provisioner": "example.com/nfs"})).await;
     let external = claim(&cluster, "external", json!({"storageClassName": "nfs"})).await;
-    reports(&cluster, "ExternalProvisioning", "example.com/nfs").await;
+    wait_for_event(&cluster, "ExternalProvisioning", "example.com/nfs").await;
     let annotations = cluster.reload(&external).await["metadata"]["annotations"].take();
     assert_eq!(
         annotations["volume.kubernetes.io/storage-provisioner"],

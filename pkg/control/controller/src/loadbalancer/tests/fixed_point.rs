@@ -20,11 +20,11 @@ const NAMESPACES: [&str; 2] = ["x", "y"];
 const SERVICES: usize = 6;
 
 #[derive(Debug, Clone)]
-struct Wish {
+struct ServiceSpec {
     is_load_balancer: bool,
     /// ClusterIPs, which determine the families.
     families: &'static [&'static str],
-    prefers: bool,
+    prefers_dual_stack: bool,
     ports: Vec<(&'static str, i32)>,
     sharing: &'static str,
     is_local: bool,
@@ -45,14 +45,14 @@ enum Access {
 
 #[derive(Debug, Clone)]
 enum Step {
-    Service(usize, Option<Wish>),
+    Service(usize, Option<ServiceSpec>),
     Pool(usize, Option<Access>),
     Team(usize, bool),
     Node(Option<&'static str>),
     Restart,
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn service_spec() -> impl Strategy<Value = ServiceSpec> {
     let families = select(vec![
         &["10.96.0.9"][..],
         &["fd00:96::9"],
@@ -73,16 +73,19 @@ fn wish() -> impl Strategy<Value = Wish> {
     );
     let sharing = select(vec!["", "k", "k", "m"]);
     (families, ports, addresses, pool, flags, sharing).prop_map(
-        |(families, ports, addresses, pool, flags, sharing)| Wish {
-            is_load_balancer: flags.0,
-            families,
-            prefers: flags.1,
-            ports,
-            sharing,
-            is_local: flags.2,
-            pool,
-            addresses,
-            is_front: flags.3,
+        |(families, ports, addresses, pool, flags, sharing)| {
+            let (is_load_balancer, prefers_dual_stack, is_local, is_front) = flags;
+            ServiceSpec {
+                is_load_balancer,
+                families,
+                prefers_dual_stack,
+                ports,
+                sharing,
+                is_local,
+                pool,
+                addresses,
+                is_front,
+            }
         },
     )
 }
@@ -97,7 +100,7 @@ fn step() -> impl Strategy<Value = Step> {
         Access::ServiceLabel,
     ]);
     prop_oneof![
-        12 => (0..SERVICES, prop::option::weighted(0.8, wish())).prop_map(|(n, wish)| Step::Service(n, wish)),
+        12 => (0..SERVICES, prop::option::weighted(0.8, service_spec())).prop_map(|(n, spec)| Step::Service(n, spec)),
         3 => (0..POOLS.len(), prop::option::weighted(0.8, access)).prop_map(|(n, access)| Step::Pool(n, access)),
         1 => (0..NAMESPACES.len(), any::<bool>()).prop_map(|(n, team)| Step::Team(n, team)),
         1 => prop::option::of(select(vec!["10.0.0.1", "10.0.1.1"])).prop_map(Step::Node),
@@ -109,7 +112,7 @@ struct Cluster {
     controller: LoadBalancerController,
     queue: VecDeque<ObjectKey>,
     revision: u64,
-    services: BTreeMap<usize, (Wish, Record)>,
+    services: BTreeMap<usize, (ServiceSpec, Record)>,
     /// How often each Service was deleted: a new one has another uid.
     deleted: [u32; SERVICES],
     pools: BTreeMap<usize, Access>,
@@ -121,9 +124,14 @@ fn key(service: usize) -> ObjectKey {
     ObjectKey::new(NAMESPACES[service % 2], format!("s{service}"))
 }
 
-/// An object of the type that the place of use needs.
+/// Deserializes JSON into the inferred object type.
 macro_rules! object {
     ($($json:tt)+) => { Arc::new(serde_json::from_value(json!($($json)+)).unwrap()) };
+}
+
+fn pool_of(ip: &IpAddr) -> Option<usize> {
+    let text = ip.to_string();
+    POOLS.iter().position(|(_, all)| all.contains(&text.as_str()))
 }
 
 impl Cluster {
@@ -142,44 +150,50 @@ impl Cluster {
         cluster
     }
 
-    fn hear(&mut self, event: Event) {
+    fn observe(&mut self, event: Event) {
         let queue = &mut self.queue;
         self.controller.observe(event, &mut |key| queue.push_back(key));
     }
 
     fn service(&mut self, n: usize) -> Arc<Service> {
         self.revision += 1;
-        let (wish, record) = &self.services[&n];
-        let (key, uid) = (key(n), format!("{n}-{}", self.deleted[n]));
-        let mut annotations = BTreeMap::from([("metallb.io/allow-shared-ip", wish.sharing)]);
-        annotations.extend(wish.pool.map(|pool| ("metallb.io/address-pool", pool)));
-        annotations.extend(wish.addresses.map(|ip| ("metallb.io/loadBalancerIPs", ip)));
-        annotations.extend(
-            record
-                .pool
-                .as_deref()
-                .map(|pool| (service::ANNOTATION_POOL, pool)),
-        );
+        let (spec, record) = &self.services[&n];
+        let key = key(n);
+        let uid = format!("{n}-{}", self.deleted[n]);
+
+        let mut annotations = BTreeMap::from([("metallb.io/allow-shared-ip", spec.sharing)]);
+        if let Some(pool) = spec.pool {
+            annotations.insert("metallb.io/address-pool", pool);
+        }
+        if let Some(addresses) = spec.addresses {
+            annotations.insert("metallb.io/loadBalancerIPs", addresses);
+        }
+        if let Some(pool) = &record.pool {
+            annotations.insert(service::ANNOTATION_POOL, pool);
+        }
+
         let ingress: Vec<Value> = record.addresses.iter().map(|ip| json!({"ip": ip})).collect();
-        let policy = if wish.prefers {
+        let policy = if spec.prefers_dual_stack {
             "PreferDualStack"
         } else {
             "RequireDualStack"
         };
-        let ports = wish.ports.iter();
-        let ports: Vec<Value> = ports
+        let ports: Vec<Value> = spec
+            .ports
+            .iter()
             .map(|(protocol, port)| json!({"protocol": protocol, "port": port}))
             .collect();
+
         object!({
             "metadata": {
                 "name": key.name, "namespace": key.namespace, "uid": uid, "resourceVersion": self.revision.to_string(),
-                "annotations": annotations, "labels": if wish.is_front { json!({"tier": "front"}) } else { json!({}) },
+                "annotations": annotations, "labels": if spec.is_front { json!({"tier": "front"}) } else { json!({}) },
                 "creationTimestamp": format!("2026-01-01T00:00:0{n}Z"),
             },
             "spec": {
-                "type": if wish.is_load_balancer { "LoadBalancer" } else { "ClusterIP" },
-                "clusterIPs": wish.families, "ipFamilyPolicy": policy, "ports": ports, "selector": {"app": key.name},
-                "externalTrafficPolicy": if wish.is_local { "Local" } else { "Cluster" },
+                "type": if spec.is_load_balancer { "LoadBalancer" } else { "ClusterIP" },
+                "clusterIPs": spec.families, "ipFamilyPolicy": policy, "ports": ports, "selector": {"app": key.name},
+                "externalTrafficPolicy": if spec.is_local { "Local" } else { "Cluster" },
             },
             "status": {"loadBalancer": {"ingress": ingress}},
         })
@@ -211,68 +225,76 @@ impl Cluster {
     }
 
     fn nodes(&self) -> Vec<Arc<Node>> {
-        let node = |ip| object!({"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": ip}]}});
-        self.node.map(node).into_iter().collect()
+        let Some(ip) = self.node else {
+            return Vec::new();
+        };
+        let status = json!({"addresses": [{"type": "InternalIP", "address": ip}]});
+        vec![object!({"metadata": {"name": "n1"}, "status": status})]
     }
 
     fn restart(&mut self) {
         self.controller = LoadBalancerController::new(Recorder::new("test").0, None, false);
         self.queue.clear();
+
         let services: Vec<usize> = self.services.keys().copied().collect();
         let services = services.into_iter().map(|n| self.service(n)).collect();
-        self.hear(Event::Service(Change::Reset(services)));
+        self.observe(Event::Service(Change::Reset(services)));
+
         let namespaces = (0..NAMESPACES.len()).map(|n| self.namespace(n)).collect();
-        self.hear(Event::Namespace(Change::Reset(namespaces)));
+        self.observe(Event::Namespace(Change::Reset(namespaces)));
+
         let pools = self.pools.keys().map(|n| self.pool(*n)).collect();
-        self.hear(Event::Pool(Change::Reset(pools)));
-        self.hear(Event::ConfigMap(Change::Reset(Vec::new())));
-        self.hear(Event::Reserved(Change::Reset(Vec::new())));
-        self.hear(Event::Node(Change::Reset(self.nodes())));
+        self.observe(Event::Pool(Change::Reset(pools)));
+
+        self.observe(Event::ConfigMap(Change::Reset(Vec::new())));
+        self.observe(Event::Reserved(Change::Reset(Vec::new())));
+        self.observe(Event::Node(Change::Reset(self.nodes())));
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
-            Step::Service(n, Some(wish)) => {
+            Step::Service(n, Some(spec)) => {
                 let record = self.services.remove(&n).map(|(_, record)| record);
-                self.services.insert(n, (wish, record.unwrap_or_default()));
+                self.services.insert(n, (spec, record.unwrap_or_default()));
                 let service = self.service(n);
-                self.hear(Event::Service(Change::Apply(service)));
+                self.observe(Event::Service(Change::Apply(service)));
             }
             Step::Service(n, None) if self.services.contains_key(&n) => {
                 let service = self.service(n);
                 self.services.remove(&n);
                 self.deleted[n] += 1;
-                self.hear(Event::Service(Change::Delete(service)));
+                self.observe(Event::Service(Change::Delete(service)));
             }
             Step::Pool(n, Some(access)) => {
                 self.pools.insert(n, access);
-                self.hear(Event::Pool(Change::Apply(self.pool(n))));
+                self.observe(Event::Pool(Change::Apply(self.pool(n))));
             }
             Step::Pool(n, None) if self.pools.contains_key(&n) => {
                 let pool = self.pool(n);
                 self.pools.remove(&n);
-                self.hear(Event::Pool(Change::Delete(pool)));
+                self.observe(Event::Pool(Change::Delete(pool)));
             }
             Step::Service(_, None) | Step::Pool(_, None) => {}
             Step::Team(n, is_team) => {
                 self.teams[n] = is_team;
-                self.hear(Event::Namespace(Change::Apply(self.namespace(n))));
+                self.observe(Event::Namespace(Change::Apply(self.namespace(n))));
             }
             Step::Node(address) => {
                 self.node = address;
-                self.hear(Event::Node(Change::Reset(self.nodes())));
+                self.observe(Event::Node(Change::Reset(self.nodes())));
             }
             Step::Restart => self.restart(),
         }
     }
 
-    /// Does what the engine does, until nothing is left to do.
-    fn settle(&mut self) {
+    /// Processes the queue until it is empty, as the controller runtime does.
+    fn run_until_idle(&mut self) {
         for _ in 0..1000 {
             let Some(key) = self.queue.pop_front() else { return };
             let plan = self.controller.plan(&key);
             let queue = &mut self.queue;
             self.controller.mark_dependents(&mut |key| queue.push_back(key));
+
             if let Some(Plan {
                 record: Some(record), ..
             }) = plan
@@ -280,13 +302,13 @@ impl Cluster {
                 let n: usize = key.name[1..].parse().unwrap();
                 self.services.get_mut(&n).unwrap().1 = record;
                 let service = self.service(n);
-                self.hear(Event::Service(Change::Apply(service)));
+                self.observe(Event::Service(Change::Apply(service)));
             }
         }
         panic!("the Services never settle");
     }
 
-    /// Whether the pool is for a Service.
+    /// Whether the pool admits a Service.
     fn admits(&self, pool: usize, service: usize) -> bool {
         match self.pools.get(&pool) {
             None => false,
@@ -299,19 +321,20 @@ impl Cluster {
 
     /// Whether other Services let this one use an address.
     fn is_shareable(&self, service: usize, address: IpAddr) -> bool {
-        let (wish, _) = &self.services[&service];
+        let (spec, _) = &self.services[&service];
         self.services.iter().all(|(n, (other, record))| {
-            let backend = |n: usize, wish: &Wish| wish.is_local.then_some(n);
-            let shares = !wish.sharing.is_empty()
-                && wish.sharing == other.sharing
-                && backend(service, wish) == backend(*n, other)
-                && wish.ports.iter().all(|port| !other.ports.contains(port));
+            // Each Service selects its own pods, so one with a local traffic policy cannot share.
+            let shares = !spec.sharing.is_empty()
+                && spec.sharing == other.sharing
+                && !spec.is_local
+                && !other.is_local
+                && spec.ports.iter().all(|port| !other.ports.contains(port));
             *n == service || !record.addresses.contains(&address) || shares
         })
     }
 
     /// The families of which the pool has an address for the Service.
-    fn free(&self, pool: usize, service: usize) -> BTreeSet<bool> {
+    fn free_families(&self, pool: usize, service: usize) -> BTreeSet<bool> {
         let addresses = POOLS[pool].1.iter().filter(|ip| self.node != Some(**ip));
         let addresses = addresses.map(|ip| ip.parse::<IpAddr>().unwrap());
         addresses
@@ -320,75 +343,80 @@ impl Cluster {
             .collect()
     }
 
-    /// What is wrong with a Service's addresses.
-    fn fault(&self, service: usize) -> Option<&'static str> {
-        let (wish, record) = &self.services[&service];
-        let owner = |ip: &IpAddr| {
-            let text = ip.to_string();
-            POOLS.iter().position(|(_, all)| all.contains(&text.as_str()))
-        };
-        let families: BTreeSet<bool> = wish.families.iter().map(|ip| ip.contains(':')).collect();
-        let requested: Option<Vec<IpAddr>> = wish.addresses.map_or(Some(Vec::new()), |list| {
+    /// The rule that a Service's addresses violate, if any.
+    fn violation(&self, service: usize) -> Option<&'static str> {
+        let (spec, record) = &self.services[&service];
+        let families: BTreeSet<bool> = spec.families.iter().map(|ip| ip.contains(':')).collect();
+        let requested: Option<Vec<IpAddr>> = spec.addresses.map_or(Some(Vec::new()), |list| {
             list.split(',').map(|ip| ip.parse().ok()).collect()
         });
         let requested = requested.filter(|all| {
             all.is_empty() || all.iter().map(IpAddr::is_ipv6).collect::<BTreeSet<_>>() == families
         });
-        let has: BTreeSet<bool> = record.addresses.iter().map(IpAddr::is_ipv6).collect();
-        if !wish.is_load_balancer {
-            return (!has.is_empty()).then_some("has an address without asking for one");
+        let assigned_families: BTreeSet<bool> = record.addresses.iter().map(IpAddr::is_ipv6).collect();
+
+        if !spec.is_load_balancer {
+            if assigned_families.is_empty() {
+                return None;
+            }
+            return Some("has an address without asking for one");
         }
+
         for ip in &record.addresses {
-            if !owner(ip).is_some_and(|pool| self.admits(pool, service)) {
+            if !pool_of(ip).is_some_and(|pool| self.admits(pool, service)) {
                 return Some("has an address of a pool that is not for it");
             }
             if !self.is_shareable(service, *ip) {
                 return Some("has an address that another Service does not share");
             }
         }
+
         // An invalid request changes nothing.
         let requested = requested?;
-        let is_other = |ip: &IpAddr| {
-            !requested.is_empty() && !requested.contains(ip)
-                || wish
-                    .pool
-                    .is_some_and(|name| owner(ip).is_none_or(|pool| POOLS[pool].0 != name))
-        };
-        if record.addresses.iter().any(is_other) {
+        let violates_request = record.addresses.iter().any(|ip| {
+            let is_other_address = !requested.is_empty() && !requested.contains(ip);
+            let is_other_pool = spec
+                .pool
+                .is_some_and(|name| pool_of(ip).is_none_or(|pool| POOLS[pool].0 != name));
+            is_other_address || is_other_pool
+        });
+        if violates_request {
             return Some("has another address than requested");
         }
-        if has == families {
+
+        if assigned_families == families {
             return None;
         }
+
         if let Some(first) = record.addresses.first() {
-            let missing = families.difference(&has);
-            let free = self.free(owner(first)?, service);
-            let could_have = missing.into_iter().any(|family| free.contains(family));
-            return match could_have {
-                _ if !wish.prefers => Some("lacks a family"),
-                true => Some("could have both families"),
-                false => None,
-            };
+            let missing = families.difference(&assigned_families);
+            let free_families = self.free_families(pool_of(first)?, service);
+            let could_have = missing.into_iter().any(|family| free_families.contains(family));
+            if !spec.prefers_dual_stack {
+                return Some("lacks a family");
+            }
+            return could_have.then_some("could have both families");
         }
+
         if !requested.is_empty() {
-            let is_free = |ip: &IpAddr| {
-                let named = |pool: usize| wish.pool.is_none_or(|name| name == POOLS[pool].0);
-                owner(ip).is_some_and(|pool| named(pool) && self.admits(pool, service))
-                    && self.is_shareable(service, *ip)
-                    && self.node != Some(ip.to_string().as_str())
-            };
-            return requested
-                .iter()
-                .all(is_free)
-                .then_some("could have the requested address");
+            let are_all_free = requested.iter().all(|ip| {
+                let is_admitted = pool_of(ip).is_some_and(|pool| {
+                    spec.pool.is_none_or(|name| name == POOLS[pool].0) && self.admits(pool, service)
+                });
+                is_admitted && self.is_shareable(service, *ip) && self.node != Some(ip.to_string().as_str())
+            });
+            return are_all_free.then_some("could have the requested address");
         }
+
         let could_have = (0..POOLS.len()).any(|pool| {
-            let is_open = match wish.pool {
+            let is_eligible = match spec.pool {
                 Some(name) => name == POOLS[pool].0,
                 None => self.pools.get(&pool) != Some(&Access::Named),
             };
-            let free = self.free(pool, service);
-            is_open && (families.is_subset(&free) || wish.prefers && !families.is_disjoint(&free))
+            let free_families = self.free_families(pool, service);
+            is_eligible
+                && (families.is_subset(&free_families)
+                    || spec.prefers_dual_stack && !families.is_disjoint(&free_families))
         });
         could_have.then_some("could have an address")
     }
@@ -402,16 +430,18 @@ proptest! {
     #[test]
     fn no_service_waits_for_what_it_could_have(steps in prop::collection::vec((step(), any::<bool>()), 1..40)) {
         let mut cluster = Cluster::new();
-        for (step, settles) in steps {
+        for (step, reconciles) in steps {
             let text = format!("{step:?}");
-            cluster.take(step);
+            cluster.apply(step);
+
             // Changes may come faster than the controller works.
-            if !settles {
+            if !reconciles {
                 continue;
             }
-            cluster.settle();
+
+            cluster.run_until_idle();
             for n in cluster.services.keys() {
-                prop_assert_eq!(cluster.fault(*n), None, "s{} after {}: {:?}", n, text, cluster.services);
+                prop_assert_eq!(cluster.violation(*n), None, "s{} after {}: {:?}", n, text, cluster.services);
             }
         }
     }

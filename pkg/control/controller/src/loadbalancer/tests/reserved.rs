@@ -2,11 +2,11 @@
 
 use super::*;
 
-impl World {
+impl Fixture {
     fn reserve(&mut self, entry: &str) {
         let metadata = json!({"namespace": "kube-system", "name": "svcnet-reserved-addresses"});
         let map = serde_json::from_value(json!({"metadata": metadata, "data": {"server": entry}})).unwrap();
-        self.hear(Event::Reserved(Change::Apply(Arc::new(map))));
+        self.observe(Event::Reserved(Change::Apply(Arc::new(map))));
     }
 
     /// The Node `n1`, with addresses by their type.
@@ -18,64 +18,69 @@ impl World {
             .map(|(type_, address)| json!({"type": type_, "address": address}))
             .collect();
         let node = json!({"metadata": metadata, "status": {"addresses": addresses}});
-        self.hear(Event::Node(Change::Apply(Arc::new(
+        self.observe(Event::Node(Change::Apply(Arc::new(
             serde_json::from_value(node).unwrap(),
         ))));
     }
 
     #[track_caller]
-    fn warns(&self, words: &str) {
+    fn assert_warning(&self, expected: &str) {
         let warnings = self.warnings();
-        assert!(warnings.iter().any(|text| text.contains(words)), "{warnings:?}");
+        assert!(
+            warnings.iter().any(|text| text.contains(expected)),
+            "{warnings:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn other_addresses_of_a_node_are_skipped_and_a_service_that_has_one_keeps_it() {
-    let mut world = World::new();
-    world.pool("p", &["172.30.0.20-172.30.0.29"]);
-    world.service("a", json!({}), json!({}));
-    assert_eq!(world.settle(), ["a: assign [\"172.30.0.20\"]"]);
+    let mut fixture = Fixture::new();
+    fixture.pool("p", &["172.30.0.20-172.30.0.29"]);
+    fixture.service("a", json!({}), json!({}));
+    assert_eq!(fixture.run_until_idle(), ["a: assign [\"172.30.0.20\"]"]);
 
-    world.node(
+    fixture.node(
         &[("ExternalIP", "172.30.0.21")],
         "172.30.0.20,nonsense,172.30.0.22",
     );
-    world.service("b", json!({}), json!({}));
-    world.service("c", json!({}), json!({"loadBalancerIP": "172.30.0.22"}));
+    fixture.service("b", json!({}), json!({}));
+    fixture.service("c", json!({}), json!({"loadBalancerIP": "172.30.0.22"}));
     assert_eq!(
-        world.settle(),
+        fixture.run_until_idle(),
         [
             "b: assign [\"172.30.0.23\"]",
             "c: keep the address; report: 172.30.0.22 is the address of node \"n1\"",
         ]
     );
-    world.warns("a: 172.30.0.20 is also the address of node \"n1\"");
+    fixture.assert_warning("a: 172.30.0.20 is also the address of node \"n1\"");
 
-    world.node(&[], "");
-    assert_eq!(world.settle(), ["c: assign [\"172.30.0.22\"]"]);
-    assert_eq!(world.warnings(), [""; 0]);
+    fixture.node(&[], "");
+    assert_eq!(fixture.run_until_idle(), ["c: assign [\"172.30.0.22\"]"]);
+    assert_eq!(fixture.warnings(), [""; 0]);
 }
 
 #[tokio::test]
 async fn a_node_reserves_only_a_few_addresses_of_the_pools() {
-    let mut world = World::new();
-    world.pool("p", &["172.30.0.100-172.30.0.199"]);
-    world.reserve("api=172.30.0.100");
+    let mut fixture = Fixture::new();
+    fixture.pool("p", &["172.30.0.100-172.30.0.199"]);
+    fixture.reserve("api=172.30.0.100");
 
     // Neither the API's address nor those outside the pool count.
     let all: Vec<String> = (0..=255).map(|host| format!("172.30.0.{host}")).collect();
-    world.node(&[("InternalIP", "172.30.0.199")], &all.join(","));
-    world.service("a", json!({}), json!({}));
-    world.service("b", json!({}), json!({"loadBalancerIP": "172.30.0.199"}));
+    fixture.node(&[("InternalIP", "172.30.0.199")], &all.join(","));
+    fixture.service("a", json!({}), json!({}));
+    fixture.service("b", json!({}), json!({"loadBalancerIP": "172.30.0.199"}));
     assert_eq!(
-        world.settle(),
+        fixture.run_until_idle(),
         [
             "a: assign [\"172.30.0.108\"]",
             "b: keep the address; report: 172.30.0.199 is the address of node \"n1\"",
         ]
     );
-    world.warns("p: node \"n1\" has more than 8 addresses in pools, and the others, such as 172.30.0.108");
+    fixture.assert_warning(
+        "p: node \"n1\" has more than 8 addresses in pools, and the others, such as 172.30.0.108",
+    );
 }
 
 #[tokio::test]
@@ -114,10 +119,10 @@ async fn special_addresses_are_never_assigned() {
         } else {
             "10.96.0.9"
         };
-        let mut world = World::new();
-        world.pool("p", &[range]);
-        world.service("a", json!({}), json!({"clusterIPs": [cluster_ip]}));
-        world.service(
+        let mut fixture = Fixture::new();
+        fixture.pool("p", &[range]);
+        fixture.service("a", json!({}), json!({"clusterIPs": [cluster_ip]}));
+        fixture.service(
             "b",
             json!({}),
             json!({"clusterIPs": [cluster_ip], "loadBalancerIP": special}),
@@ -127,45 +132,45 @@ async fn special_addresses_are_never_assigned() {
             Some(first) => format!("a: assign [\"{first}\"]"),
             None => "a: keep the address; report: no available IPs".to_string(),
         };
-        let plans = world.settle();
+        let plans = fixture.run_until_idle();
         assert!(plans[0].starts_with(&automatic), "{plans:?}");
         assert_eq!(
             plans[1..],
             [format!("b: keep the address; report: {special} is {purpose}")]
         );
-        world.warns(&format!("contains {purpose}"));
+        fixture.assert_warning(&format!("contains {purpose}"));
     }
 }
 
 #[tokio::test]
 async fn a_service_keeps_a_special_address_from_an_earlier_release() {
-    let mut world = World::new();
-    world.pool("p", &["127.0.1.0/24"]);
-    world.service("a", json!({}), json!({}));
+    let mut fixture = Fixture::new();
+    fixture.pool("p", &["127.0.1.0/24"]);
+    fixture.service("a", json!({}), json!({}));
     let record = Record {
         addresses: vec![IpAddr::from([127, 0, 1, 5])],
         pool: Some("p".to_string()),
         ..Record::default()
     };
-    world.store("a", &record);
+    fixture.store("a", &record);
 
-    assert_eq!(world.settle(), [""; 0]);
-    world.warns("a: 127.0.1.5 is a loopback address");
+    assert_eq!(fixture.run_until_idle(), [""; 0]);
+    fixture.assert_warning("a: 127.0.1.5 is a loopback address");
 }
 
 #[tokio::test]
 async fn an_existing_pool_gives_up_the_api_address_and_skips_servers() {
-    let mut world = World::new();
-    world.pool("p", &["172.30.0.10-172.30.0.20"]);
-    world.service("a", json!({}), json!({}));
-    assert_eq!(world.settle(), ["a: assign [\"172.30.0.10\"]"]);
+    let mut fixture = Fixture::new();
+    fixture.pool("p", &["172.30.0.10-172.30.0.20"]);
+    fixture.service("a", json!({}), json!({}));
+    assert_eq!(fixture.run_until_idle(), ["a: assign [\"172.30.0.10\"]"]);
 
-    world.reserve("api=172.30.0.10 server=172.30.0.11 later=unknown");
-    assert_eq!(world.settle(), ["a: assign [\"172.30.0.12\"]"]);
+    fixture.reserve("api=172.30.0.10 server=172.30.0.11 later=unknown");
+    assert_eq!(fixture.run_until_idle(), ["a: assign [\"172.30.0.12\"]"]);
 
-    world.service("b", json!({}), json!({"loadBalancerIP": "172.30.0.10"}));
+    fixture.service("b", json!({}), json!({"loadBalancerIP": "172.30.0.10"}));
     assert_eq!(
-        world.settle(),
+        fixture.run_until_idle(),
         ["b: keep the address; report: 172.30.0.10 is the address of the API (--api-address)"]
     );
 }
@@ -177,38 +182,38 @@ async fn a_pool_assigns_nothing_new_in_a_cluster_range_or_while_reservations_are
         ("services=172.30.0.0/16", "overlaps with the Service range"),
         ("api=x", "the reserved addresses are unknown"),
     ] {
-        let mut world = World::new();
-        world.pool("p", &["172.30.0.10-172.30.0.20"]);
-        world.service("a", json!({}), json!({}));
-        world.settle();
+        let mut fixture = Fixture::new();
+        fixture.pool("p", &["172.30.0.10-172.30.0.20"]);
+        fixture.service("a", json!({}), json!({}));
+        fixture.run_until_idle();
 
-        world.reserve(entry);
-        world.service("b", json!({}), json!({}));
-        let plans = world.settle();
+        fixture.reserve(entry);
+        fixture.service("b", json!({}), json!({}));
+        let plans = fixture.run_until_idle();
         assert!(
             matches!(&plans[..], [plan] if plan.starts_with("b: keep") && plan.contains(reason)),
             "{plans:?}"
         );
 
-        world.reserve("");
-        assert_eq!(world.settle(), ["b: assign [\"172.30.0.11\"]"]);
+        fixture.reserve("");
+        assert_eq!(fixture.run_until_idle(), ["b: assign [\"172.30.0.11\"]"]);
     }
 }
 
 #[tokio::test]
 async fn a_service_that_prefers_two_families_may_request_one_address() {
-    let mut world = World::new();
-    world.pool("p", &["172.30.0.10-172.30.0.20", "fd30::/120"]);
+    let mut fixture = Fixture::new();
+    fixture.pool("p", &["172.30.0.10-172.30.0.20", "fd30::/120"]);
     for (name, policy, address) in [
         ("a", "PreferDualStack", "172.30.0.15"),
         ("b", "PreferDualStack", "fd30::5"),
         ("c", "RequireDualStack", "172.30.0.16"),
     ] {
         let spec = json!({"clusterIPs": ["10.96.0.9", "fd00::9"], "ipFamilyPolicy": policy});
-        world.service(name, json!({"metallb.io/loadBalancerIPs": address}), spec);
+        fixture.service(name, json!({"metallb.io/loadBalancerIPs": address}), spec);
     }
 
-    let plans = world.settle();
+    let plans = fixture.run_until_idle();
     assert_eq!(
         plans[..2],
         ["a: assign [\"172.30.0.15\"]", "b: assign [\"fd30::5\"]"]

@@ -41,7 +41,7 @@ fn controller(nodes: &[Arc<Node>], pods: &[Arc<PodWithRequests>]) -> SchedulerCo
     controller
 }
 
-fn planned(controller: &mut SchedulerController, pod: &str) -> Option<String> {
+fn plan(controller: &mut SchedulerController, pod: &str) -> Option<String> {
     controller
         .plan(&ObjectKey::new("default", pod))
         .map(|plan| plan.to_string())
@@ -61,13 +61,16 @@ fn pods_are_spread_while_their_bindings_are_on_the_way() {
         pod("c", "", "Pending"),
     ];
     let mut controller = controller(&nodes, &pods);
-    assert_eq!(planned(&mut controller, "b").unwrap(), "bind pod default/b to n2");
-    assert_eq!(planned(&mut controller, "c").unwrap(), "bind pod default/c to n1");
+
+    assert_eq!(plan(&mut controller, "b").unwrap(), "bind pod default/b to n2");
+    assert_eq!(plan(&mut controller, "c").unwrap(), "bind pod default/c to n1");
+
     controller.observe(Event::Pod(Change::Apply(pod("b", "n2", "Pending"))), &mut |_| {});
-    assert_eq!(planned(&mut controller, "b"), None);
+    assert_eq!(plan(&mut controller, "b"), None);
+
     controller.observe(Event::Pod(Change::Delete(pod("a", "n1", "Running"))), &mut |_| {});
     controller.observe(Event::Pod(Change::Apply(pod("d", "", "Pending"))), &mut |_| {});
-    assert_eq!(planned(&mut controller, "d").unwrap(), "bind pod default/d to n1");
+    assert_eq!(plan(&mut controller, "d").unwrap(), "bind pod default/d to n1");
     assert_eq!(
         controller.usage.values().map(|usage| usage.pods).sum::<usize>(),
         3
@@ -77,17 +80,19 @@ fn pods_are_spread_while_their_bindings_are_on_the_way() {
 #[tokio::test(start_paused = true)]
 async fn without_a_kubelet_a_pod_gets_one_event() {
     let mut controller = controller(&[node("n1", "v1.33.0+svcnet")], &[pod("a", "", "Pending")]);
-    assert_eq!(planned(&mut controller, "a"), None);
+    assert_eq!(plan(&mut controller, "a"), None);
+
     tokio::time::advance(REPORT_DELAY).await;
-    let event = planned(&mut controller, "a").unwrap();
+    let event = plan(&mut controller, "a").unwrap();
     assert!(event.contains("no kubelet has registered a node"), "{event}");
-    assert_eq!(planned(&mut controller, "a"), None);
+    assert_eq!(plan(&mut controller, "a"), None);
+
     let mut marked = Vec::new();
     controller.observe(Event::Node(Change::Apply(node("n2", "v1.34.3"))), &mut |key| {
         marked.push(key)
     });
     assert_eq!(marked, [ObjectKey::new("default", "a")]);
-    assert_eq!(planned(&mut controller, "a").unwrap(), "bind pod default/a to n2");
+    assert_eq!(plan(&mut controller, "a").unwrap(), "bind pod default/a to n2");
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,23 +102,27 @@ async fn pods_are_left_to_a_kube_scheduler_that_runs() {
         Event::Lease(Change::Reset(vec![lease(json!({"holderIdentity": "s1"}))])),
         &mut |_| {},
     );
-    assert_eq!(planned(&mut controller, "a"), None);
+
+    assert_eq!(plan(&mut controller, "a"), None);
+
     tokio::time::advance(KUBE_SCHEDULER_LEASE_DURATION).await;
-    assert!(planned(&mut controller, "a").is_some());
+    assert!(plan(&mut controller, "a").is_some());
+
     controller.observe(
         Event::Lease(Change::Apply(lease(json!({"holderIdentity": "s1"})))),
         &mut |_| {},
     );
-    assert_eq!(planned(&mut controller, "a"), None);
+    assert_eq!(plan(&mut controller, "a"), None);
+
     // It has stopped and given up the Lease.
     controller.observe(
         Event::Lease(Change::Apply(lease(json!({"holderIdentity": ""})))),
         &mut |_| {},
     );
-    assert!(planned(&mut controller, "a").is_some());
+    assert!(plan(&mut controller, "a").is_some());
 }
 
-fn asking(name: &str, node: &str, cpu: &str) -> Arc<PodWithRequests> {
+fn pod_with_cpu(name: &str, node: &str, cpu: &str) -> Arc<PodWithRequests> {
     let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name}, "spec": {"nodeName": node, "containers": [container]},
@@ -128,52 +137,63 @@ async fn a_pod_that_fits_nowhere_is_placed_once_there_is_room() {
         "v1.34.3",
         json!({"cpu": "1", "memory": "1Gi", "pods": "110"}),
     )];
-    let mut controller = controller(&nodes, &[asking("a", "n1", "800m"), asking("b", "", "300m")]);
-    assert_eq!(planned(&mut controller, "b"), None);
+    let mut controller = controller(
+        &nodes,
+        &[pod_with_cpu("a", "n1", "800m"), pod_with_cpu("b", "", "300m")],
+    );
+
+    assert_eq!(plan(&mut controller, "b"), None);
+
     tokio::time::advance(REPORT_DELAY).await;
     assert_eq!(
-        planned(&mut controller, "b").unwrap(),
+        plan(&mut controller, "b").unwrap(),
         "mark pod default/b unschedulable: 0/1 nodes are available: 1 Insufficient cpu."
     );
+
     // The clock alone changes nothing.
     let mut marked = Vec::new();
     controller.tick(Instant::now(), &mut |key| marked.push(key));
-    controller.observe(Event::Pod(Change::Apply(asking("c", "n1", "0"))), &mut |key| {
-        marked.push(key)
-    });
-    assert_eq!(marked, []);
     controller.observe(
-        Event::Pod(Change::Delete(asking("a", "n1", "800m"))),
+        Event::Pod(Change::Apply(pod_with_cpu("c", "n1", "0"))),
+        &mut |key| marked.push(key),
+    );
+    assert_eq!(marked, []);
+
+    controller.observe(
+        Event::Pod(Change::Delete(pod_with_cpu("a", "n1", "800m"))),
         &mut |key| marked.push(key),
     );
     assert_eq!(marked, [ObjectKey::new("default", "b")]);
-    assert_eq!(planned(&mut controller, "b").unwrap(), "bind pod default/b to n1");
+    assert_eq!(plan(&mut controller, "b").unwrap(), "bind pod default/b to n1");
+
     // A binding that failed is repeated, and counted once.
-    assert_eq!(planned(&mut controller, "b").unwrap(), "bind pod default/b to n1");
+    assert_eq!(plan(&mut controller, "b").unwrap(), "bind pod default/b to n1");
     assert_eq!(controller.usage[&node_key("n1")].requests.get("cpu"), Some(300));
+}
+
+fn is_tracked(spec: Value) -> bool {
+    let mut pod = json!({"metadata": {"name": "p", "uid": "p"}, "spec": spec});
+    pod["spec"]["containers"] = json!([]);
+    PodState::of(&serde_json::from_value(pod).unwrap()).is_some()
 }
 
 #[test]
 fn pods_of_other_schedulers_are_left_to_them() {
-    let waits = |spec: Value| {
-        let mut pod = json!({"metadata": {"name": "p", "uid": "p"}, "spec": spec});
-        pod["spec"]["containers"] = json!([]);
-        PodState::of(&serde_json::from_value(pod).unwrap()).is_some()
-    };
-    assert!(waits(json!({})) && waits(json!({"schedulerName": "default-scheduler"})));
-    assert!(!waits(json!({"schedulerName": "volcano"})));
-    assert!(!waits(json!({"schedulingGates": [{"name": "later"}]})));
+    assert!(is_tracked(json!({})) && is_tracked(json!({"schedulerName": "default-scheduler"})));
+    assert!(!is_tracked(json!({"schedulerName": "volcano"})));
+    assert!(!is_tracked(json!({"schedulingGates": [{"name": "later"}]})));
 }
 
 proptest::proptest! {
-    /// What is counted step by step is what a fresh controller counts.
+    /// Incremental accounting gives the same usage as a fresh controller.
     #[test]
     fn usage_follows_the_pods(steps in proptest::collection::vec((0_usize..6, 0_usize..4, 0_u32..5), 0..40)) {
         let nodes = ["", "n1", "n2", "n3"];
-        let mut stepwise = controller(&[], &[]);
+        let mut incremental = controller(&[], &[]);
         let mut pods: std::collections::BTreeMap<String, Arc<PodWithRequests>> = std::collections::BTreeMap::new();
+
         for (name, node, cpu) in steps {
-            let pod = asking(&format!("p{name}"), nodes[node], &cpu.to_string());
+            let pod = pod_with_cpu(&format!("p{name}"), nodes[node], &cpu.to_string());
             let change = if cpu == 4 {
                 pods.remove(&format!("p{name}"));
                 Change::Delete(pod)
@@ -181,12 +201,13 @@ proptest::proptest! {
                 pods.insert(format!("p{name}"), pod.clone());
                 Change::Apply(pod)
             };
-            stepwise.observe(Event::Pod(change), &mut |_| {});
+            incremental.observe(Event::Pod(change), &mut |_| {});
         }
+
         let all: Vec<Arc<PodWithRequests>> = pods.into_values().collect();
         let fresh = controller(&[], &all);
-        proptest::prop_assert_eq!(stepwise.usage, fresh.usage);
-        proptest::prop_assert_eq!(stepwise.assignments, fresh.assignments);
+        proptest::prop_assert_eq!(incremental.usage, fresh.usage);
+        proptest::prop_assert_eq!(incremental.assignments, fresh.assignments);
     }
 }
 
@@ -201,13 +222,16 @@ fn bound(pod: &str, uid: &str, node: &str) -> Event {
 #[test]
 fn a_pod_is_bound_once_although_the_watch_is_late() {
     let mut controller = controller(&[node("n1", "v1.34.3")], &[pod("a", "", "Pending")]);
-    assert_eq!(planned(&mut controller, "a").unwrap(), "bind pod default/a to n1");
+    assert_eq!(plan(&mut controller, "a").unwrap(), "bind pod default/a to n1");
 
     controller.observe(bound("a", "a predecessor", "n1"), &mut |_| {});
-    assert!(planned(&mut controller, "a").is_some());
+    assert!(plan(&mut controller, "a").is_some());
 
-    controller.observe(Event::Pod(Change::Apply(asking("a", "", "1m"))), &mut |_| {});
+    controller.observe(
+        Event::Pod(Change::Apply(pod_with_cpu("a", "", "1m"))),
+        &mut |_| {},
+    );
     controller.observe(bound("a", "a", "n1"), &mut |_| {});
-    assert_eq!(planned(&mut controller, "a"), None);
+    assert_eq!(plan(&mut controller, "a"), None);
     assert_eq!(controller.usage[&node_key("n1")].pods, 1);
 }
