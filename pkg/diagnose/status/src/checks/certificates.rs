@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::DynamicObject;
 use svcnet_model::acme::{self, ANNOTATION_REQUEST};
 use svcnet_model::read::gateway::{Gateway, Listener};
 use svcnet_model::read::ingress;
@@ -151,14 +152,22 @@ fn tls_users(view: &ClusterView) -> Vec<TlsUser<'_>> {
     }
 
     for object in view.routing.gateways.iter().flatten() {
-        let secrets = Gateway::new(&object.metadata, &object.data)
-            .listeners()
-            .flat_map(Listener::certificates)
-            .map(|secret| secret.name)
-            .collect();
+        let secrets = gateway_secrets(object);
         users.push(TlsUser::new("Gateway", &object.metadata, secrets));
     }
     users
+}
+
+/// The Secrets that an issuer may write for a Gateway: those in its own namespace.
+fn gateway_secrets(object: &DynamicObject) -> BTreeSet<&str> {
+    let namespace = object.metadata.namespace.as_deref().unwrap_or_default();
+
+    Gateway::new(&object.metadata, &object.data)
+        .listeners()
+        .flat_map(Listener::certificates)
+        .filter(|secret| secret.is("", "Secret") && secret.namespace == namespace)
+        .map(|secret| secret.name)
+        .collect()
 }
 
 impl<'a> TlsUser<'a> {
@@ -193,5 +202,29 @@ impl Issuer {
         } else {
             None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_uses_only_secrets_of_its_namespace() {
+        let references = json!([
+            {"name": "own"},
+            {"name": "remote", "namespace": "b"},
+            {"name": "foreign", "group": "example.com"},
+            {"name": "map", "kind": "ConfigMap"},
+        ]);
+        let gateway = json!({
+            "metadata": {"namespace": "a", "name": "gw"},
+            "spec": {"listeners": [{"tls": {"certificateRefs": references}}]},
+        });
+        let gateway: DynamicObject = serde_json::from_value(gateway).unwrap();
+
+        assert_eq!(Vec::from_iter(gateway_secrets(&gateway)), ["own"]);
     }
 }
