@@ -19,11 +19,11 @@ type Convert<K, V> = Arc<dyn Fn(&K) -> Option<V> + Send + Sync>;
 pub(crate) struct ConvertedWatch<K, V> {
     changes: Receiver<Change<K>>,
     convert: Convert<K, V>,
-    running: Option<JoinHandle<VecDeque<Converted<K, V>>>>,
-    ready: VecDeque<Converted<K, V>>,
+    conversion: Option<JoinHandle<VecDeque<ConvertedChange<K, V>>>>,
+    ready: VecDeque<ConvertedChange<K, V>>,
 }
 
-pub(crate) struct Converted<K, V> {
+pub(crate) struct ConvertedChange<K, V> {
     change: Change<K>,
     entries: BTreeMap<ObjectKey, V>,
 }
@@ -37,21 +37,21 @@ impl<K: Resource + Send + Sync + 'static, V: Send + 'static> ConvertedWatch<K, V
         Self {
             changes,
             convert: Arc::new(convert),
-            running: None,
+            conversion: None,
             ready: VecDeque::new(),
         }
     }
 
     /// Returns `None` once the watch or the runtime has stopped. This method is cancel safe.
-    pub(crate) async fn recv(&mut self) -> Option<Converted<K, V>> {
+    pub(crate) async fn recv(&mut self) -> Option<ConvertedChange<K, V>> {
         loop {
             if let Some(converted) = self.ready.pop_front() {
                 return Some(converted);
             }
 
-            if let Some(running) = &mut self.running {
-                let result = running.await;
-                self.running = None;
+            if let Some(conversion) = &mut self.conversion {
+                let result = conversion.await;
+                self.conversion = None;
                 self.ready = match result {
                     Ok(batch) => batch,
                     Err(error) => std::panic::resume_unwind(error.try_into_panic().ok()?),
@@ -65,17 +65,17 @@ impl<K: Resource + Send + Sync + 'static, V: Send + 'static> ConvertedWatch<K, V
             }
 
             let convert = self.convert.clone();
-            self.running = Some(svcnet_runtime::task::spawn_blocking(move || {
+            self.conversion = Some(svcnet_runtime::task::spawn_blocking(move || {
                 batch
                     .into_iter()
-                    .map(|change| Converted::of(change, &convert))
+                    .map(|change| ConvertedChange::of(change, &convert))
                     .collect()
             }));
         }
     }
 }
 
-impl<K: Resource, V> Converted<K, V> {
+impl<K: Resource, V> ConvertedChange<K, V> {
     fn of(change: Change<K>, convert: &Convert<K, V>) -> Self {
         let objects = match &change {
             Change::Reset(objects) => &objects[..],
@@ -128,6 +128,7 @@ mod tests {
             .try_send(Change::Reset(vec![namespace("a"), namespace("b")]))
             .unwrap();
         assert!(watch.recv().now_or_never().is_none());
+
         sender.try_send(Change::Delete(namespace("a"))).unwrap();
         sender.try_send(Change::Apply(namespace("c"))).unwrap();
         drop((sender, proceed));
@@ -136,6 +137,7 @@ mod tests {
         while let Some(converted) = watch.recv().await {
             converted.apply_to(&mut index);
         }
+
         assert!(index.is_synced());
         assert_eq!(index.iter().map(|(_, name)| name).collect::<Vec<_>>(), ["b", "c"]);
     }

@@ -3,7 +3,12 @@
 
 pub use crate::dataplane::fuzzing::{request, response};
 
+use futures::FutureExt as _;
+
+use crate::dataplane::proxy_protocol::{self, Client};
+use crate::nginx::annotations::snippet::{self, SnippetContext};
 use crate::routing::path::{escape, normalise};
+use crate::routing::regex::Regex;
 
 /// Checks that a normalised path has a single form, so that no rule can be bypassed with another spelling.
 pub fn path(data: &[u8]) {
@@ -12,14 +17,14 @@ pub fn path(data: &[u8]) {
     };
     let Ok(path) = normalise(raw) else { return };
     assert!(path.starts_with('/') && !path.contains('\0'), "{path:?}");
+
     let inner = path.strip_suffix('/').unwrap_or(&path);
-    let segments = inner.split('/').skip(1);
+    let mut segments = inner.split('/').skip(1);
     assert!(
-        segments
-            .into_iter()
-            .all(|segment| !["", ".", ".."].contains(&segment)),
+        segments.all(|segment| !["", ".", ".."].contains(&segment)),
         "{path:?}"
     );
+
     let escaped = escape(&path);
     assert_eq!(normalise(&escaped).as_ref(), Ok(&path));
     escaped.parse::<http::Uri>().expect("a valid URI");
@@ -28,14 +33,13 @@ pub fn path(data: &[u8]) {
 /// The engine for look-around agrees with the library's engine, on patterns that have an equivalent without
 /// look-around. The input is a pattern, a newline, and a text.
 pub fn look_around(data: &[u8]) {
-    use crate::regex::Regex;
-
     let Some((pattern, text)) = std::str::from_utf8(data)
         .ok()
         .and_then(|data| data.split_once('\n'))
     else {
         return;
     };
+
     // Matching takes time in proportion to the product of both lengths.
     if pattern.len() > 200 || text.len() > 500 {
         return;
@@ -43,17 +47,20 @@ pub fn look_around(data: &[u8]) {
     let Ok(regex) = Regex::new(pattern, true) else {
         return;
     };
-    let (matches_anywhere, matches_at_start) = (regex.is_match(text), regex.captures(text).is_some());
+
+    let matches_anywhere = regex.is_match(text);
+    let matches_at_start = regex.captures(text).is_some();
     assert!(matches_anywhere || !matches_at_start);
 
     // Flags, names and look-around cannot be nested in another look-around.
     if pattern.replace("(?:", "").contains("(?") {
         return;
     }
-    let is_match = |pattern: String| Regex::new(&pattern, true).ok().map(|regex| regex.is_match(text));
-    let Some(matches_at_end) = is_match(format!("(?:{pattern})$")) else {
+
+    let Some(matches_at_end) = try_match(&format!("(?:{pattern})$"), text) else {
         return;
     };
+
     for (equivalent, expected) in [
         (format!("(?=)(?:{pattern})"), matches_anywhere),
         (format!("(?={pattern})"), matches_anywhere),
@@ -63,35 +70,36 @@ pub fn look_around(data: &[u8]) {
     ] {
         // The engine rejects long patterns, and groups within a positive look-around.
         assert_ne!(
-            is_match(equivalent.clone()),
+            try_match(&equivalent, text),
             Some(!expected),
             "{equivalent:?} on {text:?}"
         );
     }
 }
 
+/// Whether the pattern matches the text. `None` if the pattern does not compile.
+fn try_match(pattern: &str, text: &str) -> Option<bool> {
+    let regex = Regex::new(pattern, true).ok()?;
+    Some(regex.is_match(text))
+}
+
 /// A snippet that is refused changes no header, in any context.
 pub fn snippet(data: &[u8]) {
-    use crate::annotations::snippet::{SnippetContext, read};
-
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
     for context in [SnippetContext::Http, SnippetContext::Server, SnippetContext::Path] {
-        let snippet = read(text, context);
+        let snippet = snippet::read(text, context);
         assert!(snippet.refused.is_none() || (snippet.request.is_empty() && snippet.response.is_empty()));
     }
 }
 
 /// The parser of the PROXY protocol consumes exactly the header: the rest is the client's request.
 pub fn proxy_protocol(data: &[u8]) {
-    use futures::FutureExt as _;
-
-    use crate::wire::proxy_protocol::read;
-
-    let parse = |stream: &mut &[u8]| read(stream).now_or_never().expect("a slice is always ready");
     let mut rest = data;
-    let Ok(client) = parse(&mut rest) else { return };
+    let Ok(client) = read_proxy_header(&mut rest) else {
+        return;
+    };
 
     let header = &data[..data.len() - rest.len()];
     if header.starts_with(b"PROXY ") {
@@ -102,8 +110,18 @@ pub fn proxy_protocol(data: &[u8]) {
         let length = u16::from_be_bytes([header[14], header[15]]);
         assert_eq!(header.len(), 16 + usize::from(length));
     }
-    assert_eq!(parse(&mut &header[..]).expect("the same header"), client);
-    assert!(parse(&mut &header[..header.len() - 1]).is_err());
+
+    assert_eq!(
+        read_proxy_header(&mut &header[..]).expect("the same header"),
+        client
+    );
+    assert!(read_proxy_header(&mut &header[..header.len() - 1]).is_err());
+}
+
+fn read_proxy_header(stream: &mut &[u8]) -> std::io::Result<Option<Client>> {
+    proxy_protocol::read(stream)
+        .now_or_never()
+        .expect("a slice is always ready")
 }
 
 #[cfg(test)]

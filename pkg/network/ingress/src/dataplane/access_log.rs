@@ -35,11 +35,11 @@ pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: 
         };
 
         let line = entry.formatted.clone().unwrap_or_else(|| entry.to_string()) + "\n";
-        let mut written = file.write_all(line.as_bytes());
-        if written.is_ok() && lines.is_empty() {
-            written = file.flush();
+        let mut result = file.write_all(line.as_bytes());
+        if result.is_ok() && lines.is_empty() {
+            result = file.flush();
         }
-        if let Err(error) = written {
+        if let Err(error) = result {
             tracing::warn!(%error, "cannot write the access log; access logging to the file is disabled");
             return;
         }
@@ -86,20 +86,23 @@ async fn serve_on(socket: &LocalSocket, log: &AccessLog) {
     }
 }
 
-async fn copy_as_json(lines: &mut Receiver<Arc<Entry>>, to: impl AsyncWrite + Unpin) -> std::io::Result<()> {
-    let mut to = BufWriter::new(to);
+async fn copy_as_json(
+    lines: &mut Receiver<Arc<Entry>>,
+    writer: impl AsyncWrite + Unpin,
+) -> std::io::Result<()> {
+    let mut writer = BufWriter::new(writer);
     loop {
         match lines.recv().await {
             Ok(entry) => {
                 let json = serde_json::to_string(&*entry).unwrap_or_default();
-                to.write_all(format!("{json}\n").as_bytes()).await?;
+                writer.write_all(format!("{json}\n").as_bytes()).await?;
             }
             Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => return to.flush().await,
+            Err(RecvError::Closed) => return writer.flush().await,
         }
 
         if lines.is_empty() {
-            to.flush().await?;
+            writer.flush().await?;
         }
     }
 }
@@ -115,6 +118,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log.sock");
         let serving = tokio::spawn(serve(AccessLog::default(), path.clone()));
+
         for _ in 0..2 {
             let connected = async {
                 while UnixStream::connect(&path).await.is_err() {
@@ -124,8 +128,10 @@ mod tests {
             tokio::time::timeout(Duration::from_secs(60), connected)
                 .await
                 .unwrap();
+
             std::fs::remove_file(&path).unwrap();
         }
+
         serving.abort();
     }
 }

@@ -36,16 +36,16 @@ struct CachedResponse {
     service: Arc<AuthService>,
     response: Arc<Parts>,
     /// The request headers that the service lists in `Vary`.
-    varying: Vec<(HeaderName, Vec<HeaderValue>)>,
+    vary_headers: Vec<(HeaderName, Vec<HeaderValue>)>,
     expires: Instant,
 }
 
 impl Key {
     /// `None` if responses are not cached.
-    pub(super) fn of(auth: &ExternalAuth, found: &RouteMatch<'_>, request: &Request<'_>) -> Option<Self> {
-        let values = found.identify(auth.cache_key.as_ref()?, request);
+    pub(super) fn of(auth: &ExternalAuth, matched: &RouteMatch<'_>, request: &Request<'_>) -> Option<Self> {
+        let values = matched.identify(auth.cache_key.as_ref()?, request);
         // As in ingress-nginx, each path has its own cache.
-        let text = format!("{} {} {values}", found.route.host, found.route.path);
+        let text = format!("{} {} {values}", matched.route.host, matched.route.path);
         Some(Self(digest(&SHA256, text.as_bytes()).as_ref().to_vec()))
     }
 }
@@ -69,7 +69,7 @@ impl AuthCache {
             return None;
         }
 
-        for (name, values) in &cached.varying {
+        for (name, values) in &cached.vary_headers {
             if request_headers.get_all(name).iter().ne(values) {
                 return None;
             }
@@ -90,7 +90,7 @@ impl AuthCache {
             return;
         };
 
-        let varying = split_list(&response.headers, header::VARY)
+        let vary_headers = split_list(&response.headers, header::VARY)
             .filter_map(|name| name.parse().ok())
             .map(|name: HeaderName| {
                 let values = request_headers.get_all(&name).iter().cloned().collect();
@@ -100,7 +100,7 @@ impl AuthCache {
         let expires = Instant::now() + ttl;
         let cached = CachedResponse {
             service: service.clone(),
-            varying,
+            vary_headers,
             response: Arc::new(response),
             expires,
         };
@@ -122,7 +122,7 @@ impl AuthCache {
     }
 
     /// Removes expired responses.
-    pub(super) fn clean(&self) {
+    pub(super) fn remove_expired(&self) {
         let now = Instant::now();
         self.0.lock().retain(|_, responses| {
             responses.retain(|_, cached| cached.expires > now);
@@ -198,23 +198,34 @@ mod tests {
 
     use super::*;
 
+    fn ttl_seconds(status: u16, headers: &[(&'static str, &str)]) -> Option<u64> {
+        let mut response = http::Response::new(());
+        *response.status_mut() = StatusCode::from_u16(status).unwrap();
+
+        for (name, value) in headers {
+            response.headers_mut().append(*name, value.parse().unwrap());
+        }
+
+        let (parts, ()) = response.into_parts();
+        cache_ttl(&parts, &ExternalAuth::default()).map(|ttl| ttl.as_secs())
+    }
+
     #[test]
     fn the_service_shortens_and_forbids() {
-        let cached = |status: u16, headers: &[(&'static str, &str)]| {
-            let mut response = http::Response::new(());
-            *response.status_mut() = StatusCode::from_u16(status).unwrap();
-            for (name, value) in headers {
-                response.headers_mut().append(*name, value.parse().unwrap());
-            }
-            cache_ttl(&response.into_parts().0, &ExternalAuth::default()).map(|time| time.as_secs())
-        };
-        assert_eq!([200, 202, 401].map(|status| cached(status, &[])), [Some(300); 3]);
-        assert_eq!([204, 403, 500].map(|status| cached(status, &[])), [None; 3]);
-        assert_eq!(cached(200, &[("cache-control", "public, max-age=10")]), Some(10));
         assert_eq!(
-            cached(200, &[("cache-control", "max-age=9000"), ("expires", "0")]),
+            [200, 202, 401].map(|status| ttl_seconds(status, &[])),
+            [Some(300); 3]
+        );
+        assert_eq!([204, 403, 500].map(|status| ttl_seconds(status, &[])), [None; 3]);
+        assert_eq!(
+            ttl_seconds(200, &[("cache-control", "public, max-age=10")]),
+            Some(10)
+        );
+        assert_eq!(
+            ttl_seconds(200, &[("cache-control", "max-age=9000"), ("expires", "0")]),
             Some(300)
         );
+
         for header in [
             ("set-cookie", "a=b"),
             ("vary", "Accept, *"),
@@ -223,7 +234,7 @@ mod tests {
             ("expires", "0"),
             ("x-user", &"u".repeat(BYTES_MAX)),
         ] {
-            assert_eq!(cached(200, &[header]), None, "{header:?}");
+            assert_eq!(ttl_seconds(200, &[header]), None, "{header:?}");
         }
     }
 }

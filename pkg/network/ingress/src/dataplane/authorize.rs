@@ -16,16 +16,16 @@ impl Worker {
     pub(super) async fn authorize(
         &self,
         table: &Table,
-        found: &RouteMatch<'_>,
+        matched: &RouteMatch<'_>,
         request: &Request<'_>,
         peer: IpAddr,
     ) -> Result<AuthGrant, Answer> {
-        let route = found.route;
+        let route = matched.route;
         let settings = &route.settings;
         let mut denials = Denials::default();
 
         if !route.access.is_empty() {
-            match found.refuse_source(request.client) {
+            match matched.refuse_source(request.client) {
                 Some(answer) => denials.add(answer, settings)?,
                 None if settings.satisfy_any => return Ok(AuthGrant::default()),
                 None => {}
@@ -46,8 +46,8 @@ impl Worker {
 
         if let Some(service) = &route.auth_service {
             // Boxed, because few requests need it: keeps the future small.
-            match Box::pin(self.check_external_auth(service, found, request, peer, &table.defaults)).await {
-                Ok(granted) => return Ok(granted),
+            match Box::pin(self.check_external_auth(service, matched, request, peer, &table.defaults)).await {
+                Ok(grant) => return Ok(grant),
                 Err(answer) => denials.add(answer, settings)?,
             }
         }

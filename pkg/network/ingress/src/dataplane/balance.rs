@@ -128,6 +128,11 @@ mod tests {
             .collect()
     }
 
+    fn select_by_hash(endpoints: &[SocketAddr], key: u32) -> SocketAddr {
+        let order = Order::Hash(hash(key.to_string().as_bytes()));
+        next(endpoints, &[], order).unwrap()
+    }
+
     #[test]
     fn each_endpoint_is_tried_once() {
         let all = endpoints(3);
@@ -139,20 +144,25 @@ mod tests {
             tried.sort_unstable();
             assert_eq!(tried, all, "{order:?}");
         }
+
         assert_eq!(next(&[], &[], Order::RoundRobin(1)), None);
     }
 
     #[test]
     fn hashes_spread_and_move_only_with_their_endpoint() {
-        let (four, three) = (endpoints(4), endpoints(3));
-        let chosen =
-            |all: &[SocketAddr], n: u32| next(all, &[], Order::Hash(hash(n.to_string().as_bytes()))).unwrap();
+        let four = endpoints(4);
+        let three = endpoints(3);
+
         for endpoint in &four {
-            let count = (0..1000).filter(|n| chosen(&four, *n) == *endpoint).count();
+            let count = (0..1000)
+                .filter(|n| select_by_hash(&four, *n) == *endpoint)
+                .count();
             assert!((200..300).contains(&count), "{count}");
         }
-        let moved =
-            (0..1000).filter(|n| chosen(&four, *n) != four[3] && chosen(&four, *n) != chosen(&three, *n));
+
+        let moved = (0..1000).filter(|n| {
+            select_by_hash(&four, *n) != four[3] && select_by_hash(&four, *n) != select_by_hash(&three, *n)
+        });
         assert_eq!(moved.count(), 0);
     }
 
@@ -163,14 +173,17 @@ mod tests {
             .set_cookie(all[1], "/p", Scheme::Https, Timestamp::UNIX_EPOCH)
             .unwrap();
         let cookie = cookie.to_str().unwrap();
+
         assert_eq!(
             cookie,
             "INGRESSCOOKIE=67f448f4eedf99ae; Path=/p; Secure; HttpOnly"
         );
+
         let value = &cookie[14..30];
         assert_eq!(Affinity::endpoint(value, &all), Some(all[1]));
         assert_eq!(Affinity::endpoint(value, &all[..1]), None);
         assert_eq!(Affinity::endpoint("x", &all), None);
+
         let affinity = Affinity {
             cookie: Some("c".into()),
             expires: Some(60),
@@ -181,6 +194,7 @@ mod tests {
         let cookie = affinity
             .set_cookie(all[0], "", Scheme::Http, Timestamp::UNIX_EPOCH)
             .unwrap();
+
         assert!(
             cookie.to_str().unwrap().ends_with(
                 "; Path=/; Expires=Thu, 01 Jan 1970 00:01:00 GMT; Max-Age=60; HttpOnly; SameSite=Lax"

@@ -26,7 +26,7 @@ pub(super) enum Source {
     Client(http1::Incoming),
     Backend(Box<http1::Download>),
     /// No body: the backend has switched to the protocol that the client requested.
-    Switched(Box<Connection>),
+    Upgraded(Box<Connection>),
     /// Less common bodies.
     Other(UnsyncBoxBody<Bytes, io::Error>),
 }
@@ -58,19 +58,19 @@ pub(super) struct Body {
     /// Allocated only with `limit-rate`.
     limiter: Option<Box<RateLimiter>>,
     /// Whether to close the connection after the response (`keep-alive: 0`).
-    pub(super) ends_connection: bool,
+    pub(super) closes_connection: bool,
 }
 
 enum Content {
     Text(Option<Bytes>),
     Relayed(TimeoutBody),
     /// No body; the upgraded connection follows the response.
-    Switched(Option<UpgradedBackend>),
+    Upgraded(Option<UpgradedBackend>),
 }
 
 /// A body with a timeout between reads.
 struct TimeoutBody {
-    incoming: Source,
+    source: Source,
     read_timeout: Duration,
     /// The timer, allocated when a read first blocks.
     timer: Option<Pin<Box<Sleep>>>,
@@ -100,7 +100,7 @@ impl HttpBody for Source {
                 Poll::Ready(data.map(|data| data.map(Frame::data)))
             }
             Self::Backend(download) => Pin::new(&mut **download).poll_frame(context),
-            Self::Switched(_) => Poll::Ready(None),
+            Self::Upgraded(_) => Poll::Ready(None),
             Self::Other(body) => Pin::new(body).poll_frame(context),
         }
     }
@@ -111,7 +111,7 @@ impl HttpBody for Source {
             Self::Http2(incoming) => incoming.is_end_stream(),
             Self::Client(incoming) => incoming.is_done(),
             Self::Backend(download) => download.is_end_stream(),
-            Self::Switched(_) => true,
+            Self::Upgraded(_) => true,
             Self::Other(body) => body.is_end_stream(),
         }
     }
@@ -124,16 +124,16 @@ impl HttpBody for Source {
                 .length()
                 .map_or_else(SizeHint::default, SizeHint::with_exact),
             Self::Backend(download) => download.size_hint(),
-            Self::Switched(_) => SizeHint::with_exact(0),
+            Self::Upgraded(_) => SizeHint::with_exact(0),
             Self::Other(body) => body.size_hint(),
         }
     }
 }
 
 impl TimeoutBody {
-    fn new(incoming: Source, read_timeout: Duration) -> Self {
+    fn new(source: Source, read_timeout: Duration) -> Self {
         Self {
-            incoming,
+            source,
             read_timeout,
             timer: None,
             is_timer_armed: false,
@@ -141,7 +141,7 @@ impl TimeoutBody {
     }
 
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) {
+        if let Poll::Ready(frame) = Pin::new(&mut self.source).poll_frame(context) {
             self.is_timer_armed = false;
             return Poll::Ready(frame);
         }
@@ -174,7 +174,8 @@ impl Upload {
         }
     }
 
-    pub(super) fn nothing() -> Self {
+    /// Creates the upload of a request without a body.
+    pub(super) fn none() -> Self {
         Self::empty(&Arc::new(Progress::new(true)))
     }
 
@@ -189,8 +190,8 @@ impl Upload {
 
     /// Replaces the source of the body, if there is one.
     pub(super) fn map(mut self, change: impl FnOnce(Source) -> Source) -> Self {
-        if let Some(body_with_timeout) = &mut self.incoming {
-            body_with_timeout.incoming = change(std::mem::take(&mut body_with_timeout.incoming));
+        if let Some(body) = &mut self.incoming {
+            body.source = change(std::mem::take(&mut body.source));
         }
         self
     }
@@ -228,14 +229,13 @@ impl Progress {
     pub(super) async fn timeout(&self, send: Duration, read: Duration) {
         let started = Instant::now();
         loop {
-            let last_read_ms =
-                self.started + Duration::from_millis(self.last_read_ms.load(Ordering::Relaxed));
+            let last_read = self.started + Duration::from_millis(self.last_read_ms.load(Ordering::Relaxed));
             let timeout = if self.finished.load(Ordering::Relaxed) {
                 read
             } else {
                 send
             };
-            let deadline = last_read_ms.max(started) + timeout;
+            let deadline = last_read.max(started) + timeout;
             if deadline <= Instant::now() {
                 return;
             }
@@ -257,7 +257,7 @@ impl HttpBody for Upload {
         };
 
         let frame = ready!(incoming.poll_frame(context));
-        let finished = frame.is_none() || incoming.incoming.is_end_stream();
+        let finished = frame.is_none() || incoming.source.is_end_stream();
         let bytes = match &frame {
             Some(Ok(frame)) => frame.data_ref().map_or(0, |data| data.len() as u64),
             Some(Err(_)) | None => 0,
@@ -283,14 +283,13 @@ impl HttpBody for Upload {
     fn is_end_stream(&self) -> bool {
         self.incoming
             .as_ref()
-            .is_none_or(|body_with_timeout| body_with_timeout.incoming.is_end_stream())
+            .is_none_or(|body| body.source.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.incoming.as_ref().map_or_else(
-            || SizeHint::with_exact(0),
-            |body_with_timeout| body_with_timeout.incoming.size_hint(),
-        )
+        self.incoming
+            .as_ref()
+            .map_or_else(|| SizeHint::with_exact(0), |body| body.source.size_hint())
     }
 }
 
@@ -301,7 +300,7 @@ impl Body {
             content: Content::Text(if text.is_empty() { None } else { Some(text) }),
             record: None,
             limiter: None,
-            ends_connection: false,
+            closes_connection: false,
         }
     }
 
@@ -310,23 +309,23 @@ impl Body {
             content: Content::Relayed(TimeoutBody::new(incoming, read_timeout)),
             record: None,
             limiter: None,
-            ends_connection: false,
+            closes_connection: false,
         }
     }
 
-    pub(super) fn switch(switched: UpgradedBackend) -> Self {
+    pub(super) fn upgraded(backend: UpgradedBackend) -> Self {
         Self {
-            content: Content::Switched(Some(switched)),
+            content: Content::Upgraded(Some(backend)),
             record: None,
             limiter: None,
-            ends_connection: false,
+            closes_connection: false,
         }
     }
 
     /// Takes the connection to relay after the response.
-    pub(super) fn switched(&mut self) -> Option<UpgradedBackend> {
+    pub(super) fn take_upgraded(&mut self) -> Option<UpgradedBackend> {
         match &mut self.content {
-            Content::Switched(switched) => switched.take(),
+            Content::Upgraded(backend) => backend.take(),
             Content::Text(_) | Content::Relayed(_) => None,
         }
     }
@@ -337,18 +336,18 @@ impl Body {
     }
 
     /// Drops the content: a response to HEAD contains only its length.
-    pub(super) fn skip(&mut self) {
+    pub(super) fn discard_content(&mut self) {
         self.content = Content::Text(None);
     }
 
-    pub(super) fn rate_limited(mut self, rate: Rate) -> Self {
+    pub(super) fn with_rate_limit(mut self, rate: Rate) -> Self {
         self.limiter = RateLimiter::new(rate).map(Box::new);
         self
     }
 
-    pub(super) fn recorded(mut self, record: Record, ends_connection: bool) -> Self {
+    pub(super) fn with_record(mut self, record: Record, closes_connection: bool) -> Self {
         self.record = Some(record);
-        self.ends_connection = ends_connection;
+        self.closes_connection = closes_connection;
         self
     }
 }
@@ -361,22 +360,22 @@ impl HttpBody for Body {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let body = &mut *self;
-        let frame = match &mut body.content {
+        let this = &mut *self;
+        let frame = match &mut this.content {
             Content::Text(text) => text.take().map(|text| Ok(Frame::data(text))),
-            Content::Relayed(body_with_timeout) => match &mut body.limiter {
+            Content::Relayed(body) => match &mut this.limiter {
                 Some(limiter) => {
-                    ready!(limiter.poll_frame(context, |context| body_with_timeout.poll_frame(context)))
+                    ready!(limiter.poll_frame(context, |context| body.poll_frame(context)))
                 }
-                None => ready!(body_with_timeout.poll_frame(context)),
+                None => ready!(body.poll_frame(context)),
             },
-            Content::Switched(_) => None,
+            Content::Upgraded(_) => None,
         };
 
         if let Some(Ok(frame)) = &frame
             && let Some(record) = &mut self.record
         {
-            record.sent += frame.data_ref().map_or(0, |data| data.len() as u64);
+            record.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64);
         }
 
         Poll::Ready(frame)
@@ -385,19 +384,19 @@ impl HttpBody for Body {
     fn is_end_stream(&self) -> bool {
         match &self.content {
             Content::Text(text) => text.is_none(),
-            Content::Relayed(body_with_timeout) => {
+            Content::Relayed(body) => {
                 let is_sent = self.limiter.as_ref().is_none_or(|limiter| limiter.is_empty());
-                is_sent && body_with_timeout.incoming.is_end_stream()
+                is_sent && body.source.is_end_stream()
             }
-            Content::Switched(_) => true,
+            Content::Upgraded(_) => true,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
             Content::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
-            Content::Relayed(body_with_timeout) => body_with_timeout.incoming.size_hint(),
-            Content::Switched(_) => SizeHint::with_exact(0),
+            Content::Relayed(body) => body.source.size_hint(),
+            Content::Upgraded(_) => SizeHint::with_exact(0),
         }
     }
 }

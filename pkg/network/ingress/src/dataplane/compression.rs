@@ -65,7 +65,7 @@ pub(super) fn compress(
         parts.headers.insert(header::ETAG, weak);
     }
 
-    let compressed = Compressed {
+    let compressed = CompressedBody {
         body,
         encoder: Some(encoder),
         is_flushed: true,
@@ -148,14 +148,14 @@ impl Encoder {
     }
 }
 
-struct Compressed {
+struct CompressedBody {
     body: Source,
     /// `None` once the stream is finished.
     encoder: Option<Encoder>,
     is_flushed: bool,
 }
 
-impl HttpBody for Compressed {
+impl HttpBody for CompressedBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -210,9 +210,9 @@ mod tests {
     use crate::routing::request::Scheme;
 
     /// The headers and the body of a response to a client that accepts these codings.
-    async fn compressed(accepted: &str, media_type: &str, body: &str) -> (HeaderMap, Bytes) {
+    async fn respond(accept_encoding: &str, media_type: &str, body: &str) -> (HeaderMap, Bytes) {
         let mut headers = HeaderMap::new();
-        headers.insert("accept-encoding", accepted.parse().unwrap());
+        headers.insert("accept-encoding", accept_encoding.parse().unwrap());
         let request = Request {
             scheme: Scheme::Http,
             method: &Method::GET,
@@ -225,10 +225,12 @@ mod tests {
             id: "",
             entrance: crate::routing::entry_point::EntryPoint::Ingress,
         };
+
         let response = Response::builder()
             .header("content-type", media_type)
             .header("etag", "\"a\"");
         let (mut parts, ()) = response.body(()).unwrap().into_parts();
+
         let body = compress(
             &Defaults::parse(&[("use-gzip".to_string(), "true".to_string())].into()),
             &request,
@@ -241,24 +243,24 @@ mod tests {
     #[tokio::test]
     async fn texts_are_compressed_for_clients_that_read_gzip() {
         let text = "text ".repeat(1000);
-        let (headers, body) = compressed("br, gzip;q=0.5", "application/json; charset=utf-8", &text).await;
-        assert_eq!(
-            (&headers["content-encoding"], &headers["etag"]),
-            (&"gzip".parse().unwrap(), &"W/\"a\"".parse().unwrap())
-        );
-        let mut read = String::new();
-        GzDecoder::new(&body[..]).read_to_string(&mut read).unwrap();
-        assert!(read == text && body.len() < 1000);
-        for (accepted, media_type, body) in [
+        let (headers, body) = respond("br, gzip;q=0.5", "application/json; charset=utf-8", &text).await;
+        assert_eq!(headers["content-encoding"], "gzip");
+        assert_eq!(headers["etag"], "W/\"a\"");
+
+        let mut decoded = String::new();
+        GzDecoder::new(&body[..]).read_to_string(&mut decoded).unwrap();
+        assert!(decoded == text && body.len() < 1000);
+
+        for (accept_encoding, media_type, body) in [
             ("br", "text/html", text.as_str()),
             ("gzip;q=0", "text/html", &text),
             ("gzip", "image/png", &text),
             ("gzip", "text/html", "short"),
         ] {
-            let (headers, sent) = compressed(accepted, media_type, body).await;
+            let (headers, sent) = respond(accept_encoding, media_type, body).await;
             assert!(
                 !headers.contains_key("content-encoding") && sent == body,
-                "{accepted} {media_type}"
+                "{accept_encoding} {media_type}"
             );
         }
     }

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use super::Worker;
 use super::balance::Order;
 use super::body::{Body, Upload};
-use super::exchange::strip;
+use super::exchange::strip_response_headers;
 use super::forward::{Head, Route};
 use crate::routing::RouteMatch;
 use crate::routing::headers;
@@ -21,15 +21,15 @@ impl Worker {
     pub(super) async fn error_page(
         &self,
         table: &Table,
-        found: &RouteMatch<'_>,
+        matched: &RouteMatch<'_>,
         request: &Request<'_>,
         peer: IpAddr,
         backend: &Backend,
         status: StatusCode,
     ) -> Option<Response<Body>> {
-        let mut headers = headers::to_backend_via(found, request, peer, &table.defaults);
+        let mut headers = headers::to_backend_via(matched, request, peer, &table.defaults);
         headers::strip_body(&mut headers);
-        describe(&mut headers, found, request, status);
+        add_error_headers(&mut headers, matched, request, status);
 
         let head = Head {
             method: request.method.clone(),
@@ -45,20 +45,20 @@ impl Worker {
             backend_tls: None,
         };
 
-        let (mut response, _) = self.forward(route, &head, Upload::nothing()).await.ok()?;
-        strip(&mut response, &table.defaults.headers);
+        let (mut response, _) = self.forward(route, &head, Upload::none()).await.ok()?;
+        strip_response_headers(&mut response, &table.defaults.headers);
         Some(response.map(|body| Body::relayed(body, table.defaults.read_timeout)))
     }
 }
 
 /// Adds the headers that ingress-nginx error page backends expect.
-pub(super) fn describe(
+pub(super) fn add_error_headers(
     headers: &mut HeaderMap,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     status: StatusCode,
 ) {
-    let route = found.route;
+    let route = matched.route;
     let port = route.backend.port.to_string();
 
     for (name, value) in [

@@ -13,11 +13,11 @@ use jiff::Timestamp;
 use super::Worker;
 use super::balance::{self, Order};
 use super::body::{Body, Source, Upload};
-use super::external_auth::{AuthGrant, GrantedHeaders};
+use super::external_auth::{AuthGrant, AuthHeaders};
 use super::forward::{ConnectTime, Head, Route};
 use super::head::{self, Connection};
 use super::limits::LimitExceeded;
-use super::telemetry::{Record, Responded, Trace};
+use super::telemetry::{Record, ResponseSummary, Trace};
 use super::upgrade::{UPGRADE_IDLE_TIMEOUT, Upgrade, UpgradedBackend};
 use super::{compression, error_page};
 use crate::routing::defaults::{Defaults, Headers};
@@ -40,10 +40,10 @@ impl Worker {
         let table = self.shared.table.load();
         let request = match head::read(&parts, &connection, &table.defaults) {
             Ok(request) => request,
-            Err(status) => return invalid(status),
+            Err(status) => return invalid_request_response(status),
         };
 
-        if let Some(response) = self.answer_challenge(&parts) {
+        if let Some(response) = self.acme_challenge_response(&parts) {
             return response;
         }
 
@@ -51,8 +51,8 @@ impl Worker {
         let id = request_id(&request, &table.defaults.headers, &mut id);
         let request = Request { id, ..request };
 
-        let found = table.find(&request);
-        let settings = found.as_ref().ok().map(|found| &found.route.settings);
+        let matched = table.find(&request);
+        let settings = matched.as_ref().ok().map(|matched| &matched.route.settings);
         let body_max = settings
             .and_then(|settings| settings.body_max)
             .unwrap_or(table.defaults.body_max);
@@ -60,26 +60,27 @@ impl Worker {
         let progress = upload.progress().clone();
         let mut trace = Trace::new(started, connection.client);
 
-        let handled = match &found {
-            Ok(found) => {
-                self.handle(&table, found, &request, upload, upgrade, &mut trace)
+        let result = match &matched {
+            Ok(matched) => {
+                self.handle(&table, matched, &request, upload, upgrade, &mut trace)
                     .await
             }
             Err(answer) => Err(answer.clone()),
         };
 
         let mut page = None;
-        if let Ok(found) = &found {
-            let status = handled
+        if let Ok(matched) = &matched {
+            let status = result
                 .as_ref()
                 .map_or_else(|answer| answer.status, Response::status);
-            if let Some(backend) = found.error_backend(&table, status, handled.is_err()) {
+            if let Some(backend) = matched.error_backend(&table, status, result.is_err()) {
                 // Boxed, because few requests need it: keeps the future small.
-                page = Box::pin(self.error_page(&table, found, &request, trace.peer, backend, status)).await;
+                page =
+                    Box::pin(self.error_page(&table, matched, &request, trace.peer, backend, status)).await;
             }
         }
 
-        let (mut response, reason) = match handled {
+        let (mut response, reason) = match result {
             Ok(response) => (page.unwrap_or(response), None),
             Err(answer) => (
                 page.unwrap_or_else(|| generated_response(&answer)),
@@ -87,41 +88,41 @@ impl Worker {
             ),
         };
         let status = response.status();
-        let route = found.as_ref().ok().map(|found| found.route);
-        if let Ok(found) = &found {
-            headers::to_client(response.headers_mut(), found, &request, &table, status);
+        let route = matched.as_ref().ok().map(|matched| matched.route);
+        if let Ok(matched) = &matched {
+            headers::to_client(response.headers_mut(), matched, &request, &table, status);
         }
 
-        let responded = Responded {
+        let summary = ResponseSummary {
             status,
             reason: reason.as_ref(),
-            after: started.elapsed(),
+            latency: started.elapsed(),
         };
         let record = Record {
-            sent: 0,
+            bytes_sent: 0,
             upload: progress,
             started,
-            responded: responded.after,
-            connected: trace.connected,
-            series: self.metrics.count(route, &trace, request.method, &responded),
+            header_time: summary.latency,
+            connect_time: trace.connect_time,
+            series: self.metrics.count(route, &trace, request.method, &summary),
             line: self.shared.log.line(
                 &table.defaults.access_log,
                 &request,
                 parts.version,
                 route,
                 &trace,
-                &responded,
+                &summary,
             ),
             _permit: trace.permit.take(),
         };
 
-        let ends_connection = table.defaults.client_timeouts.idle.is_zero();
-        response.map(|body| body.recorded(record, ends_connection))
+        let closes_connection = table.defaults.client_timeouts.idle.is_zero();
+        response.map(|body| body.with_record(record, closes_connection))
     }
 
     /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as usual,
     /// to cert-manager's solver for example.
-    fn answer_challenge(&self, request: &http::request::Parts) -> Option<Response<Body>> {
+    fn acme_challenge_response(&self, request: &http::request::Parts) -> Option<Response<Body>> {
         let token = request
             .uri
             .path()
@@ -139,30 +140,30 @@ impl Worker {
     async fn handle<'t>(
         self: &Arc<Self>,
         table: &Table,
-        found: &RouteMatch<'t>,
+        matched: &RouteMatch<'t>,
         request: &Request<'_>,
         upload: Upload,
         upgrade: Option<Upgrade>,
         trace: &mut Trace<'t>,
     ) -> Result<Response<Body>, Answer> {
-        let settings = &found.route.settings;
+        let settings = &matched.route.settings;
         let defaults = &table.defaults;
-        let granted = self.admit(table, found, request, trace).await?;
+        let grant = self.admit(table, matched, request, trace).await?;
         if upload.is_too_large() {
             return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
         }
 
-        let (selected, order) = select_backend(found, request)?;
+        let (selected, order) = select_backend(matched, request)?;
         trace.backend = Some(selected.backend);
         trace.is_canary = selected.canary.is_some();
 
-        let mut headers = headers::to_backend_via(found, request, trace.peer, defaults);
+        let mut headers = headers::to_backend_via(matched, request, trace.peer, defaults);
         if selected.stands_in {
-            error_page::describe(&mut headers, found, request, StatusCode::SERVICE_UNAVAILABLE);
+            error_page::add_error_headers(&mut headers, matched, request, StatusCode::SERVICE_UNAVAILABLE);
         }
-        add_request_headers(&mut headers, granted.headers, upgrade.as_ref());
+        add_request_headers(&mut headers, grant.headers, upgrade.as_ref());
         if let Some(changes) = selected.changes {
-            headers::change(&mut headers, &changes.request, found, request, StatusCode::OK);
+            headers::change(&mut headers, &changes.request, matched, request, StatusCode::OK);
         }
 
         let endpoints = selected.backend.endpoints.as_ref().map_err(|reason| {
@@ -173,10 +174,10 @@ impl Worker {
         })?;
         let head = Head {
             method: request.method.clone(),
-            uri: found.uri_for(&selected, request),
+            uri: matched.uri_for(&selected, request),
             headers,
         };
-        let upload = self.mirror(found, selected.share, request, &head, upload);
+        let upload = self.mirror(matched, selected.share, request, &head, upload);
 
         let route = Route {
             endpoints,
@@ -186,44 +187,44 @@ impl Worker {
             scheme: request.scheme,
             backend_tls: selected
                 .share
-                .map_or(&found.route.backend_tls, |share| &share.tls)
+                .map_or(&matched.route.backend_tls, |share| &share.tls)
                 .as_ref(),
         };
         let (mut response, endpoint) = self.forward(route, &head, upload).await?;
         reuse::recycle(head.headers);
         trace.endpoint = Some(endpoint);
-        trace.connected = response.extensions_mut().remove::<ConnectTime>();
+        trace.connect_time = response.extensions_mut().remove::<ConnectTime>();
 
-        strip(&mut response, &defaults.headers);
-        filter_response(&mut response, selected.changes, found, request);
+        strip_response_headers(&mut response, &defaults.headers);
+        filter_response(&mut response, selected.changes, matched, request);
         if let Some(upgrade) = &upgrade
-            && matches!(response.body(), Source::Switched(_))
+            && matches!(response.body(), Source::Upgraded(_))
         {
             upgrade.add_headers(response.headers_mut());
         }
 
         if settings.affinity.enabled && order != Order::Pinned(endpoint) {
-            set_affinity_cookie(&mut response, found, request, endpoint);
+            set_affinity_cookie(&mut response, matched, request, endpoint);
         }
-        if granted.always_set_cookie || headers::is_success(response.status()) {
-            for cookie in granted.cookies {
+        if grant.always_set_cookie || headers::is_success(response.status()) {
+            for cookie in grant.cookies {
                 response.headers_mut().append(header::SET_COOKIE, cookie);
             }
         }
 
         let (mut parts, body) = response.into_parts();
         let body = match body {
-            Source::Switched(backend) if upgrade.is_some() => Body::switch(UpgradedBackend {
+            Source::Upgraded(backend) if upgrade.is_some() => Body::upgraded(UpgradedBackend {
                 backend,
                 endpoint,
                 idle_timeout: settings.timeouts.read.unwrap_or(UPGRADE_IDLE_TIMEOUT),
             }),
-            Source::Switched(_) => {
+            Source::Upgraded(_) => {
                 let reason =
                     Reason::Backend("the backend switched protocols without an upgrade request".to_string());
                 return Err(Answer::new(StatusCode::BAD_GATEWAY, reason));
             }
-            body => relayed(found, request, defaults, &mut parts, body),
+            body => relay_body(matched, request, defaults, &mut parts, body),
         };
 
         Ok(Response::from_parts(parts, body))
@@ -233,15 +234,15 @@ impl Worker {
     async fn admit(
         &self,
         table: &Table,
-        found: &RouteMatch<'_>,
+        matched: &RouteMatch<'_>,
         request: &Request<'_>,
         trace: &mut Trace<'_>,
     ) -> Result<AuthGrant, Answer> {
-        if let Some(answer) = found.answer(table, request) {
+        if let Some(answer) = matched.answer(table, request) {
             return Err(answer);
         }
 
-        let route = found.route;
+        let route = matched.route;
         let admitted = self.shared.limits.admit(
             &route.settings.limits,
             &route.ingress,
@@ -260,7 +261,7 @@ impl Worker {
             return Ok(AuthGrant::default());
         }
 
-        Box::pin(self.authorize(table, found, request, trace.peer)).await
+        Box::pin(self.authorize(table, matched, request, trace.peer)).await
     }
 }
 
@@ -268,16 +269,22 @@ impl Worker {
 fn filter_response(
     response: &mut Response<Source>,
     filters: Option<&HeaderChanges>,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
 ) {
-    if let Some(urls) = &found.route.settings.backend_urls {
-        urls.rewrite(response.headers_mut(), |text| found.render(text, request));
+    if let Some(urls) = &matched.route.settings.backend_urls {
+        urls.rewrite(response.headers_mut(), |text| matched.render(text, request));
     }
 
     let Some(filters) = filters else { return };
     let status = response.status();
-    headers::change(response.headers_mut(), &filters.response, found, request, status);
+    headers::change(
+        response.headers_mut(),
+        &filters.response,
+        matched,
+        request,
+        status,
+    );
     if let Some(cors) = &filters.cors {
         cors.add(response.headers_mut(), request);
     }
@@ -286,11 +293,11 @@ fn filter_response(
 /// Sets the session affinity cookie.
 fn set_affinity_cookie(
     response: &mut Response<Source>,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     endpoint: SocketAddr,
 ) {
-    let route = found.route;
+    let route = matched.route;
     let affinity = &route.settings.affinity;
     if let Some(cookie) = affinity.set_cookie(endpoint, &route.path, request.scheme, Timestamp::now()) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -298,17 +305,17 @@ fn set_affinity_cookie(
 }
 
 /// Wraps the backend's response body with the configured compression and rate limit.
-fn relayed(
-    found: &RouteMatch<'_>,
+fn relay_body(
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     defaults: &Defaults,
     parts: &mut Parts,
     body: Source,
 ) -> Body {
-    let settings = &found.route.settings;
+    let settings = &matched.route.settings;
     let read_timeout = settings.timeouts.read.unwrap_or(defaults.read_timeout);
 
-    if found.route.gateway.is_some() {
+    if matched.route.gateway.is_some() {
         return Body::relayed(body, read_timeout);
     }
 
@@ -318,11 +325,11 @@ fn relayed(
         body
     };
 
-    Body::relayed(body, read_timeout).rate_limited(settings.rate.unwrap_or(defaults.rate))
+    Body::relayed(body, read_timeout).with_rate_limit(settings.rate.unwrap_or(defaults.rate))
 }
 
 /// Removes the hop-by-hop headers of the backend's connection.
-pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
+pub(super) fn strip_response_headers(response: &mut Response<Source>, options: &Headers) {
     // The backend may use an older HTTP version than the client.
     *response.version_mut() = Version::default();
     headers::strip_connection(response.headers_mut());
@@ -338,8 +345,8 @@ pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
 }
 
 /// Adds the headers from the authentication service and the upgrade headers.
-fn add_request_headers(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&Upgrade>) {
-    for (name, value) in granted {
+fn add_request_headers(headers: &mut HeaderMap, auth_headers: AuthHeaders, upgrade: Option<&Upgrade>) {
+    for (name, value) in auth_headers {
         if let Some(value) = value {
             headers.insert(name, value);
         } else {
@@ -358,10 +365,10 @@ fn add_request_headers(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade
 /// Selects the backend and the order in which to try its endpoints. The `affinity` cookie also selects the
 /// canary.
 fn select_backend<'t>(
-    found: &RouteMatch<'t>,
+    matched: &RouteMatch<'t>,
     request: &Request<'_>,
 ) -> Result<(SelectedBackend<'t>, Order), Answer> {
-    let route = found.route;
+    let route = matched.route;
     let settings = &route.settings;
     let affinity = &settings.affinity;
     let cookie = if affinity.enabled {
@@ -385,10 +392,10 @@ fn select_backend<'t>(
         }
     }
 
-    let selected = found.backend(request, rand::random())?;
+    let selected = matched.backend(request, rand::random())?;
     let order = match (pinned_endpoint(&selected, cookie), &settings.hash_by) {
         (Some(endpoint), _) => Order::Pinned(endpoint),
-        (None, Some(text)) => Order::Hash(balance::hash(found.render(text, request).as_bytes())),
+        (None, Some(text)) => Order::Hash(balance::hash(matched.render(text, request).as_bytes())),
         (None, None) => Order::RoundRobin(selected.backend.turn.fetch_add(1, Ordering::Relaxed)),
     };
 
@@ -405,8 +412,8 @@ fn pinned_endpoint(selected: &SelectedBackend<'_>, cookie: Option<&str>) -> Opti
 
 /// Returns the client's `X-Request-ID`, or generates a random ID in `buffer`.
 fn request_id<'a>(request: &Request<'a>, options: &Headers, buffer: &'a mut [u8; 32]) -> &'a str {
-    let given = request.headers.get(&headers::REQUEST_ID);
-    match given.and_then(|id| id.to_str().ok()) {
+    let received = request.headers.get(&headers::REQUEST_ID);
+    match received.and_then(|id| id.to_str().ok()) {
         Some(id) => id,
         None if options.generates_id => random_id(buffer),
         None => "",
@@ -426,7 +433,7 @@ fn random_id(buffer: &mut [u8; 32]) -> &str {
 
 /// The response to an ambiguous request, which two servers could interpret differently. The connection is
 /// then closed.
-pub(super) fn invalid(status: StatusCode) -> Response<Body> {
+pub(super) fn invalid_request_response(status: StatusCode) -> Response<Body> {
     let mut response = generated_response(&Answer::new(status, Reason::UnknownHost));
     response
         .headers_mut()

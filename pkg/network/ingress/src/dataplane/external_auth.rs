@@ -29,12 +29,12 @@ const BODY_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Headers for the backend. `None` removes the client's header with that name.
-pub(super) type GrantedHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
+pub(super) type AuthHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
 
 /// The headers that the authentication service adds.
 #[derive(Debug, Default)]
 pub(super) struct AuthGrant {
-    pub(super) headers: GrantedHeaders,
+    pub(super) headers: AuthHeaders,
     /// Cookies to return to the client.
     pub(super) cookies: Vec<HeaderValue>,
     /// Whether to set the cookies even if the backend returns an error.
@@ -45,30 +45,31 @@ impl Worker {
     pub(super) async fn check_external_auth(
         &self,
         service: &Arc<AuthService>,
-        found: &RouteMatch<'_>,
+        matched: &RouteMatch<'_>,
         request: &Request<'_>,
         peer: IpAddr,
         defaults: &Defaults,
     ) -> Result<AuthGrant, Answer> {
         let auth = &service.settings;
-        let url = found.render(&service.url, request);
+        let url = matched.render(&service.url, request);
         let Some(target) = Target::of(&url) else {
             return Err(invalid_url(&url));
         };
-        let head = head(&target, auth, found, request, peer, defaults).ok_or_else(|| invalid_url(&url))?;
+        let head = auth_request_head(&target, auth, matched, request, peer, defaults)
+            .ok_or_else(|| invalid_url(&url))?;
 
-        let key = Key::of(auth, found, request);
+        let key = Key::of(auth, matched, request);
         let cache = &self.shared.auth_cache;
-        let ingress = &found.route.ingress;
+        let ingress = &matched.route.ingress;
         let hit = key
             .as_ref()
             .and_then(|key| cache.get(ingress, key, service, &head.headers));
         if let Some(cached) = hit {
-            return interpret(&cached, auth, found, request);
+            return interpret_response(&cached, auth, matched, request);
         }
 
-        let response = self.call(service, &target, &head, defaults).await?;
-        let outcome = interpret(&response, auth, found, request);
+        let response = self.send_auth_request(service, &target, &head, defaults).await?;
+        let outcome = interpret_response(&response, auth, matched, request);
         if let Some(key) = key {
             cache.put(ingress, key, service, &head.headers, response);
         }
@@ -76,7 +77,7 @@ impl Worker {
         outcome
     }
 
-    async fn call(
+    async fn send_auth_request(
         &self,
         service: &AuthService,
         target: &Target,
@@ -88,7 +89,7 @@ impl Worker {
                 let endpoints = backend
                     .endpoints
                     .as_ref()
-                    .map_err(|reason| failed(reason.to_string()))?;
+                    .map_err(|reason| auth_error(reason.to_string()))?;
                 (endpoints, backend.turn.fetch_add(1, Ordering::Relaxed))
             }
             None => (&target.endpoints, 0),
@@ -102,8 +103,8 @@ impl Worker {
             backend_tls: None,
         };
 
-        let sent = self.forward(route, head, Upload::nothing()).await;
-        let (response, _) = sent.map_err(|answer| failed(answer.reason.to_string()))?;
+        let result = self.forward(route, head, Upload::none()).await;
+        let (response, _) = result.map_err(|answer| auth_error(answer.reason.to_string()))?;
         let (parts, body) = response.into_parts();
         drain(body).await;
         Ok(parts)
@@ -111,10 +112,10 @@ impl Worker {
 }
 
 /// Interprets the response of the authentication service.
-fn interpret(
+fn interpret_response(
     response: &Parts,
     auth: &ExternalAuth,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
 ) -> Result<AuthGrant, Answer> {
     let status = response.status;
@@ -126,7 +127,7 @@ fn interpret(
             .response_headers
             .iter()
             .map(|name| (name.clone(), headers.get(name).cloned()));
-        let copied = found
+        let copied = matched
             .route
             .settings
             .external_auth
@@ -144,7 +145,7 @@ fn interpret(
     let mut answer = match (status, &auth.signin) {
         (StatusCode::UNAUTHORIZED, Some(signin)) => Answer::redirect(
             StatusCode::FOUND,
-            signin_url(signin, auth, found, request),
+            signin_url(signin, auth, matched, request),
             reason,
         ),
         (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => Answer::new(status, reason),
@@ -163,12 +164,12 @@ fn interpret(
     Err(answer)
 }
 
-fn failed(reason: String) -> Answer {
+fn auth_error(reason: String) -> Answer {
     Answer::new(StatusCode::INTERNAL_SERVER_ERROR, Reason::ExternalAuth(reason))
 }
 
 fn invalid_url(url: &str) -> Answer {
-    failed(format!("{url} is not a URL"))
+    auth_error(format!("{url} is not a URL"))
 }
 
 async fn drain(body: Source) {
@@ -180,11 +181,11 @@ async fn drain(body: Source) {
 fn signin_url(
     signin: &Template,
     auth: &ExternalAuth,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
 ) -> String {
     let parameter = auth.signin_redirect_param.as_deref().unwrap_or("rd");
-    let url = found.render(signin, request);
+    let url = matched.render(signin, request);
     if signin.contains(&format!("{parameter}=")) {
         return url;
     }
@@ -199,10 +200,10 @@ fn signin_url(
 }
 
 /// Builds the request to the authentication service. Returns `None` if a header value is invalid.
-fn head(
+fn auth_request_head(
     target: &Target,
     auth: &ExternalAuth,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     peer: IpAddr,
     defaults: &Defaults,
@@ -212,9 +213,10 @@ fn head(
 
     let client = request.client.to_string();
     let redirect = match &auth.request_redirect {
-        Some(redirect) => found.render(redirect, request),
+        Some(redirect) => matched.render(redirect, request),
         None => request.uri.to_string(),
     };
+
     insert_header(&mut headers, "host", target.authority.as_str())?;
     insert_header(
         &mut headers,
@@ -224,6 +226,7 @@ fn head(
     insert_header(&mut headers, "x-original-method", request.method.as_str())?;
     insert_header(&mut headers, "x-sent-from", "nginx-ingress-controller")?;
     insert_header(&mut headers, "x-real-ip", &client)?;
+
     let forwarded_for = full_forwarded_for(request, peer, defaults);
     insert_header(
         &mut headers,
@@ -236,7 +239,7 @@ fn head(
     change(
         &mut headers,
         &auth.request_headers,
-        found,
+        matched,
         request,
         StatusCode::OK,
     );

@@ -92,7 +92,7 @@ struct Failure {
     /// The status to return if no other endpoint responds.
     status: StatusCode,
     /// The backend may already have processed the request.
-    sent: bool,
+    was_sent: bool,
 }
 
 impl Worker {
@@ -116,7 +116,7 @@ impl Worker {
             .unwrap_or(&default_retry_on);
         let idempotent =
             !matches!(head.method.as_str(), "POST" | "PATCH" | "LOCK") || retry_on.non_idempotent;
-        let repeatable = upload.is_end_stream() && idempotent;
+        let is_replayable = upload.is_end_stream() && idempotent;
 
         let progress = upload.progress().clone();
         let mut upload = Some(upload);
@@ -150,13 +150,13 @@ impl Worker {
 
             attempts += 1;
             match self
-                .attempt(&peer, head, &mut upload, &progress, repeatable, &timeouts)
+                .attempt(&peer, head, &mut upload, &progress, is_replayable, &timeouts)
                 .await
             {
                 Ok(response) => {
                     let retry = retry_on.statuses.contains(&response.status())
-                        && repeatable
-                        && limits.allow(attempts);
+                        && is_replayable
+                        && limits.allows_retry(attempts);
                     let is_last_endpoint = limits.backoff.is_none() && tried.len() + 1 == addresses.len();
                     if !retry || is_last_endpoint {
                         return Ok((response, address));
@@ -166,9 +166,9 @@ impl Worker {
                     return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
                 }
                 Err(failure) => {
-                    let stop = !failure.is_retried(retry_on)
-                        || !limits.allow(attempts)
-                        || (failure.sent && !repeatable);
+                    let stop = !failure.is_retryable(retry_on)
+                        || !limits.allows_retry(attempts)
+                        || (failure.was_sent && !is_replayable);
                     last_failure = Some(failure);
                     if stop {
                         break;
@@ -181,7 +181,7 @@ impl Worker {
         }
 
         Err(match last_failure {
-            Some(Failure { reason, status, .. }) => failed(status, reason),
+            Some(Failure { reason, status, .. }) => backend_error(status, reason),
             None => Answer::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 Reason::Unavailable(Unavailable::Denied),
@@ -195,7 +195,7 @@ impl Worker {
             Endpoints::Name { host, port } => Box::pin(self.shared.names.lookup(host, *port))
                 .await
                 .map(Cow::Owned)
-                .map_err(|error| failed(StatusCode::BAD_GATEWAY, error.to_string())),
+                .map_err(|error| backend_error(StatusCode::BAD_GATEWAY, error.to_string())),
         }
     }
 
@@ -242,10 +242,10 @@ impl Worker {
         head: &Head,
         upload: &mut Option<Upload>,
         progress: &Arc<Progress>,
-        repeatable: bool,
+        is_replayable: bool,
         timeouts: &Timeouts,
     ) -> Result<Response<Source>, Failure> {
-        let check = if repeatable {
+        let check = if is_replayable {
             LivenessCheck::Readiness
         } else {
             LivenessCheck::Socket
@@ -254,44 +254,46 @@ impl Worker {
         loop {
             let pooled = self.pool.take(peer, check);
             let is_pooled = pooled.is_some();
-            let mut connected = None;
+            let mut connect_time = None;
             let sender = match pooled {
                 Some(sender) => sender,
                 // Boxed, because most requests use a pooled connection: keeps the future small.
                 None => {
                     let started = Instant::now();
                     let sender = Box::pin(self.connect(peer, timeouts)).await?;
-                    connected = Some(ConnectTime(started.elapsed()));
+                    connect_time = Some(ConnectTime(started.elapsed()));
                     sender
                 }
             };
 
             let body = upload.take().unwrap_or_else(|| Upload::empty(progress));
-            let sent = match sender {
+            let result = match sender {
                 Sender::Http1(backend) => {
                     let pool_return = PoolReturn::new(&self.pool, peer);
-                    let sent = backend.send(head, body, timeouts, pool_return).await;
-                    sent.map_err(FailedSend::consumed)
+                    backend
+                        .send(head, body, timeouts, pool_return)
+                        .await
+                        .map_err(FailedSend::consumed)
                 }
                 Sender::Http2(sender) => Box::pin(send_http2(sender, peer, head, body, timeouts)).await,
             };
 
-            let FailedSend { error, unsent } = match sent {
+            let FailedSend { error, unsent } = match result {
                 Ok(mut response) => {
-                    if let Some(connected) = connected {
-                        response.extensions_mut().insert(connected);
+                    if let Some(connect_time) = connect_time {
+                        response.extensions_mut().insert(connect_time);
                     }
                     return Ok(response);
                 }
-                Err(failed) => failed,
+                Err(failure) => failure,
             };
 
             // The backend may have closed a pooled connection while the request was being sent.
-            let can_resend = unsent.is_some() || (repeatable && matches!(error, SendError::Connection(_)));
-            let sent = unsent.is_none() && !matches!(error, SendError::Request(_));
+            let can_resend = unsent.is_some() || (is_replayable && matches!(error, SendError::Connection(_)));
+            let was_sent = unsent.is_none() && !matches!(error, SendError::Request(_));
             *upload = unsent;
             if !is_pooled || !can_resend {
-                return Err(Failure::new(peer, &error, sent));
+                return Err(Failure::new(peer, &error, was_sent));
             }
         }
     }
@@ -335,14 +337,14 @@ async fn send_http2(
         .request(peer, body)
         .map_err(|error| FailedSend::consumed(SendError::Request(io::Error::other(error))))?;
 
-    let sent = tokio::select! {
-        sent = sender.try_send_request(request) => sent,
+    let result = tokio::select! {
+        result = sender.try_send_request(request) => result,
         () = progress.timeout(timeouts.send, timeouts.read) => {
             return Err(FailedSend::consumed(SendError::TimedOut));
         }
     };
 
-    match sent {
+    match result {
         Ok(response) => Ok(response.map(Source::Http2)),
         Err(mut error) => {
             let unsent = error.take_message().map(Request::into_body);
@@ -392,18 +394,18 @@ impl RetryLimits {
     }
 
     /// Whether another attempt is allowed after `attempts` attempts.
-    fn allow(&self, attempts: u32) -> bool {
+    fn allows_retry(&self, attempts: u32) -> bool {
         let start = Instant::now() + self.backoff.unwrap_or_default();
         attempts < self.tries && self.deadline.is_none_or(|deadline| start < deadline)
     }
 }
 
-fn failed(status: StatusCode, reason: String) -> Answer {
+fn backend_error(status: StatusCode, reason: String) -> Answer {
     Answer::new(status, Reason::Backend(reason))
 }
 
 impl Failure {
-    fn is_retried(&self, retry_on: &RetryOn) -> bool {
+    fn is_retryable(&self, retry_on: &RetryOn) -> bool {
         match self.status {
             StatusCode::GATEWAY_TIMEOUT => retry_on.timeout,
             StatusCode::BAD_GATEWAY => retry_on.error,
@@ -415,11 +417,11 @@ impl Failure {
         Self {
             reason,
             status,
-            sent: false,
+            was_sent: false,
         }
     }
 
-    fn new(peer: &Peer, error: &SendError, sent: bool) -> Self {
+    fn new(peer: &Peer, error: &SendError, was_sent: bool) -> Self {
         let status = match error {
             SendError::Request(_) | SendError::Connection(_) | SendError::Response(_) => {
                 StatusCode::BAD_GATEWAY
@@ -432,7 +434,7 @@ impl Failure {
         Self {
             reason: format!("{}: {}", peer.address, svcnet_runtime::reason(error)),
             status,
-            sent,
+            was_sent,
         }
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn read<'a>(
         entrance: connection.entry_point,
     };
     if forwarded || real_ip {
-        request.client = client(&request, defaults).unwrap_or(connection.client);
+        request.client = forwarded_client(&request, defaults).unwrap_or(connection.client);
     }
 
     if forwarded {
@@ -106,7 +106,7 @@ fn is_valid_host(host: &str) -> bool {
 }
 
 /// The last address in the header that is not a trusted proxy, or the first one if all are.
-fn client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
+fn forwarded_client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
     let values: Vec<&str> = request
         .headers
         .get_all(&defaults.forwarded_for)
@@ -114,7 +114,7 @@ fn client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
         .filter_map(|value| value.to_str().ok())
         .collect();
 
-    let mut found = None;
+    let mut client_address = None;
     for text in values.iter().rev().flat_map(|value| value.rsplit(',')) {
         let text = text.trim();
         let address = text
@@ -122,13 +122,13 @@ fn client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
             .or_else(|_| without_port(text).trim_matches(['[', ']']).parse());
         let Ok(address) = address else { break };
 
-        found = Some(address);
+        client_address = Some(address);
         if !defaults.trusts(address) {
             break;
         }
     }
 
-    found
+    client_address
 }
 
 #[cfg(test)]
@@ -140,6 +140,7 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         request.body(()).unwrap().into_parts().0
     }
 
@@ -160,31 +161,59 @@ mod tests {
 
     #[test]
     fn a_request_is_for_one_host() {
-        let (one, two) = (Version::HTTP_11, Version::HTTP_2);
-        assert_eq!(host_of("/", one, &[("host", "a.test:80")]).unwrap(), "a.test:80");
         assert_eq!(
-            host_of("http://b.test/", one, &[("host", "a.test")]).unwrap(),
+            host_of("/", Version::HTTP_11, &[("host", "a.test:80")]).unwrap(),
+            "a.test:80"
+        );
+        assert_eq!(
+            host_of("http://b.test/", Version::HTTP_11, &[("host", "a.test")]).unwrap(),
             "b.test"
         );
-        assert_eq!(host_of("http://b.test/", two, &[("host", "a.test")]), Err(400));
         assert_eq!(
-            host_of("http://b.test/", two, &[("host", "b.test")]).unwrap(),
+            host_of("http://b.test/", Version::HTTP_2, &[("host", "a.test")]),
+            Err(400)
+        );
+        assert_eq!(
+            host_of("http://b.test/", Version::HTTP_2, &[("host", "b.test")]).unwrap(),
             "b.test"
         );
-        assert_eq!(host_of("/", one, &[("host", "a"), ("host", "a")]), Err(400));
-        assert_eq!(host_of("/", one, &[]), Err(400));
+        assert_eq!(
+            host_of("/", Version::HTTP_11, &[("host", "a"), ("host", "a")]),
+            Err(400)
+        );
+        assert_eq!(host_of("/", Version::HTTP_11, &[]), Err(400));
         assert_eq!(host_of("/", Version::HTTP_10, &[]).unwrap(), "");
-        assert_eq!(host_of("/", one, &[("host", "a b")]), Err(400));
-        let both = [
+        assert_eq!(host_of("/", Version::HTTP_11, &[("host", "a b")]), Err(400));
+
+        let ambiguous_framing = [
             ("host", "a"),
             ("content-length", "1"),
             ("transfer-encoding", "chunked"),
         ];
-        assert_eq!(host_of("/", one, &both), Err(400));
+
+        assert_eq!(host_of("/", Version::HTTP_11, &ambiguous_framing), Err(400));
         assert_eq!(
-            host_of(&format!("/{}", "a".repeat(9000)), one, &[("host", "a")]),
+            host_of(
+                &format!("/{}", "a".repeat(9000)),
+                Version::HTTP_11,
+                &[("host", "a")]
+            ),
             Err(414)
         );
+    }
+
+    fn scheme_and_client(parts: &Parts, trusted: &str, use_forwarded_headers: bool) -> String {
+        let data = [
+            ("proxy-real-ip-cidr".to_string(), trusted.to_string()),
+            (
+                "use-forwarded-headers".to_string(),
+                use_forwarded_headers.to_string(),
+            ),
+        ];
+        let defaults = Defaults::parse(&data.into());
+
+        let request = read(parts, &CONNECTION, &defaults).unwrap();
+        format!("{} {}", request.scheme, request.client)
     }
 
     #[test]
@@ -199,22 +228,19 @@ mod tests {
             Version::HTTP_11,
             &[&headers[..], &[("x-forwarded-proto", "https")]].concat(),
         );
-        let read = |trusted: &str, use_forwarded_headers: bool| {
-            let data = [
-                ("proxy-real-ip-cidr".to_string(), trusted.to_string()),
-                (
-                    "use-forwarded-headers".to_string(),
-                    use_forwarded_headers.to_string(),
-                ),
-            ];
-            let defaults = Defaults::parse(&data.into());
-            let request = read(&parts, &CONNECTION, &defaults).unwrap();
-            format!("{} {}", request.scheme, request.client)
-        };
-        assert_eq!(read("", false), "http 10.0.0.1");
-        assert_eq!(read("10.0.0.0/8", true), "https 2.2.2.2");
-        assert_eq!(read("", true), "https 1.1.1.1", "all proxies are trusted");
-        assert_eq!(read("10.0.0.9", true), "http 10.0.0.1");
-        assert_eq!(read("10.0.0.0/33", true), "http 10.0.0.1", "no proxy is trusted");
+
+        assert_eq!(scheme_and_client(&parts, "", false), "http 10.0.0.1");
+        assert_eq!(scheme_and_client(&parts, "10.0.0.0/8", true), "https 2.2.2.2");
+        assert_eq!(
+            scheme_and_client(&parts, "", true),
+            "https 1.1.1.1",
+            "all proxies are trusted"
+        );
+        assert_eq!(scheme_and_client(&parts, "10.0.0.9", true), "http 10.0.0.1");
+        assert_eq!(
+            scheme_and_client(&parts, "10.0.0.0/33", true),
+            "http 10.0.0.1",
+            "no proxy is trusted"
+        );
     }
 }

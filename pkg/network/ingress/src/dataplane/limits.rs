@@ -26,7 +26,7 @@ struct Clients {
     /// The time at which each leaky bucket will be empty, by client and request interval.
     rates: HashMap<(Key, Duration), Instant>,
     /// The number of requests in flight.
-    open: HashMap<Key, u32>,
+    in_flight: HashMap<Key, u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -58,7 +58,7 @@ impl Limits {
             .rates
             .retain(|(key, _), empty_at| *empty_at > now && live.has_object(&key.ingress));
         clients.rates.shrink_if_sparse();
-        clients.open.shrink_if_sparse();
+        clients.in_flight.shrink_if_sparse();
     }
 
     pub(super) fn admit(
@@ -83,19 +83,19 @@ impl Limits {
         for (rate, period_seconds) in [(limits.per_second, 1), (limits.per_minute, 60)] {
             if let Some(rate) = rate {
                 let interval = Duration::from_secs(period_seconds) / rate;
-                clients.count(&key, interval, rate.saturating_mul(burst), now)?;
+                clients.check_rate(&key, interval, rate.saturating_mul(burst), now)?;
             }
         }
 
         let Some(connections_max) = limits.connections else {
             return Ok(None);
         };
-        let open = clients.open.entry(key.clone()).or_default();
-        if *open >= connections_max {
+        let in_flight = clients.in_flight.entry(key.clone()).or_default();
+        if *in_flight >= connections_max {
             return Err(LimitExceeded::Connections);
         }
 
-        *open += 1;
+        *in_flight += 1;
         Ok(Some(Permit {
             limits: self.clone(),
             key,
@@ -106,7 +106,7 @@ impl Limits {
 impl Clients {
     /// Implements nginx's leaky bucket: each request consumes one interval, and a client may be up to `burst`
     /// intervals ahead.
-    fn count(
+    fn check_rate(
         &mut self,
         key: &Key,
         interval: Duration,
@@ -134,10 +134,10 @@ impl Clients {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut clients = self.limits.0.lock();
-        if let Some(open) = clients.open.get_mut(&self.key) {
-            *open -= 1;
-            if *open == 0 {
-                clients.open.remove(&self.key);
+        if let Some(in_flight) = clients.in_flight.get_mut(&self.key) {
+            *in_flight -= 1;
+            if *in_flight == 0 {
+                clients.in_flight.remove(&self.key);
             }
         }
     }
@@ -153,13 +153,20 @@ mod tests {
             per_second: Some(1),
             ..settings::Limits::default()
         };
-        let (counted, ingress, now) = (Limits::default(), ObjectKey::new("default", "w"), Instant::now());
+        let limiter = Limits::default();
+        let ingress = ObjectKey::new("default", "w");
+        let now = Instant::now();
         let admitted = |client: [u8; 4], after: u64| {
             let now = now + Duration::from_secs(after);
-            (0..8)
-                .filter(|_| counted.admit(&limits, &ingress, client.into(), now).is_ok())
-                .count()
+            let mut count = 0;
+            for _ in 0..8 {
+                if limiter.admit(&limits, &ingress, client.into(), now).is_ok() {
+                    count += 1;
+                }
+            }
+            count
         };
+
         assert_eq!(admitted([1, 1, 1, 1], 0), 6);
         assert_eq!(admitted([1, 1, 1, 1], 2), 2);
         assert_eq!(admitted([2, 2, 2, 2], 2), 6);
@@ -171,13 +178,18 @@ mod tests {
             connections: Some(1),
             ..settings::Limits::default()
         };
-        let (counted, ingress, now) = (Limits::default(), ObjectKey::new("default", "w"), Instant::now());
+        let limiter = Limits::default();
+        let ingress = ObjectKey::new("default", "w");
+        let now = Instant::now();
         let client = IpAddr::from([1, 1, 1, 1]);
-        let first = counted.admit(&limits, &ingress, client, now).unwrap();
-        assert!(counted.admit(&limits, &ingress, client, now).is_err());
+
+        let first = limiter.admit(&limits, &ingress, client, now).unwrap();
+        assert!(limiter.admit(&limits, &ingress, client, now).is_err());
+
         drop(first);
-        assert!(counted.admit(&limits, &ingress, client, now).unwrap().is_some());
+        assert!(limiter.admit(&limits, &ingress, client, now).unwrap().is_some());
+
         limits.exempt = vec![client.into()];
-        assert!(counted.admit(&limits, &ingress, client, now).unwrap().is_none());
+        assert!(limiter.admit(&limits, &ingress, client, now).unwrap().is_none());
     }
 }

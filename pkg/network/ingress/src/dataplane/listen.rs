@@ -52,7 +52,7 @@ pub struct Listener {
     pub scheme: Scheme,
     /// The accept tasks own the sockets, so that they close at shutdown.
     sockets: Vec<Weak<Socket>>,
-    _open: DropGuard,
+    _close_on_drop: DropGuard,
 }
 
 impl Listener {
@@ -79,7 +79,7 @@ impl Server {
             .map_err(|source| ListenError { address, source })?;
         let sockets: Vec<Arc<Socket>> = sockets.into_iter().map(Arc::new).collect();
         let closed = self.shared.shutdown.child_token();
-        let open = closed.clone().drop_guard();
+        let close_on_drop = closed.clone().drop_guard();
 
         for (socket, (runtime, worker)) in sockets.iter().zip(self.workers.iter().cycle()) {
             let listener: StdListener = socket
@@ -102,7 +102,7 @@ impl Server {
             address: bound,
             scheme,
             sockets: sockets.iter().map(Arc::downgrade).collect(),
-            _open: open,
+            _close_on_drop: close_on_drop,
         })
     }
 
@@ -165,13 +165,13 @@ impl Worker {
         closed: CancellationToken,
     ) {
         // The drain must not complete between `accept` and the task of the connection.
-        let _accepting = self.shared.open.token();
+        let _accepting = self.shared.tasks.token();
         loop {
             let accepted = tokio::select! {
                 () = closed.cancelled() => return,
                 accepted = listener.accept() => accepted,
             };
-            let (stream, from) = match accepted {
+            let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::debug!(%error, "accepting a connection failed");
@@ -180,16 +180,16 @@ impl Worker {
                 }
             };
 
-            let Ok(permit) = self.shared.connections.admit(from.ip()) else {
+            let Ok(permit) = self.shared.connections.admit(peer.ip()) else {
                 continue;
             };
 
             let worker = self.clone();
-            tokio::spawn(self.shared.open.track_future(async move {
+            tokio::spawn(self.shared.tasks.track_future(async move {
                 let _permit = permit;
                 let _open = OpenConnection::new(&worker.shared.open_connections);
-                if let Err(error) = worker.serve(stream, from, scheme, entry_point).await {
-                    tracing::debug!(src.addr = %from, error = %svcnet_runtime::reason(&*error), "a connection failed");
+                if let Err(error) = worker.serve(stream, peer, scheme, entry_point).await {
+                    tracing::debug!(src.addr = %peer, error = %svcnet_runtime::reason(&*error), "a connection failed");
                 }
             }));
         }
@@ -198,13 +198,13 @@ impl Worker {
     async fn serve(
         self: Arc<Self>,
         mut stream: TcpStream,
-        from: SocketAddr,
+        peer: SocketAddr,
         scheme: Scheme,
         entry_point: EntryPoint,
     ) -> Result<(), BoxError> {
         stream.set_nodelay(true)?;
         let mut connection = Connection {
-            client: from.ip().to_canonical(),
+            client: peer.ip().to_canonical(),
             scheme,
             handshake: None,
             entry_point,

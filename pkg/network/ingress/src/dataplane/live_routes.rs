@@ -20,7 +20,7 @@ pub(super) struct LiveRoutes<'t> {
 }
 
 impl RouteKey {
-    /// `backend` is `None` if the request was answered before one had been chosen.
+    /// `backend` is `None` if the ingress responded before it selected one.
     pub(super) fn of(route: &Route, backend: Option<&Arc<Backend>>) -> Self {
         let kind = route.gateway.as_ref().map(|entry| entry.kind);
         let backend = backend.map(|backend| (&backend.service, &backend.port));
@@ -67,8 +67,8 @@ impl<'t> LiveRoutes<'t> {
             .iter()
             .flat_map(|entry| entry.backends())
             .filter_map(|weighted| weighted.backend.as_ref().ok());
-        let own = route.default_backend.iter().chain([&route.backend]);
-        for backend in own.chain(canaries).chain(weighted) {
+        let primary = route.default_backend.iter().chain([&route.backend]);
+        for backend in primary.chain(canaries).chain(weighted) {
             self.routes.insert(RouteKey::of(route, Some(backend)));
         }
     }

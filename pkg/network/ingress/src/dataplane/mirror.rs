@@ -43,7 +43,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct Mirrors {
     /// The number of copies in flight, by Ingress or route.
-    open: Arc<Mutex<HashMap<ObjectKey, u32>>>,
+    in_flight: Arc<Mutex<HashMap<ObjectKey, u32>>>,
     /// The remaining buffer space for bodies, with one permit per byte.
     buffer_budget: Arc<Semaphore>,
     /// The failed copies, by Ingress or route and by reason.
@@ -69,7 +69,7 @@ struct MirroredRequest {
 impl Default for Mirrors {
     fn default() -> Self {
         Self {
-            open: Arc::default(),
+            in_flight: Arc::default(),
             failures: Arc::default(),
             buffer_budget: Arc::new(Semaphore::new(BYTES_MAX)),
         }
@@ -98,14 +98,14 @@ impl Mirrors {
     }
 
     fn admit(&self, key: &ObjectKey) -> Option<Permit> {
-        let mut open = self.open.lock();
-        let total: u32 = open.values().sum();
-        let for_route = open.get(key).copied().unwrap_or_default();
+        let mut in_flight = self.in_flight.lock();
+        let total: u32 = in_flight.values().sum();
+        let for_route = in_flight.get(key).copied().unwrap_or_default();
         if total >= IN_FLIGHT_MAX || for_route >= IN_FLIGHT_PER_ROUTE_MAX {
             return None;
         }
 
-        open.insert(key.clone(), for_route + 1);
+        in_flight.insert(key.clone(), for_route + 1);
         Some(Permit {
             mirrors: self.clone(),
             key: key.clone(),
@@ -115,11 +115,11 @@ impl Mirrors {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut open = self.mirrors.open.lock();
-        match open.get_mut(&self.key) {
+        let mut in_flight = self.mirrors.in_flight.lock();
+        match in_flight.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
-                open.remove(&self.key);
+                in_flight.remove(&self.key);
             }
         }
     }
@@ -130,20 +130,20 @@ impl Worker {
     /// so that reading it also streams it to the mirrors.
     pub(super) fn mirror(
         self: &Arc<Self>,
-        found: &RouteMatch<'_>,
-        share: Option<&Weighted>,
+        matched: &RouteMatch<'_>,
+        weighted: Option<&Weighted>,
         request: &Request<'_>,
         head: &Head,
         upload: Upload,
     ) -> Upload {
-        let backend_mirrors = share.map_or(&[][..], |share| &share.mirrors);
-        if found.route.mirrors.is_empty() && backend_mirrors.is_empty() {
+        let backend_mirrors = weighted.map_or(&[][..], |weighted| &weighted.mirrors);
+        if matched.route.mirrors.is_empty() && backend_mirrors.is_empty() {
             return upload;
         }
 
-        let key = &found.route.ingress;
+        let key = &matched.route.ingress;
         let mut writers = Vec::new();
-        for mirror in found.route.mirrors.iter().chain(backend_mirrors) {
+        for mirror in matched.route.mirrors.iter().chain(backend_mirrors) {
             if mirror.share < 1.0 && rand::random::<f64>() >= mirror.share {
                 continue;
             }
@@ -151,13 +151,13 @@ impl Worker {
                 self.shared.mirrors.count_failure(key, "busy");
                 continue;
             };
-            let Some(copy) = MirroredRequest::new(mirror, found, request, head) else {
+            let Some(copy) = MirroredRequest::new(mirror, matched, request, head) else {
                 self.shared.mirrors.count_failure(key, "unavailable");
                 continue;
             };
 
             let body = if mirror.without_body || upload.is_end_stream() {
-                Upload::nothing()
+                Upload::none()
             } else {
                 let (writer, reader) = tee::copy(upload.size_hint(), &self.shared.mirrors.buffer_budget);
                 writers.push(writer);
@@ -201,7 +201,7 @@ impl Worker {
 impl MirroredRequest {
     /// `head` is the request head for the backend. Returns `None` if the mirror has no endpoint or its URL is
     /// invalid.
-    fn new(mirror: &Mirror, found: &RouteMatch<'_>, request: &Request<'_>, head: &Head) -> Option<Self> {
+    fn new(mirror: &Mirror, matched: &RouteMatch<'_>, request: &Request<'_>, head: &Head) -> Option<Self> {
         let mut headers = head.headers.clone();
         // Only the client's request is upgraded.
         strip_connection(&mut headers);
@@ -231,10 +231,10 @@ impl MirroredRequest {
                 tls: tls.clone(),
             },
             Destination::Url { url, host, backend } => {
-                let url = found.render(url, request);
+                let url = matched.render(url, request);
                 let target = Target::of(&url)?;
                 let host = match host {
-                    Some(host) => found.render(host, request),
+                    Some(host) => matched.render(host, request),
                     None => target.authority.host().to_string(),
                 };
                 headers.insert(header::HOST, HeaderValue::from_str(&host).ok()?);
@@ -283,13 +283,17 @@ mod tests {
     #[test]
     fn one_mirror_does_not_take_the_place_of_others() {
         let mirrors = Mirrors::default();
-        let (a, b) = (ObjectKey::new("d", "a"), ObjectKey::new("d", "b"));
-        let mut open: Vec<_> = std::iter::from_fn(|| mirrors.admit(&a)).collect();
-        assert_eq!(open.len(), 250);
-        assert!(mirrors.admit(&b).is_some());
-        open.pop();
-        assert!(mirrors.admit(&a).is_some());
-        open.clear();
-        assert!(mirrors.open.lock().is_empty());
+        let busy = ObjectKey::new("d", "a");
+        let other = ObjectKey::new("d", "b");
+
+        let mut permits: Vec<_> = std::iter::from_fn(|| mirrors.admit(&busy)).collect();
+        assert_eq!(permits.len(), 250);
+        assert!(mirrors.admit(&other).is_some());
+
+        permits.pop();
+        assert!(mirrors.admit(&busy).is_some());
+
+        permits.clear();
+        assert!(mirrors.in_flight.lock().is_empty());
     }
 }

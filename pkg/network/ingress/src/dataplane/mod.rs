@@ -123,7 +123,7 @@ struct Shared {
     open_connections: Gauge,
     connections: Connections,
     /// Tracks requests and upgraded connections until they complete.
-    open: TaskTracker,
+    tasks: TaskTracker,
     /// Closes the listeners, and closes each connection after its next response.
     shutdown: CancellationToken,
     /// Closes idle connections.
@@ -174,7 +174,7 @@ impl Server {
             open_connections: telemetry::open_connections(&config.pod.key.name),
             pod: config.pod,
             connections: Connections::new(files_max() / 4),
-            open: TaskTracker::new(),
+            tasks: TaskTracker::new(),
             shutdown: CancellationToken::new(),
             close_idle: CancellationToken::new(),
             drained: CancellationToken::new(),
@@ -202,7 +202,7 @@ impl Server {
     /// Uses a new table from the next request on.
     pub fn publish(&self, table: impl Into<Arc<Table>>) {
         let table = table.into();
-        telemetry::reloaded(&self.shared.pod.key.name, &table.defaults);
+        telemetry::record_reload(&self.shared.pod.key.name, &table.defaults);
         self.shared.table.store(table);
         self.shared.changes.send_replace(());
     }
@@ -292,17 +292,17 @@ impl Shared {
             // The role has stopped without handing over its listeners.
             () = self.handover.abandoned() => self.shutdown.cancel(),
         }
-        self.open.close();
+        self.tasks.close();
 
         let closed = async {
-            _ = tokio::time::timeout(IDLE_AFTER_HANDOVER, self.open.wait()).await;
+            _ = tokio::time::timeout(IDLE_AFTER_HANDOVER, self.tasks.wait()).await;
             self.close_idle.cancel();
-            self.open.wait().await;
+            self.tasks.wait().await;
         };
         tokio::select! {
             () = closed => {}
             () = self.handover.drain_timeout() => {
-                tracing::info!(connections = self.open.len(), "closing connections that are still in use");
+                tracing::info!(connections = self.tasks.len(), "closing connections that are still in use");
             }
         }
     }
@@ -325,13 +325,13 @@ impl Worker {
         let mut changes = self.shared.changes.subscribe();
         let mut endpoints = self.shared.table.load().endpoints.clone();
 
-        let cleaning = async {
+        let cleanup = async {
             loop {
                 // This fails only if there is no sender, and `self` holds one.
                 _ = tokio::time::timeout(CLEANUP_INTERVAL, changes.changed()).await;
                 let next = self.shared.table.load().endpoints.clone();
-                self.pool.clean(&next, &endpoints);
-                self.shared.auth_cache.clean();
+                self.pool.close_stale(&next, &endpoints);
+                self.shared.auth_cache.remove_expired();
                 endpoints = next;
             }
         };
@@ -345,7 +345,7 @@ impl Worker {
         };
 
         tokio::select! {
-            () = cleaning => {}
+            () = cleanup => {}
             () = stopped => {}
         }
     }

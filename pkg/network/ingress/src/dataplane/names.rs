@@ -53,11 +53,11 @@ impl Names {
     /// Resolves a host, and filters out the addresses that manifests may not use.
     pub(super) async fn lookup(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let literal = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        let found: Vec<IpAddr> = match (literal, &self.resolver) {
+        let resolved: Vec<IpAddr> = match (literal, &self.resolver) {
             (Ok(address), _) => vec![address],
             (Err(_), Some(resolver)) => {
-                let found = resolver.lookup_ip(host).await.map_err(io::Error::other)?;
-                found.iter().collect()
+                let lookup = resolver.lookup_ip(host).await.map_err(io::Error::other)?;
+                lookup.iter().collect()
             }
             (Err(_), None) => svcnet_runtime::resolve::lookup(host)
                 .await?
@@ -65,13 +65,13 @@ impl Names {
                 .collect(),
         };
 
-        let allowed: Vec<SocketAddr> = found
+        let allowed: Vec<SocketAddr> = resolved
             .iter()
             .filter(|address| !is_blocked(**address))
             .map(|address| SocketAddr::new(*address, port))
             .collect();
 
-        match found.first() {
+        match resolved.first() {
             Some(address) if allowed.is_empty() => Err(io::Error::other(format!(
                 "{host} is {address}, which belongs to the node or its network"
             ))),

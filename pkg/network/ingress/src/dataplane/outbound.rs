@@ -7,8 +7,8 @@ use socket2::SockRef;
 use tokio::net::TcpSocket;
 
 /// A socket for a connection to an address, bound to the source address that other nodes accept.
-pub(super) fn socket(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpSocket> {
-    let socket = match to {
+pub(super) fn socket(destination: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpSocket> {
+    let socket = match destination {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
@@ -30,8 +30,10 @@ mod tests {
 
     #[test]
     fn a_source_without_a_link_can_be_used() {
-        let (to, source) = ("[fd00::1]:80".parse().unwrap(), "fd00::ffff".parse().unwrap());
-        let socket = socket(to, Some(source)).unwrap();
+        let destination = "[fd00::1]:80".parse().unwrap();
+        let source = "fd00::ffff".parse().unwrap();
+
+        let socket = socket(destination, Some(source)).unwrap();
         assert_eq!(socket.local_addr().unwrap().ip(), source);
     }
 }

@@ -74,15 +74,15 @@ impl Worker {
             return Ok(Some(client));
         };
 
-        let (backend, share) = pick(backends, rand::random()).map_err(io::Error::other)?;
+        let (backend, weighted) = pick(backends, rand::random()).map_err(io::Error::other)?;
         let connect_timeout = table.defaults.connect_timeout;
         let (backend, endpoint) = self.dial(backend, connect_timeout).await?;
         let denied = self.shared.denied(endpoint);
 
-        let tls = share
+        let tls = weighted
             .tls
             .as_ref()
-            .and_then(|tls| Some((tls.for_streams(), tls.server_name.clone()?)));
+            .and_then(|tls| Some((tls.stream_config(), tls.server_name.clone()?)));
         match tls {
             Some((config, name)) => {
                 let backend =
@@ -137,11 +137,11 @@ impl Worker {
 /// Peeks at the server name in the ClientHello without consuming it. Returns `None` for other data.
 async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
     let mut buffer = vec![0; HELLO_MAX];
-    let mut seen = 0;
+    let mut peeked_length = 0;
     let mut delay = PEEK_DELAY;
     loop {
         let length = stream.peek(&mut buffer).await?;
-        if length == seen {
+        if length == peeked_length {
             if length == 0 || length == HELLO_MAX || delay > PEEK_DELAY_MAX {
                 return Ok(None);
             }
@@ -150,7 +150,7 @@ async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
             continue;
         }
 
-        seen = length;
+        peeked_length = length;
         let mut acceptor = Acceptor::default();
         let mut bytes = &buffer[..length];
         while !bytes.is_empty() {

@@ -62,11 +62,11 @@ impl Passwords {
         // The hash continues if its request is cancelled, so it owns the permit.
         let hashing = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            matches(&password, &hash)
+            verify_hash(&password, &hash)
         });
-        let matches = hashing.await.unwrap_or(false);
+        let is_valid = hashing.await.unwrap_or(false);
 
-        if matches {
+        if is_valid {
             let mut verified = self.verified.lock();
             if verified.len() >= VERIFIED_MAX {
                 verified.clear();
@@ -74,12 +74,12 @@ impl Passwords {
             verified.insert(cache_key);
         }
 
-        matches
+        is_valid
     }
 }
 
 /// Verifies a password. Supports the same hash formats as nginx: htpasswd, crypt(5) and LDAP.
-fn matches(password: &str, hash: &str) -> bool {
+fn verify_hash(password: &str, hash: &str) -> bool {
     if let Some(plain) = hash.strip_prefix("{PLAIN}") {
         constant_time_eq(password.as_bytes(), plain.as_bytes())
     } else if let Some(encoded) = hash.strip_prefix("{SHA}") {
@@ -116,10 +116,10 @@ fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
     let password = password.as_bytes();
     let magic_and_salt = format!("{magic}{salt}");
 
-    let both = Md5::new().chain(password).chain(salt).chain(password).finalize();
+    let alternate = Md5::new().chain(password).chain(salt).chain(password).finalize();
     let mut first = Md5::new().chain(password).chain(&magic_and_salt);
     for chunk in (0..password.len()).step_by(16) {
-        first.update(&both[..(password.len() - chunk).min(16)]);
+        first.update(&alternate[..(password.len() - chunk).min(16)]);
     }
 
     let mut length = password.len();
@@ -182,11 +182,16 @@ mod tests {
     #[test]
     fn every_format_of_nginx_is_verified() {
         for hash in HASHES {
-            assert!(matches("secret", hash), "{hash}");
-            assert!(!matches("Secret", hash), "{hash}");
-            assert!(!matches("", hash), "{hash}");
+            assert!(verify_hash("secret", hash), "{hash}");
+            assert!(!verify_hash("Secret", hash), "{hash}");
+            assert!(!verify_hash("", hash), "{hash}");
         }
-        assert!(!matches("secret", "") && !matches("secret", "{SSHA}AAAA") && !matches("secret", "$apr1$"));
+
+        assert!(
+            !verify_hash("secret", "")
+                && !verify_hash("secret", "{SSHA}AAAA")
+                && !verify_hash("secret", "$apr1$")
+        );
     }
 
     #[test]
@@ -195,14 +200,17 @@ mod tests {
             .max_blocking_threads(1)
             .build()
             .unwrap();
+
         runtime.block_on(async {
             // Hashes queue behind this task.
             let (release, released) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || released.recv());
+
             let passwords = Passwords::new();
             let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
-            let cache_key = format!("Basic {}", STANDARD.encode("u:wrong"));
-            let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, cache_key.parse().unwrap())]);
+            let authorization = format!("Basic {}", STANDARD.encode("u:wrong"));
+            let headers =
+                HeaderMap::from_iter([(http::header::AUTHORIZATION, authorization.parse().unwrap())]);
 
             for _ in 0..CONCURRENT_HASHES_MAX {
                 assert_eq!(
@@ -223,10 +231,12 @@ mod tests {
         let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
         let mut headers = HeaderMap::new();
         assert!(!passwords.verify(&headers, &users).await);
-        let cache_key = format!("Basic {}", STANDARD.encode("u:secret"));
-        headers.insert(http::header::AUTHORIZATION, cache_key.parse().unwrap());
+
+        let authorization = format!("Basic {}", STANDARD.encode("u:secret"));
+        headers.insert(http::header::AUTHORIZATION, authorization.parse().unwrap());
         assert!(passwords.verify(&headers, &users).await && passwords.verify(&headers, &users).await);
         assert_eq!(passwords.verified.lock().len(), 1);
+
         let changed = Users::from([("u".to_string(), HASHES[1].replace('a', "b"))]);
         assert!(!passwords.verify(&headers, &changed).await);
     }

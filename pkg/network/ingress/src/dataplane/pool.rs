@@ -47,7 +47,7 @@ type Peers = HashMap<Peer, Vec<IdleConnection>, RandomState>;
 
 struct IdleConnection {
     sender: Sender,
-    since: Instant,
+    idle_since: Instant,
 }
 
 /// Sends requests on a connection.
@@ -102,13 +102,13 @@ impl Pool {
     }
 
     /// Closes connections that were idle for too long or whose endpoint was removed.
-    pub(super) fn clean(&self, endpoints: &HashSet<SocketAddr>, previous: &HashSet<SocketAddr>) {
+    pub(super) fn close_stale(&self, endpoints: &HashSet<SocketAddr>, previous: &HashSet<SocketAddr>) {
         let mut peers = self.peers.lock();
         peers.retain(|peer, idle| {
             let is_removed = previous.contains(&peer.address) && !endpoints.contains(&peer.address);
             idle.retain_mut(|connection| {
                 !is_removed
-                    && connection.since.elapsed() < IDLE_TIMEOUT
+                    && connection.idle_since.elapsed() < IDLE_TIMEOUT
                     && connection.sender.is_open(LivenessCheck::Readiness)
             });
             for connection in idle.iter_mut() {
@@ -124,7 +124,7 @@ impl IdleConnection {
     fn new(sender: Sender) -> Self {
         Self {
             sender,
-            since: Instant::now(),
+            idle_since: Instant::now(),
         }
     }
 }

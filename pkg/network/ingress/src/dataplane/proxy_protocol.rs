@@ -33,35 +33,35 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
     let mut start = [0; SIGNATURE.len()];
     stream.read_exact(&mut start).await?;
     if start == *SIGNATURE {
-        return version_2(stream).await;
+        return read_v2(stream).await;
     }
 
     let mut line = start.to_vec();
     // Byte by byte, because the request follows the line.
     while !line.ends_with(b"\r\n") {
         if line.len() >= LINE_MAX || !line.starts_with(b"PROXY ") {
-            return Err(invalid("no PROXY protocol header"));
+            return Err(invalid_data("no PROXY protocol header"));
         }
         line.push(stream.read_u8().await?);
     }
 
-    let line = std::str::from_utf8(&line).map_err(|_| invalid("the PROXY line is not ASCII"))?;
+    let line = std::str::from_utf8(&line).map_err(|_| invalid_data("the PROXY line is not ASCII"))?;
     match line.split_ascii_whitespace().collect::<Vec<_>>()[..] {
         ["PROXY", "TCP4" | "TCP6", client, _, _, port] => match (client.parse(), port.parse()) {
             (Ok(address), Ok(port)) => Ok(Some(Client { address, port })),
-            _ => Err(invalid("the PROXY line lacks the client address or port")),
+            _ => Err(invalid_data("the PROXY line lacks the client address or port")),
         },
         ["PROXY", "UNKNOWN", ..] => Ok(None),
-        _ => Err(invalid("malformed PROXY line")),
+        _ => Err(invalid_data("malformed PROXY line")),
     }
 }
 
-async fn version_2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Client>> {
+async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Client>> {
     let command = stream.read_u8().await?;
     let family = stream.read_u8().await?;
     let length = usize::from(stream.read_u16().await?);
     if length > HEADER_MAX {
-        return Err(invalid("the PROXY header is too long"));
+        return Err(invalid_data("the PROXY header is too long"));
     }
 
     let mut rest = vec![0; length];
@@ -76,11 +76,11 @@ async fn version_2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<C
             address: Ipv6Addr::from(*client).into(),
             port: u16::from_be_bytes([rest[34], rest[35]]),
         })),
-        _ => Err(invalid("malformed PROXY header")),
+        _ => Err(invalid_data("malformed PROXY header")),
     }
 }
 
-fn invalid(reason: &str) -> io::Error {
+fn invalid_data(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
@@ -88,42 +88,54 @@ fn invalid(reason: &str) -> io::Error {
 mod tests {
     use super::*;
 
-    async fn client(bytes: &[u8]) -> Result<String, String> {
+    async fn read_client(bytes: &[u8]) -> Result<String, String> {
         let mut stream = &[bytes, b"GET /"].concat()[..];
         let client = read(&mut stream).await.map_err(|error| error.to_string())?;
         assert_eq!(stream, b"GET /");
+
         Ok(client.map_or("none".to_string(), |client| {
             format!("{} {}", client.address, client.port)
         }))
     }
 
+    fn v2_header(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
+        [SIGNATURE, &[command, family, 0, rest.len() as u8][..], rest].concat()
+    }
+
     #[tokio::test]
     async fn both_versions_name_the_client() {
         assert_eq!(
-            client(b"PROXY TCP4 192.0.2.1 10.0.0.1 5 80\r\n").await.unwrap(),
-            "192.0.2.1 80"
-        );
-        assert_eq!(
-            client(b"PROXY TCP6 2001:db8::1 ::1 5 80\r\n").await.unwrap(),
-            "2001:db8::1 80"
-        );
-        assert_eq!(client(b"PROXY UNKNOWN\r\n").await.unwrap(), "none");
-        let v2 = |command: u8, family: u8, rest: &[u8]| {
-            [SIGNATURE, &[command, family, 0, rest.len() as u8][..], rest].concat()
-        };
-        let addresses = [192, 0, 2, 1, 10, 0, 0, 1, 0, 5, 0, 80];
-        assert_eq!(client(&v2(0x21, 0x11, &addresses)).await.unwrap(), "192.0.2.1 80");
-        assert_eq!(
-            client(&v2(0x21, 0x11, &[&addresses[..], b"more"].concat()))
+            read_client(b"PROXY TCP4 192.0.2.1 10.0.0.1 5 80\r\n")
                 .await
                 .unwrap(),
             "192.0.2.1 80"
         );
-        assert_eq!(client(&v2(0x20, 0, &[])).await.unwrap(), "none");
-        assert!(client(&v2(0x21, 0x11, &addresses[..8])).await.is_err());
-        assert!(client(b"GET / HTTP/1.1\r\n").await.is_err());
+        assert_eq!(
+            read_client(b"PROXY TCP6 2001:db8::1 ::1 5 80\r\n").await.unwrap(),
+            "2001:db8::1 80"
+        );
+        assert_eq!(read_client(b"PROXY UNKNOWN\r\n").await.unwrap(), "none");
+
+        let addresses = [192, 0, 2, 1, 10, 0, 0, 1, 0, 5, 0, 80];
+        assert_eq!(
+            read_client(&v2_header(0x21, 0x11, &addresses)).await.unwrap(),
+            "192.0.2.1 80"
+        );
+        assert_eq!(
+            read_client(&v2_header(0x21, 0x11, &[&addresses[..], b"more"].concat()))
+                .await
+                .unwrap(),
+            "192.0.2.1 80"
+        );
+        assert_eq!(read_client(&v2_header(0x20, 0, &[])).await.unwrap(), "none");
         assert!(
-            client(&[b"PROXY ".as_slice(), &[b'x'; 200]].concat())
+            read_client(&v2_header(0x21, 0x11, &addresses[..8]))
+                .await
+                .is_err()
+        );
+        assert!(read_client(b"GET / HTTP/1.1\r\n").await.is_err());
+        assert!(
+            read_client(&[b"PROXY ".as_slice(), &[b'x'; 200]].concat())
                 .await
                 .is_err()
         );

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct RateLimiter {
     bytes_per_second: u64,
     /// The number of initial bytes that are sent at full speed.
-    after: u64,
+    burst_bytes: u64,
     started: Instant,
     sent: u64,
     /// Data received from the backend but not yet sent.
@@ -33,7 +33,7 @@ impl RateLimiter {
         let kilobytes = rate.kilobytes?;
         Some(Self {
             bytes_per_second: u64::from(kilobytes) << 10,
-            after: rate.after.saturating_mul(1 << 10),
+            burst_bytes: rate.after.saturating_mul(1 << 10),
             started: Instant::now(),
             sent: 0,
             pending: Bytes::new(),
@@ -62,10 +62,10 @@ impl RateLimiter {
         }
 
         loop {
-            let allowed = self.allowed();
-            if allowed > 0 || self.pending.is_empty() {
+            let available = self.available_bytes();
+            if available > 0 || self.pending.is_empty() {
                 let length =
-                    usize::try_from(allowed).map_or(self.pending.len(), |max| max.min(self.pending.len()));
+                    usize::try_from(available).map_or(self.pending.len(), |max| max.min(self.pending.len()));
                 self.sent += length as u64;
                 return Poll::Ready(Some(Ok(Frame::data(self.pending.split_to(length)))));
             }
@@ -76,10 +76,10 @@ impl RateLimiter {
     }
 
     /// The number of bytes that may be sent now.
-    fn allowed(&self) -> u64 {
+    fn available_bytes(&self) -> u64 {
         let milliseconds = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let budget = self.bytes_per_second.saturating_mul(milliseconds) / 1000;
-        self.after.saturating_add(budget).saturating_sub(self.sent)
+        self.burst_bytes.saturating_add(budget).saturating_sub(self.sent)
     }
 }
 
@@ -88,6 +88,13 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
+
+    fn frame_length(polled: FramePoll) -> usize {
+        match polled {
+            Poll::Ready(Some(Ok(frame))) => frame.into_data().unwrap().len(),
+            _ => 0,
+        }
+    }
 
     #[tokio::test]
     async fn a_response_continues_as_time_passes() {
@@ -98,16 +105,15 @@ mod tests {
         let mut limiter = RateLimiter::new(rate).unwrap();
         let mut context = Context::from_waker(Waker::noop());
         let data = Bytes::from(vec![0; 4 << 10]);
-        let sent = |polled: FramePoll| match polled {
-            Poll::Ready(Some(Ok(frame))) => frame.into_data().unwrap().len(),
-            _ => 0,
-        };
-        let first = sent(limiter.poll_frame(&mut context, |_| Poll::Ready(Some(Ok(Frame::data(data))))));
+
+        let first =
+            frame_length(limiter.poll_frame(&mut context, |_| Poll::Ready(Some(Ok(Frame::data(data))))));
         assert!((1 << 10..2 << 10).contains(&first), "{first}");
         assert!(!limiter.is_empty());
+
         limiter.started -= Duration::from_secs(60);
         assert_eq!(
-            sent(limiter.poll_frame(&mut context, |_| Poll::Pending)),
+            frame_length(limiter.poll_frame(&mut context, |_| Poll::Pending)),
             (4 << 10) - first
         );
         assert!(limiter.is_empty() && RateLimiter::new(Rate::default()).is_none());

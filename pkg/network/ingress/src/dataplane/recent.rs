@@ -40,30 +40,30 @@ struct Ring {
     /// resident.
     texts: VecDeque<u8>,
     /// The sequence number of the oldest line.
-    first: u64,
+    first_sequence: u64,
     /// The bytes that were removed from the front of `texts`.
-    removed: u64,
+    removed_bytes: u64,
 }
 
 struct Line {
     time: Timestamp,
     /// The line's values. Its text is moved to `Ring::texts`.
-    stored: Stored,
+    stored: StoredLine,
     /// The offset of the text, including the bytes that were already removed from the ring.
     start: u64,
     length: usize,
 }
 
 #[derive(Clone)]
-pub(super) enum Stored {
-    Compact(Compact),
+pub(super) enum StoredLine {
+    Compact(CompactLine),
     /// A line formatted with `log-format-upstream`.
     Formatted(String),
 }
 
 /// The values of a line in the default format.
 #[derive(Clone)]
-pub(super) struct Compact {
+pub(super) struct CompactLine {
     /// Method, URI, referer, user agent, request ID, user and backend.
     texts: String,
     /// The end offsets of the first six fields in `texts`.
@@ -77,7 +77,7 @@ pub(super) struct Compact {
     pub(super) seconds: f64,
 }
 
-impl Compact {
+impl CompactLine {
     pub(super) fn new(
         request: &Request<'_>,
         version: Version,
@@ -94,7 +94,7 @@ impl Compact {
             request.id,
             user.as_deref().unwrap_or_default(),
         ]
-        .map(truncated);
+        .map(truncate_field);
 
         // Reserve space for two dashes and a port number.
         let backend_length = backend.map_or(0, |backend| {
@@ -162,12 +162,12 @@ pub(super) fn header_or_dash<'r>(request: &Request<'r>, name: HeaderName) -> &'r
         .unwrap_or("-")
 }
 
-fn truncated(text: &str) -> &str {
+fn truncate_field(text: &str) -> &str {
     let end = (0..=text.len().min(FIELD_MAX)).rfind(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or_default()]
 }
 
-impl Stored {
+impl StoredLine {
     fn text_mut(&mut self) -> &mut String {
         match self {
             Self::Compact(compact) => &mut compact.texts,
@@ -188,19 +188,19 @@ impl Ring {
         self.lines.len() * size_of::<Line>() + self.texts.len()
     }
 
-    fn push(&mut self, time: Timestamp, stored: Stored, text: &str) {
+    fn push(&mut self, time: Timestamp, stored: StoredLine, text: &str) {
         while self.bytes() + size_of::<Line>() + text.len() > BYTES_MAX
             && let Some(oldest) = self.lines.pop_front()
         {
             self.texts.drain(..oldest.length);
-            self.removed += oldest.length as u64;
-            self.first += 1;
+            self.removed_bytes += oldest.length as u64;
+            self.first_sequence += 1;
         }
 
         self.lines.push_back(Line {
             time,
             stored,
-            start: self.removed + self.texts.len() as u64,
+            start: self.removed_bytes + self.texts.len() as u64,
             length: text.len(),
         });
 
@@ -212,8 +212,8 @@ impl Ring {
     }
 
     /// A copy of a line, with its text.
-    fn restore(&self, line: &Line) -> (Timestamp, Stored) {
-        let start = usize::try_from(line.start - self.removed).unwrap_or_default();
+    fn restore(&self, line: &Line) -> (Timestamp, StoredLine) {
+        let start = usize::try_from(line.start - self.removed_bytes).unwrap_or_default();
         let text = self.texts.range(start..start + line.length).copied().collect();
 
         let mut stored = line.stored.clone();
@@ -223,7 +223,7 @@ impl Ring {
 }
 
 impl RecentLines {
-    pub(super) fn push(&self, mut line: Stored) {
+    pub(super) fn push(&self, mut line: StoredLine) {
         let now = Timestamp::now();
         let text = std::mem::take(line.text_mut());
         self.0.lock().push(now, line, &text);
@@ -237,10 +237,10 @@ impl RecentLines {
         follow: bool,
     ) -> impl Stream<Item = Vec<(Timestamp, String)>> + use<> {
         let ring = self.0.lock();
-        let next_sequence = ring.first + ring.lines.len() as u64;
+        let next_sequence = ring.first_sequence + ring.lines.len() as u64;
         let start = next_sequence
             .saturating_sub(tail.unwrap_or(u64::MAX))
-            .max(ring.first);
+            .max(ring.first_sequence);
         let end = if follow { u64::MAX } else { next_sequence };
 
         futures::stream::unfold((self.clone(), start), move |(this, mut next)| async move {
@@ -258,9 +258,9 @@ impl RecentLines {
     /// Advances `next` past the returned lines.
     fn batch(&self, next: &mut u64, end: u64) -> Vec<(Timestamp, String)> {
         let ring = self.0.lock();
-        let missed = ring.first.min(end).saturating_sub(*next);
+        let missed = ring.first_sequence.min(end).saturating_sub(*next);
         *next += missed;
-        let offset = usize::try_from(next.saturating_sub(ring.first)).unwrap_or(usize::MAX);
+        let offset = usize::try_from(next.saturating_sub(ring.first_sequence)).unwrap_or(usize::MAX);
         let count = usize::try_from(end - *next).map_or(BATCH_MAX, |remaining| remaining.min(BATCH_MAX));
         let stored: Vec<_> = ring
             .lines
@@ -295,32 +295,40 @@ mod tests {
     use super::*;
 
     fn push(recent: &RecentLines, numbers: std::ops::Range<usize>) {
-        numbers.for_each(|number| recent.push(Stored::Formatted(number.to_string())));
+        numbers.for_each(|number| recent.push(StoredLine::Formatted(number.to_string())));
     }
 
     fn texts(batch: Vec<(Timestamp, String)>) -> Vec<String> {
         batch.into_iter().map(|(_, text)| text).collect()
     }
 
+    fn dropped_message(count: u64) -> String {
+        format!("svcnet: {count} lines were dropped before they could be read")
+    }
+
     #[tokio::test]
     async fn readers_get_the_tail_and_may_follow() {
         let recent = RecentLines::default();
         assert!(recent.read(None, false).concat().await.is_empty());
+
         push(&recent, 0..100);
-        let (all, last) = (recent.read(None, false), recent.read(Some(2), false));
-        let mut followed = Box::pin(recent.read(Some(0), true));
+
+        let all = recent.read(None, false);
+        let last = recent.read(Some(2), false);
+        let mut follower = Box::pin(recent.read(Some(0), true));
         push(&recent, 100..101);
         assert_eq!(all.concat().await.len(), 100);
         assert_eq!(texts(last.concat().await), ["98", "99"]);
-        assert_eq!(texts(followed.next().await.unwrap()), ["100"]);
+        assert_eq!(texts(follower.next().await.unwrap()), ["100"]);
     }
 
     #[test]
     fn long_lines_do_not_grow_the_buffer_beyond_the_limit() {
         let recent = RecentLines::default();
         for length in (120..4000).step_by(3) {
-            recent.push(Stored::Formatted("x".repeat(length)));
+            recent.push(StoredLine::Formatted("x".repeat(length)));
         }
+
         assert!(recent.0.lock().texts.capacity() <= BYTES_MAX + GROWTH_BYTES);
     }
 
@@ -328,17 +336,19 @@ mod tests {
     async fn memory_is_bounded_and_slow_readers_learn_of_the_gap() {
         let recent = RecentLines::default();
         push(&recent, 0..3);
-        let (slow, mut followed) = (recent.read(None, false), Box::pin(recent.read(None, true)));
+        let slow = recent.read(None, false);
+        let mut follower = Box::pin(recent.read(None, true));
+
         push(&recent, 3..50_000);
         let used = recent.0.lock().bytes();
         assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&used), "{used}");
 
-        let gap = |missed| format!("svcnet: {missed} lines were dropped before they could be read");
-        assert_eq!(texts(slow.concat().await), [gap(3)]);
-        let first = recent.0.lock().first;
+        assert_eq!(texts(slow.concat().await), [dropped_message(3)]);
+
+        let first_sequence = recent.0.lock().first_sequence;
         assert_eq!(
-            texts(followed.next().await.unwrap())[..2],
-            [gap(first), first.to_string()]
+            texts(follower.next().await.unwrap())[..2],
+            [dropped_message(first_sequence), first_sequence.to_string()]
         );
     }
 }

@@ -181,24 +181,22 @@ mod tests {
     #[test]
     fn responses_expire_without_a_timer() {
         let mut window = Window::new(None, StatusCode::BAD_GATEWAY, Origin::UpstreamFailed);
-        let mut record = |second| {
+        // The last one reuses the slot of the first two.
+        for second in [3, 9, 25, 61] {
             let reason = Reason::Backend(format!("at {second}"));
             window.record(
                 Duration::from_secs(second),
                 Duration::from_millis(7),
                 Some(&reason),
             );
-        };
-        // The last one reuses the slot of the first two.
-        [3, 9, 25, 61].into_iter().for_each(&mut record);
-        let read = |second| window.read(Duration::from_secs(second));
+        }
 
-        let row = read(62).unwrap();
+        let row = window.read(Duration::from_secs(62)).unwrap();
         let outcome = &row.outcomes[0];
         assert_eq!((outcome.count, outcome.age_ms), (2, 1000));
         assert_eq!((outcome.error.as_deref(), row.latency.0[4]), (Some("at 61"), 2));
-        assert_eq!(read(80).unwrap().count(), 1);
-        assert_eq!(read(119).unwrap().count(), 1);
-        assert_eq!(read(120), None);
+        assert_eq!(window.read(Duration::from_secs(80)).unwrap().count(), 1);
+        assert_eq!(window.read(Duration::from_secs(119)).unwrap().count(), 1);
+        assert_eq!(window.read(Duration::from_secs(120)), None);
     }
 }

@@ -173,10 +173,10 @@ impl RouteResponses {
             let key = (outcome.status, outcome.origin);
             match self
                 .outcomes
-                .binary_search_by_key(&key, |known| (known.status, known.origin))
+                .binary_search_by_key(&key, |existing| (existing.status, existing.origin))
             {
-                Ok(at) => self.outcomes[at].add(outcome),
-                Err(at) => self.outcomes.insert(at, outcome.clone()),
+                Ok(index) => self.outcomes[index].add(outcome),
+                Err(index) => self.outcomes.insert(index, outcome.clone()),
             }
         }
     }
@@ -254,7 +254,11 @@ mod tests {
                 origin,
                 count: 2,
                 age_ms,
-                error: (origin != Origin::Backend).then(|| format!("{age_ms} ms ago")),
+                error: if origin == Origin::Backend {
+                    None
+                } else {
+                    Some(format!("{age_ms} ms ago"))
+                },
             }],
             latency: Latency::default(),
         }
@@ -283,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_size_limit_keeps_failing_routes() {
-        let healthy = (0..ROUTES_MAX).map(|at| row(&format!("a{at}"), 200, Origin::Backend, 0));
+        let healthy = (0..ROUTES_MAX).map(|index| row(&format!("a{index}"), 200, Origin::Backend, 0));
         let rows = healthy.chain([row("z", 502, Origin::UpstreamFailed, 0)]);
         let recent = RecentResponses::new(0, rows.collect(), 0);
 
@@ -297,7 +301,8 @@ mod tests {
         assert_eq!(latency.quantile_ms(0.5), None);
 
         // Eight between 5 and 10 ms, two above the largest bound.
-        (latency.0[4], latency.0[14]) = (8, 2);
+        latency.0[4] = 8;
+        latency.0[14] = 2;
         assert_eq!(latency.quantile_ms(0.4), Some(7.5));
         assert_eq!(latency.quantile_ms(0.99), Some(1e4));
     }

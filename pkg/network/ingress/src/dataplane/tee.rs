@@ -125,7 +125,7 @@ impl Writer {
         };
 
         match &mut state.quota {
-            Some(held) => held.merge(quota),
+            Some(reserved) => reserved.merge(quota),
             None => state.quota = Some(quota),
         }
         state.data.extend_from_slice(data);
@@ -210,19 +210,21 @@ mod tests {
 
     use super::*;
 
-    /// What readers of a copy get after these parts, and the space that is left.
-    async fn shared(
+    /// Writes the parts to a copy. Returns what its reader receives, and the remaining buffer budget.
+    async fn copy_parts(
         parts: &[&[u8]],
         complete: bool,
         buffer_budget: usize,
     ) -> (Result<Vec<u8>, io::ErrorKind>, usize) {
         let buffer_budget = Arc::new(Semaphore::new(buffer_budget));
         let (writer, reader) = copy(SizeHint::default(), &buffer_budget);
+
         parts.iter().for_each(|part| writer.push(part));
         if complete {
             writer.0.end(Ok(()));
         }
         drop(writer);
+
         let read = reader.collect().await.map(|body| body.to_bytes().to_vec());
         (
             read.map_err(|error| error.kind()),
@@ -232,17 +234,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_is_complete_or_an_error() {
-        assert_eq!(shared(&[b"a", b"bc"], true, 3).await, (Ok(b"abc".to_vec()), 3));
         assert_eq!(
-            shared(&[b"a"], false, 3).await,
+            copy_parts(&[b"a", b"bc"], true, 3).await,
+            (Ok(b"abc".to_vec()), 3)
+        );
+        assert_eq!(
+            copy_parts(&[b"a"], false, 3).await,
             (Err(io::ErrorKind::UnexpectedEof), 3)
         );
         assert_eq!(
-            shared(&[b"ab", b"cd"], true, 3).await,
+            copy_parts(&[b"ab", b"cd"], true, 3).await,
             (Err(io::ErrorKind::OutOfMemory), 3)
         );
+
         let long = vec![0; LAG_BYTES_MAX / 2 + 1];
-        let behind = shared(&[&long, &long], true, 4 * LAG_BYTES_MAX).await;
-        assert_eq!(behind, (Err(io::ErrorKind::OutOfMemory), 4 * LAG_BYTES_MAX));
+        let lagging = copy_parts(&[&long, &long], true, 4 * LAG_BYTES_MAX).await;
+        assert_eq!(lagging, (Err(io::ErrorKind::OutOfMemory), 4 * LAG_BYTES_MAX));
     }
 }

@@ -21,7 +21,7 @@ use super::body::Progress;
 use super::forward::ConnectTime;
 use super::limits::Permit;
 use super::live_routes::{LiveRoutes, RouteKey};
-use super::recent::{Compact, RecentLines, Stored, header_or_dash};
+use super::recent::{CompactLine, RecentLines, StoredLine, header_or_dash};
 use super::response_window::{Window, route_id};
 use crate::dataplane::responses::Origin;
 use crate::routing::Reason;
@@ -30,7 +30,7 @@ use crate::routing::log_format::{Entry, PartialLine, local_time};
 use crate::routing::regex::Captures;
 use crate::routing::request::{Request, credentials};
 use crate::routing::table::{Backend, Route};
-use crate::routing::variables::Matched;
+use crate::routing::variables::RequestVariables;
 use crate::{NAMESPACE, NGINX_CONTROLLER};
 
 /// The number of lines that a reader of the access log may lag behind before it loses some.
@@ -69,12 +69,12 @@ struct Counters {
 }
 
 /// The head of a response.
-pub(super) struct Responded<'a> {
+pub(super) struct ResponseSummary<'a> {
     pub(super) status: StatusCode,
     /// Why the ingress generated the response. `None` if it came from the backend.
     pub(super) reason: Option<&'a Reason>,
     /// The time since the request head arrived.
-    pub(super) after: Duration,
+    pub(super) latency: Duration,
 }
 
 /// An open client connection, counted until this is dropped.
@@ -83,11 +83,12 @@ pub(super) struct OpenConnection(Gauge);
 /// A request in flight. Dropping it records the request.
 pub(super) struct Record {
     /// Bytes of the response's body.
-    pub(super) sent: u64,
+    pub(super) bytes_sent: u64,
     pub(super) upload: Arc<Progress>,
     pub(super) started: Instant,
-    pub(super) responded: Duration,
-    pub(super) connected: Option<ConnectTime>,
+    /// The time from the request head to the response head.
+    pub(super) header_time: Duration,
+    pub(super) connect_time: Option<ConnectTime>,
     pub(super) series: Arc<Series>,
     pub(super) line: Option<Line>,
     /// Counts towards `limit-connections` until the response completes.
@@ -98,7 +99,7 @@ pub(super) struct Record {
 pub(super) struct Line {
     log: AccessLog,
     /// The entry for the in-memory tail, unless the log has a custom format.
-    compact: Option<Compact>,
+    compact: Option<CompactLine>,
     /// The full entry. It needs many allocations, so it is built only for subscribers and custom formats.
     entry: Option<Box<Entry>>,
     format: Option<PartialLine>,
@@ -113,7 +114,7 @@ pub(super) struct Trace<'t> {
     pub(super) is_canary: bool,
     pub(super) endpoint: Option<SocketAddr>,
     /// The connect time, if a new backend connection was opened.
-    pub(super) connected: Option<ConnectTime>,
+    pub(super) connect_time: Option<ConnectTime>,
     pub(super) permit: Option<Permit>,
 }
 
@@ -134,7 +135,7 @@ impl Trace<'_> {
             backend: None,
             is_canary: false,
             endpoint: None,
-            connected: None,
+            connect_time: None,
             permit: None,
         }
     }
@@ -166,7 +167,7 @@ impl AccessLog {
         version: Version,
         route: Option<&Route>,
         trace: &Trace<'_>,
-        responded: &Responded<'_>,
+        response: &ResponseSummary<'_>,
     ) -> Option<Line> {
         let is_skipped = options.disabled
             || route.is_some_and(|route| route.settings.no_access_log)
@@ -178,10 +179,10 @@ impl AccessLog {
         let backend = trace.backend.map(Arc::as_ref);
         let compact = match options.format {
             Some(_) => None,
-            None => Some(Compact::new(
+            None => Some(CompactLine::new(
                 request,
                 version,
-                responded.status,
+                response.status,
                 backend,
                 trace.endpoint,
             )),
@@ -197,7 +198,7 @@ impl AccessLog {
         }
 
         let captures = Captures::new();
-        let variables = Matched {
+        let variables = RequestVariables {
             request,
             captures: &captures,
             route,
@@ -210,15 +211,17 @@ impl AccessLog {
             method: request.method.to_string(),
             host: request.host.to_string(),
             uri: request.uri.to_string(),
-            status: responded.status.as_u16(),
+            status: response.status.as_u16(),
             sent: 0,
             referer: header_or_dash(request, header::REFERER).to_string(),
             user_agent: header_or_dash(request, header::USER_AGENT).to_string(),
             received: 0,
             seconds: 0.0,
-            backend: trace.backend.map_or_else(String::new, |backend| name(backend)),
+            backend: trace
+                .backend
+                .map_or_else(String::new, |backend| upstream_name(backend)),
             endpoint: trace.endpoint,
-            reason: responded.reason.map(ToString::to_string),
+            reason: response.reason.map(ToString::to_string),
             request_id: request.id.to_string(),
             formatted: None,
         }));
@@ -234,7 +237,7 @@ impl Line {
             compact.sent = sent;
             compact.received = received;
             compact.seconds = seconds;
-            recent.push(Stored::Compact(compact));
+            recent.push(StoredLine::Compact(compact));
         }
 
         let Some(mut entry) = self.entry else { return };
@@ -243,7 +246,7 @@ impl Line {
         entry.seconds = seconds;
         entry.formatted = self.format.map(|format| format.finish(&entry));
         if let Some(text) = &entry.formatted {
-            recent.push(Stored::Formatted(text.clone()));
+            recent.push(StoredLine::Formatted(text.clone()));
         }
 
         // There may be no subscriber.
@@ -252,7 +255,7 @@ impl Line {
 }
 
 /// The upstream name of a backend, in the format of ingress-nginx.
-fn name(backend: &Backend) -> String {
+fn upstream_name(backend: &Backend) -> String {
     format!(
         "{}-{}-{}",
         backend.service.namespace, backend.service.name, backend.port
@@ -276,7 +279,7 @@ pub(super) fn open_connections(controller_pod: &str) -> Gauge {
 }
 
 /// Counts a new table, as ingress-nginx counts a successful reload.
-pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
+pub(super) fn record_reload(controller_pod: &str, defaults: &Defaults) {
     let labels = controller_labels(controller_pod);
     // Dashboards read the controller names from this metric.
     let hash = balance::hash(format!("{defaults:?}").as_bytes()) >> 32;
@@ -405,10 +408,10 @@ impl Metrics {
         route: Option<&Route>,
         trace: &Trace<'_>,
         method: &Method,
-        responded: &Responded<'_>,
+        response: &ResponseSummary<'_>,
     ) -> Arc<Series> {
-        let status = status_label(responded.status);
-        let origin = Origin::of(responded.reason);
+        let status = status_label(response.status);
+        let origin = Origin::of(response.reason);
         // Client input must not become a label value: unbounded cardinality could exhaust memory.
         let method = match *method {
             Method::GET
@@ -442,8 +445,8 @@ impl Metrics {
             })
         });
 
-        let now = trace.started.saturating_duration_since(self.epoch) + responded.after;
-        counters.recent.record(now, responded.after, responded.reason);
+        let now = trace.started.saturating_duration_since(self.epoch) + response.latency;
+        counters.recent.record(now, response.latency, response.reason);
         counters.series.clone()
     }
 }
@@ -459,7 +462,7 @@ fn status_label(status: StatusCode) -> StatusCode {
 impl Series {
     fn open(pod: &str, route: Option<&Route>, trace: &Trace<'_>, method: &str, status: StatusCode) -> Self {
         let canary = match trace.backend {
-            Some(backend) if trace.is_canary => name(backend),
+            Some(backend) if trace.is_canary => upstream_name(backend),
             _ => String::new(),
         };
         let path = match route {
@@ -523,18 +526,20 @@ impl Drop for Record {
 
         self.series.requests.increment(1);
         self.series.request_seconds.record(seconds);
-        self.series.response_seconds.record(self.responded.as_secs_f64());
-        self.series.header_seconds.record(self.responded.as_secs_f64());
+        self.series
+            .response_seconds
+            .record(self.header_time.as_secs_f64());
+        self.series.header_seconds.record(self.header_time.as_secs_f64());
 
-        if let Some(ConnectTime(connected)) = self.connected {
-            self.series.connect_seconds.record(connected.as_secs_f64());
+        if let Some(ConnectTime(connect_time)) = self.connect_time {
+            self.series.connect_seconds.record(connect_time.as_secs_f64());
         }
         self.series.request_bytes.record(received as f64);
-        self.series.response_bytes.record(self.sent as f64);
-        self.series.sent_bytes.record(self.sent as f64);
+        self.series.response_bytes.record(self.bytes_sent as f64);
+        self.series.sent_bytes.record(self.bytes_sent as f64);
 
         if let Some(line) = self.line.take() {
-            line.finish(self.sent, received, seconds);
+            line.finish(self.bytes_sent, received, seconds);
         }
     }
 }

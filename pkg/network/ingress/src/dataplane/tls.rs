@@ -209,12 +209,12 @@ fn server_config(
 
 /// The configuration for backends. Like ingress-nginx, it does not verify their certificates.
 pub(super) fn backend_config(http2: bool) -> &'static Arc<ClientConfig> {
-    static HTTP1: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| unverified(b"http/1.1"));
-    static HTTP2: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| unverified(b"h2"));
+    static HTTP1: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| unverified_client_config(b"http/1.1"));
+    static HTTP2: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| unverified_client_config(b"h2"));
     if http2 { &HTTP2 } else { &HTTP1 }
 }
 
-fn unverified(protocol: &[u8]) -> Arc<ClientConfig> {
+fn unverified_client_config(protocol: &[u8]) -> Arc<ClientConfig> {
     let mut config = svcnet_tls::unverified_config();
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)

@@ -77,7 +77,7 @@ impl Builder<'_> {
         }
 
         let secret = self.view.secrets.get(&ObjectKey::new(&key.namespace, name));
-        let found = secret.context("it does not exist").and_then(|secret| {
+        let tls = secret.context("it does not exist").and_then(|secret| {
             BackendTls::new(
                 &format!("{}/{name}", key.namespace),
                 secret,
@@ -85,8 +85,8 @@ impl Builder<'_> {
             )
         });
 
-        match found {
-            Ok(found) => Some(found),
+        match tls {
+            Ok(tls) => Some(tls),
             Err(error) => {
                 let problem = Problem::ClosingSecret {
                     secret: name.clone(),
@@ -100,19 +100,19 @@ impl Builder<'_> {
     }
 
     pub(super) fn auth_service(&mut self, settings: &Settings) -> Option<Arc<AuthService>> {
-        let own = &settings.external_auth;
+        let per_ingress = &settings.external_auth;
         let global = &self.view.defaults.global_auth;
-        let chosen = if own.url.is_some() || settings.no_global_auth {
-            own
+        let effective = if per_ingress.url.is_some() || settings.no_global_auth {
+            per_ingress
         } else {
             global
         };
 
-        let url = chosen.url.clone()?;
+        let url = effective.url.clone()?;
         Some(Arc::new(AuthService {
-            backend: self.backends.named_by(url.prefix()),
+            backend: self.backends.for_url(url.prefix()),
             url,
-            settings: chosen.clone(),
+            settings: effective.clone(),
         }))
     }
 

@@ -86,8 +86,8 @@ impl Builder<'_> {
         }
 
         if let Some(route) = &mut self.table.fallback {
-            let own = route.settings.clone();
-            route.add_guards(&[&own], defaults);
+            let settings = route.settings.clone();
+            route.add_guards(&[&settings], defaults);
         }
     }
 }

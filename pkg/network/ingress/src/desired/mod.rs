@@ -18,7 +18,7 @@ use svcnet_sort::CompactSort as _;
 
 use crate::desired::problem::Problem;
 use crate::gateway;
-use crate::gateway::held_hosts::Overruled;
+use crate::gateway::tls_conflicts::OverriddenPassthrough;
 use crate::nginx::annotations::{Effect, Finding, is_snippet};
 use crate::routing::certificate::wildcard;
 use crate::routing::path::PathMatch;
@@ -79,20 +79,20 @@ pub fn desired_with_claims(view: &View, order: Arc<ClaimOrder>) -> Desired {
 
 fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<ClaimOrder>) -> Desired {
     let mut builder = Builder::new(view);
-    builder.add_all(&served(view, view.ingresses.iter()));
+    builder.add_all(&served_ingresses(view, view.ingresses.iter()));
 
-    let overruled = gateway::desired::add(
+    let overridden = gateway::desired::add(
         view,
         &port_holders,
         &order,
         &mut builder.backends,
         &mut builder.table,
     );
-    for Overruled {
+    for OverriddenPassthrough {
         ingress,
         host,
         reason,
-    } in overruled
+    } in overridden
     {
         builder.report(&ingress, Problem::NoPassthrough { host, reason });
     }
@@ -112,7 +112,10 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
 type IngressEntry<'v> = (&'v ObjectKey, &'v Ingress);
 
 /// Returns the Ingresses that svcnet serves, oldest first.
-fn served<'v>(view: &View, ingresses: impl Iterator<Item = IngressEntry<'v>>) -> Vec<IngressEntry<'v>> {
+fn served_ingresses<'v>(
+    view: &View,
+    ingresses: impl Iterator<Item = IngressEntry<'v>>,
+) -> Vec<IngressEntry<'v>> {
     let mut served: Vec<_> = ingresses
         .filter(|(_, ingress)| view.serves(&ingress.class))
         .collect();
@@ -262,10 +265,10 @@ impl<'v> Builder<'v> {
                             &path.backend,
                         ));
                     }
-                    Entry::Occupied(taken) => problems.push(Problem::Taken {
+                    Entry::Occupied(occupied) => problems.push(Problem::Taken {
                         host: rule.host.clone(),
                         path: path.path.clone(),
-                        by: host.routes[*taken.get()].ingress.clone(),
+                        by: host.routes[*occupied.get()].ingress.clone(),
                     }),
                 }
             }
@@ -304,7 +307,7 @@ impl<'v> Builder<'v> {
         let url = settings.mirror.target.clone()?;
         Some(Arc::new(Mirror {
             destination: Destination::Url {
-                backend: self.backends.named_by(url.prefix()),
+                backend: self.backends.for_url(url.prefix()),
                 url,
                 host: settings.mirror.host.clone(),
             },
@@ -322,8 +325,8 @@ impl<'v> Builder<'v> {
                     path: path.claimed().to_string(),
                 };
                 let routes = self.hosts.get_mut(&rule.host).map(|host| &mut host.routes);
-                let main = self.claims.get(&claim).and_then(|at| routes?.get_mut(*at));
-                match main.filter(|route| route.ingress.namespace == key.namespace) {
+                let primary = self.claims.get(&claim).and_then(|index| routes?.get_mut(*index));
+                match primary.filter(|route| route.ingress.namespace == key.namespace) {
                     Some(route) => {
                         let backend = self.backends.get(&key.namespace, &path.backend);
                         let settings = ingress.annotations.settings.clone();
@@ -427,11 +430,11 @@ impl<'v> Builder<'v> {
                 let certificate = match secret.map(|secret| &secret.certificate) {
                     Some(Ok(certificate)) => Arc::new(certificate.clone()),
                     Some(Err(error)) => {
-                        self.report(key, tls.unusable(error.to_string()));
+                        self.report(key, tls.problem(error.to_string()));
                         continue;
                     }
                     None => {
-                        self.report(key, tls.unusable("it does not exist".to_string()));
+                        self.report(key, tls.problem("it does not exist".to_string()));
                         continue;
                     }
                 };
@@ -443,7 +446,7 @@ impl<'v> Builder<'v> {
                             .or_insert_with(|| certificate.clone());
                     } else {
                         let reason = format!("it is for {}, not for {host}", certificate.names.join(", "));
-                        self.report(key, tls.unusable(reason));
+                        self.report(key, tls.problem(reason));
                     }
                 }
                 loaded.push(certificate);
@@ -531,7 +534,7 @@ impl Tls {
                 .any(|name| name == host || Some(name) == wildcard.as_ref())
     }
 
-    fn unusable(&self, reason: String) -> Problem {
+    fn problem(&self, reason: String) -> Problem {
         Problem::Certificate {
             secret: self.secret.clone(),
             reason,

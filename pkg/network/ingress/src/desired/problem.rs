@@ -52,7 +52,7 @@ impl Problem {
 }
 
 /// Formats a host and path as `w.test/path`, or `*/path` for an empty host.
-pub(crate) fn shown(host: &str, path: &str) -> String {
+pub(crate) fn format_rule(host: &str, path: &str) -> String {
     format!("{}{path}", if host.is_empty() { "*" } else { host })
 }
 
@@ -61,7 +61,11 @@ impl fmt::Display for Problem {
         match self {
             Self::Annotation(finding) => finding.fmt(f),
             Self::Taken { host, path, by } => {
-                write!(f, "{} is served by the older Ingress {by}", shown(host, path))
+                write!(
+                    f,
+                    "{} is served by the older Ingress {by}",
+                    format_rule(host, path)
+                )
             }
             Self::Path { path, reason } => write!(f, "{path} is not served: {reason}"),
             Self::AliasTaken(alias) => write!(
@@ -69,10 +73,10 @@ impl fmt::Display for Problem {
                 "server-alias {alias} is not served: another rule already uses this host"
             ),
             Self::NoMainIngress { host, path } => {
-                let shown = shown(host, path);
+                let rule = format_rule(host, path);
                 write!(
                     f,
-                    "this canary receives no requests: no other Ingress in its namespace serves {shown}"
+                    "this canary receives no requests: no other Ingress in its namespace serves {rule}"
                 )
             }
             Self::NoPassthrough { host, reason } => {

@@ -10,7 +10,7 @@ use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Update;
 
-use super::{Builder, Desired, IngressEntry, desired_on_node, served, www_counterpart};
+use super::{Builder, Desired, IngressEntry, desired_on_node, served_ingresses, www_counterpart};
 use crate::routing::table::{Endpoints, Name};
 use crate::routing::template::Template;
 use crate::view::backends::service_of;
@@ -112,7 +112,7 @@ impl Changes {
             let dependent = view
                 .ingresses
                 .iter()
-                .filter(|listed| self.affects_ingress(view, listed))
+                .filter(|(key, ingress)| self.affects_ingress(view, key, ingress))
                 .flat_map(|(_, ingress)| ingress.names());
             names.extend(dependent.map(Cow::into_owned));
         }
@@ -122,12 +122,14 @@ impl Changes {
         let mut others = Vec::from_iter(view.ingresses.iter());
         loop {
             let name_count = names.len();
-            let found = ingresses.len();
+            let first_new = ingresses.len();
             ingresses.extend(others.extract_if(.., |(_, ingress)| {
                 ingress.names().any(|name| names.contains(&*name))
             }));
 
-            let additional = ingresses[found..].iter().flat_map(|(_, ingress)| ingress.names());
+            let additional = ingresses[first_new..]
+                .iter()
+                .flat_map(|(_, ingress)| ingress.names());
             names.extend(additional.map(Cow::into_owned));
             if names.len() == name_count {
                 break;
@@ -135,10 +137,10 @@ impl Changes {
         }
 
         let current = ingresses.iter().map(|(_, ingress)| *ingress);
-        let passes_tls = old
+        let has_passthrough = old
             .chain(current)
             .any(|ingress| ingress.annotations.settings.ssl_passthrough);
-        if passes_tls && view.defaults.ssl_passthrough {
+        if has_passthrough && view.defaults.ssl_passthrough {
             return None;
         }
 
@@ -160,7 +162,7 @@ impl Changes {
     }
 
     /// Whether the routes of an Ingress depend on a changed Service or Secret.
-    fn affects_ingress(&self, view: &View, (key, ingress): &IngressEntry<'_>) -> bool {
+    fn affects_ingress(&self, view: &View, key: &ObjectKey, ingress: &Ingress) -> bool {
         let settings = &ingress.annotations.settings;
         let mut services = ingress
             .rules
@@ -229,7 +231,7 @@ impl Desired {
         AffectedHosts { names, ingresses }: AffectedHosts<'_>,
     ) {
         let mut builder = Builder::new(view);
-        builder.add_all(&served(view, ingresses.iter().copied()));
+        builder.add_all(&served_ingresses(view, ingresses.iter().copied()));
         self.updates += 1;
 
         let table = Arc::make_mut(&mut self.table);
@@ -261,7 +263,7 @@ impl Desired {
 
         if changes.affects_certificates(view) {
             let mut all = Builder::new(view);
-            let mut with_tls = served(
+            let mut with_tls = served_ingresses(
                 view,
                 view.ingresses
                     .iter()

@@ -14,7 +14,7 @@ use crate::view::gateway::{Gateway, Object};
 
 /// The inputs that determine the addresses of Gateways.
 #[derive(Clone, Copy)]
-pub(super) struct Placement<'a> {
+pub(super) struct AddressResolver<'a> {
     pub(super) view: &'a View,
     pub(super) attached: &'a Attachments<'a>,
     pub(super) ports: &'a GatewayPorts<'a>,
@@ -23,15 +23,15 @@ pub(super) struct Placement<'a> {
     pub(super) nodes: &'a [ServingNode],
 }
 
-impl Placement<'_> {
+impl AddressResolver<'_> {
     /// The addresses of a Gateway: those of its Service, of the ingress, or of the nodes that serve it.
-    pub(super) fn reach(&self, key: &ObjectKey, gateway: &Object<Gateway>) -> Reach {
+    pub(super) fn resolve(&self, key: &ObjectKey, gateway: &Object<Gateway>) -> Reach {
         match service(self.view, key) {
             None if keeps_shared_address(self.view, key, gateway, self.shared) => {
-                self.at_ingress(key, &gateway.spec)
+                self.ingress_addresses(key, &gateway.spec)
             }
             None => Reach::default(),
-            Some(service) if uses_nodes(self.view, service) => self.at_nodes(key),
+            Some(service) if uses_nodes(self.view, service) => self.node_addresses(key),
             Some(service) => Reach {
                 addresses: service.external.clone(),
                 obstacle: None,
@@ -40,7 +40,7 @@ impl Placement<'_> {
     }
 
     /// Returns the reason if any programmed listener is not served at one of `addresses`.
-    pub(super) fn obstacle(
+    pub(super) fn unserved_reason(
         &self,
         listeners: &[&GatewayListener<'_>],
         addresses: &[String],
@@ -51,7 +51,7 @@ impl Placement<'_> {
             }
             if let Some(gateway_listener) = listeners
                 .iter()
-                .find(|gateway_listener| self.lacks_port(node, gateway_listener))
+                .find(|gateway_listener| self.is_port_missing(node, gateway_listener))
             {
                 return Some(format!(
                     "port {} is not available on the node {}, for the reason in the Events of the Gateway",
@@ -65,12 +65,14 @@ impl Placement<'_> {
 
     /// The addresses of a Gateway that shares those of the ingress. The ingress publishes every node on which
     /// it holds port 80, so nodes that lack port 443 may have to be filtered out.
-    fn at_ingress(&self, key: &ObjectKey, gateway: &Gateway) -> Reach {
-        let own = self.own_listeners(key);
+    fn ingress_addresses(&self, key: &ObjectKey, gateway: &Gateway) -> Reach {
+        let listeners = self.own_listeners(key);
         let mut addresses = self.shared.to_vec();
         addresses.retain(|address| {
             gateway.addresses.contains(address)
-                || self.obstacle(&own, std::slice::from_ref(address)).is_none()
+                || self
+                    .unserved_reason(&listeners, std::slice::from_ref(address))
+                    .is_none()
         });
 
         // Without any address, the Gateway would stop sharing that of the ingress.
@@ -79,12 +81,12 @@ impl Placement<'_> {
         }
 
         Reach {
-            obstacle: self.obstacle(&own, &addresses),
+            obstacle: self.unserved_reason(&listeners, &addresses),
             addresses,
         }
     }
 
-    fn at_nodes(&self, key: &ObjectKey) -> Reach {
+    fn node_addresses(&self, key: &ObjectKey) -> Reach {
         let mut nodes: Vec<&ServingNode> = self.nodes.iter().collect();
         nodes.retain(|node| {
             self.attached
@@ -109,7 +111,7 @@ impl Placement<'_> {
             Some((port, reason)) => Some(format!(
                 "without an address from a pool, the Gateway needs port {port} of the nodes, and {reason}"
             )),
-            None => self.obstacle(&self.own_listeners(key), &addresses),
+            None => self.unserved_reason(&self.own_listeners(key), &addresses),
         };
         Reach { addresses, obstacle }
     }
@@ -144,7 +146,7 @@ impl Placement<'_> {
     }
 
     /// Whether a programmed listener needs its port on the node, and does not have it.
-    fn lacks_port(&self, node: &ServingNode, gateway_listener: &GatewayListener<'_>) -> bool {
+    fn is_port_missing(&self, node: &ServingNode, gateway_listener: &GatewayListener<'_>) -> bool {
         if !gateway_listener.is_programmed() {
             return false;
         }
@@ -161,7 +163,7 @@ impl Placement<'_> {
 
     fn is_served(&self, node: &ServingNode, gateway_listener: &GatewayListener<'_>) -> bool {
         gateway_listener.has_port()
-            && self.ports.is_at_nodes(gateway_listener)
+            && self.ports.holds_node_port(gateway_listener)
             && node.serves(gateway_listener)
     }
 }
@@ -176,7 +178,7 @@ impl ServingNode {
         let is_holder = self
             .forwarded
             .iter()
-            .find(|held| held.protocol == protocol && held.port == port)
+            .find(|forwarded| forwarded.protocol == protocol && forwarded.port == port)
             .map(|holder| holder.service == service_key(gateway_listener.gateway));
 
         if gateway_listener.listener.is_served_here() {

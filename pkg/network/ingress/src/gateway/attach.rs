@@ -175,9 +175,9 @@ fn listeners_of<'v>(
     gateway: &'v Object<Gateway>,
 ) -> Vec<GatewayListener<'v>> {
     let is_shared = shares_address(cluster, key, gateway);
-    let mut found: Vec<GatewayListener<'v>> = Vec::new();
+    let mut listeners: Vec<GatewayListener<'v>> = Vec::new();
     for (set, listener) in cluster.gateway.listeners(key, &gateway.spec) {
-        let conflict = found
+        let conflict = listeners
             .iter()
             .filter(|other| other.has_port())
             .find_map(|other| other.listener.conflict(listener));
@@ -200,7 +200,7 @@ fn listeners_of<'v>(
             Ok(())
         };
 
-        found.push(GatewayListener {
+        listeners.push(GatewayListener {
             gateway: key,
             set,
             listener,
@@ -212,7 +212,7 @@ fn listeners_of<'v>(
         });
     }
 
-    found
+    listeners
 }
 
 impl<'v> Attachments<'v> {
@@ -296,7 +296,7 @@ impl Listener {
     fn check(&self, is_shared: bool) -> Result<(), Unaccepted> {
         if self.protocol == Protocol::Unsupported {
             Err(Unaccepted::UnsupportedProtocol)
-        } else if is_shared && !self.fits_ingress() {
+        } else if is_shared && !self.matches_ingress_port() {
             Err(Unaccepted::PortUnavailable)
         } else {
             Ok(())
@@ -310,7 +310,7 @@ fn resolve_certificates(
     set: Option<&ObjectKey>,
     listener: &Listener,
 ) -> Certificates {
-    let mut found = Certificates::default();
+    let mut certificates = Certificates::default();
     for secret in &listener.certificates {
         let resolved = match secret {
             Err(kind) => Err(Unresolved::InvalidCertificateRef(format!(
@@ -323,20 +323,20 @@ fn resolve_certificates(
                 .map_err(|reason| Unresolved::InvalidCertificateRef(format!("Secret {secret}: {reason}"))),
         };
 
-        match (resolved, &mut found.unusable) {
-            (Ok(certificate), _) => found.usable.push(certificate),
+        match (resolved, &mut certificates.unusable) {
+            (Ok(certificate), _) => certificates.usable.push(certificate),
             (
-                Err(Unresolved::InvalidCertificateRef(more)),
+                Err(Unresolved::InvalidCertificateRef(reason)),
                 Some(Unresolved::InvalidCertificateRef(reasons)),
             ) => {
-                *reasons = format!("{reasons}; {more}");
+                *reasons = format!("{reasons}; {reason}");
             }
             (Err(_), Some(_)) => {}
-            (Err(why), unusable @ None) => *unusable = Some(why),
+            (Err(error), unusable @ None) => *unusable = Some(error),
         }
     }
 
-    found
+    certificates
 }
 
 fn bind(
@@ -416,24 +416,28 @@ fn common_hostnames(listener: &str, route: &[String]) -> Vec<String> {
 mod tests {
     use super::*;
 
+    fn intersection(listener: &str, route: &[&str]) -> String {
+        let route: Vec<String> = route.iter().map(ToString::to_string).collect();
+        common_hostnames(listener, &route).join(" ")
+    }
+
     #[test]
     fn the_narrower_hostname_counts() {
-        let common = |listener: &str, route: &[&str]| {
-            let route: Vec<String> = route.iter().map(ToString::to_string).collect();
-            common_hostnames(listener, &route).join(" ")
-        };
-        assert_eq!(common("", &["a.test", "*.b.test"]), "a.test *.b.test");
-        assert_eq!(common("a.test", &[]), "a.test");
-        assert_eq!(common("a.test", &["a.test", "b.test"]), "a.test");
+        assert_eq!(intersection("", &["a.test", "*.b.test"]), "a.test *.b.test");
+        assert_eq!(intersection("a.test", &[]), "a.test");
+        assert_eq!(intersection("a.test", &["a.test", "b.test"]), "a.test");
         assert_eq!(
-            common("*.a.test", &["x.a.test", "x.y.a.test", "a.test"]),
+            intersection("*.a.test", &["x.a.test", "x.y.a.test", "a.test"]),
             "x.a.test x.y.a.test"
         );
-        assert_eq!(common("x.a.test", &["*.a.test", "*.test"]), "x.a.test x.a.test");
         assert_eq!(
-            common("*.a.test", &["*.test", "*.b.a.test"]),
+            intersection("x.a.test", &["*.a.test", "*.test"]),
+            "x.a.test x.a.test"
+        );
+        assert_eq!(
+            intersection("*.a.test", &["*.test", "*.b.a.test"]),
             "*.a.test *.b.a.test"
         );
-        assert_eq!(common("a.test", &["b.test"]), "");
+        assert_eq!(intersection("a.test", &["b.test"]), "");
     }
 }

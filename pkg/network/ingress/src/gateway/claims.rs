@@ -50,7 +50,7 @@ impl<'v> Claims<'v> {
         let namespace = &attempt.key.namespace;
 
         for claimant in self.order.claimants(host) {
-            if counts_for_route(claimant, host, namespace, gateway_listener) {
+            if is_route_claim(claimant, host, namespace, gateway_listener) {
                 return None;
             }
             if claimant.kind == Kind::Ingress
@@ -82,10 +82,10 @@ impl<'v> Claims<'v> {
     }
 }
 
-/// Whether a recorded claim belongs to the route's side. Claims of other routes in the namespace count, as
+/// Whether a recorded claim counts as the route's. Claims of other routes in the namespace count, as
 /// does that of the route's own listener, so that a namespace can add and replace routes without losing the
 /// host.
-fn counts_for_route(
+fn is_route_claim(
     claimant: &Claimant,
     host: &str,
     namespace: &str,

@@ -13,8 +13,8 @@ use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, Attempt, GatewayListener, attach};
 use super::claims::Claims;
-use super::held_hosts::{HeldHosts, Overruled};
-use super::ports::held_gateway_ports;
+use super::ports::gateway_ports_with_holders;
+use super::tls_conflicts::{OverriddenPassthrough, TlsConflicts};
 use super::tls_policies::backend_tls;
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::certificate::Certificate;
@@ -66,11 +66,11 @@ pub(crate) fn add(
     order: &ClaimOrder,
     backends: &mut Backends<'_>,
     table: &mut Table,
-) -> Vec<Overruled> {
+) -> Vec<OverriddenPassthrough> {
     let attached = attach(view);
     let claims = Claims::of(view, order);
-    let mut held = HeldHosts::new(view, &claims, table);
-    let gateway_ports = held_gateway_ports(view, &attached, port_holders);
+    let mut tls_conflicts = TlsConflicts::new(view, &claims, table);
+    let gateway_ports = gateway_ports_with_holders(view, &attached, port_holders);
     let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
 
     // `ssl-passthrough` of Ingresses comes first.
@@ -119,7 +119,7 @@ pub(crate) fn add(
                 for host in &hostnames {
                     let is_shadowed = shadowed_by.iter().any(|other| covers(other, host));
                     if *entry_point == EntryPoint::Ingress && !is_shadowed {
-                        held.override_ingress_tls(
+                        tls_conflicts.override_ingress_tls(
                             host,
                             attempt,
                             gateway_listener,
@@ -141,12 +141,12 @@ pub(crate) fn add(
         }
     }
 
-    publish(ports, table);
-    held.overruled
+    install_ports(ports, table);
+    tls_conflicts.overridden
 }
 
 /// Moves the routes of all entry points into the table, in the order of their precedence.
-fn publish(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
+fn install_ports(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
     for routes in ports.values_mut().flat_map(|port| port.routes.0.values_mut()) {
         // The sort is stable, so ties stay ordered by age and then by rule.
         routes.compact_sort_by_key(precedence);
@@ -157,13 +157,13 @@ fn publish(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
     table.passthrough = Arc::new(std::mem::take(&mut shared.passthrough));
     table.shared = Arc::new(shared);
 
-    let own = ports
+    let dedicated = ports
         .into_iter()
         .filter_map(|(entry_point, port)| match entry_point {
             EntryPoint::Ingress => None,
             EntryPoint::Gateway(number) => Some((number, port)),
         });
-    table.ports = Arc::new(own.collect());
+    table.ports = Arc::new(dedicated.collect());
 }
 
 impl GatewayPort {
@@ -211,9 +211,9 @@ fn add_route(
         Protocol::Http => Scheme::Http,
         Protocol::Https => Scheme::Https,
         Protocol::Passthrough => {
-            return add_connections(view, attempt, hostnames, backends, &mut port.passthrough);
+            return add_tls_route(view, attempt, hostnames, backends, &mut port.passthrough);
         }
-        Protocol::Tls => return add_connections(view, attempt, hostnames, backends, &mut port.terminated),
+        Protocol::Tls => return add_tls_route(view, attempt, hostnames, backends, &mut port.terminated),
         // The kernel forwards TCP and UDP directly to the pods.
         Protocol::Tcp | Protocol::Udp | Protocol::Unsupported => return,
     };
@@ -261,7 +261,7 @@ fn add_route(
 }
 
 /// Adds a TLSRoute. If several routes have the same hostname, the oldest gets its connections.
-fn add_connections(
+fn add_tls_route(
     view: &View,
     attempt: &Attempt<'_>,
     hostnames: &[&String],
@@ -369,12 +369,13 @@ fn resolve_backend(
     backend: &BackendRef,
     backends: &mut Backends<'_>,
 ) -> anyhow::Result<(Arc<Backend>, Option<BackendTls>)> {
-    let service = check(view, attempt.kind, attempt.key, backend).map_err(|error| match error {
-        Unusable::BackendNotFound(service) if view.services.get(&service).is_some() => {
-            anyhow!("the Service {service} has no port {}", backend.port)
-        }
-        error => anyhow!("{error}"),
-    })?;
+    let service =
+        check_backend_ref(view, attempt.kind, attempt.key, backend).map_err(|error| match error {
+            Unusable::BackendNotFound(service) if view.services.get(&service).is_some() => {
+                anyhow!("the Service {service} has no port {}", backend.port)
+            }
+            error => anyhow!("{error}"),
+        })?;
 
     let port = view::BackendRef {
         service: service.name.clone(),
@@ -387,7 +388,7 @@ fn resolve_backend(
 }
 
 /// The Service of a reference, if the route may use it.
-pub(super) fn check<'r>(
+pub(super) fn check_backend_ref<'r>(
     view: &View,
     kind: RouteKind,
     route: &ObjectKey,
@@ -414,8 +415,8 @@ pub(super) fn check<'r>(
     }
 
     match view.services.get(service) {
-        Some(found) if found.external_name.is_some() => Err(Unusable::ExternalName(service.clone())),
-        Some(found) if found.ports.iter().any(|port| port.number == backend.port) => Ok(service),
+        Some(target) if target.external_name.is_some() => Err(Unusable::ExternalName(service.clone())),
+        Some(target) if target.ports.iter().any(|port| port.number == backend.port) => Ok(service),
         _ => Err(Unusable::BackendNotFound(service.clone())),
     }
 }

@@ -18,7 +18,7 @@ use svcnet_model::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
 use svcnet_runtime::Index;
 
 use super::attach::{Attachments, Attempt};
-use super::desired::check;
+use super::desired::check_backend_ref;
 use super::ports::SHARED;
 use super::services::{Kind, MANAGER, Objects};
 use crate::view::{PortRef, View};
@@ -32,7 +32,7 @@ pub const CONFIG_MAPS: [(&str, Protocol); 4] = [
     ("ingress-nginx-udp", Protocol::Udp),
 ];
 /// The maximum weight of an endpoint. New connections are distributed in proportion to the weights.
-const SHARE_MAX: u64 = 65_535;
+const WEIGHT_MAX: u64 = 65_535;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forward {
@@ -58,7 +58,7 @@ struct BackendSlice<'a> {
 
 /// The ports of a Gateway's TCP and UDP listeners. The oldest route of a port wins; a port without a route
 /// refuses connections.
-pub(crate) fn of_gateway(view: &View, attached: &Attachments<'_>, gateway: &ObjectKey) -> Vec<Forward> {
+pub(crate) fn for_gateway(view: &View, attached: &Attachments<'_>, gateway: &ObjectKey) -> Vec<Forward> {
     let mut forwards = Vec::new();
     for (index, gateway_listener) in attached.listeners.iter().enumerate() {
         if gateway_listener.gateway != gateway
@@ -103,7 +103,9 @@ fn backends_of(view: &View, attempt: &Attempt<'_>) -> Vec<Backend> {
         .flat_map(|rule| &rule.backends)
         .filter_map(|backend| {
             Some(Backend {
-                service: check(view, attempt.kind, attempt.key, backend).ok()?.clone(),
+                service: check_backend_ref(view, attempt.kind, attempt.key, backend)
+                    .ok()?
+                    .clone(),
                 port: PortRef::Number(backend.port),
                 weight: backend.weight,
             })
@@ -118,8 +120,7 @@ pub fn of_config_maps(view: &View) -> (Vec<Forward>, Vec<String>) {
 
     for (name, protocol) in CONFIG_MAPS {
         for (port, target) in view.port_services.get(name).into_iter().flatten() {
-            match Forward::parse(protocol, port, target)
-                .and_then(|forward| forward.validated(view, &forwards))
+            match Forward::parse(protocol, port, target).and_then(|forward| forward.validate(view, &forwards))
             {
                 Ok(forward) => forwards.push(forward),
                 Err(error) => problems.push(format!("ConfigMap {name}: {port}: {error}")),
@@ -149,7 +150,7 @@ pub fn slices(
             backend,
             slice: source,
             target_port,
-        } in forward.sources(view, pods)
+        } in forward.backend_slices(view, pods)
         {
             let mut name = format!(
                 "{}-{}-{}-{}",
@@ -190,16 +191,16 @@ pub fn slices(
 /// The value of `svcnet.io/weights`, if a port has several backends. It is exact for one port only: see
 /// [`port_weights`].
 pub fn weights(view: &View, forwards: &[Forward], pods: &Index<EndpointSlice>) -> Option<String> {
-    let shares: BTreeMap<_, _> = forwards
+    let weights: BTreeMap<_, _> = forwards
         .iter()
-        .flat_map(|forward| forward.shares(view, pods))
-        .map(|(socket, share)| (socket.ip(), share))
+        .flat_map(|forward| forward.endpoint_weights(view, pods))
+        .map(|(socket, weight)| (socket.ip(), weight))
         .collect();
-    if shares.is_empty() {
+    if weights.is_empty() {
         return None;
     }
 
-    Some(format_shares(&shares))
+    Some(format_weights(&weights))
 }
 
 /// The value of `weights.svcnet.io/PORT` for the Service port with this name. Empty means equal weights.
@@ -210,15 +211,15 @@ pub(super) fn port_weights(
     port_name: &str,
 ) -> String {
     match forwards.iter().find(|forward| forward.port_name() == port_name) {
-        Some(forward) => format_shares(&forward.shares(view, pods)),
+        Some(forward) => format_weights(&forward.endpoint_weights(view, pods)),
         None => String::new(),
     }
 }
 
-fn format_shares(shares: &BTreeMap<impl Display, u64>) -> String {
-    shares
+fn format_weights(weights: &BTreeMap<impl Display, u64>) -> String {
+    weights
         .iter()
-        .map(|(endpoint, share)| format!("{endpoint}={share}"))
+        .map(|(endpoint, weight)| format!("{endpoint}={weight}"))
         .collect::<Vec<_>>()
         .join(", ")
 }
@@ -226,10 +227,10 @@ fn format_shares(shares: &BTreeMap<impl Display, u64>) -> String {
 impl Forward {
     /// The weight of each endpoint, if the port has several backends. A backend's share is divided among its
     /// ready endpoints of each address family.
-    fn shares(&self, view: &View, pods: &Index<EndpointSlice>) -> BTreeMap<SocketAddr, u64> {
-        let mut shares = BTreeMap::new();
+    fn endpoint_weights(&self, view: &View, pods: &Index<EndpointSlice>) -> BTreeMap<SocketAddr, u64> {
+        let mut weights = BTreeMap::new();
         if self.backends.iter().filter(|backend| backend.weight > 0).count() < 2 {
-            return shares;
+            return weights;
         }
 
         let total: u64 = self
@@ -239,7 +240,7 @@ impl Forward {
             .sum();
         for backend in &self.backends {
             let (v4, v6): (Vec<_>, Vec<_>) = self
-                .sources(view, pods)
+                .backend_slices(view, pods)
                 .filter(|source| std::ptr::eq(source.backend, backend))
                 .flat_map(|source| {
                     endpoint_slice::endpoints(source.slice)
@@ -251,15 +252,15 @@ impl Forward {
                 .partition(SocketAddr::is_ipv4);
 
             for family in [v4, v6] {
-                let share = SHARE_MAX * u64::from(backend.weight) / total / (family.len() as u64).max(1);
+                let weight = WEIGHT_MAX * u64::from(backend.weight) / total / (family.len() as u64).max(1);
                 for socket in family {
                     // Several backends may have the same endpoint.
-                    let sum: &mut u64 = shares.entry(socket).or_default();
-                    *sum = (*sum + share).clamp(1, SHARE_MAX);
+                    let sum: &mut u64 = weights.entry(socket).or_default();
+                    *sum = (*sum + weight).clamp(1, WEIGHT_MAX);
                 }
             }
         }
-        shares
+        weights
     }
 
     /// Parses a ConfigMap entry. `target` has the form `NAMESPACE/SERVICE:PORT`.
@@ -295,7 +296,7 @@ impl Forward {
     }
 
     /// Checks an entry of a ConfigMap against the Services and the `earlier` entries.
-    fn validated(self, view: &View, earlier: &[Self]) -> anyhow::Result<Self> {
+    fn validate(self, view: &View, earlier: &[Self]) -> anyhow::Result<Self> {
         if self.protocol == Protocol::Tcp && SHARED.contains(&self.port.into()) {
             bail!("the port is reserved for the ingress");
         }
@@ -334,13 +335,13 @@ impl Forward {
     }
 
     /// The EndpointSlices of the backends, each with its target port.
-    fn sources<'a>(
+    fn backend_slices<'a>(
         &'a self,
         view: &'a View,
         pods: &'a Index<EndpointSlice>,
     ) -> impl Iterator<Item = BackendSlice<'a>> {
-        let served = self.backends.iter().filter(|backend| backend.weight > 0);
-        served.flat_map(move |backend| {
+        let weighted = self.backends.iter().filter(|backend| backend.weight > 0);
+        weighted.flat_map(move |backend| {
             let name = view
                 .services
                 .get(&backend.service)
@@ -391,6 +392,7 @@ mod tests {
         ];
         let data = data.map(|(port, target)| (port.to_string(), target.to_string()));
         view.port_services.insert("tcp-services".to_string(), data.into());
+
         let (forwards, problems) = of_config_maps(&view);
         assert_eq!(forwards.len(), 2);
         assert_eq!(forwards[1].backends[0].port, PortRef::Name("smtp".to_string()));

@@ -11,7 +11,7 @@ mod claims;
 pub mod desired;
 pub(crate) mod feed;
 pub mod forwards;
-pub(crate) mod held_hosts;
+
 mod mutual_tls;
 pub(crate) mod object_writer;
 pub mod ports;
@@ -19,6 +19,7 @@ pub(crate) mod publisher;
 pub(crate) mod retry_support;
 pub mod services;
 pub mod status;
+pub(crate) mod tls_conflicts;
 pub mod tls_policies;
 
 pub use svcnet_model::gateway::CONTROLLER;

@@ -17,10 +17,14 @@ use crate::view::gateway::gateway_tls::ClientValidation;
 /// The certificates in the key `ca.crt` of a ConfigMap. `None` if it has none.
 pub(super) fn authorities(view: &View, config_map: &ObjectKey) -> Option<Vec<CertificateDer<'static>>> {
     let text = view.config_maps.get(config_map)?.as_ref()?.get("ca.crt")?;
-    let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .flatten()
         .collect();
-    if found.is_empty() { None } else { Some(found) }
+    if certificates.is_empty() {
+        None
+    } else {
+        Some(certificates)
+    }
 }
 
 /// Builds the client certificate validation of a port. An invalid CA does not affect the clients of the other
@@ -29,15 +33,15 @@ pub(super) fn client_auth(view: &View, gateway: &ObjectKey, validation: &ClientV
     let mut trusted = Vec::new();
     let mut unusable = None;
     for reference in &validation.authorities {
-        let found = match reference {
+        let resolved = match reference {
             Err(kind) => Err(Unresolved::InvalidAuthorityKind(kind.clone())),
             Ok(name) if !view.gateway.may_refer(GATEWAYS, gateway, "ConfigMap", name) => {
                 Err(Unresolved::AuthorityNotPermitted(name.clone()))
             }
             Ok(name) => authorities(view, name).ok_or_else(|| Unresolved::InvalidAuthority(name.clone())),
         };
-        match found {
-            Ok(found) => trusted.extend(found),
+        match resolved {
+            Ok(certificates) => trusted.extend(certificates),
             Err(error) => {
                 unusable.get_or_insert(error);
             }

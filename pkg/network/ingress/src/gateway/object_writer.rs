@@ -34,18 +34,18 @@ pub(crate) struct DesiredObjects {
 }
 
 /// Why the API server rejected each Service.
-pub(crate) type Refusals = BTreeMap<ObjectKey, String>;
+pub(crate) type Rejections = BTreeMap<ObjectKey, String>;
 
 /// Controls an [`ObjectWriter`].
 pub(crate) struct WriterHandle {
     desired: watch::Sender<Option<Arc<DesiredObjects>>>,
-    pub(crate) refusals: watch::Receiver<Refusals>,
+    pub(crate) rejections: watch::Receiver<Rejections>,
 }
 
 pub(crate) struct ObjectWriter {
     client: kube::Client,
     desired: watch::Receiver<Option<Arc<DesiredObjects>>>,
-    refusals: watch::Sender<Refusals>,
+    rejections: watch::Sender<Rejections>,
     changes: Receiver<Change<EndpointSlice>>,
     /// The slices that svcnet manages for Gateways.
     slices: Index<EndpointSlice>,
@@ -58,9 +58,9 @@ impl WriterHandle {
     /// Sets the desired objects; `None` while another process is the leader.
     pub(crate) fn set(&self, desired: Option<DesiredObjects>) {
         self.desired.send_if_modified(|current| {
-            let differs = current.as_deref() != desired.as_ref();
+            let is_changed = current.as_deref() != desired.as_ref();
             *current = desired.map(Arc::new);
-            differs
+            is_changed
         });
     }
 }
@@ -71,18 +71,18 @@ impl ObjectWriter {
         changes: Receiver<Change<EndpointSlice>>,
     ) -> (Self, WriterHandle) {
         let (desired_sender, desired) = watch::channel(None);
-        let (refusals, refusals_receiver) = watch::channel(Refusals::new());
+        let (rejections, rejections_receiver) = watch::channel(Rejections::new());
         let writer = Self {
             client,
             desired,
-            refusals,
+            rejections,
             changes,
             slices: Index::default(),
             written: None,
         };
         let handle = WriterHandle {
             desired: desired_sender,
-            refusals: refusals_receiver,
+            rejections: rejections_receiver,
         };
         (writer, handle)
     }
@@ -164,8 +164,8 @@ impl Reconciler for ObjectWriter {
 
         // An API error concerns one object, and must not block the others.
         let mut result = Ok(());
-        let mut refusals = Refusals::new();
-        for (id, object) in plan(&desired, written) {
+        let mut rejections = Rejections::new();
+        for Operation { id, object } in plan(&desired, written) {
             let (kind, key) = &id;
             tracing::debug!(object.name = %key, deletes = object.is_none(), "writing a resource for a Gateway");
             match (write(&self.client, *kind, key, object).await, object) {
@@ -179,7 +179,7 @@ impl Reconciler for ObjectWriter {
                 (Err(kube::Error::Api(status)), Some(_)) if matches!(status.code, 400 | 403 | 404 | 422) => {
                     tracing::debug!(object.name = %key, reason = status.message, "the API server rejected a resource for a Gateway");
                     if *kind == Kind::Service {
-                        refusals.insert(key.clone(), status.message);
+                        rejections.insert(key.clone(), status.message);
                     }
                 }
                 (Err(error @ kube::Error::Api(_)), _) => result = result.and(Err(error)),
@@ -187,10 +187,10 @@ impl Reconciler for ObjectWriter {
             }
         }
 
-        self.refusals.send_if_modified(|current| {
-            let differs = *current != refusals;
-            *current = refusals;
-            differs
+        self.rejections.send_if_modified(|current| {
+            let is_changed = *current != rejections;
+            *current = rejections;
+            is_changed
         });
         Ok(result?)
     }
@@ -200,9 +200,16 @@ impl Reconciler for ObjectWriter {
     }
 }
 
-/// Plans the writes in order; `None` deletes an object. Services are deleted first to free their addresses,
-/// and obsolete slices keep serving until their replacements exist.
-fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<((Kind, ObjectKey), Option<&'d Value>)> {
+/// A write to one object.
+struct Operation<'d> {
+    id: (Kind, ObjectKey),
+    /// The object to apply; `None` deletes it.
+    object: Option<&'d Value>,
+}
+
+/// Plans the writes in order. Services are deleted first to free their addresses, and obsolete slices keep
+/// serving until their replacements exist.
+fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<Operation<'d>> {
     let unneeded = written.keys().filter(|id| !desired.objects.contains_key(id));
     let obsolete = desired.obsolete.iter().map(|key| (Kind::Service, key.clone()));
     let (services, slices): (BTreeSet<_>, BTreeSet<_>) = unneeded
@@ -210,16 +217,22 @@ fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<((Kind, Objec
         .chain(obsolete)
         .partition(|(kind, _)| *kind == Kind::Service);
 
-    let mut operations: Vec<_> = services.into_iter().map(|id| (id, None)).collect();
+    let mut operations: Vec<_> = services
+        .into_iter()
+        .map(|id| Operation { id, object: None })
+        .collect();
     for (id, object) in &desired.objects {
         let (kind, key) = id;
         let is_missing = *kind == Kind::Service && desired.missing.contains(key);
         if is_missing || written.get(id) != Some(object) {
-            operations.push((id.clone(), Some(object)));
+            operations.push(Operation {
+                id: id.clone(),
+                object: Some(object),
+            });
         }
     }
 
-    operations.extend(slices.into_iter().map(|id| (id, None)));
+    operations.extend(slices.into_iter().map(|id| Operation { id, object: None }));
     operations
 }
 
@@ -263,12 +276,12 @@ fn has_stale_metadata(stored: &Value, desired: &Value) -> bool {
     let managers = stored
         .get("metadata")
         .map_or(&[][..], |metadata| metadata.list("managedFields"));
-    let Some(own) = managers.iter().find(|entry| entry.text("manager") == MANAGER) else {
+    let Some(entry) = managers.iter().find(|entry| entry.text("manager") == MANAGER) else {
         return true;
     };
 
     for map in ["labels", "annotations"] {
-        let Some(Value::Object(owned)) = own.pointer(&format!("/fieldsV1/f:metadata/f:{map}")) else {
+        let Some(Value::Object(owned)) = entry.pointer(&format!("/fieldsV1/f:metadata/f:{map}")) else {
             continue;
         };
 
@@ -328,6 +341,14 @@ mod tests {
         })
     }
 
+    fn observed_slice(name: &str, address: &str) -> Arc<EndpointSlice> {
+        Arc::new(serde_json::from_value(slice(name, address)).unwrap())
+    }
+
+    fn take_requests(requests: &Mutex<Vec<String>>) -> Vec<String> {
+        std::mem::take(&mut *requests.lock().unwrap())
+    }
+
     #[test]
     fn a_service_is_current_unless_an_applied_field_differs_or_remains() {
         let owned = json!({"f:metadata": {"f:labels": {"f:own": {}}}});
@@ -338,6 +359,7 @@ mod tests {
             },
             "spec": {"ports": [{"port": 80, "nodePort": 30080}]},
         });
+
         for (labels, ports, is_current) in [
             (json!({"own": "1"}), json!([{"port": 80}]), true),
             (json!({"own": "2"}), json!([{"port": 80}]), false),
@@ -368,12 +390,11 @@ mod tests {
             let body = Body::from(slice(&name, "10.0.0.1").to_string().into_bytes());
             async { Ok::<_, Infallible>(response.body(body).unwrap()) }
         });
+
         let (_sender, changes) = tokio::sync::mpsc::channel(1);
         let (mut writer, handle) = ObjectWriter::new(kube::Client::new(server, "d"), changes);
-        let sent = || std::mem::take(&mut *requests.lock().unwrap());
-        let observed = |name, address| Arc::new(serde_json::from_value(slice(name, address)).unwrap());
 
-        writer.observe(Change::Reset(vec![observed("orphan", "10.0.0.9")]));
+        writer.observe(Change::Reset(vec![observed_slice("orphan", "10.0.0.9")]));
         handle.set(Some(DesiredObjects {
             objects: Objects::from([
                 ((Kind::Service, ObjectKey::new("d", "failing")), json!({})),
@@ -384,23 +405,24 @@ mod tests {
             ]),
             ..DesiredObjects::default()
         }));
+
         assert!(writer.sync().await.is_err());
         assert_eq!(
-            sent(),
+            take_requests(&requests),
             ["GET failing", "PATCH failing", "PATCH s", "DELETE orphan"]
         );
 
         for drift in [Change::Delete, Change::Apply] {
             assert!(
-                !writer.observe(Change::Apply(observed("s", "10.0.0.1"))),
+                !writer.observe(Change::Apply(observed_slice("s", "10.0.0.1"))),
                 "its own write"
             );
             _ = writer.sync().await;
-            assert_eq!(sent(), ["PATCH failing"]);
+            assert_eq!(take_requests(&requests), ["PATCH failing"]);
 
-            assert!(writer.observe(drift(observed("s", "10.0.0.2"))));
+            assert!(writer.observe(drift(observed_slice("s", "10.0.0.2"))));
             _ = writer.sync().await;
-            assert_eq!(sent(), ["PATCH failing", "PATCH s"]);
+            assert_eq!(take_requests(&requests), ["PATCH failing", "PATCH s"]);
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct GatewayPorts<'v> {
     /// The entry points of each listener port, by Gateway.
     listener_ports: BTreeMap<&'v ObjectKey, Vec<ListenerPort>>,
     /// The first port that each Gateway could not claim on the nodes, with its holder.
-    taken: BTreeMap<&'v ObjectKey, (u16, Holder<'v>)>,
+    conflicts: BTreeMap<&'v ObjectKey, (u16, Holder<'v>)>,
     /// The holder of each port on the nodes.
     holders: HashMap<(Transport, u16), Holder<'v>>,
     /// The ports on the nodes that the kernel must forward.
@@ -132,7 +132,7 @@ pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayP
 }
 
 /// Like [`gateway_ports`], but the current `holders`, as reported by the nodes, keep their ports.
-pub(crate) fn held_gateway_ports<'v, 'h>(
+pub(crate) fn gateway_ports_with_holders<'v, 'h>(
     view: &'v View,
     attached: &Attachments<'v>,
     holders: impl IntoIterator<Item = &'h ForwardedPort>,
@@ -143,7 +143,7 @@ pub(crate) fn held_gateway_ports<'v, 'h>(
         return by_age;
     }
 
-    let mut held = GatewayPorts::default();
+    let mut retained = GatewayPorts::default();
     for request in by_age.requests {
         let port = ForwardedPort {
             port: request.port,
@@ -152,10 +152,13 @@ pub(crate) fn held_gateway_ports<'v, 'h>(
         };
         if holders.contains(&port) {
             let holder = request.gateway.map_or(Holder::Ingress, Holder::Gateway);
-            held.holders.entry((port.protocol, port.port)).or_insert(holder);
+            retained
+                .holders
+                .entry((port.protocol, port.port))
+                .or_insert(holder);
         }
     }
-    assign(view, attached, held)
+    assign(view, attached, retained)
 }
 
 fn assign<'v>(
@@ -175,11 +178,11 @@ fn assign<'v>(
 
     for (has_own_address, _, key) in gateways {
         let service = service(view, key);
-        let at_nodes = service.is_some_and(|service| uses_nodes(view, service));
+        let uses_node_addresses = service.is_some_and(|service| uses_nodes(view, service));
         for GatewayListener { listener, .. } in ports(attached, key) {
             let (protocol, port) = listener.socket();
             if !listener.is_served_here() {
-                if at_nodes && assigned.claim(key, listener) {
+                if uses_node_addresses && assigned.claim(key, listener) {
                     assigned.forwarded.push(ForwardedPort {
                         port,
                         protocol,
@@ -205,7 +208,7 @@ fn assign<'v>(
                     .entry((protocol, port))
                     .or_insert(Holder::Gateway(key));
                 entry_points.push(EntryPoint::Ingress);
-            } else if at_nodes && assigned.claim(key, listener) {
+            } else if uses_node_addresses && assigned.claim(key, listener) {
                 let is_shared = SHARED.contains(&listener.port);
                 entry_points.push(if is_shared {
                     EntryPoint::Ingress
@@ -240,7 +243,7 @@ impl<'v> GatewayPorts<'v> {
 
     /// The port that a Gateway could not claim on the nodes, and its holder.
     pub fn holder(&self, gateway: &ObjectKey) -> Option<(u16, Holder<'v>)> {
-        self.taken.get(gateway).copied()
+        self.conflicts.get(gateway).copied()
     }
 
     pub(crate) fn requests(&self) -> &[PortRequest<'v>] {
@@ -257,7 +260,7 @@ impl<'v> GatewayPorts<'v> {
     }
 
     /// Whether the listener's Gateway holds the listener's port on the nodes.
-    pub(super) fn is_at_nodes(&self, gateway_listener: &GatewayListener<'_>) -> bool {
+    pub(super) fn holds_node_port(&self, gateway_listener: &GatewayListener<'_>) -> bool {
         self.holders.get(&gateway_listener.listener.socket())
             == Some(&Holder::Gateway(gateway_listener.gateway))
     }
@@ -275,7 +278,7 @@ impl<'v> GatewayPorts<'v> {
         }
 
         for Forward { protocol, port, .. } in forwards {
-            if reserved(protocol, port).is_some() {
+            if reserved_for(protocol, port).is_some() {
                 continue;
             }
 
@@ -295,8 +298,8 @@ impl<'v> GatewayPorts<'v> {
     fn claim(&mut self, gateway: &'v ObjectKey, listener: &Listener) -> bool {
         let (protocol, port) = listener.socket();
         let requester = Holder::Gateway(gateway);
-        let holder = match reserved(protocol, port) {
-            Some(holder) if !listener.fits_ingress() => holder,
+        let holder = match reserved_for(protocol, port) {
+            Some(holder) if !listener.matches_ingress_port() => holder,
             _ => {
                 self.request(Some(gateway), protocol, port, listener.port_use());
                 *self.holders.entry((protocol, port)).or_insert(requester)
@@ -304,7 +307,7 @@ impl<'v> GatewayPorts<'v> {
         };
 
         if holder != requester {
-            self.taken.entry(gateway).or_insert((port, holder));
+            self.conflicts.entry(gateway).or_insert((port, holder));
         }
         holder == requester
     }
@@ -318,7 +321,7 @@ impl PortRequest<'_> {
     }
 }
 
-fn reserved(protocol: Transport, port: u16) -> Option<Holder<'static>> {
+fn reserved_for(protocol: Transport, port: u16) -> Option<Holder<'static>> {
     let is_ingress_port =
         SHARED.contains(&port.into()) || INGRESS_TARGET_PORTS.contains(&port) || PORTS.contains(&port);
     if NODE_PORTS.contains(&port) {
@@ -351,7 +354,7 @@ impl Listener {
     }
 
     fn port_use(&self) -> PortUse {
-        if self.fits_ingress() {
+        if self.matches_ingress_port() {
             PortUse::Shared
         } else if self.is_served_here() {
             PortUse::Listener
@@ -361,7 +364,7 @@ impl Listener {
     }
 
     /// Whether the ingress serves the listener's protocol at the listener's port.
-    pub(super) fn fits_ingress(&self) -> bool {
+    pub(super) fn matches_ingress_port(&self) -> bool {
         matches!(
             (self.protocol, self.port),
             (Protocol::Http, 80) | (Protocol::Https | Protocol::Passthrough | Protocol::Tls, 443)
@@ -398,13 +401,13 @@ mod tests {
     #[test]
     fn names_of_services_are_valid_and_distinct() {
         assert_eq!(service_name("web"), "svcnet-gateway-web");
-        let (dots, long) = (service_name("a.b"), service_name(&"x".repeat(253)));
-        assert!(dots.starts_with("svcnet-gateway-a-b-") && dots != service_name("a-b"));
+
+        let dotted = service_name("a.b");
+        let long = service_name(&"x".repeat(253));
+        assert!(dotted.starts_with("svcnet-gateway-a-b-") && dotted != service_name("a-b"));
         assert_eq!(long.len(), 63);
-        assert_eq!(
-            (label_value("a.b").as_str(), label_value(&"x".repeat(253)).len()),
-            ("a.b", 63)
-        );
+        assert_eq!(label_value("a.b"), "a.b");
+        assert_eq!(label_value(&"x".repeat(253)).len(), 63);
         assert_ne!(long, service_name(&"x".repeat(252)));
     }
 }

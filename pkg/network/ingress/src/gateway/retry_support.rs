@@ -21,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct RetrySupport {
-    known: Option<Detection>,
-    checked: Option<Instant>,
+    detection: Option<Detection>,
+    last_check: Option<Instant>,
 }
 
 /// The result for one version of the OpenAPI document.
@@ -51,19 +51,19 @@ struct Schema {
 impl RetrySupport {
     /// Whether the field is supported; `None` while unknown.
     pub(crate) fn get(&self) -> Option<bool> {
-        self.known.as_ref().map(|known| known.has_retry)
+        self.detection.as_ref().map(|detection| detection.has_retry)
     }
 
     /// Reads the schema again, unless that was done recently. A failure keeps the last result.
     pub(crate) async fn refresh(&mut self, client: &kube::Client) {
         if self
-            .checked
-            .is_some_and(|checked| checked.elapsed() < CHECK_INTERVAL)
+            .last_check
+            .is_some_and(|last_check| last_check.elapsed() < CHECK_INTERVAL)
         {
             return;
         }
 
-        self.checked = Some(Instant::now());
+        self.last_check = Some(Instant::now());
         let read = timeout(TIMEOUT, self.read(client)).await;
         if let Err(error) = read.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::debug!(%error, "cannot read the schema of HTTPRoute");
@@ -76,7 +76,11 @@ impl RetrySupport {
             .get("paths")
             .and_then(|paths| paths.get(GROUP_VERSION)?.get("serverRelativeURL")?.as_str())
             .context("the Gateway API is not published")?;
-        if self.known.as_ref().is_some_and(|known| known.url == url) {
+        if self
+            .detection
+            .as_ref()
+            .is_some_and(|detection| detection.url == url)
+        {
             return Ok(());
         }
 
@@ -90,7 +94,7 @@ impl RetrySupport {
             .context("it is not published")?;
         let has_retry = rule.properties.contains_key("retry");
 
-        self.known = Some(Detection {
+        self.detection = Some(Detection {
             url: url.to_string(),
             has_retry,
         });
@@ -131,9 +135,10 @@ mod tests {
     async fn support_follows_the_schema_of_the_server() {
         let mut support = RetrySupport::default();
         assert_eq!(support.get(), None);
-        for (field, wanted) in [("timeouts", false), ("retry", true)] {
+
+        for (field, expected) in [("timeouts", false), ("retry", true)] {
             support.read(&server(field)).await.unwrap();
-            assert_eq!(support.get(), Some(wanted));
+            assert_eq!(support.get(), Some(expected));
         }
     }
 }

@@ -111,27 +111,27 @@ pub fn objects(
             }
         }
 
-        let forwards = forwards::of_gateway(view, &attached, key);
+        let forwards = forwards::for_gateway(view, &attached, key);
         if targets.is_empty() && forwards.is_empty() {
             continue;
         }
 
         let name = service_key(key);
         let weights = weight_annotations(view, &targets, &forwards, pods);
-        let service_object = service_of(key, gateway, &targets, &forwards, weights);
+        let service_object = build_service(key, gateway, &targets, &forwards, weights);
         objects.insert((Kind::Service, name.clone()), service_object);
 
         if service(view, key).is_some() {
             objects.extend(forwards::slices(
                 view,
                 &name,
-                &owner(key, gateway),
+                &owner_references(key, gateway),
                 &forwards,
                 pods,
             ));
             for family in [Family::V4, Family::V6] {
                 for (port, target) in &targets {
-                    let slice = slice_of(key, gateway, &name.name, family, *port, *target, nodes);
+                    let slice = build_slice(key, gateway, &name.name, family, *port, *target, nodes);
                     let name = ObjectKey::new(&key.namespace, slice_name(&name.name, *port, family));
                     objects.insert((Kind::EndpointSlice, name), slice);
                 }
@@ -176,14 +176,14 @@ fn weight_annotations(
     annotations
 }
 
-fn owner(key: &ObjectKey, gateway: &Object<Gateway>) -> Value {
+fn owner_references(key: &ObjectKey, gateway: &Object<Gateway>) -> Value {
     json!([{
         "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "name": key.name, "uid": gateway.spec.uid,
         "controller": true,
     }])
 }
 
-fn service_of(
+fn build_service(
     key: &ObjectKey,
     gateway: &Object<Gateway>,
     targets: &BTreeMap<i64, u16>,
@@ -213,7 +213,7 @@ fn service_of(
         "kind": "Service",
         "metadata": {
             "name": service_name(&key.name), "namespace": key.namespace, "labels": labels, "annotations": annotations,
-            "ownerReferences": owner(key, gateway),
+            "ownerReferences": owner_references(key, gateway),
         },
         "spec": {
             "type": "LoadBalancer",
@@ -234,7 +234,7 @@ fn slice_name(service: &str, port: i64, family: Family) -> String {
     format!("{service}-{port}{suffix}")
 }
 
-fn slice_of(
+fn build_slice(
     key: &ObjectKey,
     gateway: &Object<Gateway>,
     service: &str,
@@ -258,7 +258,7 @@ fn slice_of(
         "metadata": {
             "name": slice_name(service, port, family), "namespace": key.namespace,
             "labels": {LABEL_SERVICE_NAME: service, LABEL_MANAGED_BY: MANAGER, LABEL_GATEWAY: label_value(&key.name)},
-            "ownerReferences": owner(key, gateway),
+            "ownerReferences": owner_references(key, gateway),
         },
         "addressType": if family == Family::V6 { "IPv6" } else { "IPv4" },
         "ports": [{"name": port_name(port), "port": target, "protocol": "TCP"}],

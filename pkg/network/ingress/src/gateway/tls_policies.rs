@@ -24,7 +24,7 @@ pub enum PolicyError {
 }
 
 /// The policy for a Service port. A policy that targets the port takes precedence, then the oldest.
-fn policy<'v>(
+fn effective_policy<'v>(
     view: &'v View,
     service: &ObjectKey,
     port: &str,
@@ -65,21 +65,21 @@ pub(super) fn backend_tls(
         .flat_map(|service| &service.ports)
         .find(|port| backend.port == PortRef::Number(port.number))
         .map_or("", |port| port.name.as_str());
-    let Some((key, policy)) = policy(view, &backend.service, name) else {
+    let Some((key, policy)) = effective_policy(view, &backend.service, name) else {
         return Ok(None);
     };
 
     // The Gateway's condition reports an invalid certificate, and backends that need one reject the
     // connection.
-    let own = backend_certificate(view, gateway).unwrap_or_default();
-    connection(view, key, &policy.spec, own.as_deref()).map(Some)
+    let client_certificate = backend_certificate(view, gateway).unwrap_or_default();
+    build_tls(view, key, &policy.spec, client_certificate.as_deref()).map(Some)
 }
 
-fn connection(
+fn build_tls(
     view: &View,
     key: &ObjectKey,
     policy: &TlsPolicy,
-    own: Option<&Certificate>,
+    client_certificate: Option<&Certificate>,
 ) -> Result<BackendTls, PolicyError> {
     if let Some(field) = policy.unsupported {
         return Err(PolicyError::Unsupported(field));
@@ -91,8 +91,8 @@ fn connection(
             .as_ref()
             .map_err(|kind| PolicyError::InvalidKind(kind.clone()))?;
         let name = ObjectKey::new(&key.namespace, name);
-        let found = authorities(view, &name).ok_or(PolicyError::InvalidAuthority(name))?;
-        trusted.get_or_insert_default().extend(found);
+        let certificates = authorities(view, &name).ok_or(PolicyError::InvalidAuthority(name))?;
+        trusted.get_or_insert_default().extend(certificates);
     }
 
     let Some(verifier) = PolicyVerifier::new(trusted, &policy.names) else {
@@ -103,17 +103,17 @@ fn connection(
         return Err(PolicyError::InvalidAuthority(first));
     };
 
-    BackendTls::verified(verifier, &policy.hostname, own)
+    BackendTls::verified(verifier, &policy.hostname, client_certificate)
         .ok_or(PolicyError::Unsupported("hostname: not a valid host name"))
 }
 
 /// Whether a policy is in effect, for its status.
-pub(super) fn check(view: &View, key: &ObjectKey, own: &Object<TlsPolicy>) -> Result<(), PolicyError> {
-    connection(view, key, &own.spec, None)?;
+pub(super) fn check(view: &View, key: &ObjectKey, policy: &Object<TlsPolicy>) -> Result<(), PolicyError> {
+    build_tls(view, key, &policy.spec, None)?;
 
-    for (name, section) in &own.spec.targets {
+    for (name, section) in &policy.spec.targets {
         let service = ObjectKey::new(&key.namespace, name);
-        let (winner, winning_policy) = policy(view, &service, section).unwrap_or((key, own));
+        let (winner, winning_policy) = effective_policy(view, &service, section).unwrap_or((key, policy));
         let is_same = winning_policy
             .spec
             .targets

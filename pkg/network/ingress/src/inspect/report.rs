@@ -15,7 +15,7 @@ use svcnet_names::ClaimOrder;
 use svcnet_text::terminal::printable;
 
 use crate::desired::desired_with_claims;
-use crate::desired::problem::{Problem, shown};
+use crate::desired::problem::{Problem, format_rule};
 use crate::nginx::annotations::{Effect, Finding};
 use crate::routing::defaults::Defaults;
 use crate::routing::path::PathMatch;
@@ -34,7 +34,7 @@ enum Kind {
 impl Kind {
     const ALL: [Self; 3] = [Self::Ingress, Self::IngressClass, Self::ConfigMap];
 
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
@@ -116,7 +116,7 @@ impl Objects {
     pub fn add_manifest(&mut self, text: &str) -> Result<(), ManifestError> {
         for object in manifest::objects(text)? {
             let kind = object.kind().to_string();
-            let Some(read_as) = Kind::named(&kind) else {
+            let Some(read_as) = Kind::from_name(&kind) else {
                 let version = object.api_version();
                 if let Some(intended) = intended_kind(version, &kind) {
                     self.unread.push(format!(
@@ -174,17 +174,17 @@ impl Objects {
     }
 
     fn without_class(&self) -> BTreeMap<ObjectKey, String> {
-        let mut found = BTreeMap::new();
+        let mut reasons = BTreeMap::new();
         for (key, ingress) in self.view.ingresses.iter() {
             let mut reason = self.view.withheld(&ingress.class);
             if self.has_all_classes {
                 reason = reason.or_else(|| missing_class(&self.view, &ingress.class));
             }
             if let Some(reason) = reason {
-                found.insert(key.clone(), reason);
+                reasons.insert(key.clone(), reason);
             }
         }
-        found
+        reasons
     }
 
     pub fn report(mut self) -> Report {
@@ -322,25 +322,25 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
         }
     }
 
-    let mut found = Vec::new();
+    let mut differences = Vec::new();
     for (key, ingress) in ingresses {
         let mut without_slash = Vec::new();
         for rule in &ingress.rules {
             let regex = regex_hosts.get(rule.host.as_str());
             for path in &rule.paths {
                 let is_literal = !matches!(path.matcher, Ok(PathMatch::Regex(_)) | Err(_));
-                let place = shown(&rule.host, &path.path);
+                let location = format_rule(&rule.host, &path.path);
                 if is_literal
                     && path.path != "/"
                     && let Some(by) = regex
                 {
                     let text = format!(
-                        "{place} is matched by its pathType; in ingress-nginx, it is a regular expression \
+                        "{location} is matched by its pathType; in ingress-nginx, it is a regular expression \
                             because of {by}"
                     );
-                    found.push((key.clone(), text));
+                    differences.push((key.clone(), text));
                 } else if path.kind == PathType::Prefix && path.path.len() > 1 && path.path.ends_with('/') {
-                    without_slash.push(place.trim_end_matches('/').to_string());
+                    without_slash.push(location.trim_end_matches('/').to_string());
                 }
             }
         }
@@ -354,7 +354,7 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
             )),
         };
         if let Some(text) = redirected {
-            found.push((key.clone(), text));
+            differences.push((key.clone(), text));
         }
 
         let canary = &ingress.annotations.settings.canary;
@@ -363,11 +363,11 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
             && total < 100
         {
             let text = format!("canary-weight is relative to {total}; in ingress-nginx, to 100");
-            found.push((key.clone(), text));
+            differences.push((key.clone(), text));
         }
     }
 
-    found
+    differences
 }
 
 impl Report {
@@ -409,14 +409,14 @@ impl Outcome {
 }
 
 /// Writes one line. Escapes control characters, because the text may quote values from objects.
-fn line(f: &mut fmt::Formatter<'_>, text: impl fmt::Display) -> fmt::Result {
+fn write_line(f: &mut fmt::Formatter<'_>, text: impl fmt::Display) -> fmt::Result {
     writeln!(f, "{}", printable(&text.to_string()))
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, item) in &self.ingresses {
-            line(f, key)?;
+            write_line(f, key)?;
 
             let served: Vec<&str> = item
                 .findings
@@ -425,21 +425,21 @@ impl fmt::Display for Report {
                 .map(|finding| finding.name.as_str())
                 .collect();
             if !served.is_empty() {
-                line(f, format_args!("  served: {}", served.join(", ")))?;
+                write_line(f, format_args!("  served: {}", served.join(", ")))?;
             }
             for finding in item
                 .findings
                 .iter()
                 .filter(|finding| finding.effect != Effect::Served)
             {
-                line(f, format_args!("  {finding}"))?;
+                write_line(f, format_args!("  {finding}"))?;
             }
 
             for problem in &item.problems {
-                line(f, format_args!("  {problem}"))?;
+                write_line(f, format_args!("  {problem}"))?;
             }
             for difference in &item.differences {
-                line(f, format_args!("  differs: {difference}"))?;
+                write_line(f, format_args!("  differs: {difference}"))?;
             }
         }
 
@@ -447,7 +447,7 @@ impl fmt::Display for Report {
             writeln!(f, "ConfigMap {NAMESPACE}/{CONTROLLER}")?;
         }
         for finding in &self.config {
-            line(f, format_args!("  {finding}"))?;
+            write_line(f, format_args!("  {finding}"))?;
         }
         for error in &self.unread {
             writeln!(f, "not read: {error}")?;
@@ -520,6 +520,7 @@ data: {worker-processes: '4', proxy-body-size: 1m}
             .add_manifest(&MANIFEST.replace("auth-type: digest", snippet))
             .unwrap();
         let report = objects.report().to_string();
+
         assert!(
             report.contains(r"x\u{1b}[2J") && !report.contains('\u{1b}'),
             "{report:?}"
@@ -557,6 +558,15 @@ not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is se
         )
     }
 
+    fn report_for(manifest: &str, has_all_classes: bool) -> Report {
+        let mut objects = Objects {
+            has_all_classes,
+            ..Objects::default()
+        };
+        objects.add_manifest(manifest).unwrap();
+        objects.report()
+    }
+
     #[test]
     fn only_manifests_may_lack_their_class() {
         let manifest = [
@@ -567,21 +577,14 @@ not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is se
              spec: {controller: traefik.io/ingress-controller}\n"
                 .to_string(),
         ];
-        let report = |has_all_classes| {
-            let mut objects = Objects {
-                has_all_classes,
-                ..Objects::default()
-            };
-            objects.add_manifest(&manifest.concat()).unwrap();
-            objects.report()
-        };
+
         assert_eq!(
-            report(false).to_string(),
+            report_for(&manifest.concat(), false).to_string(),
             "default/a\n1 of 1 Ingresses are served in full, 2 handled by other controllers\n"
         );
-        assert!(!report(true).is_complete());
+        assert!(!report_for(&manifest.concat(), true).is_complete());
         assert_eq!(
-            report(true).to_string(),
+            report_for(&manifest.concat(), true).to_string(),
             "\
 default/a
   not served: its class nginx does not exist: the svcnet server creates it; in other clusters, `svcnet manifest` includes it

@@ -17,7 +17,7 @@ use crate::view::View;
 
 /// The claims for Gateways and `tcp-services`, oldest first. Forwarded ports are included only if
 /// `with_forwarded` is set.
-pub(super) fn of_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
+pub(super) fn for_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
     let attached = attach(view);
     let mut claims = Vec::new();
     for request in gateway_ports(view, &attached).requests() {
@@ -39,23 +39,23 @@ pub(super) fn of_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
 }
 
 /// The claims for ports 80 and 443.
-pub(super) fn of_ingresses() -> [Claim; 2] {
+pub(super) fn for_ingresses() -> [Claim; 2] {
     [80, 443].map(|port| Claim::new(Holder::Ingress, Reach::All, [Port(port, Protocol::Tcp)]))
 }
 
 /// The ports that the arbiter has granted to the ingress.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct GrantedPorts {
     /// The ports on which the ingress may listen.
     pub(super) listeners: BTreeSet<u16>,
     pub(super) forwarded: Vec<ForwardedPort>,
     /// The ports of Gateways' listeners that the ingress serves itself, with the Service of each Gateway.
-    pub(super) of_gateways: Vec<ForwardedPort>,
+    pub(super) gateway_listeners: Vec<ForwardedPort>,
 }
 
-impl Held {
+impl GrantedPorts {
     pub(super) fn of(ledger: &Ledger) -> Self {
-        let mut held = Self::default();
+        let mut granted = Self::default();
         for Entry {
             claim, held: ports, ..
         } in ledger.entries_of(Role::Ingress)
@@ -66,7 +66,7 @@ impl Held {
 
             if let Some(service) = &claim.forward_to {
                 if let Some(service) = parse_key(service) {
-                    held.forwarded.push(ForwardedPort {
+                    granted.forwarded.push(ForwardedPort {
                         port,
                         protocol,
                         service,
@@ -75,14 +75,14 @@ impl Held {
                 continue;
             }
             if claim.reach == Reach::All {
-                held.listeners.insert(port);
+                granted.listeners.insert(port);
             }
             if let Holder::Gateway(name) = &claim.holder
                 && !PORTS.contains(&port)
                 && let Some(gateway) = parse_key(name)
             {
                 let service = service_key(&gateway);
-                held.of_gateways.push(ForwardedPort {
+                granted.gateway_listeners.push(ForwardedPort {
                     port,
                     protocol,
                     service,
@@ -90,17 +90,17 @@ impl Held {
             }
         }
 
-        held
+        granted
     }
 
     /// The holders of all ports for which Gateways compete.
     pub(super) fn holders(&self) -> Vec<ForwardedPort> {
-        [&self.forwarded[..], &self.of_gateways].concat()
+        [&self.forwarded[..], &self.gateway_listeners].concat()
     }
 }
 
 /// The Gateways and Ingresses that wait for a port.
-pub(super) fn waiting<'a>(
+pub(super) fn waiting_objects<'a>(
     ledger: &'a Ledger,
     view: &View,
     desired: &Desired,
@@ -116,7 +116,7 @@ pub(super) fn waiting<'a>(
         let claim = &entry.claim;
         match &claim.holder {
             Holder::Gateway(name) => {
-                if let Some(object) = gateway(view, name) {
+                if let Some(object) = gateway_reference(view, name) {
                     waiting.push((object, refusal));
                 }
             }
@@ -129,7 +129,7 @@ pub(super) fn waiting<'a>(
                 ingress_refusals.push(refusal);
                 for sharing in entries.iter().filter(|other| other.held == claim.ports) {
                     if let Holder::Gateway(name) = &sharing.claim.holder
-                        && let Some(object) = gateway(view, name)
+                        && let Some(object) = gateway_reference(view, name)
                     {
                         waiting.push((object, refusal));
                     }
@@ -153,7 +153,7 @@ pub(super) fn waiting<'a>(
     waiting
 }
 
-fn gateway(view: &View, name: &str) -> Option<ObjectReference> {
+fn gateway_reference(view: &View, name: &str) -> Option<ObjectReference> {
     let key = parse_key(name)?;
     let uid = view.gateway.gateways.get(&key)?.spec.uid.clone();
     Some(ObjectReference {

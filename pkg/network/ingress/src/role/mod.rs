@@ -25,19 +25,19 @@ use tokio_util::sync::CancellationToken;
 use crate::dataplane::access_log;
 use crate::dataplane::{self, Names, Server, self_signed};
 use crate::desired::Desired;
-use crate::role::claims::Held;
+use crate::role::claims::GrantedPorts;
 use crate::role::ports::Ports;
 use crate::role::restart::{Restart, WITHDRAW_DELAY, WITHDRAW_TIMEOUT};
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
-use crate::status::built_in::lacks_namespace;
+use crate::status::built_in::is_namespace_missing;
 use crate::status::certificate_status::{certificate_problems, default_certificate, unavailable_hosts};
 use crate::status::node_condition::NodeCondition;
 use crate::status::pod::{LABELS, name};
 use crate::status::registration::Registration;
 use crate::status::source_addresses::SourceAddresses;
 use crate::watch::feed::Watches;
-use crate::watch::referenced_objects::Name;
+use crate::watch::referenced_objects::ObjectName;
 use crate::{FILE_PREFIX, NAMESPACE};
 
 pub struct Config {
@@ -79,7 +79,7 @@ pub struct IngressRole {
     arbiter: Arbiter,
     decisions: watch::Receiver<Arc<Ledger>>,
     /// The decision that the last sync has applied.
-    decided: Arc<Ledger>,
+    applied_ledger: Arc<Ledger>,
     events: WaitingEvents,
     has_service: bool,
     host_ports: bool,
@@ -175,7 +175,7 @@ impl IngressRole {
             expiry_gauges: Vec::new(),
             ports: Ports::default(),
             decisions: arbiter.subscribe(),
-            decided: Arc::default(),
+            applied_ledger: Arc::default(),
             arbiter,
             events: WaitingEvents::start(context),
             has_service: config.has_service,
@@ -248,29 +248,30 @@ impl IngressRole {
     }
 
     /// Claims the ports of the node, and routes each to the Gateway that holds it.
-    async fn claim_ports(&mut self, uses_shared_ports: bool) -> Held {
+    async fn claim_ports(&mut self, uses_shared_ports: bool) -> GrantedPorts {
         let view = &self.watches.view;
         let mut all = self.ports.claims();
         if self.host_ports && uses_shared_ports {
-            all.extend(claims::of_ingresses());
+            all.extend(claims::for_ingresses());
         }
-        all.extend(claims::of_gateways(view, self.host_ports));
+        all.extend(claims::for_gateways(view, self.host_ports));
 
         let ledger = self.arbiter.claim(Role::Ingress, all).await;
-        let held = Held::of(&ledger);
-        self.desired.set_port_holders(view, held.holders());
-        self.events.update(claims::waiting(&ledger, view, &self.desired));
-        self.decided = ledger;
-        held
+        let granted = GrantedPorts::of(&ledger);
+        self.desired.set_port_holders(view, granted.holders());
+        self.events
+            .update(claims::waiting_objects(&ledger, view, &self.desired));
+        self.applied_ledger = ledger;
+        granted
     }
 
     /// Opens and closes listeners. Fails if one of the Pod's ports cannot be opened.
-    fn listen(&mut self, held: &Held) -> Result<(), SyncError> {
+    fn listen(&mut self, granted: &GrantedPorts) -> Result<(), SyncError> {
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
         let opened = self.ports.open(&self.server, self.has_service && is_foreign);
-        self.ports.use_host_ports(&self.server, &held.listeners);
+        self.ports.sync_host_ports(&self.server, &granted.listeners);
         self.ports
-            .use_gateway_ports(&self.server, &self.desired.table.ports, &held.listeners);
+            .sync_gateway_ports(&self.server, &self.desired.table.ports, &granted.listeners);
         self.server.inherit(Inherited::default());
         opened
     }
@@ -309,21 +310,24 @@ impl IngressRole {
         }
     }
 
-    fn use_default_certificate(&mut self) {
+    fn sync_default_certificate(&mut self) {
         let view = &self.watches.view;
         let Some(key) = &view.default_certificate else {
             return;
         };
 
-        let found = match view.secrets.get(key).map(|secret| &secret.certificate) {
+        let certificate = match view.secrets.get(key).map(|secret| &secret.certificate) {
             Some(Ok(certificate)) => Ok(certificate),
             Some(Err(error)) => Err(error.to_string()),
             None => Err("it does not exist, or this node cannot read it".to_string()),
         };
-        self.server
-            .set_default_certificate(found.as_ref().map_or(&self.self_signed, |found| found));
+        self.server.set_default_certificate(
+            certificate
+                .as_ref()
+                .map_or(&self.self_signed, |certificate| certificate),
+        );
 
-        let error = found.err();
+        let error = certificate.err();
         if error != self.certificate_error
             && let Some(reason) = &error
         {
@@ -340,7 +344,7 @@ impl Reconciler for IngressRole {
         let changed = tokio::select! {
             changed = self.watches.next() => changed?,
             Ok(()) = self.decisions.changed() => {
-                self.decisions.borrow().entries_of(Role::Ingress) != self.decided.entries_of(Role::Ingress)
+                self.decisions.borrow().entries_of(Role::Ingress) != self.applied_ledger.entries_of(Role::Ingress)
             }
             Ok(()) = if_any(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
             changed = if_any(self.registration.as_mut().map(Registration::next)) => changed,
@@ -357,7 +361,7 @@ impl Reconciler for IngressRole {
         self.watches.watch_referenced();
         // Wait only at startup: later, a missing object must not delay other routes.
         if !self.has_published
-            && let Some(name) = self.watches.referenced.awaited()
+            && let Some(name) = self.watches.referenced.first_pending()
         {
             return Err(SyncError::Waiting(format!("waiting for {name}")));
         }
@@ -365,7 +369,7 @@ impl Reconciler for IngressRole {
             return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
         }
 
-        self.use_default_certificate();
+        self.sync_default_certificate();
         self.server.set_challenges(self.watches.challenges());
         self.server
             .set_unavailable_certificates(unavailable_hosts(&self.watches));
@@ -376,7 +380,7 @@ impl Reconciler for IngressRole {
             .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
         let served = self.desired.problems.len();
         let uses_shared_ports = served > 0 || self.desired.table.has_gateways;
-        let held = self.claim_ports(uses_shared_ports).await;
+        let granted = self.claim_ports(uses_shared_ports).await;
 
         let table = self.desired.table.clone();
         self.is_used = uses_shared_ports || !table.ports.is_empty();
@@ -397,8 +401,8 @@ impl Reconciler for IngressRole {
         self.server.measure();
 
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
-        let opened = self.listen(&held);
-        let ports = self.ports.named();
+        let opened = self.listen(&granted);
+        let ports = self.ports.named_ports();
         self.component.tell(serde_json::json!({
             "ingresses": served,
             "certificateProblems": certificate_problems(&self.desired, &self.watches),
@@ -420,22 +424,22 @@ impl Reconciler for IngressRole {
         // A node that lacks certificates which other nodes have reports that it is not ready. Under another
         // API server, all agents have the same permissions.
         let ready = unknown.is_none() && (is_foreign || !self.watches.referenced.is_node_excluded());
-        let of_gateways = self
+        let gateway_ports = self
             .ports
-            .of_gateways()
+            .gateway_ports()
             .into_iter()
             .map(|port| port.to_string())
-            .chain(held.forwarded.iter().map(ToString::to_string));
+            .chain(granted.forwarded.iter().map(ToString::to_string));
 
-        registration.report_holders(&held.of_gateways);
+        registration.report_holders(&granted.gateway_listeners);
         match registration
-            .update(ports.collect(), of_gateways.collect(), ready)
+            .update(ports.collect(), gateway_ports.collect(), ready)
             .await
         {
             // The server creates the namespace shortly after it starts.
-            Err(kube::Error::Api(status)) if lacks_namespace(&status) => Err(SyncError::NotYet(format!(
-                "waiting for the namespace {NAMESPACE}"
-            ))),
+            Err(kube::Error::Api(status)) if is_namespace_missing(&status) => Err(SyncError::NotYet(
+                format!("waiting for the namespace {NAMESPACE}"),
+            )),
             Err(error @ kube::Error::Api(_)) => Err(error.into()),
             // The server is down. Routes do not depend on it, and the next check retries.
             Err(error) => {
@@ -470,7 +474,7 @@ fn expiry_gauges(table: &Table) -> Vec<Gauge> {
         .collect()
 }
 
-fn waiting_for(name: &Name) -> SyncError {
+fn waiting_for(name: &ObjectName) -> SyncError {
     SyncError::Waiting(format!(
         "waiting for {name}: it is not cached on this node, and the API server is unavailable"
     ))

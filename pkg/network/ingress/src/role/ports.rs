@@ -48,17 +48,17 @@ impl Ports {
             }
 
             let attempts = if fixed { 1 } else { PORT_ATTEMPTS };
-            let found = (first..first + attempts)
+            let opened = (first..first + attempts)
                 .map(|port| listen(server, port, scheme, EntryPoint::Ingress))
                 .find(|result| !matches!(result, Err(error) if error.is_taken()));
-            *listener = found.transpose()?;
+            *listener = opened.transpose()?;
             if fixed && listener.is_none() {
-                let others = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, first)));
-                let others: Vec<String> = others.iter().map(ToString::to_string).collect();
+                let processes = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, first)));
+                let processes: Vec<String> = processes.iter().map(ToString::to_string).collect();
                 return Err(SyncError::NotYet(format!(
                     "port {first}, the target port of the ingress Service, is in use by {}: stop that \
                      program",
-                    others.join(", ")
+                    processes.join(", ")
                 )));
             }
         }
@@ -83,11 +83,11 @@ impl Ports {
     }
 
     /// Listens on those of the node's ports 80 and 443 that the ingress holds.
-    pub(crate) fn use_host_ports(&mut self, server: &Server, held: &BTreeSet<u16>) {
+    pub(crate) fn sync_host_ports(&mut self, server: &Server, granted: &BTreeSet<u16>) {
         self.host
-            .retain(|listener| held.contains(&listener.address.port()));
+            .retain(|listener| granted.contains(&listener.address.port()));
         for (port, scheme) in [(80, Scheme::Http), (443, Scheme::Https)] {
-            if !held.contains(&port) || self.host.iter().any(|listener| listener.address.port() == port) {
+            if !granted.contains(&port) || self.host.iter().any(|listener| listener.address.port() == port) {
                 continue;
             }
 
@@ -102,21 +102,21 @@ impl Ports {
     }
 
     /// Opens the ports of Gateways that the ingress holds, and closes the others.
-    pub(crate) fn use_gateway_ports(
+    pub(crate) fn sync_gateway_ports(
         &mut self,
         server: &Server,
         desired: &HashMap<u16, GatewayPort>,
-        held: &BTreeSet<u16>,
+        granted: &BTreeSet<u16>,
     ) {
         self.gateways.retain(|port, listener| {
-            held.contains(port)
+            granted.contains(port)
                 && desired
                     .get(port)
                     .is_some_and(|desired| desired.scheme() == listener.scheme)
         });
 
         for (number, port) in desired {
-            if held.contains(number) && !self.gateways.contains_key(number) {
+            if granted.contains(number) && !self.gateways.contains_key(number) {
                 match listen(server, *number, port.scheme(), EntryPoint::Gateway(*number)) {
                     Ok(listener) => {
                         self.gateways.insert(*number, listener);
@@ -138,14 +138,14 @@ impl Ports {
     }
 
     /// The open ports of Gateways.
-    pub(crate) fn of_gateways(&self) -> Vec<u16> {
+    pub(crate) fn gateway_ports(&self) -> Vec<u16> {
         let mut ports: Vec<u16> = self.gateways.keys().copied().collect();
         ports.compact_sort();
         ports
     }
 
     /// Name and number of each port, for the Pod.
-    pub(crate) fn named(&self) -> Vec<(&'static str, u16)> {
+    pub(crate) fn named_ports(&self) -> Vec<(&'static str, u16)> {
         let pod = [("http", &self.http), ("https", &self.https)]
             .into_iter()
             .filter_map(|(name, listener)| Some((name, listener.as_ref()?.address.port())));
@@ -191,33 +191,39 @@ mod tests {
 
     #[test]
     fn ports_that_a_service_leads_to_have_no_replacement() {
-        let open = || {
-            let server = Server::start(Config {
-                threads: 1,
-                names: Names::new(&[], "cluster.local").unwrap(),
-                default_certificate: self_signed().unwrap(),
-                pod: HostNetworkPod {
-                    key: ObjectKey::new("a", "b"),
-                    labels: Default::default(),
-                    addresses: Vec::new(),
-                },
-                policy: None,
-            });
-            let (server, mut ports) = (server.unwrap(), Ports::default());
-            let other = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HTTP)).unwrap();
-            ports.open(&server, false).unwrap();
-            assert_eq!(ports.named(), [("http", HTTP + 1), ("https", HTTPS)]);
-            let Err(SyncError::NotYet(why)) = ports.open(&server, true) else {
-                panic!("the port is in use");
-            };
-            assert!(
-                why.contains("10080") && why.ends_with("stop that program"),
-                "{why}"
-            );
-            drop(other);
-            ports.open(&server, true).unwrap();
-            assert_eq!(ports.named(), [("http", HTTP), ("https", HTTPS)]);
+        let namespace = OwnedNetNs::unique("svcnet-ports").unwrap();
+        namespace.run(open_ports_with_a_conflict).unwrap();
+    }
+
+    fn open_ports_with_a_conflict() {
+        let server = Server::start(Config {
+            threads: 1,
+            names: Names::new(&[], "cluster.local").unwrap(),
+            default_certificate: self_signed().unwrap(),
+            pod: HostNetworkPod {
+                key: ObjectKey::new("a", "b"),
+                labels: Default::default(),
+                addresses: Vec::new(),
+            },
+            policy: None,
+        })
+        .unwrap();
+        let mut ports = Ports::default();
+
+        let other = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HTTP)).unwrap();
+        ports.open(&server, false).unwrap();
+        assert_eq!(ports.named_ports(), [("http", HTTP + 1), ("https", HTTPS)]);
+
+        let Err(SyncError::NotYet(message)) = ports.open(&server, true) else {
+            panic!("the port is in use");
         };
-        OwnedNetNs::unique("svcnet-ports").unwrap().run(open).unwrap();
+        assert!(
+            message.contains("10080") && message.ends_with("stop that program"),
+            "{message}"
+        );
+
+        drop(other);
+        ports.open(&server, true).unwrap();
+        assert_eq!(ports.named_ports(), [("http", HTTP), ("https", HTTPS)]);
     }
 }

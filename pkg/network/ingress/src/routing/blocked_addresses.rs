@@ -64,6 +64,7 @@ mod tests {
         ] {
             assert!(blocked_literal(url).is_some(), "{url}");
         }
+
         for url in [
             "http://10.0.0.1/127.0.0.1",
             "http://auth.default.svc:80/",

@@ -100,25 +100,31 @@ impl fmt::Debug for Certificate {
 mod tests {
     use super::*;
 
+    fn generate_pair() -> rcgen::CertifiedKey<rcgen::KeyPair> {
+        rcgen::generate_simple_self_signed(["A.test".to_string(), "*.a.test".to_string()]).unwrap()
+    }
+
+    fn parse_error(certificates: &str, key: &str) -> CertificateError {
+        Certificate::parse(certificates.as_bytes(), key.as_bytes()).unwrap_err()
+    }
+
     #[test]
     fn a_pair_is_read_and_a_mixed_one_refused() {
-        let pair =
-            || rcgen::generate_simple_self_signed(["A.test".to_string(), "*.a.test".to_string()]).unwrap();
-        let (one, other) = (pair(), pair());
-        let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
+        let pair = generate_pair();
+        let other = generate_pair();
+        let chain = pair.cert.pem();
+        let key = pair.signing_key.serialize_pem();
+
         let certificate = Certificate::parse(chain.as_bytes(), key.as_bytes()).unwrap();
         assert_eq!(certificate.names, ["a.test", "*.a.test"]);
         assert!(certificate.covers("a.test") && certificate.covers("b.a.test"));
         assert!(!certificate.covers("c.b.a.test") && !certificate.covers("test"));
 
-        let error = |certificates: &str, key: &str| {
-            Certificate::parse(certificates.as_bytes(), key.as_bytes()).unwrap_err()
-        };
         assert!(matches!(
-            error(&chain, &other.signing_key.serialize_pem()),
+            parse_error(&chain, &other.signing_key.serialize_pem()),
             CertificateError::Mismatch(_)
         ));
-        assert_eq!(error("", &key), CertificateError::NoCertificate);
-        assert_eq!(error(&chain, ""), CertificateError::NoKey);
+        assert_eq!(parse_error("", &key), CertificateError::NoCertificate);
+        assert_eq!(parse_error(&chain, ""), CertificateError::NoKey);
     }
 }

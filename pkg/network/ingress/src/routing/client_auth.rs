@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-use crate::routing::handshake::{Handshake, Verdict};
+use crate::routing::handshake::{Handshake, Verification};
 use crate::routing::request::{Request, Scheme, escape};
 use crate::routing::secret::Secret;
 use crate::routing::settings::{ClientAuthSettings, ClientCertificates};
@@ -50,7 +50,7 @@ pub struct ClientAuth {
 impl ClientAuth {
     /// Fails with the reason why the Secret cannot be used.
     pub(crate) fn new(name: &str, secret: &Secret, settings: &ClientAuthSettings) -> anyhow::Result<Self> {
-        Self::trusting(&secret.authorities, (name, &secret.version), settings.clone())
+        Self::with_authorities(&secret.authorities, (name, &secret.version), settings.clone())
             .context("ca.crt contains no CA certificate")
     }
 
@@ -64,11 +64,11 @@ impl ClientAuth {
             },
             ..ClientAuthSettings::default()
         };
-        Self::trusting(authorities, authorities, settings)
+        Self::with_authorities(authorities, authorities, settings)
     }
 
     /// `identity` must change whenever the CAs change.
-    fn trusting(
+    fn with_authorities(
         authorities: &[CertificateDer<'static>],
         identity: impl Hash,
         settings: ClientAuthSettings,
@@ -153,19 +153,19 @@ impl ClientAuth {
         let Some(handshake) = handshake else {
             return false;
         };
-        let Some((first, others)) = handshake.chain.split_first() else {
+        let Some((leaf, intermediates)) = handshake.chain.split_first() else {
             return false;
         };
 
-        let mut verdict = handshake.verdict.lock();
-        match *verdict {
-            Some(Verdict { auth_id, is_trusted }) if auth_id == self.id => is_trusted,
+        let mut verification = handshake.verification.lock();
+        match *verification {
+            Some(Verification { auth_id, is_trusted }) if auth_id == self.id => is_trusted,
             _ => {
                 let is_trusted = self
                     .verifier
-                    .verify_client_cert(first, others, UnixTime::now())
+                    .verify_client_cert(leaf, intermediates, UnixTime::now())
                     .is_ok();
-                *verdict = Some(Verdict {
+                *verification = Some(Verification {
                     auth_id: self.id,
                     is_trusted,
                 });
@@ -187,7 +187,7 @@ impl ClientAuth {
             Some(_) => "FAILED:unable to verify the certificate",
         };
         let CertificateNames { subject, issuer } = names(chain).unwrap_or_default();
-        let passed = if self.settings.pass_certificate {
+        let escaped_pem = if self.settings.pass_certificate {
             certificate(request)
         } else {
             String::new()
@@ -197,7 +197,7 @@ impl ClientAuth {
             ("ssl-client-verify", verified.to_string()),
             ("ssl-client-subject-dn", subject),
             ("ssl-client-issuer-dn", issuer),
-            ("ssl-client-cert", passed),
+            ("ssl-client-cert", escaped_pem),
         ]
     }
 }

@@ -8,27 +8,27 @@ use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 
 /// Returns the cause and the remedy if the certificate has expired.
-pub(crate) fn expired(certificate: &Certificate, now: Timestamp) -> Option<String> {
-    let end = Timestamp::from_second(certificate.expires).ok()?;
-    if end >= now {
+pub(crate) fn expiry_problem(certificate: &Certificate, now: Timestamp) -> Option<String> {
+    let not_after = Timestamp::from_second(certificate.expires).ok()?;
+    if not_after >= now {
         return None;
     }
 
     let names = certificate.names.join(", ");
     Some(format!(
-        "the certificate for {names} expired at {end}, so clients reject the connection: renew it in its \
+        "the certificate for {names} expired at {not_after}, so clients reject the connection: renew it in its \
          Secret"
     ))
 }
 
-/// Applies [`expired`] to all certificates in use, and sorts the result.
-pub(crate) fn all_expired(table: &Table, now: Timestamp) -> Vec<String> {
-    let mut all: Vec<String> = table
+/// Applies [`expiry_problem`] to all certificates in use, and sorts the result.
+pub(crate) fn expiry_problems(table: &Table, now: Timestamp) -> Vec<String> {
+    let mut problems: Vec<String> = table
         .certificates
         .values()
-        .filter_map(|certificate| expired(certificate, now))
+        .filter_map(|certificate| expiry_problem(certificate, now))
         .collect();
-    all.compact_sort();
-    all.dedup();
-    all
+    problems.compact_sort();
+    problems.dedup();
+    problems
 }

@@ -10,11 +10,11 @@ pub struct Handshake {
     /// The client's certificate chain, leaf first. Empty if it sent none.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The cached result of verifying the certificate, because verification is slow.
-    pub(crate) verdict: Mutex<Option<Verdict>>,
+    pub(crate) verification: Mutex<Option<Verification>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Verdict {
+pub(crate) struct Verification {
     /// The id of the [`ClientAuth`](crate::routing::client_auth::ClientAuth) that verified the certificate.
     pub(crate) auth_id: u64,
     pub(crate) is_trusted: bool,
@@ -25,7 +25,7 @@ impl Handshake {
         Self {
             server_name,
             chain: chain.iter().map(|part| part.clone().into_owned()).collect(),
-            verdict: Mutex::default(),
+            verification: Mutex::default(),
         }
     }
 }

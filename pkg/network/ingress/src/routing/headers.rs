@@ -89,7 +89,7 @@ pub fn strip_body(headers: &mut HeaderMap) {
 }
 
 /// Renames the forwarding headers that the client sent.
-fn keep_originals(headers: &mut HeaderMap) {
+fn rename_forwarding_headers(headers: &mut HeaderMap) {
     // Most requests have none, which saves four lookups.
     if !headers.keys().any(|name| name.as_str().starts_with("x-")) {
         return;
@@ -118,19 +118,19 @@ pub(crate) fn full_forwarded_for(request: &Request<'_>, peer: IpAddr, defaults: 
 }
 
 /// The headers for the backend, for a request that its client sent directly.
-pub fn to_backend(found: &RouteMatch<'_>, request: &Request<'_>, defaults: &Defaults) -> HeaderMap {
-    to_backend_via(found, request, request.client, defaults)
+pub fn to_backend(matched: &RouteMatch<'_>, request: &Request<'_>, defaults: &Defaults) -> HeaderMap {
+    to_backend_via(matched, request, request.client, defaults)
 }
 
 /// The headers for the backend, for a request that arrived from `peer`.
 pub(crate) fn to_backend_via(
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     peer: IpAddr,
     defaults: &Defaults,
 ) -> HeaderMap {
     let mut headers = end_to_end(request.headers, defaults);
-    keep_originals(&mut headers);
+    rename_forwarding_headers(&mut headers);
     let forwarded_for = full_forwarded_for(request, peer, defaults).and_then(|chain| chain.try_into().ok());
 
     // Most values are constant or already in the request. Sharing them is faster than allocating strings.
@@ -139,8 +139,8 @@ pub(crate) fn to_backend_via(
         Scheme::Https => "https",
     });
     let public_host = host_value(request, request.public_host());
-    let host = match &found.route.settings.host_header {
-        Some(host) => host_value(request, &found.render(host, request)),
+    let host = match &matched.route.settings.host_header {
+        Some(host) => host_value(request, &matched.render(host, request)),
         None => public_host.clone(),
     };
 
@@ -150,7 +150,7 @@ pub(crate) fn to_backend_via(
         (REAL_IP, address.clone()),
         (FORWARDED_FOR, forwarded_for.or(address)),
         (FORWARDED_HOST, public_host),
-        (FORWARDED_PORT, Some(forwarded_port(found, request))),
+        (FORWARDED_PORT, Some(forwarded_port(matched, request))),
         (FORWARDED_PROTO, Some(scheme.clone())),
         (FORWARDED_SCHEME, Some(scheme.clone())),
         (SCHEME, Some(scheme)),
@@ -158,7 +158,7 @@ pub(crate) fn to_backend_via(
         insert(&mut headers, name, value);
     }
 
-    if let Some(auth) = &found.route.client_auth {
+    if let Some(auth) = &matched.route.client_auth {
         for (name, value) in auth.headers(request) {
             set(&mut headers, HeaderName::from_static(name), &value);
         }
@@ -166,21 +166,21 @@ pub(crate) fn to_backend_via(
     if !headers.contains_key(&REQUEST_ID) {
         set(&mut headers, REQUEST_ID, request.id);
     }
-    if found.route.users.is_some() {
+    if matched.route.users.is_some() {
         headers.remove(header::AUTHORIZATION);
     }
 
-    if found.route.gateway.is_none() {
+    if matched.route.gateway.is_none() {
         if defaults.headers.original_uri {
             set(&mut headers, ORIGINAL_URI, request.uri);
         }
         let common = &defaults.headers.request;
-        change(&mut headers, common, found, request, StatusCode::OK);
+        change(&mut headers, common, matched, request, StatusCode::OK);
     }
     change(
         &mut headers,
-        &found.route.settings.request_headers,
-        found,
+        &matched.route.settings.request_headers,
+        matched,
         request,
         StatusCode::OK,
     );
@@ -197,13 +197,13 @@ fn host_value(request: &Request<'_>, host: &str) -> Option<HeaderValue> {
     }
 }
 
-fn forwarded_port(found: &RouteMatch<'_>, request: &Request<'_>) -> HeaderValue {
+fn forwarded_port(matched: &RouteMatch<'_>, request: &Request<'_>) -> HeaderValue {
     if request.trusted
         && let Some(port) = request.headers.get(&FORWARDED_PORT)
     {
         return port.clone();
     }
-    if let Some(entry) = &found.route.gateway
+    if let Some(entry) = &matched.route.gateway
         && ![80, 443].contains(&entry.port)
     {
         return HeaderValue::from(entry.port);
@@ -218,46 +218,52 @@ fn forwarded_port(found: &RouteMatch<'_>, request: &Request<'_>) -> HeaderValue 
 /// Adds the configured headers to a response, including responses that svcnet generates.
 pub fn to_client(
     headers: &mut HeaderMap,
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     table: &Table,
     status: StatusCode,
 ) {
-    let settings = &found.route.settings;
+    let settings = &matched.route.settings;
     if let Some(origin) = settings.cors.allowed_origin(request) {
         settings.cors.add(headers, origin);
     }
 
-    let entry = found.route.gateway.as_ref();
+    let entry = matched.route.gateway.as_ref();
     if let Some(cors) = entry.and_then(|entry| entry.cors.as_ref()) {
         cors.add(headers, request);
     }
 
-    let tls = request.scheme == Scheme::Https && found.has_tls(table, request);
+    let tls = request.scheme == Scheme::Https && matched.has_tls(table, request);
     if tls && let Some(hsts) = table.defaults.hsts.header() {
         headers.insert(header::STRICT_TRANSPORT_SECURITY, hsts);
     }
 
     if entry.is_none() {
-        change(headers, &table.defaults.headers.response, found, request, status);
+        change(
+            headers,
+            &table.defaults.headers.response,
+            matched,
+            request,
+            status,
+        );
     }
-    change(headers, &settings.response_headers, found, request, status);
+    change(headers, &settings.response_headers, matched, request, status);
 }
 
 /// Applies changes, whose values may refer to the request.
 pub fn change(
     headers: &mut HeaderMap,
     changes: &[HeaderChange],
-    found: &RouteMatch<'_>,
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     status: StatusCode,
 ) {
     for HeaderChange { name, action } in changes {
         match action {
-            HeaderAction::Set(value) => set(headers, name.clone(), &found.render(value, request)),
+            HeaderAction::Set(value) => set(headers, name.clone(), &matched.render(value, request)),
             HeaderAction::AddOnSuccess(_) if !is_success(status) => {}
             HeaderAction::Add(value) | HeaderAction::AddOnSuccess(value) => {
-                if let Ok(value) = found.render(value, request).parse() {
+                if let Ok(value) = matched.render(value, request).parse() {
                     headers.append(name.clone(), value);
                 }
             }

@@ -288,15 +288,20 @@ mod tests {
 
     use super::*;
 
-    struct Quoted;
+    struct QuotedVariables;
 
-    impl Variables for Quoted {
+    impl Variables for QuotedVariables {
         fn value(&self, variable: &Variable) -> Cow<'_, str> {
             match variable {
                 Variable::RemoteUser => "".into(),
                 _ => "a\"\n".into(),
             }
         }
+    }
+
+    fn format_line(text: &str, entry: &Entry, escaping: Escaping) -> String {
+        let format = LogFormat::parse(text, escaping).unwrap();
+        format.begin(&QuotedVariables).finish(entry)
     }
 
     #[test]
@@ -306,14 +311,18 @@ mod tests {
             seconds: 0.25,
             ..Entry::default()
         };
-        let line = |text: &str, escaping| {
-            let format = LogFormat::parse(text, escaping).unwrap();
-            format.begin(&Quoted).finish(&entry)
-        };
+
         let text = "$status $request_time \"$http_x\" $remote_user ${upstream_addr}.";
-        assert_eq!(line(text, Escaping::Default), "200 0.250 \"a\\x22\\x0A\" - -.");
-        assert_eq!(line(text, Escaping::Json), "200 0.250 \"a\\\"\\u000A\"  .");
-        assert_eq!(line(text, Escaping::None), "200 0.250 \"a\"\"  .");
+        assert_eq!(
+            format_line(text, &entry, Escaping::Default),
+            "200 0.250 \"a\\x22\\x0A\" - -."
+        );
+        assert_eq!(
+            format_line(text, &entry, Escaping::Json),
+            "200 0.250 \"a\\\"\\u000A\"  ."
+        );
+        assert_eq!(format_line(text, &entry, Escaping::None), "200 0.250 \"a\"\"  .");
+
         let error = LogFormat::parse("$pid", Escaping::Default).unwrap_err();
         assert_eq!(error, "the variable $pid is not supported");
     }

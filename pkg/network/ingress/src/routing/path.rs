@@ -73,9 +73,9 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
     }
 
     let mut segments: Vec<&str> = Vec::new();
-    let mut directory = false;
+    let mut is_directory = false;
     for segment in decoded.split('/') {
-        directory = matches!(segment, "" | "." | "..");
+        is_directory = matches!(segment, "" | "." | "..");
         match segment {
             "" | "." => {}
             ".." => {
@@ -90,7 +90,7 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
         path.push('/');
         path.push_str(segment);
     }
-    if directory {
+    if is_directory {
         path.push('/');
     }
 
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn paths_are_normalised_as_by_nginx() {
-        for (raw, wanted) in [
+        for (raw, expected) in [
             ("/", "/"),
             ("/a/b", "/a/b"),
             ("/a//b/", "/a/b/"),
@@ -119,8 +119,9 @@ mod tests {
             ("/public/..%2fadmin", "/admin"),
             ("/a%20b", "/a b"),
         ] {
-            assert_eq!(normalise(raw).as_deref(), Ok(wanted), "{raw}");
+            assert_eq!(normalise(raw).as_deref(), Ok(expected), "{raw}");
         }
+
         assert_eq!(normalise("/a/../../b"), Err(BadPath::OutsideRoot));
         assert_eq!(normalise("/a/%2e%2e/%2E./b"), Err(BadPath::OutsideRoot));
         assert_eq!(normalise("/a%00"), Err(BadPath::Nul));

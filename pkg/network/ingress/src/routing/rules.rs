@@ -210,14 +210,27 @@ impl fmt::Display for Access {
 mod tests {
     use super::*;
 
+    fn networks(texts: &[&str]) -> Vec<IpNet> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    fn admits(access: &Access, client: &str) -> bool {
+        access.admits(client.parse().unwrap())
+    }
+
+    fn prefix(text: &str, is_final: bool) -> LocationMatch {
+        LocationMatch::Prefix {
+            text: text.to_string(),
+            is_final,
+        }
+    }
+
     fn access(allowed: &[&str], denied: &[&str]) -> Access {
-        let networks = |texts: &[&str]| Vec::from_iter(texts.iter().map(|text| text.parse().unwrap()));
         AccessRule::of_lists(&networks(allowed), &networks(denied)).collect()
     }
 
     #[test]
     fn the_first_rule_that_matches_decides() {
-        let admits = |access: &Access, client: &str| access.admits(client.parse().unwrap());
         let office = access(&["10.0.0.0/8"], &["10.1.0.0/16"]);
         assert!(admits(&office, "10.2.0.1") && !admits(&office, "10.1.0.1"));
         assert!(!admits(&office, "192.0.2.1") && !admits(&office, "::1"));
@@ -231,10 +244,6 @@ mod tests {
 
     #[test]
     fn locations_have_the_order_of_nginx() {
-        let prefix = |text: &str, is_final| LocationMatch::Prefix {
-            text: text.to_string(),
-            is_final,
-        };
         let matchers = [
             prefix("/", false),
             prefix("/a", false),
@@ -250,15 +259,16 @@ mod tests {
             locations: locations.into(),
             ..Rules::default()
         });
-        for (path, wanted) in [
+
+        for (path, expected) in [
             ("/b", "/"),
             ("/ab", "/a"),
             ("/a/y.php", "~ \\.php$"),
             ("/a/x.php", "= /a/x.php"),
             ("/a/final.php", "/a/final"),
         ] {
-            let found = locate([&rules].into_iter(), path).unwrap();
-            assert_eq!(found.matcher.to_string(), wanted, "{path}");
+            let location = locate([&rules].into_iter(), path).unwrap();
+            assert_eq!(location.matcher.to_string(), expected, "{path}");
         }
     }
 }

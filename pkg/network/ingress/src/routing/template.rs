@@ -301,34 +301,32 @@ impl fmt::Display for Template {
 mod tests {
     use super::*;
 
-    /// Each variable stands for its own name.
-    struct Names;
+    /// Renders each variable as its own name.
+    struct VariableNames;
 
-    impl Variables for Names {
+    impl Variables for VariableNames {
         fn value(&self, variable: &Variable) -> Cow<'_, str> {
             Cow::Owned(format!("<{variable}>"))
         }
     }
 
+    fn render(text: &str) -> Result<String, TemplateError> {
+        Template::parse(text).map(|template| template.render(&VariableNames))
+    }
+
     #[test]
     fn variables_are_found_with_and_without_braces() {
-        let rendered = |text| Template::parse(text).map(|template| template.render(&Names));
-        assert_eq!(rendered("https://$host/a").as_deref(), Ok("https://<$host>/a"));
+        assert_eq!(render("https://$host/a").as_deref(), Ok("https://<$host>/a"));
+        assert_eq!(render("${scheme}s $1x$2").as_deref(), Ok("<$scheme>s <$1>x<$2>"));
         assert_eq!(
-            rendered("${scheme}s $1x$2").as_deref(),
-            Ok("<$scheme>s <$1>x<$2>")
-        );
-        assert_eq!(
-            rendered("$http_x_user;$arg_a").as_deref(),
+            render("$http_x_user;$arg_a").as_deref(),
             Ok("<$http_x_user>;<$arg_a>")
         );
-        assert_eq!(rendered("a$ b$").as_deref(), Ok("a$ b$"));
-        assert_eq!(rendered("$12").as_deref(), Ok("<$1>2"));
-        let refused = Template::parse("a$document_root").unwrap_err();
-        assert_eq!(
-            refused.to_string(),
-            "the variable $document_root is not supported"
-        );
+        assert_eq!(render("a$ b$").as_deref(), Ok("a$ b$"));
+        assert_eq!(render("$12").as_deref(), Ok("<$1>2"));
+
+        let error = Template::parse("a$document_root").unwrap_err();
+        assert_eq!(error.to_string(), "the variable $document_root is not supported");
         assert_eq!(
             Template::parse("a\r\nSet-Cookie: b"),
             Err(TemplateError::ControlCharacter)

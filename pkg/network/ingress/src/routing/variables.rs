@@ -9,19 +9,19 @@ use crate::routing::template::{Variable, Variables};
 use crate::routing::{client_auth, path};
 
 /// A request with the groups of its matched path, which provide the values of variables.
-pub(crate) struct Matched<'a> {
+pub(crate) struct RequestVariables<'a> {
     pub(crate) request: &'a Request<'a>,
     pub(crate) captures: &'a Captures,
     pub(crate) route: Option<&'a Route>,
 }
 
-impl Matched<'_> {
-    fn of_route(&self, value: impl Fn(&Route) -> String) -> Cow<'_, str> {
+impl RequestVariables<'_> {
+    fn route_value(&self, value: impl Fn(&Route) -> String) -> Cow<'_, str> {
         self.route.map(value).unwrap_or_default().into()
     }
 }
 
-impl Variables for Matched<'_> {
+impl Variables for RequestVariables<'_> {
     fn value(&self, variable: &Variable) -> Cow<'_, str> {
         let request = self.request;
         match variable {
@@ -34,7 +34,7 @@ impl Variables for Matched<'_> {
             Variable::Uri => path::escape(&path::normalise(request.path()).unwrap_or_default()).into(),
             Variable::Args => request.query().unwrap_or_default().into(),
             Variable::IsArgs => if request.query().is_some() { "?" } else { "" }.into(),
-            Variable::ServerName => self.of_route(|route| route.host.clone()),
+            Variable::ServerName => self.route_value(|route| route.host.clone()),
             Variable::RequestMethod => request.method.as_str().into(),
             Variable::RemoteAddr => request.client.to_string().into(),
             Variable::RemoteUser => {
@@ -46,11 +46,11 @@ impl Variables for Matched<'_> {
             Variable::ClientSubject => client_auth::names_of(request).subject.into(),
             Variable::ClientIssuer => client_auth::names_of(request).issuer.into(),
             Variable::ForwardedFor => append_forwarded_for(request.headers, request.client).into(),
-            Variable::Namespace => self.of_route(|route| route.ingress.namespace.clone()),
-            Variable::IngressName => self.of_route(|route| route.ingress.name.clone()),
-            Variable::ServiceName => self.of_route(|route| route.backend.service.name.clone()),
-            Variable::ServicePort => self.of_route(|route| route.backend.port.to_string()),
-            Variable::UpstreamName => self.of_route(|route| {
+            Variable::Namespace => self.route_value(|route| route.ingress.namespace.clone()),
+            Variable::IngressName => self.route_value(|route| route.ingress.name.clone()),
+            Variable::ServiceName => self.route_value(|route| route.backend.service.name.clone()),
+            Variable::ServicePort => self.route_value(|route| route.backend.port.to_string()),
+            Variable::UpstreamName => self.route_value(|route| {
                 let Backend { service, port, .. } = &*route.backend;
                 format!("{}-{}-{port}", service.namespace, service.name)
             }),
@@ -78,6 +78,7 @@ mod tests {
         headers.insert("x-user", "u".parse().unwrap());
         headers.append("cookie", "a=1; b=2".parse().unwrap());
         headers.append("cookie", "c=3=".parse().unwrap());
+
         let request = Request {
             scheme: Scheme::Http,
             method: &Method::GET,
@@ -91,12 +92,13 @@ mod tests {
             entrance: crate::routing::entry_point::EntryPoint::Ingress,
         };
         let captures = vec!["/a".to_string(), "é b".to_string()];
-        let matched = Matched {
+        let variables = RequestVariables {
             request: &request,
             captures: &captures,
             route: None,
         };
-        for (template, wanted) in [
+
+        for (template, expected) in [
             ("$scheme://$host$request_uri", "http://w.test/a%0d//b?x=1&Y=z"),
             ("$uri $args $request_method", "/a%0D/b x=1&Y=z GET"),
             ("$escaped_request_uri", "%2Fa%250d%2F%2Fb%3Fx%3D1%26Y%3Dz"),
@@ -107,8 +109,9 @@ mod tests {
             ("$proxy_add_x_forwarded_for$namespace", "192.0.2.1"),
             ("[$http_none$cookie_none$arg_none$2]$1", "[]%C3%A9%20b"),
         ] {
-            assert_eq!(Template::parse(template).unwrap().render(&matched), wanted);
+            assert_eq!(Template::parse(template).unwrap().render(&variables), expected);
         }
+
         assert_eq!(request.origin(), "http://W.test.");
     }
 }

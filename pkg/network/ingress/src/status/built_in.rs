@@ -96,7 +96,7 @@ impl BuiltInObjects {
                         );
                     }
                 }
-                Err(kube::Error::Api(status)) if lacks_namespace(&status) => {}
+                Err(kube::Error::Api(status)) if is_namespace_missing(&status) => {}
                 Err(error) => result = result.and(Err(error)),
             }
             self.states.insert(object, State::Due(Instant::now() + delay));
@@ -170,7 +170,7 @@ impl BuiltIn {
 }
 
 /// Whether a creation failed because its namespace is missing or terminating.
-pub(crate) fn lacks_namespace(status: &Status) -> bool {
+pub(crate) fn is_namespace_missing(status: &Status) -> bool {
     status.code == 404
         || status
             .details
@@ -181,7 +181,7 @@ pub(crate) fn lacks_namespace(status: &Status) -> bool {
 
 /// Metadata that lets a default installation of the ingress-nginx chart adopt an object. Helm refuses to
 /// install over objects without it.
-fn metadata(name: &str, namespace: Option<&str>, more_annotations: &[(&str, &str)]) -> Value {
+fn metadata(name: &str, namespace: Option<&str>, extra_annotations: &[(&str, &str)]) -> Value {
     let mut labels = LABELS.to_vec();
     labels.push(("app.kubernetes.io/managed-by", "Helm"));
 
@@ -189,7 +189,7 @@ fn metadata(name: &str, namespace: Option<&str>, more_annotations: &[(&str, &str
         ("meta.helm.sh/release-name", "ingress-nginx"),
         ("meta.helm.sh/release-namespace", NAMESPACE),
     ];
-    annotations.extend_from_slice(more_annotations);
+    annotations.extend_from_slice(extra_annotations);
 
     json!({
         "name": name,
@@ -260,7 +260,8 @@ mod tests {
     #[test]
     fn objects_are_created_at_once_and_after_a_deletion_with_a_delay() {
         let mut objects = BuiltInObjects::new(vec![BuiltIn::IngressClass, BuiltIn::Service]);
-        let (mut view, now) = (View::default(), Instant::now());
+        let mut view = View::default();
+        let now = Instant::now();
         assert_eq!(objects.due(&view, false, now), [BuiltIn::IngressClass]);
 
         add_class(&mut view, INGRESS_CLASS);
@@ -274,13 +275,17 @@ mod tests {
         );
     }
 
+    fn creates_default_class(view: &View) -> bool {
+        let object = serde_json::from_value(ingress_class(view)).unwrap();
+        Class::of(&object).is_default
+    }
+
     #[test]
     fn the_class_does_not_displace_another_default() {
-        let is_default =
-            |view: &View| Class::of(&serde_json::from_value(ingress_class(view)).unwrap()).is_default;
         let mut view = View::default();
-        assert!(is_default(&view));
+        assert!(creates_default_class(&view));
+
         add_class(&mut view, "traefik");
-        assert!(!is_default(&view));
+        assert!(!creates_default_class(&view));
     }
 }

@@ -40,14 +40,14 @@ pub(crate) fn default_certificate(watches: &Watches) -> serde_json::Value {
 
 /// Certificates that are missing, invalid, forbidden or expired, for `svcnet status`.
 pub(crate) fn certificate_problems(desired: &Desired, watches: &Watches) -> Vec<String> {
-    let mut texts = Vec::new();
+    let mut messages = Vec::new();
     let unavailable: HashSet<&ObjectKey> = watches.referenced.unavailable_secrets().collect();
     for (key, problems) in &desired.problems {
         for problem in problems {
             if let Problem::Certificate { secret, .. } | Problem::ClosingSecret { secret, .. } = problem
                 && !unavailable.contains(&ObjectKey::new(&key.namespace, secret))
             {
-                texts.push(unusable_secret(key, problem, secret));
+                messages.push(unusable_secret(key, problem, secret));
             }
         }
     }
@@ -58,14 +58,14 @@ pub(crate) fn certificate_problems(desired: &Desired, watches: &Watches) -> Vec<
         } else {
             ""
         };
-        texts.push(format!(
+        messages.push(format!(
             "The ingress may not read the Secret {secret}, and does not serve the hosts that need it{remedy}"
         ));
     }
 
-    texts.extend(crate::routing::expiry::all_expired(
+    messages.extend(crate::routing::expiry::expiry_problems(
         &desired.table,
         jiff::Timestamp::now(),
     ));
-    texts
+    messages
 }

@@ -61,7 +61,7 @@ pub(crate) fn plan(
     addresses: &[String],
     reported: &BTreeSet<(ObjectKey, String)>,
 ) -> Vec<Operation> {
-    let mut ops = Vec::new();
+    let mut operations = Vec::new();
     for (key, ingress) in view.ingresses.iter() {
         let served = problems.get(key);
         // If an Ingress now belongs to another controller, leave that controller's addresses unchanged.
@@ -71,18 +71,16 @@ pub(crate) fn plan(
             None => None,
         };
         if let Some(desired) = desired.filter(|desired| ingress.addresses != *desired) {
-            ops.push(Operation::SetAddresses {
+            operations.push(Operation::SetAddresses {
                 ingress: key.clone(),
                 addresses: desired.to_vec(),
             });
         }
 
-        let mut reports = Vec::from_iter(
-            served
-                .into_iter()
-                .flatten()
-                .map(|problem| (problem.reason(), problem.to_string())),
-        );
+        let mut reports = Vec::new();
+        for problem in served.into_iter().flatten() {
+            reports.push((problem.reason(), problem.to_string()));
+        }
         // If the Ingress has addresses, a second installation of ingress-nginx is serving it.
         if ingress.addresses.is_empty()
             && let Some(reason) = view.withheld(&ingress.class)
@@ -91,7 +89,7 @@ pub(crate) fn plan(
         }
         for (reason, message) in reports {
             if !reported.contains(&(key.clone(), message.clone())) {
-                ops.push(Operation::Report {
+                operations.push(Operation::Report {
                     ingress: key.clone(),
                     uid: ingress.uid.clone(),
                     reason,
@@ -108,7 +106,7 @@ pub(crate) fn plan(
     {
         if !reported.contains(&(config_map(), message.clone())) {
             let uid = view.config_uid.clone();
-            ops.push(Operation::ReportConfig {
+            operations.push(Operation::ReportConfig {
                 uid,
                 message,
                 is_warning,
@@ -116,7 +114,7 @@ pub(crate) fn plan(
         }
     }
 
-    ops
+    operations
 }
 
 /// The message of an Event about the controller's ConfigMap.
@@ -189,40 +187,51 @@ mod tests {
     use crate::desired::desired;
     use crate::view::{Ingress, Service};
 
+    fn service_key() -> ObjectKey {
+        ObjectKey::new("ingress-nginx", "c")
+    }
+
+    fn set_ingress(view: &mut View, class: &str, address: Option<&str>) {
+        let status = address.map(|ip| json!({"loadBalancer": {"ingress": [{"ip": ip}]}}));
+        let object = json!({
+            "metadata": {"name": "w", "namespace": "d", "annotations": {"kubernetes.io/ingress.class": class}},
+            "spec": {"rules": [{"host": "w.test"}]}, "status": status,
+        });
+
+        let ingress = Ingress::of(&serde_json::from_value(object).unwrap());
+        view.ingresses.set(ObjectKey::new("d", "w"), Some(ingress));
+    }
+
+    fn planned_operations(view: &View) -> Vec<String> {
+        let nodes = [[192, 0, 2, 1].into()].into();
+        let addresses = addresses(view, &service_key(), &nodes);
+        let operations = plan(view, &desired(view).problems, &addresses, &BTreeSet::new());
+        operations.iter().map(ToString::to_string).collect()
+    }
+
     #[test]
     fn addresses_are_written_until_nothing_differs() {
         let mut view = View::default();
-        let set = |view: &mut View, class: &str, address: Option<&str>| {
-            let status = address.map(|ip| json!({"loadBalancer": {"ingress": [{"ip": ip}]}}));
-            let object = json!({
-                "metadata": {"name": "w", "namespace": "d", "annotations": {"kubernetes.io/ingress.class": class}},
-                "spec": {"rules": [{"host": "w.test"}]}, "status": status,
-            });
-            let ingress = Ingress::of(&serde_json::from_value(object).unwrap());
-            view.ingresses.set(ObjectKey::new("d", "w"), Some(ingress));
-        };
-        let service = ObjectKey::new("ingress-nginx", "c");
-        let nodes = [[192, 0, 2, 1].into()].into();
-        let ops = |view: &View| {
-            let addresses = addresses(view, &service, &nodes);
-            let ops = plan(view, &desired(view).problems, &addresses, &BTreeSet::new());
-            ops.iter().map(ToString::to_string).collect::<Vec<_>>()
-        };
-        set(&mut view, "nginx", None);
-        assert_eq!(ops(&view), ["d/w: addresses 192.0.2.1"]);
-        set(&mut view, "nginx", Some("192.0.2.1"));
-        assert_eq!(ops(&view), [""; 0]);
+
+        set_ingress(&mut view, "nginx", None);
+        assert_eq!(planned_operations(&view), ["d/w: addresses 192.0.2.1"]);
+
+        set_ingress(&mut view, "nginx", Some("192.0.2.1"));
+        assert_eq!(planned_operations(&view), [""; 0]);
+
         let object = json!({"spec": {}, "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}});
         let balancer = Service::of(&serde_json::from_value(object).unwrap());
-        view.services.set(service.clone(), Some(balancer));
-        assert_eq!(ops(&view), ["d/w: addresses 203.0.113.1"]);
-        set(&mut view, "other", Some("203.0.113.1"));
+        view.services.set(service_key(), Some(balancer));
+        assert_eq!(planned_operations(&view), ["d/w: addresses 203.0.113.1"]);
+
+        set_ingress(&mut view, "other", Some("203.0.113.1"));
         assert_eq!(
-            ops(&view),
+            planned_operations(&view),
             ["d/w: addresses "],
             "it belongs to another controller now"
         );
-        set(&mut view, "other", Some("198.51.100.1"));
-        assert_eq!(ops(&view), [""; 0]);
+
+        set_ingress(&mut view, "other", Some("198.51.100.1"));
+        assert_eq!(planned_operations(&view), [""; 0]);
     }
 }

@@ -72,7 +72,7 @@ impl Pod {
     }
 
     /// Whether svcnet wrote the object, in this release or an earlier one.
-    pub(crate) fn is_ours(object: &DynamicObject) -> bool {
+    pub(crate) fn is_managed(object: &DynamicObject) -> bool {
         has_annotation(&object.metadata, ANNOTATION_NOT_FOR_KUBELETS)
             || object
                 .data
@@ -165,8 +165,8 @@ impl Pod {
     }
 }
 
-fn condition(type_: &str, holds: bool, now: &str) -> Value {
-    let status = if holds { "True" } else { "False" };
+fn condition(type_: &str, is_true: bool, now: &str) -> Value {
+    let status = if is_true { "True" } else { "False" };
     json!({"type": type_, "status": status, "lastTransitionTime": now})
 }
 
@@ -191,9 +191,10 @@ mod tests {
             not_for_kubelets: true,
         };
         let mut object = pod.object();
-        let known = svcnet_api::registry::by_kind("v1", "Pod").unwrap();
-        (known.default)(&mut object, None);
-        assert_eq!(known.validate(&object, None), [], "{object}");
+        let kind = svcnet_api::registry::by_kind("v1", "Pod").unwrap();
+        (kind.default)(&mut object, None);
+
+        assert_eq!(kind.validate(&object, None), [], "{object}");
     }
 
     #[test]
@@ -208,12 +209,15 @@ mod tests {
         let mut object = pod.object();
         object["spec"]["containers"][0]["image"] = FORMER_IMAGE.into();
         object["metadata"]["annotations"] = json!({});
-        assert!(Pod::is_ours(&serde_json::from_value(object.clone()).unwrap()));
+
+        assert!(Pod::is_managed(&serde_json::from_value(object.clone()).unwrap()));
+
         let previous = Pod::of(&serde_json::from_value(object).unwrap());
         assert_eq!(pod.change(previous.as_ref()), PodChange::Replace);
+
         let other =
             json!({"metadata": {}, "spec": {"containers": [{"name": "c", "image": "ingress-nginx"}]}});
-        assert!(!Pod::is_ours(&serde_json::from_value(other).unwrap()));
+        assert!(!Pod::is_managed(&serde_json::from_value(other).unwrap()));
     }
 
     #[test]
@@ -228,6 +232,7 @@ mod tests {
         let mut object = pod.object();
         object["status"] = pod.status(Timestamp::UNIX_EPOCH)["status"].take();
         let observed = Pod::of(&serde_json::from_value(object).unwrap()).unwrap();
+
         assert_eq!(observed, pod);
         assert!(observed.has_host_port());
         assert_eq!(pod.change(Some(&observed)), PodChange::None);

@@ -35,7 +35,7 @@ use crate::status::serving_nodes::ServingNodes;
 use crate::view::gateway::{GATEWAYS, LISTENER_SETS, TLS_POLICIES};
 use crate::watch::feed::Watches;
 use crate::watch::pod_endpoints::PodEndpoints;
-use crate::watch::referenced_objects::Name;
+use crate::watch::referenced_objects::ObjectName;
 use crate::{CONTROLLER, NAMESPACE};
 
 /// The source of the Events.
@@ -145,8 +145,8 @@ impl Publisher {
         Ok(())
     }
 
-    async fn apply(&mut self, op: Operation) -> Result<(), kube::Error> {
-        match op {
+    async fn apply(&mut self, operation: Operation) -> Result<(), kube::Error> {
+        match operation {
             Operation::SetAddresses { ingress, addresses } => {
                 let entries: Vec<Value> = addresses
                     .iter()
@@ -203,9 +203,12 @@ impl Publisher {
             return Ok(());
         };
         // A recreated Service lacks the ports.
-        let has_ports = ports
-            .iter()
-            .all(|port| observed.ports.iter().any(|one| port.text("name") == one.name));
+        let has_ports = ports.iter().all(|port| {
+            observed
+                .ports
+                .iter()
+                .any(|existing| port.text("name") == existing.name)
+        });
         if self.ports.as_ref() == Some(&ports) && has_ports {
             return Ok(());
         }
@@ -234,15 +237,15 @@ impl Publisher {
     }
 
     /// The Services whose pods receive connections directly, bypassing the ingress.
-    fn forwarded(&self) -> BTreeSet<ObjectKey> {
+    fn forwarded_services(&self) -> BTreeSet<ObjectKey> {
         let view = &self.watches.view;
         let attached = gateway::attach::attach(view);
-        let of_gateways = view
+        let gateway_forwards = view
             .gateway
             .own_gateways()
-            .flat_map(|(key, _)| forwards::of_gateway(view, &attached, key));
-        let (of_config_maps, _) = forwards::of_config_maps(view);
-        let all: Vec<Forward> = of_gateways.chain(of_config_maps).collect();
+            .flat_map(|(key, _)| forwards::for_gateway(view, &attached, key));
+        let (config_map_forwards, _) = forwards::of_config_maps(view);
+        let all: Vec<Forward> = gateway_forwards.chain(config_map_forwards).collect();
         forwards::backends(all.iter()).cloned().collect()
     }
 
@@ -277,9 +280,9 @@ impl Publisher {
 
         // A Secret or ConfigMap that has not been loaded yet would be reported as missing, so defer Events.
         let is_complete = self.watches.referenced.unknown().next().is_none();
-        let mut ops = plan(view, &self.desired.problems, addresses, &self.reported);
-        ops.retain(|op| is_complete || matches!(op, Operation::SetAddresses { .. }));
-        ops
+        let mut operations = plan(view, &self.desired.problems, addresses, &self.reported);
+        operations.retain(|operation| is_complete || matches!(operation, Operation::SetAddresses { .. }));
+        operations
     }
 
     /// The statuses of the Gateway API that differ.
@@ -288,7 +291,7 @@ impl Publisher {
         let addresses = Addresses {
             shared,
             nodes: &self.nodes.nodes(),
-            refused: &self.writer_handle.refusals.borrow(),
+            refused: &self.writer_handle.rejections.borrow(),
         };
         let has_retry = self.retry_support.as_ref().map_or(Some(true), RetrySupport::get);
         let mut writes = gateway::status::plan_for_api(
@@ -300,11 +303,11 @@ impl Publisher {
         );
 
         // The conditions of these kinds would report an unknown certificate as missing.
-        let lacks_reference = self.watches.referenced.unknown().any(|name| match name {
-            Name::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
-            Name::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
+        let has_unknown_reference = self.watches.referenced.unknown().any(|name| match name {
+            ObjectName::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
+            ObjectName::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
         });
-        if lacks_reference {
+        if has_unknown_reference {
             writes.retain(|write| ![GATEWAYS, LISTENER_SETS, TLS_POLICIES].contains(&write.resource));
         }
 
@@ -317,9 +320,9 @@ impl Publisher {
         addresses: &[String],
         deferred: &mut DeferredError,
     ) -> Result<(), kube::Error> {
-        for op in self.plan_ingresses(addresses) {
-            tracing::debug!(%op, "writing");
-            deferred.defer(self.apply(op).await)?;
+        for operation in self.plan_ingresses(addresses) {
+            tracing::debug!(op = %operation, "writing");
+            deferred.defer(self.apply(operation).await)?;
         }
 
         if !self.watches.view.gateway.classes.is_empty()
@@ -387,7 +390,7 @@ impl Reconciler for Publisher {
             changed = self.nodes.next() => changed,
             Ok(()) = if_any(self.is_leader.as_mut().map(watch::Receiver::changed)) => true,
             changed = self.pods.next() => changed,
-            Ok(()) = self.writer_handle.refusals.changed() => true,
+            Ok(()) = self.writer_handle.rejections.changed() => true,
             () = self.built_in.until_due() => true,
         };
         // The back-off after a failure of one object must not delay the statuses of others.
@@ -404,7 +407,7 @@ impl Reconciler for Publisher {
 
     async fn sync(&mut self) -> Result<(), SyncError> {
         self.watches.watch_referenced();
-        let forwarded = self.forwarded();
+        let forwarded = self.forwarded_services();
         self.pods.track(&self.client, forwarded).await?;
         self.desired.order = self.watches.claim_order();
         self.desired
@@ -457,8 +460,11 @@ mod tests {
 
     use super::*;
 
+    fn metadata(name: &str, namespace: Option<&str>) -> Value {
+        json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1", "generation": 1})
+    }
+
     fn items(plural: &str) -> Value {
-        let metadata = |name, namespace: Option<&str>| json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1", "generation": 1});
         match plural {
             "gatewayclasses" => json!([{
                 "metadata": metadata(gateway::CLASS, None), "spec": {"controllerName": gateway::CONTROLLER},
@@ -473,14 +479,17 @@ mod tests {
     /// An API server with one Gateway, which reports the paths of patches and never responds to them.
     fn hanging_server(patches: UnboundedSender<String>) -> kube::Client {
         let server = tower::service_fn(move |request: http::Request<Body>| {
-            let (method, uri) = (request.method().clone(), request.uri().clone());
+            let method = request.method().clone();
+            let uri = request.uri().clone();
             if method == Method::PATCH {
                 _ = patches.send(uri.path().to_string());
             }
+
             async move {
                 if method == Method::PATCH || uri.to_string().contains("watch=true") {
                     std::future::pending::<()>().await;
                 }
+
                 let (code, body) = if method == Method::GET {
                     let items = items(uri.path().rsplit('/').next().unwrap());
                     (
@@ -503,7 +512,8 @@ mod tests {
     #[tokio::test]
     async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other() {
         let (sender, mut patches) = unbounded_channel();
-        let (client, shutdown) = (hanging_server(sender), CancellationToken::new());
+        let client = hanging_server(sender);
+        let shutdown = CancellationToken::new();
         let dir = tempfile::tempdir().unwrap();
         let context = Context {
             node_name: "n1".to_string(),
@@ -514,10 +524,12 @@ mod tests {
             data_dir: dir.path().into(),
             run_dir: dir.path().into(),
         };
+
         let publisher = Publisher::new(&context, true, None);
         context.informers.start();
 
-        let (mut has_status, mut has_service) = (false, false);
+        let mut has_status = false;
+        let mut has_service = false;
         let both = async {
             while !(has_status && has_service) {
                 let path = patches.recv().await.unwrap();
@@ -529,7 +541,9 @@ mod tests {
             _ = publisher.run() => {}
             _ = tokio::time::timeout(Duration::from_secs(60), both) => {}
         }
-        assert_eq!((has_status, has_service), (true, true));
+
+        assert!(has_status);
+        assert!(has_service);
         assert_eq!(
             context.health.reason("ingress-status"),
             None,

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::NAMESPACE;
-use crate::status::built_in::lacks_namespace;
+use crate::status::built_in::is_namespace_missing;
 use crate::status::pod::{Pod, PodChange, name};
 
 /// The capacity of the queue of observed Pod states.
@@ -45,7 +45,7 @@ pub(crate) struct Registration {
     /// The desired Pod.
     pod: Pod,
     /// Additional entries for the annotation.
-    of_gateways: Vec<String>,
+    gateway_ports: Vec<String>,
     observed: ObservedPod,
     updates: mpsc::Receiver<ObservedPod>,
     ports: watch::Sender<Option<String>>,
@@ -89,7 +89,7 @@ impl Registration {
         Self {
             pods,
             pod,
-            of_gateways: Vec::new(),
+            gateway_ports: Vec::new(),
             observed: ObservedPod::Unknown,
             updates,
             ports,
@@ -110,9 +110,9 @@ impl Registration {
         tokio::select! {
             // The channel is closed under another API server, where the state does not change.
             Some(observed) = self.updates.recv() => {
-                let differs = observed != self.observed;
+                let is_changed = observed != self.observed;
                 self.observed = observed;
-                differs
+                is_changed
             }
             () = if_any(self.retry_at.map(sleep_until)) => {
                 self.retry_at = None;
@@ -129,12 +129,12 @@ impl Registration {
     pub(crate) async fn update(
         &mut self,
         ports: Vec<(String, u16)>,
-        of_gateways: Vec<String>,
+        gateway_ports: Vec<String>,
         ready: bool,
     ) -> Result<(), kube::Error> {
         self.pod.ports = ports;
         self.pod.ready = ready;
-        self.of_gateways = of_gateways;
+        self.gateway_ports = gateway_ports;
 
         if self.retry_at.is_some() {
             self.annotate();
@@ -147,7 +147,7 @@ impl Registration {
                 return Ok(());
             }
             Ok(Err(kube::Error::Api(status)))
-                if lacks_namespace(&status) && self.started.elapsed() < NAMESPACE_WAIT =>
+                if is_namespace_missing(&status) && self.started.elapsed() < NAMESPACE_WAIT =>
             {
                 return Err(kube::Error::Api(status));
             }
@@ -193,7 +193,7 @@ impl Registration {
     fn annotate(&self) {
         let mut ports: Vec<String> = self.pod.host_ports().map(|port| port.to_string()).collect();
         if self.pod.ready {
-            ports.extend_from_slice(&self.of_gateways);
+            ports.extend_from_slice(&self.gateway_ports);
         }
 
         self.ports.send_replace(Some(ports.join(",")));
@@ -315,9 +315,9 @@ fn parse_pod(object: DynamicObject) -> Option<Pod> {
 async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
     let mut backoff = Backoff::default();
     loop {
-        let found = pods.get_opt(name).await;
-        let deleted = match &found {
-            Ok(Some(pod)) if Pod::is_ours(pod) => {
+        let existing = pods.get_opt(name).await;
+        let deleted = match &existing {
+            Ok(Some(pod)) if Pod::is_managed(pod) => {
                 let preconditions = Preconditions {
                     uid: pod.metadata.uid.clone(),
                     ..Preconditions::default()
@@ -331,7 +331,7 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
             Err(_) => Ok(()),
         };
 
-        match (found, deleted) {
+        match (existing, deleted) {
             (Ok(_), Ok(())) => {
                 return tracing::info!(object.name = name, "deleted the Pod object of an earlier release");
             }
@@ -378,7 +378,7 @@ async fn sync_annotation(
         desired,
         observed,
     };
-    let keep = part.keep(client, &node, |ports: &String, current: &String| {
+    let maintain = part.keep(client, &node, |ports: &String, current: &String| {
         if ports == current {
             return None;
         }
@@ -387,24 +387,24 @@ async fn sync_annotation(
         Some(json!({"metadata": {"annotations": {annotation: value}}}))
     });
 
-    let watch_object = async {
+    let observe = async {
         while let Some(change) = changes.recv().await {
             if let Some(node) = one_node(&change, &node) {
-                current.send_replace(node.map(|node| annotated(node, annotation).to_string()));
+                current.send_replace(node.map(|node| annotation_value(node, annotation).to_string()));
             }
         }
     };
-    tokio::join!(keep, watch_object);
+    tokio::join!(maintain, observe);
 }
 
 /// The host ports on which a node serves Ingresses, separated by commas.
 pub(crate) fn annotated_ports(node: &Node) -> &str {
-    annotated(node, ANNOTATION_INGRESS_PORTS)
+    annotation_value(node, ANNOTATION_INGRESS_PORTS)
 }
 
 /// The ports on which a node listens for a single Gateway, with the Service of that Gateway.
 pub(crate) fn annotated_holders(node: &Node) -> impl Iterator<Item = ForwardedPort> {
-    annotated(node, ANNOTATION_GATEWAY_PORTS)
+    annotation_value(node, ANNOTATION_GATEWAY_PORTS)
         .split(',')
         .filter_map(parse_holder)
 }
@@ -419,7 +419,7 @@ fn parse_holder(text: &str) -> Option<ForwardedPort> {
     })
 }
 
-fn annotated<'a>(node: &'a Node, annotation: &str) -> &'a str {
+fn annotation_value<'a>(node: &'a Node, annotation: &str) -> &'a str {
     node.metadata
         .annotations
         .as_ref()
@@ -445,7 +445,9 @@ mod tests {
         let writes = Writes::default();
         let recorded = writes.clone();
         let service = tower::service_fn(move |request: http::Request<Body>| {
-            let (method, uri) = (request.method().to_string(), request.uri().clone());
+            let method = request.method().to_string();
+            let uri = request.uri().clone();
+
             let body = if uri.path() == "/version" {
                 json!({
                     "major": "1", "minor": "34", "gitVersion": version, "gitCommit": "", "gitTreeState": "",
@@ -461,6 +463,7 @@ mod tests {
             } else {
                 pod.clone()
             };
+
             let body = Body::from((body.to_string() + "\n").into_bytes());
             async { Ok::<_, Infallible>(http::Response::new(body)) }
         });
@@ -487,7 +490,7 @@ mod tests {
                 ready: true,
                 not_for_kubelets: true,
             },
-            of_gateways: Vec::new(),
+            gateway_ports: Vec::new(),
             observed: ObservedPod::Unknown,
             updates,
             ports: watch::Sender::new(None),
@@ -500,12 +503,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_pod_is_no_error_and_is_written_again() {
-        let refusing = tower::service_fn(async |_: http::Request<Body>| {
+        let rejecting_server = tower::service_fn(async |_: http::Request<Body>| {
             let status = json!({"kind": "Status", "status": "Failure", "code": 422, "reason": "Invalid"});
             let body = Body::from(status.to_string().into_bytes());
             Ok::<_, Infallible>(http::Response::builder().status(422).body(body).unwrap())
         });
-        let mut registration = registration(&kube::Client::new(refusing, "default"));
+        let mut registration = registration(&kube::Client::new(rejecting_server, "default"));
         registration.observed = ObservedPod::Pod(None);
 
         let ports = vec![("http-host".to_string(), 80)];
@@ -522,14 +525,20 @@ mod tests {
     async fn another_api_server_gets_no_pod_and_loses_that_of_an_earlier_release() {
         let (client, writes) = server("v1.34.3", former_pod());
         let mut registration = registration(&client);
-        let ports = || vec![("http-host".to_string(), 80), ("http".to_string(), 10080)];
-        registration.update(ports(), Vec::new(), true).await.unwrap();
+        let ports = vec![("http-host".to_string(), 80), ("http".to_string(), 10080)];
+
+        registration
+            .update(ports.clone(), Vec::new(), true)
+            .await
+            .unwrap();
         assert!(registration.next().await, "the server is known");
-        registration.update(ports(), Vec::new(), true).await.unwrap();
+
+        registration.update(ports, Vec::new(), true).await.unwrap();
         registration.withdraw().await.unwrap();
         // The channel closes once the old Pod is gone.
         assert!(registration.updates.recv().await.is_none());
         let path = "/api/v1/namespaces/ingress-nginx/pods/ingress-nginx-controller-n1";
+
         assert_eq!(*writes.lock().unwrap(), [format!("DELETE {path}")]);
     }
 
@@ -538,6 +547,7 @@ mod tests {
         let (client, writes) = server("v1.33.0+svcnet", former_pod());
         let mut registration = registration(&client);
         assert!(registration.next().await && matches!(registration.observed, ObservedPod::Pod(Some(_))));
+
         registration.update(Vec::new(), Vec::new(), true).await.unwrap();
         let pods = "/api/v1/namespaces/ingress-nginx/pods";
         let pod = format!("{pods}/ingress-nginx-controller-n1");

@@ -66,7 +66,7 @@ impl ServingNodes {
         };
 
         let changed = tokio::select! {
-            change = self.changes.recv() => change.map(|change| !self.nodes.take(change, serving).is_empty()),
+            change = self.changes.recv() => change.map(|change| !self.nodes.take(change, serving_node).is_empty()),
             changed = pods => changed,
         };
         match changed {
@@ -104,7 +104,7 @@ impl ServingNodes {
 }
 
 /// A Node that is ready and serves a port.
-fn serving(node: &Node) -> Option<ServingNode> {
+fn serving_node(node: &Node) -> Option<ServingNode> {
     let ports: Vec<u16> = annotated_ports(node)
         .split(',')
         .filter_map(|port| port.parse().ok())
@@ -136,19 +136,21 @@ mod tests {
 
     use super::*;
 
+    fn served_ports(ports: &str, ready: &str) -> Option<Vec<u16>> {
+        let node = json!({
+            "metadata": {"name": "n1", "annotations": {"svcnet.io/ingress-ports": ports}},
+            "status": {
+                "conditions": [{"type": "Ready", "status": ready}],
+                "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "192.0.2.1"}],
+            },
+        });
+        serving_node(&serde_json::from_value(node).unwrap()).map(|node| node.ports)
+    }
+
     #[test]
     fn only_ready_nodes_with_ports_count() {
-        let found = |ports: &str, ready: &str| {
-            let node = json!({
-                "metadata": {"name": "n1", "annotations": {"svcnet.io/ingress-ports": ports}},
-                "status": {
-                    "conditions": [{"type": "Ready", "status": ready}],
-                    "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "192.0.2.1"}],
-                },
-            });
-            serving(&serde_json::from_value(node).unwrap()).map(|node| node.ports)
-        };
-        assert_eq!(found("80,11000", "True"), Some(vec![80, 11_000]));
-        assert_eq!((found("", "True"), found("80", "False")), (None, None));
+        assert_eq!(served_ports("80,11000", "True"), Some(vec![80, 11_000]));
+        assert_eq!(served_ports("", "True"), None);
+        assert_eq!(served_ports("80", "False"), None);
     }
 }

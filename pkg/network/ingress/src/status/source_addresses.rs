@@ -75,10 +75,13 @@ impl SourceAddresses {
     pub(crate) fn release(&self) {
         let mut rtnl = self.rtnl.lock();
         self.local.store(Arc::default());
-        let released = rtnl.local_addresses(LocalFor::IngressSource).and_then(|left| {
-            left.iter()
-                .try_for_each(|address| rtnl.delete_local_address(LocalFor::IngressSource, *address))
-        });
+        let released = rtnl
+            .local_addresses(LocalFor::IngressSource)
+            .and_then(|addresses| {
+                addresses
+                    .iter()
+                    .try_for_each(|address| rtnl.delete_local_address(LocalFor::IngressSource, *address))
+            });
         if let Err(error) = released {
             tracing::warn!(%error, "cannot release the source address of the ingress");
         }

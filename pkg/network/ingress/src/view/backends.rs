@@ -15,7 +15,7 @@ use crate::view::{BackendRef, PortRef, Service, ServicePort, Slice, View};
 pub(crate) struct Backends<'v> {
     view: &'v View,
     slices: HashMap<&'v ObjectKey, Vec<&'v Slice>>,
-    known: HashMap<(ObjectKey, PortRef), Arc<Backend>>,
+    cache: HashMap<(ObjectKey, PortRef), Arc<Backend>>,
 }
 
 impl<'v> Backends<'v> {
@@ -28,14 +28,14 @@ impl<'v> Backends<'v> {
         Self {
             view,
             slices,
-            known: HashMap::new(),
+            cache: HashMap::new(),
         }
     }
 
     pub(crate) fn get(&mut self, namespace: &str, backend: &BackendRef) -> Arc<Backend> {
         let key = (ObjectKey::new(namespace, &backend.service), backend.port.clone());
-        if let Some(known) = self.known.get(&key) {
-            return known.clone();
+        if let Some(cached) = self.cache.get(&key) {
+            return cached.clone();
         }
 
         let (service, port) = &key;
@@ -45,7 +45,7 @@ impl<'v> Backends<'v> {
             endpoints: self.endpoints(service, port),
             turn: 0.into(),
         });
-        self.known.insert(key, resolved.clone());
+        self.cache.insert(key, resolved.clone());
         resolved
     }
 
@@ -65,7 +65,7 @@ impl<'v> Backends<'v> {
     }
 
     /// The Service that a URL refers to.
-    pub(crate) fn named_by(&mut self, url: &str) -> Option<Arc<Backend>> {
+    pub(crate) fn for_url(&mut self, url: &str) -> Option<Arc<Backend>> {
         let (service, port) = service_of(url, &self.view.domain)?;
         self.view.services.get(&service)?;
 
@@ -78,7 +78,7 @@ impl<'v> Backends<'v> {
 
     /// All endpoints of the backends.
     pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
-        self.known
+        self.cache
             .values()
             .filter_map(|backend| match &backend.endpoints {
                 Ok(Endpoints::Addresses(addresses)) => Some(addresses),
@@ -92,7 +92,7 @@ impl<'v> Backends<'v> {
     fn endpoints(&self, key: &ObjectKey, port: &PortRef) -> Result<Endpoints, Unavailable> {
         let service = self.view.services.get(key).ok_or(Unavailable::NoService)?;
         if let Some(name) = &service.external_name {
-            return external(name, service, port);
+            return external_name_endpoints(name, service, port);
         }
 
         let port = service.port(port).ok_or(Unavailable::NoPort)?;
@@ -155,16 +155,16 @@ pub(crate) fn service_of(url: &str, domain: &str) -> Option<(ObjectKey, i32)> {
 
 impl Service {
     /// Finds a port by name or number, or else by the number or name of its target port.
-    fn port(&self, wanted: &PortRef) -> Option<&ServicePort> {
-        let named = self.ports.iter().find(|port| match wanted {
+    fn port(&self, reference: &PortRef) -> Option<&ServicePort> {
+        let named = self.ports.iter().find(|port| match reference {
             PortRef::Name(name) => port.name == *name,
             PortRef::Number(number) => port.number == *number,
         });
-        named.or_else(|| self.ports.iter().find(|port| port.target == *wanted))
+        named.or_else(|| self.ports.iter().find(|port| port.target == *reference))
     }
 }
 
-fn external(name: &str, service: &Service, port: &PortRef) -> Result<Endpoints, Unavailable> {
+fn external_name_endpoints(name: &str, service: &Service, port: &PortRef) -> Result<Endpoints, Unavailable> {
     if let Some(address) = blocked_literal(name) {
         return Err(Unavailable::Forbidden(address));
     }

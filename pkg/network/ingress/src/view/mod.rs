@@ -317,12 +317,12 @@ fn matcher(
         path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
     Ok(match kind {
         _ if use_regex && (has_metacharacters || kind == PathType::ImplementationSpecific) => {
-            match Regex::uncharged(path, true)?.charged() {
+            match Regex::compile(path, true)?.charge_budget() {
                 Ok(regex) => PathMatch::Regex(regex),
                 // Without a route, the requests would fall through to a path that may be less protected.
                 Err(error) => {
                     budget_error.get_or_insert(error.to_string());
-                    PathMatch::Regex(Regex::covering(path)?)
+                    PathMatch::Regex(Regex::literal_prefix(path)?)
                 }
             }
         }
@@ -335,17 +335,17 @@ fn matcher(
 impl Path {
     /// Returns `None` if the backend is not a Service.
     fn of(
-        given: networking::HTTPIngressPath,
+        spec: networking::HTTPIngressPath,
         use_regex: bool,
         budget_error: &mut Option<String>,
     ) -> Option<Self> {
-        let kind = match given.path_type.as_str() {
+        let kind = match spec.path_type.as_str() {
             "Exact" => PathType::Exact,
             "Prefix" => PathType::Prefix,
             _ => PathType::ImplementationSpecific,
         };
-        let backend = BackendRef::of(given.backend)?;
-        let path = given
+        let backend = BackendRef::of(spec.backend)?;
+        let path = spec
             .path
             .filter(|path| !path.is_empty())
             .unwrap_or_else(|| "/".to_string());

@@ -22,7 +22,7 @@ use crate::gateway::forwards::CONFIG_MAPS;
 use crate::nginx::annotations::Finding;
 use crate::routing::defaults::Defaults;
 use crate::view::{self, View};
-use crate::watch::referenced_objects::{Name, ReferencedObjects};
+use crate::watch::referenced_objects::{ObjectName, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
 
 /// How long a node waits for the host claims after an upgrade, when it has no cached copy of them and the API
@@ -71,7 +71,7 @@ impl Watches {
             namespace: Some(NAMESPACE.to_string()),
             ..Scope::default()
         };
-        let may_lack_claims = with_endpoints && !context.cache().is_exhaustive();
+        let claims_may_be_uncached = with_endpoints && !context.cache().is_exhaustive();
 
         Self {
             view: View::default(),
@@ -87,7 +87,7 @@ impl Watches {
             configs: Index::default(),
             claim_orders: Index::default(),
             awaits_claims: true,
-            claims_deadline: if may_lack_claims {
+            claims_deadline: if claims_may_be_uncached {
                 Some(Instant::now() + CLAIMS_TIMEOUT)
             } else {
                 None
@@ -125,7 +125,7 @@ impl Watches {
                 Changes::of_ingresses(change.apply_to(&mut view.ingresses))
             }
             Some(change) = self.classes.recv() => {
-                all_if(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
+                all_changes_if(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
             }
             Some(change) = self.services.recv() => {
                 let updates = view.services.take(change, |object| Some(view::Service::of(object)));
@@ -139,42 +139,30 @@ impl Watches {
             }
             Some(change) = self.config_maps.recv() => {
                 let changed = !change.apply_to(&mut self.configs).is_empty();
-                let config = self.configs.get(&ObjectKey::new(NAMESPACE, CONTROLLER));
-                let Config { uid, defaults, .. } = config.cloned().unwrap_or_default();
-                view.config_uid = uid;
-                view.defaults = defaults;
-                view.port_services = self
-                    .configs
-                    .iter()
-                    .filter(|(_, config)| !config.ports.is_empty())
-                    .map(|(key, config)| (key.name.clone(), config.ports.clone()))
-                    .collect();
-
-                if let Some(logged) = &mut self.logged {
-                    log_refused(&view.defaults.restrictions.refused, logged);
-                }
-                all_if(changed)
+                self.apply_config_maps();
+                all_changes_if(changed)
             }
             Some(change) = self.claims.recv() => {
                 let updates = self.claim_orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
+
                 let has_gateways = view.gateway.own_gateways().next().is_some();
                 let was_awaited = std::mem::take(&mut self.awaits_claims);
                 self.claims_deadline = None;
-                all_if(has_gateways && (was_awaited || !updates.is_empty()))
+                all_changes_if(has_gateways && (was_awaited || !updates.is_empty()))
             }
             () = if_any(self.claims_deadline.map(sleep_until)) => {
                 self.awaits_claims = false;
                 self.claims_deadline = None;
-                all_if(true)
+                Changes::all()
             }
-            Some(changed) = self.gateway.next(&mut view.gateway) => all_if(changed),
+            Some(changed) = self.gateway.next(&mut view.gateway) => all_changes_if(changed),
             // A missing object counts as a change too: routes may have been waiting for that result.
             (name, object) = self.referenced.next() => {
                 let changes = match &name {
-                    Name::Secret(key) => Changes::of_secret(key.clone()),
-                    Name::ConfigMap(_) => Changes::all(),
+                    ObjectName::Secret(key) => Changes::of_secret(key.clone()),
+                    ObjectName::ConfigMap(_) => Changes::all(),
                 };
-                name.set(view, object);
+                name.apply_to(view, object);
                 changes
             }
             else => return None,
@@ -183,6 +171,24 @@ impl Watches {
         let is_relevant = !changes.is_empty();
         self.changes.add(changes);
         Some(is_relevant)
+    }
+
+    /// Copies the controller's ConfigMap, `tcp-services` and `udp-services` into the view.
+    fn apply_config_maps(&mut self) {
+        let config = self.configs.get(&ObjectKey::new(NAMESPACE, CONTROLLER));
+        let Config { uid, defaults, .. } = config.cloned().unwrap_or_default();
+        self.view.config_uid = uid;
+        self.view.defaults = defaults;
+        self.view.port_services = self
+            .configs
+            .iter()
+            .filter(|(_, config)| !config.ports.is_empty())
+            .map(|(key, config)| (key.name.clone(), config.ports.clone()))
+            .collect();
+
+        if let Some(logged) = &mut self.logged {
+            log_refused(&self.view.defaults.restrictions.refused, logged);
+        }
     }
 
     /// Watches the Secrets and ConfigMaps that Ingresses currently refer to.
@@ -256,7 +262,7 @@ impl Config {
 }
 
 /// The changes for an object that any Ingress may depend on.
-fn all_if(changed: bool) -> Changes {
+fn all_changes_if(changed: bool) -> Changes {
     if changed {
         Changes::all()
     } else {

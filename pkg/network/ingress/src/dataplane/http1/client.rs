@@ -12,7 +12,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use super::deadline::Deadline;
 use super::decoder::Decoder;
 use super::head::{self, ResponseHead};
-use super::outgoing::{Outgoing, SendFailure, Waiting, write_field, write_fields};
+use super::outgoing::{BlockedOn, Outgoing, SendFailure, write_field, write_fields};
 use super::{Connection, Framing};
 use crate::dataplane::body::{Source, Upload};
 use crate::dataplane::forward::{Head, SendError, Timeouts};
@@ -98,8 +98,8 @@ impl Backend {
                     *request = None;
                     deadline.set(timeouts.read);
                 }
-                Ok(Some(waiting)) => {
-                    waits_for_client = waiting == Waiting::ForBody;
+                Ok(Some(blocked_on)) => {
+                    waits_for_client = blocked_on == BlockedOn::Body;
                     if outgoing.written() > written || waits_for_client {
                         deadline.set(timeouts.send);
                     }
@@ -148,7 +148,7 @@ impl Backend {
         pool_return: PoolReturn,
     ) -> Source {
         if *status == StatusCode::SWITCHING_PROTOCOLS {
-            return Source::Switched(Box::new(self.connection));
+            return Source::Upgraded(Box::new(self.connection));
         }
 
         let persistent = persistent && framing != Framing::UntilClose;
@@ -172,7 +172,7 @@ impl Backend {
 
     /// Frees the buffers of a connection that has been idle for a while.
     pub(in crate::dataplane) fn release_buffers(&mut self) {
-        self.connection.release();
+        self.connection.release_buffer();
     }
 }
 
@@ -189,14 +189,14 @@ pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, 
         return Err(SendError::Request(invalid));
     }
 
-    let mut text = BytesMut::with_capacity(HEAD_CAPACITY);
+    let mut buffer = BytesMut::with_capacity(HEAD_CAPACITY);
     for part in [method.as_str(), " ", uri, " HTTP/1.1\r\n"] {
-        text.extend_from_slice(part.as_bytes());
+        buffer.extend_from_slice(part.as_bytes());
     }
     if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
-        write_joining_cookies(&mut text, headers);
+        write_joining_cookies(&mut buffer, headers);
     } else {
-        write_fields(&mut text, headers);
+        write_fields(&mut buffer, headers);
     }
 
     let framing = upload
@@ -206,25 +206,25 @@ pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, 
     let needs_length = headers.contains_key(header::CONTENT_LENGTH)
         || [Method::POST, Method::PUT, Method::PATCH].contains(method);
     if framing == Framing::Length(0) && !needs_length {
-        text.extend_from_slice(b"\r\n");
-        return Ok(Outgoing::complete(text, framing, upload));
+        buffer.extend_from_slice(b"\r\n");
+        return Ok(Outgoing::complete(buffer, framing, upload));
     }
 
-    Ok(Outgoing::new(text, framing, upload))
+    Ok(Outgoing::new(buffer, framing, upload))
 }
 
 /// HTTP/2 may split cookies over several fields, HTTP/1 may not (RFC 9113, section 8.2.3).
-fn write_joining_cookies(text: &mut BytesMut, headers: &HeaderMap) {
+fn write_joining_cookies(buffer: &mut BytesMut, headers: &HeaderMap) {
     let mut others = headers.clone();
     others.remove(header::COOKIE);
-    write_fields(text, &others);
+    write_fields(buffer, &others);
 
     let cookies: Vec<&[u8]> = headers
         .get_all(header::COOKIE)
         .iter()
         .map(|cookie| cookie.as_bytes())
         .collect();
-    write_field(text, "cookie", &cookies.join(&b"; "[..]));
+    write_field(buffer, "cookie", &cookies.join(&b"; "[..]));
 }
 
 impl Download {

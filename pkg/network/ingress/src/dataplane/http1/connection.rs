@@ -18,8 +18,8 @@ use crate::dataplane::HEAD_TIMEOUT;
 use crate::dataplane::pool::LivenessCheck;
 
 /// Initial read size, sufficient for most heads.
-const HEAD_READ: usize = 4 << 10;
-const BODY_READ: usize = 64 << 10;
+const HEAD_READ_SIZE: usize = 4 << 10;
+const BODY_READ_SIZE: usize = 64 << 10;
 /// The first bytes of HTTP/2 (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -76,13 +76,13 @@ impl Connection {
             ready!(stream.poll_read_ready(context))?;
         }
 
-        let wanted = if self.decoder.is_done() {
-            HEAD_READ
+        let read_size = if self.decoder.is_done() {
+            HEAD_READ_SIZE
         } else {
-            BODY_READ
+            BODY_READ_SIZE
         };
-        if self.received.capacity() - self.received.len() < wanted / 4 {
-            self.received.reserve(wanted);
+        if self.received.capacity() - self.received.len() < read_size / 4 {
+            self.received.reserve(read_size);
         }
 
         pin!(self.stream.read_buf(&mut self.received)).poll(context)
@@ -94,7 +94,7 @@ impl Connection {
             match self.decoder.decode(&mut self.received) {
                 Ok(BodyFrame::Data(data)) => return Poll::Ready(Some(Ok(data))),
                 Ok(BodyFrame::End) => return Poll::Ready(None),
-                Ok(BodyFrame::Missing) => {}
+                Ok(BodyFrame::Incomplete) => {}
                 Err(invalid) => {
                     return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::InvalidData, invalid))));
                 }
@@ -157,7 +157,7 @@ impl Connection {
     }
 
     /// Frees the buffer if it is empty.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_buffer(&mut self) {
         if self.received.is_empty() {
             self.received = BytesMut::new();
         }
@@ -178,7 +178,7 @@ impl AsyncRead for Connection {
         let length = self.received.len().min(buffer.remaining());
         buffer.put_slice(&self.received[..length]);
         self.received.advance(length);
-        self.release();
+        self.release_buffer();
         Poll::Ready(Ok(()))
     }
 }

@@ -49,6 +49,7 @@ mod tests {
     async fn it_expires_at_the_last_time_set() {
         let started = Instant::now();
         let mut deadline = Deadline::after(Duration::from_secs(600));
+
         deadline.set(Duration::from_millis(10));
         deadline.set(Duration::from_millis(50));
         poll_fn(|context| deadline.poll(context)).await;

@@ -32,12 +32,12 @@ pub(super) enum BodyFrame {
     Data(Bytes),
     End,
     /// More input is needed.
-    Missing,
+    Incomplete,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid chunked body")]
-pub(super) struct Invalid;
+pub(super) struct InvalidChunk;
 
 impl Decoder {
     pub(super) fn new(framing: Framing) -> Self {
@@ -63,14 +63,14 @@ impl Decoder {
     }
 
     /// Decodes the next part of the body. Trailers are dropped, as RFC 9110, section 6.5.1, allows.
-    pub(super) fn decode(&mut self, received: &mut BytesMut) -> Result<BodyFrame, Invalid> {
+    pub(super) fn decode(&mut self, received: &mut BytesMut) -> Result<BodyFrame, InvalidChunk> {
         loop {
             match *self {
                 Self::Done => return Ok(BodyFrame::End),
-                _ if received.is_empty() => return Ok(BodyFrame::Missing),
+                _ if received.is_empty() => return Ok(BodyFrame::Incomplete),
                 Self::UntilClose => return Ok(BodyFrame::Data(received.split().freeze())),
                 Self::Length(remaining) => {
-                    let (data, remaining) = take(received, remaining);
+                    let (data, remaining) = take_data(received, remaining);
                     *self = if remaining == 0 {
                         Self::Done
                     } else {
@@ -79,7 +79,7 @@ impl Decoder {
                     return Ok(BodyFrame::Data(data));
                 }
                 Self::Chunk(remaining) => {
-                    let (data, remaining) = take(received, remaining);
+                    let (data, remaining) = take_data(received, remaining);
                     *self = if remaining == 0 {
                         Self::ChunkEnd
                     } else {
@@ -92,38 +92,45 @@ impl Decoder {
                         _ = received.split_to(2);
                         *self = Self::ChunkSize;
                     }
-                    None if received[0] == b'\r' => return Ok(BodyFrame::Missing),
-                    _ => return Err(Invalid),
+                    None if received[0] == b'\r' => return Ok(BodyFrame::Incomplete),
+                    _ => return Err(InvalidChunk),
                 },
                 Self::ChunkSize => {
-                    let Some(line) = line(received, LINE_MAX)? else {
-                        return Ok(BodyFrame::Missing);
+                    let Some(line) = take_line(received, LINE_MAX)? else {
+                        return Ok(BodyFrame::Incomplete);
                     };
+
                     *self = match chunk_size(&line)? {
                         0 => Self::Trailers { fields: 0, bytes: 0 },
                         size => Self::Chunk(size),
                     };
                 }
                 Self::Trailers { fields, bytes } => {
-                    let Some(line) = line(received, TRAILERS_MAX - bytes)? else {
-                        return Ok(BodyFrame::Missing);
+                    let Some(line) = take_line(received, TRAILERS_MAX - bytes)? else {
+                        return Ok(BodyFrame::Incomplete);
                     };
-                    *self = if line.is_empty() {
-                        Self::Done
-                    } else {
-                        let name = line[..].split(|byte| *byte == b':').next().unwrap_or_default();
-                        let is_field = name.len() < line.len() && HeaderName::from_bytes(name).is_ok();
-                        if !is_field || fields == FIELDS_MAX {
-                            return Err(Invalid);
-                        }
-                        Self::Trailers {
-                            fields: fields + 1,
-                            bytes: bytes + line.len(),
-                        }
-                    };
+                    *self = Self::after_trailer(&line, fields, bytes)?;
                 }
             }
         }
+    }
+
+    /// The state after a line of the trailer section, which already has `fields` fields and `bytes` bytes.
+    fn after_trailer(line: &[u8], fields: usize, bytes: usize) -> Result<Self, InvalidChunk> {
+        if line.is_empty() {
+            return Ok(Self::Done);
+        }
+
+        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+        let is_field = name.len() < line.len() && HeaderName::from_bytes(name).is_ok();
+        if !is_field || fields == FIELDS_MAX {
+            return Err(InvalidChunk);
+        }
+
+        Ok(Self::Trailers {
+            fields: fields + 1,
+            bytes: bytes + line.len(),
+        })
     }
 
     /// Handles the end of the stream. Returns whether the body is complete.
@@ -135,26 +142,26 @@ impl Decoder {
     }
 }
 
-fn take(received: &mut BytesMut, remaining: u64) -> (Bytes, u64) {
+fn take_data(received: &mut BytesMut, remaining: u64) -> (Bytes, u64) {
     let length = usize::try_from(remaining).map_or(received.len(), |remaining| remaining.min(received.len()));
     (received.split_to(length).freeze(), remaining - length as u64)
 }
 
 /// Takes a complete line, without its CRLF. A bare LF or CR is rejected, because servers disagree on whether
 /// it ends a line.
-fn line(received: &mut BytesMut, max: usize) -> Result<Option<BytesMut>, Invalid> {
+fn take_line(received: &mut BytesMut, max: usize) -> Result<Option<BytesMut>, InvalidChunk> {
     let searched = &received[..received.len().min(max)];
     let Some(end) = searched.iter().position(|byte| *byte == b'\n') else {
         return if received.len() < max {
             Ok(None)
         } else {
-            Err(Invalid)
+            Err(InvalidChunk)
         };
     };
 
     let mut line = received.split_to(end + 1);
     if end == 0 || line[end - 1] != b'\r' || !is_text(&line[..end - 1]) {
-        return Err(Invalid);
+        return Err(InvalidChunk);
     }
 
     line.truncate(end - 1);
@@ -168,16 +175,16 @@ fn is_text(bytes: &[u8]) -> bool {
 }
 
 /// Parses a chunk-size line. Allows the spaces that some servers pad it with, and ignores extensions.
-fn chunk_size(line: &[u8]) -> Result<u64, Invalid> {
+fn chunk_size(line: &[u8]) -> Result<u64, InvalidChunk> {
     let digits = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
     let (size, rest) = line.split_at(digits);
     let rest = rest.trim_ascii_start();
     if digits == 0 || (!rest.is_empty() && !rest.starts_with(b";")) {
-        return Err(Invalid);
+        return Err(InvalidChunk);
     }
 
-    let size = std::str::from_utf8(size).map_err(|_| Invalid)?;
-    u64::from_str_radix(size, 16).map_err(|_| Invalid)
+    let size = std::str::from_utf8(size).map_err(|_| InvalidChunk)?;
+    u64::from_str_radix(size, 16).map_err(|_| InvalidChunk)
 }
 
 #[cfg(test)]
@@ -185,22 +192,25 @@ mod tests {
     use super::*;
 
     /// Decodes a body that arrives `step` bytes at a time. Returns the body and what follows it.
-    fn read(framing: Framing, bytes: &[u8], step: usize) -> Result<(String, String), Invalid> {
-        let (mut decoder, mut received, mut body) = (Decoder::new(framing), BytesMut::new(), Vec::new());
-        let mut arriving = bytes.chunks(step);
+    fn read(framing: Framing, bytes: &[u8], step: usize) -> Result<(String, String), InvalidChunk> {
+        let mut decoder = Decoder::new(framing);
+        let mut received = BytesMut::new();
+        let mut body = Vec::new();
+        let mut chunks = bytes.chunks(step);
+
         loop {
             match decoder.decode(&mut received)? {
                 BodyFrame::Data(data) => body.extend(data),
                 BodyFrame::End => break,
-                BodyFrame::Missing => match arriving.next() {
+                BodyFrame::Incomplete => match chunks.next() {
                     Some(more) => received.extend_from_slice(more),
                     None => break,
                 },
             }
         }
-        let rest: Vec<u8> = received.into_iter().chain(arriving.flatten().copied()).collect();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        Ok((text(body), text(rest)))
+
+        let rest: Vec<u8> = received.into_iter().chain(chunks.flatten().copied()).collect();
+        Ok((String::from_utf8(body).unwrap(), String::from_utf8(rest).unwrap()))
     }
 
     #[test]
@@ -223,17 +233,18 @@ mod tests {
                     "0",
                 ),
             ] {
-                let wanted = (body.to_string(), rest.to_string());
-                assert_eq!(read(framing, bytes.as_bytes(), step), Ok(wanted), "{bytes}");
+                let expected = (body.to_string(), rest.to_string());
+                assert_eq!(read(framing, bytes.as_bytes(), step), Ok(expected), "{bytes}");
             }
         }
     }
 
     #[test]
     fn chunks_that_servers_read_differently_are_invalid() {
-        let long = format!("1;{}\r\na\r\n0\r\n\r\n", "x".repeat(5000));
+        let long_extension = format!("1;{}\r\na\r\n0\r\n\r\n", "x".repeat(5000));
         let trailers = format!("0\r\n{}\r\n", "X: abcdefghijkl\r\n".repeat(2000));
-        let many = format!("0\r\n{}\r\n", "X: a\r\n".repeat(129));
+        let too_many_trailers = format!("0\r\n{}\r\n", "X: a\r\n".repeat(129));
+
         for body in [
             "1\na\r\n0\r\n\r\n",
             "1\r\na\n0\r\n\r\n",
@@ -250,14 +261,14 @@ mod tests {
             "0\r\n\n",
             "0\r\nX: a\n\r\n",
             "0\r\nGET / HTTP/1.1\r\n\r\n",
-            &long,
+            &long_extension,
             &trailers,
-            &many,
+            &too_many_trailers,
         ] {
             for step in [1, 100_000] {
                 assert_eq!(
                     read(Framing::Chunked, body.as_bytes(), step),
-                    Err(Invalid),
+                    Err(InvalidChunk),
                     "{body:.40?}"
                 );
             }

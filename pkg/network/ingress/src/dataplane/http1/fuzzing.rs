@@ -51,169 +51,184 @@ impl Message {
 
 /// Fuzz target: parses the input as the requests of one connection.
 pub fn request(data: &[u8]) {
-    let theirs = requests_in_hyper(data);
-    let (mut received, mut read) = (BytesMut::from(data), 0);
+    let hyper_messages = parse_requests_with_hyper(data);
+    let mut received = BytesMut::from(data);
+    let mut index = 0;
+
     while let Ok(Some(head)) = head::request(&mut received, &mut 0) {
-        let body = body(head.framing, &mut received);
+        let body = decode_body(head.framing, &mut received);
         let parts = head.parts;
-        let ours = Message::new(format!("{} {}", parts.method, parts.uri), &parts.headers, body);
-        let same = theirs.get(read);
+        let parsed = Message::new(format!("{} {}", parts.method, parts.uri), &parts.headers, body);
+
+        let expected = hyper_messages.get(index);
         assert!(
-            ours.body.is_none() || same == Some(&ours),
-            "hyper reads {same:?}, not {ours:?}"
+            parsed.body.is_none() || expected == Some(&parsed),
+            "hyper reads {expected:?}, not {parsed:?}"
         );
-        read += 1;
-        let Some(body) = ours.body.clone() else { return };
+        index += 1;
+
+        let Some(body) = parsed.body.clone() else { return };
         // HTTP/1.0, CONNECT and upgrades have special rules for the data after a request.
-        let ends = !head.persistent || parts.method == Method::CONNECT;
-        forwarded(ours, parts.method, body);
-        if ends || parts.headers.contains_key(header::UPGRADE) {
+        let is_last = !head.persistent || parts.method == Method::CONNECT;
+        assert_forwarded(parsed, parts.method, body);
+        if is_last || parts.headers.contains_key(header::UPGRADE) {
             return;
         }
     }
 }
 
 /// Checks that the backend receives exactly one valid request with the same body.
-fn forwarded(wanted: Message, method: Method, body: Vec<u8>) {
-    let Some((_, uri)) = wanted.line.split_once(' ') else {
+fn assert_forwarded(mut expected: Message, method: Method, body: Vec<u8>) {
+    let Some((_, uri)) = expected.line.split_once(' ') else {
         return;
     };
     // Other forms are not forwarded.
     if !uri.starts_with('/') || method == Method::CONNECT {
         return;
     }
+
     let head = Head {
         method,
         uri: uri.to_string(),
-        headers: wanted.headers.clone(),
+        headers: expected.headers.clone(),
     };
     let upload = Upload::new(Source::Full(body.into()), 0, std::time::Duration::MAX);
     let mut message = outgoing(&head, upload).expect("a valid request");
+
     let mut sent = Vec::new();
     let context = &mut Context::from_waker(Waker::noop());
-    let waiting = message.poll(context, |_, output| {
+    let result = message.poll(context, |_, output| {
         sent.extend(output.take());
         Poll::Ready(Ok(()))
     });
-    assert!(matches!(waiting, Ok(None)), "{waiting:?}");
-    let mut read = requests_in_hyper(&sent);
+    assert!(matches!(result, Ok(None)), "{result:?}");
+
+    let mut messages = parse_requests_with_hyper(&sent);
     // Repeated fields are joined into one.
-    for message in &mut read {
+    for message in &mut messages {
         message.headers.remove(header::COOKIE);
     }
-    let mut wanted = wanted;
-    wanted.headers.remove(header::COOKIE);
-    assert_eq!(read, [wanted], "{}", String::from_utf8_lossy(&sent));
+
+    expected.headers.remove(header::COOKIE);
+    assert_eq!(messages, [expected], "{}", String::from_utf8_lossy(&sent));
 }
 
 /// Fuzz target: parses the input as the response to a GET request.
 pub fn response(data: &[u8]) {
     let mut received = BytesMut::from(data);
-    let ours = loop {
+    let parsed = loop {
         match head::response(&mut received, &mut 0, &Method::GET) {
             Ok(Some(head)) if head.response.status() == StatusCode::SWITCHING_PROTOCOLS => return,
             Ok(Some(head)) if head.response.status().is_informational() => {}
             Ok(Some(head)) => {
                 let status = head.response.status().to_string();
-                let body = body(head.framing, &mut received);
+                let body = decode_body(head.framing, &mut received);
                 break Message::new(status, head.response.headers(), body);
             }
             Ok(None) | Err(_) => return,
         }
     };
-    if ours.body.is_some() {
-        assert_eq!(response_in_hyper(data), Some(ours));
+
+    if parsed.body.is_some() {
+        assert_eq!(parse_response_with_hyper(data), Some(parsed));
     }
 }
 
-fn body(framing: Framing, received: &mut BytesMut) -> Option<Vec<u8>> {
-    let (mut decoder, mut body) = (Decoder::new(framing), Vec::new());
+fn decode_body(framing: Framing, received: &mut BytesMut) -> Option<Vec<u8>> {
+    let mut decoder = Decoder::new(framing);
+    let mut body = Vec::new();
+
     loop {
         match decoder.decode(received).ok()? {
             BodyFrame::Data(data) => body.extend(data),
             BodyFrame::End => return Some(body),
-            BodyFrame::Missing => return decoder.close().then_some(body),
+            BodyFrame::Incomplete => return if decoder.close() { Some(body) } else { None },
         }
     }
 }
 
-fn run<F: Future>(future: F) -> F::Output {
+fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     runtime.expect("a runtime").block_on(future)
 }
 
-async fn collected(body: Incoming) -> Option<Vec<u8>> {
+async fn collect_body(body: Incoming) -> Option<Vec<u8>> {
     Some(body.collect().await.ok()?.to_bytes().to_vec())
 }
 
-fn requests_in_hyper(data: &[u8]) -> Vec<Message> {
-    let read = Mutex::new(Vec::new());
+fn parse_requests_with_hyper(data: &[u8]) -> Vec<Message> {
+    let messages = Mutex::new(Vec::new());
     let service = service_fn(async |request: Request<Incoming>| {
         let (parts, body) = request.into_parts();
-        let body = collected(body).await;
+        let body = collect_body(body).await;
         let line = format!("{} {}", parts.method, parts.uri);
-        read.lock()
+        messages
+            .lock()
             .unwrap()
             .push(Message::new(line, &parts.headers, body));
         Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
     });
+
     let mut builder = server::conn::http1::Builder::new();
     builder
         .half_close(true)
         // A forwarded message has one additional field, for its length.
         .max_headers(FIELDS_MAX + 1)
         .max_buf_size(HEAD_MAX);
+
     let stream = TokioIo::new(tokio::io::join(data, tokio::io::sink()));
     // This returns an error after an invalid request.
-    _ = run(builder.serve_connection(stream, service));
-    read.into_inner().unwrap()
+    _ = block_on(builder.serve_connection(stream, service));
+    messages.into_inner().unwrap()
 }
 
-fn response_in_hyper(data: &[u8]) -> Option<Message> {
-    run(async {
-        let stream = Backend {
+fn parse_response_with_hyper(data: &[u8]) -> Option<Message> {
+    block_on(async {
+        let stream = FakeBackend {
             data,
-            asked: false,
+            has_request: false,
             reader: None,
         };
         let mut builder = client::conn::http1::Builder::new();
         builder.max_headers(FIELDS_MAX).max_buf_size(HEAD_MAX);
         let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
+
         let request = Request::get("/").body(Empty::<Bytes>::new()).unwrap();
-        let responding = async {
+        let response_future = async {
             let (parts, body) = sender.send_request(request).await.ok()?.into_parts();
             Some(Message::new(
                 parts.status.to_string(),
                 &parts.headers,
-                collected(body).await,
+                collect_body(body).await,
             ))
         };
-        tokio::pin!(responding, connection);
+
+        tokio::pin!(response_future, connection);
         let mut is_open = true;
         poll_fn(|context| {
             if is_open {
                 is_open = connection.as_mut().poll(context).is_pending();
             }
-            responding.as_mut().poll(context)
+            response_future.as_mut().poll(context)
         })
         .await
     })
 }
 
 /// A fake backend that responds once it has received a request.
-struct Backend<'a> {
+struct FakeBackend<'a> {
     data: &'a [u8],
-    asked: bool,
+    has_request: bool,
     reader: Option<Waker>,
 }
 
-impl AsyncRead for Backend<'_> {
+impl AsyncRead for FakeBackend<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if !self.asked {
+        if !self.has_request {
             self.reader = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -221,9 +236,9 @@ impl AsyncRead for Backend<'_> {
     }
 }
 
-impl AsyncWrite for Backend<'_> {
+impl AsyncWrite for FakeBackend<'_> {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.asked = true;
+        self.has_request = true;
         if let Some(reader) = self.reader.take() {
             reader.wake();
         }

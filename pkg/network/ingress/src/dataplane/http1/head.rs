@@ -33,7 +33,7 @@ pub(super) struct ResponseHead {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Invalid {
+pub(super) enum ParseError {
     #[error("invalid response header")]
     Head,
     #[error("the response header is too large")]
@@ -52,17 +52,17 @@ pub(super) fn request(
     let mut parsed = httparse::Request::new(&mut []);
     let target = &mut parsed;
     let fields = &mut fields;
-    let complete = complete(received, searched, move |bytes| {
+    let head_length = parse_if_complete(received, searched, move |bytes| {
         target.parse_with_uninit_headers(bytes, fields)
     });
 
-    let length = match complete {
+    let length = match head_length {
         Ok(Some(length)) => length,
         Ok(None) if received.len() > LINE_MAX && !received[..LINE_MAX].contains(&b'\n') => {
             return Err(StatusCode::URI_TOO_LONG);
         }
         Ok(None) => return Ok(None),
-        Err(Invalid::TooLarge) => return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE),
+        Err(ParseError::TooLarge) => return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE),
         Err(_) => return Err(StatusCode::BAD_REQUEST),
     };
 
@@ -97,16 +97,16 @@ pub(super) fn response(
     received: &mut BytesMut,
     searched: &mut usize,
     method: &Method,
-) -> Result<Option<ResponseHead>, Invalid> {
+) -> Result<Option<ResponseHead>, ParseError> {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
     let config = httparse::ParserConfig::default();
     let target = &mut parsed;
     let fields = &mut fields;
-    let complete = complete(received, searched, move |bytes| {
+    let head_length = parse_if_complete(received, searched, move |bytes| {
         config.parse_response_with_uninit_headers(target, bytes, fields)
     });
-    let Some(length) = complete? else {
+    let Some(length) = head_length? else {
         return Ok(None);
     };
 
@@ -114,7 +114,7 @@ pub(super) fn response(
     let status = parsed
         .code
         .and_then(|code| StatusCode::from_u16(code).ok())
-        .ok_or(Invalid::Head)?;
+        .ok_or(ParseError::Head)?;
     let version = version(parsed.version);
     let reason = parsed
         .reason
@@ -147,11 +147,11 @@ pub(super) fn response(
 }
 
 /// The length of a complete head. Parses only when its end may have arrived.
-fn complete<'b>(
+fn parse_if_complete<'b>(
     received: &'b BytesMut,
     searched: &mut usize,
     parse: impl FnOnce(&'b [u8]) -> httparse::Result<usize>,
-) -> Result<Option<usize>, Invalid> {
+) -> Result<Option<usize>, ParseError> {
     let unseen = &received[searched.saturating_sub(2)..];
     let may_end = *searched == 0
         || unseen.windows(2).any(|end| end == b"\n\n")
@@ -168,8 +168,8 @@ fn complete<'b>(
             *searched = received.len();
             Ok(None)
         }
-        Ok(_) | Err(Error::TooManyHeaders) => Err(Invalid::TooLarge),
-        Err(_) => Err(Invalid::Head),
+        Ok(_) | Err(Error::TooManyHeaders) => Err(ParseError::TooLarge),
+        Err(_) => Err(ParseError::Head),
     }
 }
 
@@ -204,11 +204,12 @@ fn spans(start: usize, fields: &[Header<'_>]) -> Vec<FieldSpan> {
 }
 
 /// Builds the header map without copying: names and values share the head's buffer.
-fn headers(head: &Bytes, spans: &[FieldSpan]) -> Result<HeaderMap, Invalid> {
+fn headers(head: &Bytes, spans: &[FieldSpan]) -> Result<HeaderMap, ParseError> {
     let mut headers = HeaderMap::with_capacity(spans.len());
     for FieldSpan { name, value } in spans {
-        let name = HeaderName::from_bytes(&head[name.clone()]).map_err(|_| Invalid::Head)?;
-        let value = HeaderValue::from_maybe_shared(head.slice(value.clone())).map_err(|_| Invalid::Head)?;
+        let name = HeaderName::from_bytes(&head[name.clone()]).map_err(|_| ParseError::Head)?;
+        let value =
+            HeaderValue::from_maybe_shared(head.slice(value.clone())).map_err(|_| ParseError::Head)?;
         headers.append(name, value);
     }
     Ok(headers)
@@ -244,7 +245,7 @@ fn response_framing(
     version: Version,
     status: StatusCode,
     method: &Method,
-) -> Result<Framing, Invalid> {
+) -> Result<Framing, ParseError> {
     let bodiless = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED];
     if *method == Method::HEAD || status.is_informational() || bodiless.contains(&status) {
         return Ok(Framing::Length(0));
@@ -258,7 +259,7 @@ fn response_framing(
         {
             return Ok(Framing::Chunked);
         }
-        _ => return Err(Invalid::Framing),
+        _ => return Err(ParseError::Framing),
     }
 
     // Some servers repeat the same length.
@@ -269,9 +270,9 @@ fn response_framing(
     let Some(first) = lengths.next() else {
         return Ok(Framing::UntilClose);
     };
-    let length = parse_length(first.trim_ascii()).ok_or(Invalid::Framing)?;
+    let length = parse_length(first.trim_ascii()).ok_or(ParseError::Framing)?;
     if lengths.any(|other| parse_length(other.trim_ascii()) != Some(length)) {
-        return Err(Invalid::Framing);
+        return Err(ParseError::Framing);
     }
 
     Ok(Framing::Length(length))
@@ -308,20 +309,25 @@ mod tests {
 
     /// Reads a head that arrives `step` bytes at a time.
     fn read(text: &str, step: usize) -> Result<RequestHead, u16> {
-        let (mut received, mut searched) = (BytesMut::new(), 0);
+        let mut received = BytesMut::new();
+        let mut searched = 0;
+
         for part in text.as_bytes().chunks(step) {
             received.extend_from_slice(part);
             if let Some(head) = request(&mut received, &mut searched).map_err(|status| status.as_u16())? {
                 return Ok(head);
             }
         }
+
         Err(0)
     }
 
     fn framing(fields: &str) -> Result<Framing, u16> {
         let text = format!("POST / HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n");
-        let [once, bytewise] = [text.len(), 1].map(|step| read(&text, step).map(|head| head.framing));
+        let once = read(&text, text.len()).map(|head| head.framing);
+        let bytewise = read(&text, 1).map(|head| head.framing);
         assert_eq!(once, bytewise, "{fields}");
+
         once
     }
 
@@ -330,7 +336,8 @@ mod tests {
         assert_eq!(framing("X: a"), Ok(Framing::Length(0)));
         assert_eq!(framing("Content-Length: 05"), Ok(Framing::Length(5)));
         assert_eq!(framing("Transfer-Encoding: Chunked"), Ok(Framing::Chunked));
-        for refused in [
+
+        for invalid in [
             "Content-Length: 1\r\nTransfer-Encoding: chunked",
             "Transfer-Encoding: chunked\r\nContent-Length: 1",
             "Content-Length: 1\r\nContent-Length: 1",
@@ -344,8 +351,9 @@ mod tests {
             "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked",
             "Transfer-Encoding: chunked\r\nTransfer-Encoding: identity",
         ] {
-            assert_eq!(framing(refused), Err(400), "{refused}");
+            assert_eq!(framing(invalid), Err(400), "{invalid}");
         }
+
         for unknown in [
             "gzip",
             "gzip, chunked",
@@ -359,14 +367,16 @@ mod tests {
             let status = framing(&format!("Transfer-Encoding: {unknown}"));
             assert!(matches!(status, Err(400 | 501)), "{unknown}: {status:?}");
         }
+
         assert_eq!(framing("Transfer-Encoding: gzip"), Err(501));
-        let old = "POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n";
-        assert_eq!(read(old, 100).map(|head| head.framing), Err(400));
+
+        let http_10 = "POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n";
+        assert_eq!(read(http_10, 100).map(|head| head.framing), Err(400));
     }
 
     #[test]
     fn fields_that_servers_read_differently_are_refused() {
-        for refused in [
+        for invalid in [
             "X : a",
             "X\t: a",
             " X: a",
@@ -381,13 +391,15 @@ mod tests {
             "Content-Length\u{a0}: 1",
             "\"X\": a",
         ] {
-            assert_eq!(framing(refused), Err(400), "{refused:?}");
+            assert_eq!(framing(invalid), Err(400), "{invalid:?}");
         }
     }
 
     #[test]
     fn lines_and_heads_have_limits() {
-        let (line, field) = ("a".repeat(10_000), "a".repeat(70_000));
+        let line = "a".repeat(10_000);
+        let field = "a".repeat(70_000);
+
         for step in [1000, 100_000] {
             assert_eq!(read(&format!("GET /{line}"), step).map(|_| ()), Err(414));
             assert_eq!(
@@ -395,12 +407,14 @@ mod tests {
                 Err(431)
             );
         }
+
         let fields = "X: a\r\n".repeat(129);
         assert_eq!(
             read(&format!("GET / HTTP/1.1\r\n{fields}\r\n"), 10_000).map(|_| ()),
             Err(431)
         );
-        for refused in [
+
+        for invalid in [
             "GET /\r\n\r\n",
             "GET  / HTTP/1.1\r\n\r\n",
             "GET / HTTP/1.1 \r\n\r\n",
@@ -409,64 +423,79 @@ mod tests {
             "G\0T / HTTP/1.1\r\n\r\n",
             "GET /\r HTTP/1.1\r\n\r\n",
         ] {
-            assert_eq!(read(refused, 100).map(|_| ()), Err(400), "{refused:?}");
+            assert_eq!(read(invalid, 100).map(|_| ()), Err(400), "{invalid:?}");
         }
+    }
+
+    fn is_kept_alive(head: &str) -> bool {
+        read(&format!("{head}\r\n\r\n"), 100).unwrap().persistent
     }
 
     #[test]
     fn connections_persist_as_agreed() {
-        let persistent = |text: &str| read(&format!("{text}\r\n\r\n"), 100).unwrap().persistent;
-        assert!(persistent("GET / HTTP/1.1"));
-        assert!(!persistent("GET / HTTP/1.1\r\nConnection: x, Close"));
-        assert!(!persistent("GET / HTTP/1.0"));
-        assert!(persistent("GET / HTTP/1.0\r\nConnection: keep-alive"));
+        assert!(is_kept_alive("GET / HTTP/1.1"));
+        assert!(!is_kept_alive("GET / HTTP/1.1\r\nConnection: x, Close"));
+        assert!(!is_kept_alive("GET / HTTP/1.0"));
+        assert!(is_kept_alive("GET / HTTP/1.0\r\nConnection: keep-alive"));
     }
 
-    fn answer(text: &str, method: &Method) -> Result<(Framing, bool), Invalid> {
+    fn parse_response(text: &str, method: &Method) -> Result<(Framing, bool), ParseError> {
         let mut received = BytesMut::from(format!("{text}\r\n\r\n").as_bytes());
         response(&mut received, &mut 0, method)
             .map(|head| head.map(|head| (head.framing, head.persistent)).unwrap())
     }
 
+    fn parse_get_response(text: &str) -> Result<(Framing, bool), ParseError> {
+        parse_response(text, &Method::GET)
+    }
+
     #[test]
     fn responses_end_as_the_request_and_status_say() {
-        let of = |text: &str| answer(text, &Method::GET);
         assert_eq!(
-            of("HTTP/1.1 200 OK\r\nContent-Length: 3"),
+            parse_get_response("HTTP/1.1 200 OK\r\nContent-Length: 3"),
             Ok((Framing::Length(3), true))
         );
         assert_eq!(
-            of("HTTP/1.1 200 OK\r\nContent-Length: 3, 3"),
+            parse_get_response("HTTP/1.1 200 OK\r\nContent-Length: 3, 3"),
             Ok((Framing::Length(3), true))
         );
-        assert_eq!(of("HTTP/1.1 200 OK"), Ok((Framing::UntilClose, true)));
         assert_eq!(
-            of("HTTP/1.0 200 OK\r\nContent-Length: 3"),
+            parse_get_response("HTTP/1.1 200 OK"),
+            Ok((Framing::UntilClose, true))
+        );
+        assert_eq!(
+            parse_get_response("HTTP/1.0 200 OK\r\nContent-Length: 3"),
             Ok((Framing::Length(3), false))
         );
         assert_eq!(
-            of("HTTP/1.1 304 X\r\nContent-Length: 3"),
+            parse_get_response("HTTP/1.1 304 X\r\nContent-Length: 3"),
             Ok((Framing::Length(0), true))
         );
         assert_eq!(
-            of("HTTP/1.1 204\r\nTransfer-Encoding: chunked"),
+            parse_get_response("HTTP/1.1 204\r\nTransfer-Encoding: chunked"),
             Ok((Framing::Length(0), true))
         );
-        let both = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 3";
-        assert_eq!(of(both), Ok((Framing::Chunked, false)));
-        assert_eq!(answer(both, &Method::HEAD), Ok((Framing::Length(0), false)));
-        for refused in [
+
+        let ambiguous = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 3";
+        assert_eq!(parse_get_response(ambiguous), Ok((Framing::Chunked, false)));
+        assert_eq!(
+            parse_response(ambiguous, &Method::HEAD),
+            Ok((Framing::Length(0), false))
+        );
+
+        for invalid in [
             "Content-Length: 3\r\nContent-Length: 4",
             "Content-Length: x",
             "Transfer-Encoding: gzip, chunked",
         ] {
             assert_eq!(
-                of(&format!("HTTP/1.1 200 OK\r\n{refused}")),
-                Err(Invalid::Framing),
-                "{refused}"
+                parse_get_response(&format!("HTTP/1.1 200 OK\r\n{invalid}")),
+                Err(ParseError::Framing),
+                "{invalid}"
             );
         }
-        assert_eq!(of("HTTP/1.1 99 X"), Err(Invalid::Head));
-        assert_eq!(of("HELLO"), Err(Invalid::Head));
+
+        assert_eq!(parse_get_response("HTTP/1.1 99 X"), Err(ParseError::Head));
+        assert_eq!(parse_get_response("HELLO"), Err(ParseError::Head));
     }
 }

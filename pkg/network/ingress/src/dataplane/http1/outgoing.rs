@@ -20,13 +20,13 @@ const BUFFERED_MAX: usize = 16 << 10;
 #[derive(Default)]
 pub(super) struct Output {
     /// The head and small chunks, coalesced into one buffer.
-    pub(super) copied: BytesMut,
-    /// A large chunk, which is written after `copied`.
+    pub(super) buffer: BytesMut,
+    /// A large chunk, which is written after `buffer`.
     data: Bytes,
     /// The chunk terminator that follows `data`.
     end: &'static [u8],
     /// Whether TLS may still hold buffered data.
-    unflushed: bool,
+    needs_flush: bool,
     /// Bytes written so far.
     written: u64,
 }
@@ -48,27 +48,27 @@ pub(super) enum SendFailure {
     Connection(io::Error),
 }
 
-/// What a message is waiting for.
+/// What blocks the sending of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waiting {
-    ForBody,
-    ForConnection,
+pub(super) enum BlockedOn {
+    Body,
+    Connection,
 }
 
 impl Output {
-    fn is_written(&self) -> bool {
-        self.copied.is_empty() && self.data.is_empty() && self.end.is_empty()
+    fn is_empty(&self) -> bool {
+        self.buffer.is_empty() && self.data.is_empty() && self.end.is_empty()
     }
 
     /// Whether more parts can be added.
-    fn is_open(&self) -> bool {
-        self.data.is_empty() && self.end.is_empty() && self.copied.len() < BUFFERED_MAX
+    fn has_room(&self) -> bool {
+        self.data.is_empty() && self.end.is_empty() && self.buffer.len() < BUFFERED_MAX
     }
 
     fn push(&mut self, data: Bytes, end: &'static [u8]) {
         if data.len() <= COPIED_MAX {
-            self.copied.extend_from_slice(&data);
-            self.copied.extend_from_slice(end);
+            self.buffer.extend_from_slice(&data);
+            self.buffer.extend_from_slice(end);
         } else {
             self.data = data;
             self.end = end;
@@ -79,7 +79,7 @@ impl Output {
         self.written += written as u64;
         let mut remaining = written;
         for part in [
-            &mut self.copied as &mut dyn bytes::Buf,
+            &mut self.buffer as &mut dyn bytes::Buf,
             &mut self.data,
             &mut self.end,
         ] {
@@ -92,7 +92,7 @@ impl Output {
     /// Takes all pending output.
     #[cfg(any(test, fuzzing))]
     pub(super) fn take(&mut self) -> Vec<u8> {
-        let bytes = [&self.copied[..], &self.data, self.end].concat();
+        let bytes = [&self.buffer[..], &self.data, self.end].concat();
         self.advance(bytes.len());
         bytes
     }
@@ -103,11 +103,11 @@ impl Output {
         context: &mut Context<'_>,
         connection: &mut super::Connection,
     ) -> Poll<io::Result<()>> {
-        while !self.is_written() {
-            self.unflushed = true;
-            let parts = [&self.copied[..], &self.data, self.end];
+        while !self.is_empty() {
+            self.needs_flush = true;
+            let parts = [&self.buffer[..], &self.data, self.end];
             let written = if self.data.is_empty() && self.end.is_empty() {
-                connection.poll_write(context, &[IoSlice::new(&self.copied)])
+                connection.poll_write(context, &[IoSlice::new(&self.buffer)])
             } else {
                 connection.poll_write(context, &parts.map(IoSlice::new))
             };
@@ -115,7 +115,7 @@ impl Output {
         }
 
         ready!(connection.poll_flush(context))?;
-        self.unflushed = false;
+        self.needs_flush = false;
         Poll::Ready(Ok(()))
     }
 }
@@ -141,7 +141,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
             body: Some(body),
             framing,
             output: Output {
-                copied: head,
+                buffer: head,
                 ..Output::default()
             },
             is_complete: false,
@@ -158,13 +158,13 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         &mut self,
         context: &mut Context<'_>,
         mut write: impl FnMut(&mut Context<'_>, &mut Output) -> Poll<io::Result<()>>,
-    ) -> Result<Option<Waiting>, SendFailure> {
+    ) -> Result<Option<BlockedOn>, SendFailure> {
         loop {
             let is_body_pending = self.buffer_body(context).map_err(SendFailure::Body)?;
-            if self.output.unflushed || !self.output.is_written() {
+            if self.output.needs_flush || !self.output.is_empty() {
                 match write(context, &mut self.output) {
                     Poll::Ready(written) => written.map_err(SendFailure::Connection)?,
-                    Poll::Pending => return Ok(Some(Waiting::ForConnection)),
+                    Poll::Pending => return Ok(Some(BlockedOn::Connection)),
                 }
             }
 
@@ -173,14 +173,14 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
                 return Ok(None);
             }
             if is_body_pending {
-                return Ok(Some(Waiting::ForBody));
+                return Ok(Some(BlockedOn::Body));
             }
         }
     }
 
     /// Buffers the available chunks of the body. Returns whether it is waiting for more.
     fn buffer_body(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        while !self.is_complete && self.output.is_open() {
+        while !self.is_complete && self.output.has_room() {
             let Some(body) = &mut self.body else { break };
             match Pin::new(body).poll_frame(context) {
                 Poll::Pending => return Ok(true),
@@ -210,7 +210,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
             }
             Framing::UntilClose => self.output.push(data, b""),
             Framing::Chunked => {
-                _ = write!(self.output.copied, "{length:x}\r\n");
+                _ = write!(self.output.buffer, "{length:x}\r\n");
                 self.output.push(data, b"\r\n");
             }
         }
@@ -221,7 +221,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
     fn finish(&mut self) -> io::Result<()> {
         match self.framing {
             Framing::Length(1..) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Framing::Chunked => self.output.copied.extend_from_slice(b"0\r\n\r\n"),
+            Framing::Chunked => self.output.buffer.extend_from_slice(b"0\r\n\r\n"),
             Framing::Length(0) | Framing::UntilClose => {}
         }
 

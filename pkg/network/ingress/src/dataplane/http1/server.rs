@@ -22,10 +22,10 @@ use tokio_util::sync::WaitForCancellationFuture;
 use super::deadline::Deadline;
 use super::decoder::{BodyFrame, Decoder};
 use super::head::{self, RequestHead, has_option};
-use super::outgoing::{Outgoing, SendFailure, Waiting, write_field, write_fields};
+use super::outgoing::{BlockedOn, Outgoing, SendFailure, write_field, write_fields};
 use super::{Connection, Framing, HEAD_MAX};
 use crate::dataplane::body::{Body, Source};
-use crate::dataplane::exchange::invalid;
+use crate::dataplane::exchange::invalid_request_response;
 use crate::dataplane::head::Connection as Origin;
 use crate::dataplane::upgrade::{Upgrade, UpgradedBackend, relay};
 use crate::dataplane::{HEAD_TIMEOUT, Worker};
@@ -60,7 +60,7 @@ struct ResponseContext {
 
 /// How a connection continues after a response.
 enum AfterResponse {
-    Request,
+    KeepAlive,
     Close,
     /// The connection was upgraded.
     Relay(UpgradedBackend),
@@ -78,7 +78,7 @@ enum ClientInput {
     Request(Box<RequestHead>),
     Invalid(StatusCode),
     /// The client has disconnected, or the server is shutting down.
-    Nothing,
+    Closed,
     /// The client sent nothing within the timeout.
     TimedOut,
 }
@@ -114,9 +114,9 @@ impl Worker {
             };
 
             match next {
-                AfterResponse::Request => deadline.set(idle_timeout),
+                AfterResponse::KeepAlive => deadline.set(idle_timeout),
                 AfterResponse::Close => return Ok(()),
-                AfterResponse::Relay(switched) => {
+                AfterResponse::Relay(upgraded) => {
                     // This is the only reference, because an upgrade request has no body.
                     let connection = Arc::into_inner(client.connection).map(Mutex::into_inner);
                     let Some(connection) = connection else {
@@ -127,7 +127,7 @@ impl Worker {
                         backend,
                         endpoint,
                         idle_timeout,
-                    } = switched;
+                    } = upgraded;
                     let denied = self.shared.denied(endpoint);
                     return Box::pin(relay(connection, *backend, idle_timeout, denied)).await;
                 }
@@ -146,11 +146,11 @@ impl Worker {
     ) -> io::Result<AfterResponse> {
         loop {
             match self.serve_one(client, deadline, received, origin).await? {
-                AfterResponse::Request if client.connection.lock().received.is_empty() => {
+                AfterResponse::KeepAlive if client.connection.lock().received.is_empty() => {
                     deadline.set(BUFFER_RELEASE_DELAY)
                 }
                 // Part of the next head has already arrived.
-                AfterResponse::Request => deadline.set(HEAD_TIMEOUT),
+                AfterResponse::KeepAlive => deadline.set(HEAD_TIMEOUT),
                 next => return Ok(next),
             }
 
@@ -158,7 +158,7 @@ impl Worker {
                 poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), IdleBuffers::Keep))
                     .await?;
             if matches!(received, ClientInput::TimedOut) && client.connection.lock().received.is_empty() {
-                return Ok(AfterResponse::Request);
+                return Ok(AfterResponse::KeepAlive);
             }
         }
     }
@@ -181,10 +181,10 @@ impl Worker {
                     persistent: false,
                 };
                 client
-                    .respond(invalid(status), &response_context, deadline)
+                    .respond(invalid_request_response(status), &response_context, deadline)
                     .await?;
             }
-            ClientInput::Nothing | ClientInput::TimedOut => {}
+            ClientInput::Closed | ClientInput::TimedOut => {}
         }
 
         client.close().await;
@@ -210,19 +210,19 @@ impl Worker {
         let request = Request::from_parts(parts, body);
         let mut response = {
             let responding = pin!(self.respond(origin, request, upgrade));
-            client.while_open(responding).await?
+            client.run_until_closed(responding).await?
         };
         response_context.persistent &=
-            !self.shared.shutdown.is_cancelled() && !response.body().ends_connection;
+            !self.shared.shutdown.is_cancelled() && !response.body().closes_connection;
 
-        if let Some(switched) = response.body_mut().switched() {
+        if let Some(upgraded) = response.body_mut().take_upgraded() {
             client.respond(response, &response_context, deadline).await?;
-            return Ok(AfterResponse::Relay(switched));
+            return Ok(AfterResponse::Relay(upgraded));
         }
 
         let keep_alive = client.respond(response, &response_context, deadline).await?;
         if keep_alive && client.drain_body().await {
-            return Ok(AfterResponse::Request);
+            return Ok(AfterResponse::KeepAlive);
         }
 
         client.close().await;
@@ -254,7 +254,7 @@ impl Client {
             }
 
             match connection.poll_receive(context)? {
-                Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Nothing)),
+                Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Closed)),
                 Poll::Ready(_) if awaits_first_byte => {
                     awaits_first_byte = false;
                     deadline.set(connection.head_timeout);
@@ -266,10 +266,10 @@ impl Client {
 
         if connection.received.is_empty() {
             if matches!(buffers, IdleBuffers::Release) {
-                connection.release();
+                connection.release_buffer();
             }
             if shutdown.poll(context).is_ready() {
-                return Poll::Ready(Ok(ClientInput::Nothing));
+                return Poll::Ready(Ok(ClientInput::Closed));
             }
         }
 
@@ -291,7 +291,7 @@ impl Client {
     }
 
     /// Runs `work` until it completes or the client closes the connection.
-    async fn while_open<F: Future>(&self, mut work: Pin<&mut F>) -> io::Result<F::Output> {
+    async fn run_until_closed<F: Future>(&self, mut work: Pin<&mut F>) -> io::Result<F::Output> {
         poll_fn(|context| match work.as_mut().poll(context) {
             Poll::Ready(done) => Poll::Ready(Ok(done)),
             Poll::Pending => self.poll_closed(context).map(Err),
@@ -350,7 +350,7 @@ impl Client {
         let mut outgoing = if is_bodiless {
             write_length(&mut head, status, &parts.headers, &body);
             head.extend_from_slice(b"\r\n");
-            body.skip();
+            body.discard_content();
             Outgoing::complete(head, framing, body)
         } else {
             Outgoing::new(head, framing, body)
@@ -364,8 +364,8 @@ impl Client {
             });
             match polled {
                 Ok(None) => return Poll::Ready(Ok(())),
-                Ok(Some(Waiting::ForBody)) => blocked_at = None,
-                Ok(Some(Waiting::ForConnection)) => {
+                Ok(Some(BlockedOn::Body)) => blocked_at = None,
+                Ok(Some(BlockedOn::Connection)) => {
                     let written = outgoing.written();
                     if blocked_at != Some(written) {
                         blocked_at = Some(written);
@@ -426,8 +426,9 @@ impl Client {
     async fn close(&self) {
         let is_read = self.has_read_body() && self.connection.lock().received.is_empty();
         let closed = async {
-            let shut = poll_fn(|context| Pin::new(&mut *self.connection.lock()).poll_shutdown(context));
-            if shut.await.is_err() || is_read {
+            let shutdown_write =
+                poll_fn(|context| Pin::new(&mut *self.connection.lock()).poll_shutdown(context));
+            if shutdown_write.await.is_err() || is_read {
                 return;
             }
 

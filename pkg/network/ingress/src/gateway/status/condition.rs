@@ -40,35 +40,40 @@ impl Condition {
 
 /// Merges these conditions with those of other controllers in `old`. The transition time changes only with
 /// the status.
-pub(super) fn conditions<T>(object: &Object<T>, old: Conditions<'_>, own: &[Condition], now: &str) -> Value {
+pub(super) fn conditions<T>(
+    object: &Object<T>,
+    old: Conditions<'_>,
+    desired: &[Condition],
+    now: &str,
+) -> Value {
     let mut all: Vec<Value> = old
         .iter()
         .filter(|condition| {
             let type_ = condition.type_();
-            !TEMPORARY.contains(&type_) && own.iter().all(|own| own.type_ != type_)
+            !TEMPORARY.contains(&type_) && desired.iter().all(|other| other.type_ != type_)
         })
         .map(|condition| condition.json().clone())
         .collect();
 
-    for condition in own {
+    for condition in desired {
         let status = if condition.is_true { "True" } else { "False" };
-        let known = old
-            .iter()
-            .find(|known| known.type_() == condition.type_ && known.status() == Some(condition.is_true));
+        let previous = old.iter().find(|previous| {
+            previous.type_() == condition.type_ && previous.status() == Some(condition.is_true)
+        });
         all.push(json!({
             "type": condition.type_,
             "status": status,
             "reason": condition.reason,
             "message": condition.message,
             "observedGeneration": object.generation,
-            "lastTransitionTime": known.map_or(now, |known| known.last_transition_time()),
+            "lastTransitionTime": previous.map_or(now, |previous| previous.last_transition_time()),
         }));
     }
 
     all.into()
 }
 
-pub(super) fn set(status: &mut Value, field: &str, value: Value) {
+pub(super) fn set_field(status: &mut Value, field: &str, value: Value) {
     if !status.is_object() {
         *status = json!({});
     }

@@ -77,7 +77,8 @@ mod tests {
     fn retries_are_claimed_only_if_the_api_has_their_field() {
         let all = supported(Some(true), &[]);
         let standard = supported(Some(false), &all);
-        assert_eq!((all.len(), standard.len()), (FEATURES.len(), FEATURES.len() - 3));
+        assert_eq!(all.len(), FEATURES.len());
+        assert_eq!(standard.len(), FEATURES.len() - 3);
         assert_eq!(supported(None, &all), all);
         assert_eq!(supported(None, &[]), standard);
     }

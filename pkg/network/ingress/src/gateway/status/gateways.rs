@@ -8,9 +8,9 @@ use svcnet_model::gateway::GROUP;
 use svcnet_model::read::gateway::{Conditions, ListenerStatus, Status};
 use svcnet_model::types::ObjectKey;
 
-use super::condition::{Condition, conditions, set};
+use super::condition::{Condition, conditions, set_field};
 use super::{Addresses, Write, push_if_changed};
-use crate::gateway::addresses::Placement;
+use crate::gateway::addresses::AddressResolver;
 use crate::gateway::attach::{Attachments, GatewayListener, Unaccepted};
 use crate::gateway::mutual_tls::backend_certificate;
 use crate::gateway::ports::{GatewayPorts, service_key};
@@ -28,7 +28,7 @@ pub(super) fn plan(
     addresses: Addresses<'_>,
     now: &str,
 ) -> Vec<Write> {
-    let placement = Placement {
+    let resolver = AddressResolver {
         view,
         attached,
         ports: gateway_ports,
@@ -38,24 +38,24 @@ pub(super) fn plan(
     let mut writes = Vec::new();
 
     for (key, gateway) in view.gateway.own_gateways() {
-        let all: Vec<_> = attached.of(key).collect();
-        let mut reach = placement.reach(key, gateway);
+        let all_listeners: Vec<_> = attached.of(key).collect();
+        let mut reach = resolver.resolve(key, gateway);
         if let Some(reason) = addresses.refused.get(&service_key(key)) {
             reach.obstacle = Some(format!("the API server rejected the Gateway's Service: {reason}"));
         }
 
-        let own = listeners_of(&all, None);
+        let own_listeners = listeners_of(&all_listeners, None);
         let mut desired_conditions = vec![
-            accepted(&gateway.spec, &own),
-            programmed(&gateway.spec, &all, &reach),
-            resolved(view, key, &own),
+            accepted_condition(&gateway.spec, &own_listeners),
+            programmed_condition(&gateway.spec, &all_listeners, &reach),
+            resolved_refs_condition(view, key, &own_listeners),
         ];
-        if let Some(condition) = insecure(&gateway.spec) {
+        if let Some(condition) = insecure_condition(&gateway.spec) {
             desired_conditions.push(condition);
         }
 
-        let mut status = with_listeners(gateway, &own, &desired_conditions, now);
-        set(
+        let mut status = with_listeners(gateway, &own_listeners, &desired_conditions, now);
+        set_field(
             &mut status,
             "addresses",
             reach.addresses.iter().map(|value| address(value)).collect(),
@@ -63,12 +63,12 @@ pub(super) fn plan(
         if gateway.spec.allowed_listeners.is_some()
             || Status::new(&gateway.status).has_attached_listener_sets()
         {
-            let sets: BTreeSet<_> = all
+            let sets: BTreeSet<_> = all_listeners
                 .iter()
                 .filter(|gateway_listener| gateway_listener.is_programmed())
                 .filter_map(|gateway_listener| gateway_listener.set)
                 .collect();
-            set(&mut status, "attachedListenerSets", sets.len().into());
+            set_field(&mut status, "attachedListenerSets", sets.len().into());
         }
 
         push_if_changed(&mut writes, GATEWAYS, key, gateway, status);
@@ -83,8 +83,8 @@ pub(super) fn plan(
             } else {
                 None
             };
-            let listeners = listeners_of(&all, Some(name));
-            let obstacle = placement.obstacle(&listeners, &reach.addresses);
+            let listeners = listeners_of(&all_listeners, Some(name));
+            let obstacle = resolver.unserved_reason(&listeners, &reach.addresses);
             let status = listener_set_status(object, parent, &listeners, obstacle, now);
             push_if_changed(&mut writes, LISTENER_SETS, name, object, status);
         }
@@ -94,8 +94,9 @@ pub(super) fn plan(
 }
 
 /// The listeners of a ListenerSet, or with `None` those of the Gateway itself.
-fn listeners_of<'a>(all: &Listeners<'a>, set: Option<&ObjectKey>) -> Vec<&'a GatewayListener<'a>> {
-    all.iter()
+fn listeners_of<'a>(all_listeners: &Listeners<'a>, set: Option<&ObjectKey>) -> Vec<&'a GatewayListener<'a>> {
+    all_listeners
+        .iter()
         .copied()
         .filter(|gateway_listener| gateway_listener.set == set)
         .collect()
@@ -106,7 +107,7 @@ fn address(value: &str) -> Value {
     json!({"type": if is_ip { "IPAddress" } else { "Hostname" }, "value": value})
 }
 
-fn accepted(gateway: &Gateway, own: &Listeners<'_>) -> Condition {
+fn accepted_condition(gateway: &Gateway, own_listeners: &Listeners<'_>) -> Condition {
     let (reason, text) = if let Some(field) = gateway.unsupported {
         (Err("InvalidParameters"), field)
     } else if gateway.has_unknown_address {
@@ -114,12 +115,12 @@ fn accepted(gateway: &Gateway, own: &Listeners<'_>) -> Condition {
             Err("UnsupportedAddress"),
             "spec.addresses: only the type IPAddress is supported",
         )
-    } else if own
+    } else if own_listeners
         .iter()
         .all(|gateway_listener| gateway_listener.accepted.is_err())
     {
         (Err("ListenersNotValid"), "no listener can be served")
-    } else if own
+    } else if own_listeners
         .iter()
         .any(|gateway_listener| gateway_listener.accepted.is_err())
     {
@@ -131,17 +132,17 @@ fn accepted(gateway: &Gateway, own: &Listeners<'_>) -> Condition {
     Condition::new("Accepted", reason, text)
 }
 
-fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Condition {
-    let lacks_address = gateway
+fn programmed_condition(gateway: &Gateway, all_listeners: &Listeners<'_>, reach: &Reach) -> Condition {
+    let is_address_missing = gateway
         .addresses
         .iter()
         .any(|address| !reach.addresses.contains(address));
-    let (reason, text) = if lacks_address {
+    let (reason, text) = if is_address_missing {
         (
             Err("AddressNotUsable"),
             "spec.addresses: the Gateway's Service has not got these addresses; its Events give the reason",
         )
-    } else if !all
+    } else if !all_listeners
         .iter()
         .any(|gateway_listener| gateway_listener.is_programmed())
     {
@@ -160,7 +161,7 @@ fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Conditio
     Condition::new("Programmed", reason, text)
 }
 
-fn insecure(gateway: &Gateway) -> Option<Condition> {
+fn insecure_condition(gateway: &Gateway) -> Option<Condition> {
     if !gateway.tls.validations().any(|validation| validation.is_optional) {
         return None;
     }
@@ -171,8 +172,8 @@ fn insecure(gateway: &Gateway) -> Option<Condition> {
     ))
 }
 
-fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition {
-    let unresolved = own
+fn resolved_refs_condition(view: &View, gateway: &ObjectKey, own_listeners: &Listeners<'_>) -> Condition {
+    let unresolved = own_listeners
         .iter()
         .find_map(|gateway_listener| Some((&gateway_listener.listener.name, gateway_listener.unresolved()?)));
     match (backend_certificate(view, gateway), unresolved) {
@@ -191,11 +192,11 @@ fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition 
 fn listener_set_status(
     object: &Object<ListenerSet>,
     gateway: Option<&Gateway>,
-    own: &Listeners<'_>,
+    own_listeners: &Listeners<'_>,
     obstacle: Option<String>,
     now: &str,
 ) -> Value {
-    let refusal = match gateway {
+    let rejection = match gateway {
         None => Some((
             "NotAllowed",
             "spec.allowedListeners of the Gateway does not include this namespace",
@@ -204,7 +205,7 @@ fn listener_set_status(
             Some(("ParentNotAccepted", "the Gateway is not accepted"))
         }
         Some(_)
-            if !own
+            if !own_listeners
                 .iter()
                 .any(|gateway_listener| gateway_listener.is_programmed()) =>
         {
@@ -213,7 +214,7 @@ fn listener_set_status(
         Some(_) => None,
     };
 
-    let desired_conditions = match refusal {
+    let desired_conditions = match rejection {
         Some((reason, text)) => [
             Condition::new("Accepted", Err(reason), text),
             Condition::new("Programmed", Err(reason), text),
@@ -231,35 +232,35 @@ fn listener_set_status(
         ],
     };
 
-    with_listeners(object, own, &desired_conditions, now)
+    with_listeners(object, own_listeners, &desired_conditions, now)
 }
 
 fn with_listeners<T>(
     object: &Object<T>,
-    own: &Listeners<'_>,
+    own_listeners: &Listeners<'_>,
     desired_conditions: &[Condition],
     now: &str,
 ) -> Value {
     let old = Status::new(&object.status);
-    let listeners = own.iter().map(|gateway_listener| {
-        let known = old
+    let listeners = own_listeners.iter().map(|gateway_listener| {
+        let previous = old
             .listeners()
-            .find(|known| known.name() == gateway_listener.listener.name);
+            .find(|previous| previous.name() == gateway_listener.listener.name);
         listener_status(
             object,
             gateway_listener,
-            known.map(ListenerStatus::conditions).unwrap_or_default(),
+            previous.map(ListenerStatus::conditions).unwrap_or_default(),
             now,
         )
     });
 
     let mut status = object.status.clone();
     // Some API servers drop an empty list, which would then differ every time.
-    if !own.is_empty() || old.listeners().next().is_some() {
-        set(&mut status, "listeners", listeners.collect());
+    if !own_listeners.is_empty() || old.listeners().next().is_some() {
+        set_field(&mut status, "listeners", listeners.collect());
     }
 
-    set(
+    set_field(
         &mut status,
         "conditions",
         conditions(object, old.conditions(), desired_conditions, now),
@@ -313,11 +314,11 @@ fn listener_status<T>(
         )
     };
 
-    let own = [accepted, programmed, resolved, conflicted];
+    let desired = [accepted, programmed, resolved, conflicted];
     json!({
         "name": gateway_listener.listener.name,
         "supportedKinds": kinds,
         "attachedRoutes": gateway_listener.routes,
-        "conditions": conditions(object, old, &own, now),
+        "conditions": conditions(object, old, &desired, now),
     })
 }

@@ -15,12 +15,12 @@ use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_runtime::ResourceName;
 
-use self::condition::{Condition, conditions, set};
+use self::condition::{Condition, conditions, set_field};
 use super::CONTROLLER;
 use super::attach::{Attachments, Attempt, attach};
 use super::claims::Claims;
-use super::desired::check;
-use super::ports::{GatewayPorts, held_gateway_ports};
+use super::desired::check_backend_ref;
+use super::ports::{GatewayPorts, gateway_ports_with_holders};
 use super::services::ServingNode;
 use super::tls_policies;
 use crate::routing::entry_point::EntryPoint;
@@ -77,7 +77,7 @@ pub(crate) fn plan_for_api(
 ) -> Vec<Write> {
     let attached = attach(view);
     let holders = addresses.nodes.iter().flat_map(|node| &node.forwarded);
-    let gateway_ports = held_gateway_ports(view, &attached, holders);
+    let gateway_ports = gateway_ports_with_holders(view, &attached, holders);
     let mut writes = Vec::new();
 
     let own_classes = view
@@ -94,12 +94,12 @@ pub(crate) fn plan_for_api(
         let features = features::supported(has_retry, class.status.list("supportedFeatures"));
 
         let mut status = class.status.clone();
-        set(
+        set_field(
             &mut status,
             "conditions",
             conditions(class, Status::new(&class.status).conditions(), &[accepted], now),
         );
-        set(&mut status, "supportedFeatures", features.into());
+        set_field(&mut status, "supportedFeatures", features.into());
         push_if_changed(&mut writes, CLASSES, key, class, status);
     }
 
@@ -166,10 +166,9 @@ fn plan_routes(
         let old = Status::new(&route.status);
         let mut parents = foreign_entries(old.parents());
 
-        let own = attempts.remove(&(kind, key)).unwrap_or_default();
-        for attempt in own {
+        for attempt in attempts.remove(&(kind, key)).unwrap_or_default() {
             let reference = &attempt.parent.reference;
-            let known = own_conditions(old.parents(), reference);
+            let previous = own_conditions(old.parents(), reference);
 
             // Ingresses are not served at a Gateway's dedicated address.
             let shares_address = attempt.outcome.iter().flatten().any(|binding| {
@@ -180,17 +179,17 @@ fn plan_routes(
             });
             let claims = if shares_address { Some(&claims) } else { None };
 
-            let own = parent_conditions(view, attached, claims, attempt);
+            let desired = parent_conditions(view, attached, claims, attempt);
             parents.push(json!({
                 "parentRef": reference,
                 "controllerName": CONTROLLER,
-                "conditions": conditions(route, known, &own, now),
+                "conditions": conditions(route, previous, &desired, now),
             }));
         }
 
         if old.parents().map(ParentStatus::json).ne(&parents) {
             let mut status = route.status.clone();
-            set(&mut status, "parents", parents.into());
+            set_field(&mut status, "parents", parents.into());
             push_if_changed(&mut writes, kind.resource(), key, route, status);
         }
     }
@@ -210,21 +209,21 @@ fn parent_conditions(
     let invalid = rules
         .iter()
         .enumerate()
-        .find_map(|(at, rule)| Some(format!("spec.rules[{at}]: {}", rule.unsupported.as_ref()?)));
+        .find_map(|(index, rule)| Some(format!("spec.rules[{index}]: {}", rule.unsupported.as_ref()?)));
     let all_invalid = rules.iter().all(|rule| rule.unsupported.is_some());
 
-    let mut taken = None;
-    let mut all_taken = true;
+    let mut first_conflict = None;
+    let mut all_conflict = true;
     for binding in attempt.outcome.iter().flatten() {
         let gateway_listener = &attached.listeners[binding.listener];
         for host in &binding.hostnames {
             match claims.and_then(|claims| claims.holder(host, attempt, gateway_listener)) {
                 Some(holder) => {
-                    taken.get_or_insert_with(|| {
+                    first_conflict.get_or_insert_with(|| {
                         format!("{host} belongs to the Ingress {holder}, which claimed it first")
                     });
                 }
-                None => all_taken = false,
+                None => all_conflict = false,
             }
         }
     }
@@ -232,8 +231,8 @@ fn parent_conditions(
     let accepted = match (&attempt.outcome, &invalid) {
         (Err(error), _) => Condition::new("Accepted", Err(error.reason()), error),
         (Ok(_), Some(reason)) if all_invalid => Condition::new("Accepted", Err("UnsupportedValue"), reason),
-        (Ok(_), _) => match taken {
-            Some(conflict) if all_taken => Condition::new("Accepted", Err("HostTaken"), conflict),
+        (Ok(_), _) => match first_conflict {
+            Some(conflict) if all_conflict => Condition::new("Accepted", Err("HostTaken"), conflict),
             Some(conflict) => Condition::new(
                 "Accepted",
                 Ok("Accepted"),
@@ -243,10 +242,10 @@ fn parent_conditions(
         },
     };
 
-    let mut found = vec![accepted];
+    let mut conditions = vec![accepted];
     if !all_invalid && let Some(reason) = invalid {
         let text = format!("requests that match this rule fail: {reason}");
-        found.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
+        conditions.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
     }
 
     let mut backends = rules.iter().flat_map(|rule| {
@@ -258,13 +257,14 @@ fn parent_conditions(
             .map(|mirror| &mirror.backend);
         rule.backends.iter().chain(mirrors)
     });
-    let unusable = backends.find_map(|backend| check(view, attempt.kind, attempt.key, backend).err());
-    found.push(match unusable {
+    let unusable =
+        backends.find_map(|backend| check_backend_ref(view, attempt.kind, attempt.key, backend).err());
+    conditions.push(match unusable {
         None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
         Some(error) => Condition::new("ResolvedRefs", Err(error.reason()), error),
     });
 
-    found
+    conditions
 }
 
 /// Plans the statuses of BackendTLSPolicies, with one ancestor for each Gateway that routes to their
@@ -286,7 +286,7 @@ fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<
             let reference = json!({
                 "group": GROUP, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name,
             });
-            let own = match &checked {
+            let desired = match &checked {
                 Ok(()) => [
                     Condition::new(
                         "Accepted",
@@ -298,17 +298,17 @@ fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<
                 Err(error) => error.conditions(),
             };
 
-            let known = own_conditions(old.ancestors(), &reference);
+            let previous = own_conditions(old.ancestors(), &reference);
             ancestors.push(json!({
                 "ancestorRef": reference,
                 "controllerName": CONTROLLER,
-                "conditions": conditions(policy, known, &own, now),
+                "conditions": conditions(policy, previous, &desired, now),
             }));
         }
 
         if old.ancestors().map(ParentStatus::json).ne(&ancestors) {
             let mut status = policy.status.clone();
-            set(&mut status, "ancestors", ancestors.into());
+            set_field(&mut status, "ancestors", ancestors.into());
             push_if_changed(&mut writes, TLS_POLICIES, key, policy, status);
         }
     }
@@ -344,13 +344,13 @@ pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
 }
 
 /// Why a route for this host is not served.
-pub(crate) fn unattached(view: &View, host: &str) -> Option<String> {
+pub(crate) fn unattached_reason(view: &View, host: &str) -> Option<String> {
     let attached = attach(view);
-    let mut named = attached
+    let mut matching = attached
         .parents
         .iter()
         .filter(|attempt| attempt.route.spec.hostnames.iter().any(|name| name == host));
-    named.find_map(|attempt| {
+    matching.find_map(|attempt| {
         let gateway = attempt.gateway;
         let reason = match &attempt.outcome {
             Err(reason) => reason.to_string(),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::{HeaderMap, Method, StatusCode, Uri};
 use svcnet_names::ClaimOrder;
 
-use crate::desired::problem::shown;
+use crate::desired::problem::format_rule;
 use crate::desired::{Desired, desired_with_claims};
 use crate::gateway::{self, EntryPoint};
 use crate::inspect::report::{Objects, missing_class};
@@ -51,14 +51,14 @@ impl Objects {
         client: Option<IpAddr>,
         denied: &dyn Fn(SocketAddr) -> Option<String>,
     ) -> anyhow::Result<Resolution> {
-        let without = resolve(&self.view, &self.order, url, client, denied)?;
+        let without_secrets = resolve(&self.view, &self.order, url, client, denied)?;
         if self.forbidden_secrets.is_empty() {
-            return Ok(without);
+            return Ok(without_secrets);
         }
 
         let view = assume_valid(&self.view, &self.forbidden_secrets)?;
         let mut resolution = resolve(&view, &self.order, url, client, denied)?;
-        if resolution.explanation != without.explanation {
+        if resolution.explanation != without_secrets.explanation {
             let unchecked =
                 "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
             resolution.explanation.steps.push(unchecked.to_string());
@@ -132,9 +132,9 @@ fn resolve(
     let mut arrives = outcome.is_ok();
     if terminates_tls
         && let Some(certificate) = desired.table.certificate(&host)
-        && let Some(expired) = crate::routing::expiry::expired(certificate, jiff::Timestamp::now())
+        && let Some(problem) = crate::routing::expiry::expiry_problem(certificate, jiff::Timestamp::now())
     {
-        steps.push(expired);
+        steps.push(problem);
         arrives = false;
     }
 
@@ -174,11 +174,11 @@ fn serves(table: &Table, request: &Request<'_>, entrance: EntryPoint) -> bool {
     }
 
     let host = request.host_name();
-    let is_passed = match entrance {
+    let is_passthrough = match entrance {
         EntryPoint::Ingress => false,
         EntryPoint::Gateway(port) => table.ports[&port].pass_through(&host, 1.0).is_some(),
     };
-    request.scheme == Scheme::Https && (is_passed || table.terminated(entrance, &host).is_some())
+    request.scheme == Scheme::Https && (is_passthrough || table.terminated(entrance, &host).is_some())
 }
 
 /// Follows the request to its backend.
@@ -194,14 +194,14 @@ fn trace_request<'t>(
     let is_tls = request.scheme == Scheme::Https;
 
     // A random value of 1 selects the last of several backends.
-    let passed = match request.entrance {
+    let passthrough = match request.entrance {
         EntryPoint::Ingress => table.pass_through(&host, 1.0),
         EntryPoint::Gateway(port) => table
             .ports
             .get(&port)
             .and_then(|port| port.pass_through(&host, 1.0)),
     };
-    let relayed = match passed {
+    let relayed = match passthrough {
         Some(backend) => Some((backend, "passed through")),
         None => table.terminated(request.entrance, &host).map(|backends| {
             let backend = pick(backends, 1.0).map(|(backend, _)| backend);
@@ -209,14 +209,14 @@ fn trace_request<'t>(
         }),
     };
 
-    if is_tls && let Some((backend, how)) = relayed {
+    if is_tls && let Some((backend, mode)) = relayed {
         let backend = backend.map_err(|reason| {
             Answer::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 Reason::Closed(reason.to_string()),
             )
         })?;
-        steps.push(format!("TLS is {how} to Service {backend}"));
+        steps.push(format!("TLS is {mode} to Service {backend}"));
         return match &backend.endpoints {
             Ok(_) => Ok(backend),
             Err(reason) => Err(Answer::new(
@@ -236,13 +236,13 @@ fn trace_request<'t>(
     }
 
     match desired.table.find(request) {
-        Ok(found) => {
-            let problems = match &found.route.gateway {
+        Ok(matched) => {
+            let problems = match &matched.route.gateway {
                 Some(entry) => gateway::status::problems(view, &entry.gateway),
                 None => Vec::new(),
             };
             let problems = problems.iter().map(|problem| format!("  {problem}"));
-            route(desired, &found, problems, request, has_client, steps)
+            trace_route(desired, &matched, problems, request, has_client, steps)
         }
         Err(answer) => {
             steps.push(describe_no_match(view, &desired.table, request, &answer));
@@ -251,15 +251,15 @@ fn trace_request<'t>(
     }
 }
 
-fn route<'t>(
+fn trace_route<'t>(
     desired: &Desired,
-    found: &RouteMatch<'t>,
+    matched: &RouteMatch<'t>,
     gateway_problems: impl Iterator<Item = String>,
     request: &Request<'_>,
     has_client: bool,
     steps: &mut Vec<String>,
 ) -> Result<&'t Backend, Answer> {
-    let route = found.route;
+    let route = matched.route;
     let settings = &route.settings;
 
     let path = if route.path.is_empty() {
@@ -271,37 +271,41 @@ fn route<'t>(
         Some(entry) => format!("Gateway {}, {}", entry.gateway, entry.kind.name()),
         None => "Ingress".to_string(),
     };
-    steps.push(format!("{kind} {}: {}", route.ingress, shown(&route.host, path)));
+    steps.push(format!(
+        "{kind} {}: {}",
+        route.ingress,
+        format_rule(&route.host, path)
+    ));
 
     let problems = desired.problems.get(&route.ingress).into_iter().flatten();
     steps.extend(problems.map(|problem| format!("  {problem}")));
     steps.extend(gateway_problems);
 
     // The URL does not show whether the client has a certificate.
-    match found.answer(&desired.table, request) {
+    match matched.answer(&desired.table, request) {
         Some(Answer {
             reason: Reason::ClientCertificate(_),
             ..
         }) if request.scheme == Scheme::Https => {
-            let place = match route.gateway {
+            let source = match route.gateway {
                 Some(_) => "spec.tls.frontend of the Gateway".to_string(),
                 None => format!("Secret {}", settings.client_auth.secret),
             };
             steps.push(format!(
-                "requests a client certificate signed by the CA in {place}"
+                "requests a client certificate signed by the CA in {source}"
             ));
         }
         Some(answer) => return Err(answer),
         None => {}
     }
 
-    checks(found, request, has_client, steps)?;
-    let shares = route.gateway.as_ref().map_or(&[][..], |entry| entry.backends());
-    if shares.len() > 1 {
-        for share in shares {
-            steps.push(match &share.backend {
-                Ok(backend) => format!("weight {}: {backend}", share.weight),
-                Err(reason) => format!("weight {}: responds 500: {reason}", share.weight),
+    trace_access_checks(matched, request, has_client, steps)?;
+    let weighted_backends = route.gateway.as_ref().map_or(&[][..], |entry| entry.backends());
+    if weighted_backends.len() > 1 {
+        for weighted in weighted_backends {
+            steps.push(match &weighted.backend {
+                Ok(backend) => format!("weight {}: {backend}", weighted.weight),
+                Err(reason) => format!("weight {}: responds 500: {reason}", weighted.weight),
             });
         }
     }
@@ -313,12 +317,12 @@ fn route<'t>(
     }
 
     // A random value of 1 exceeds every canary weight, so it selects the main backend.
-    let chosen = found.backend(request, 1.0)?;
-    for mirror in chosen.share.iter().flat_map(|share| &share.mirrors) {
+    let selected = matched.backend(request, 1.0)?;
+    for mirror in selected.share.iter().flat_map(|share| &share.mirrors) {
         steps.push(format!("mirrored to {}", mirror.destination));
     }
 
-    let endpoints = match &chosen.backend.endpoints {
+    let endpoints = match &selected.backend.endpoints {
         Ok(Endpoints::Addresses(addresses)) => addresses
             .iter()
             .map(ToString::to_string)
@@ -327,23 +331,23 @@ fn route<'t>(
         Ok(Endpoints::Name { host, port }) => format!("{host}:{port}"),
         Err(reason) => reason.to_string(),
     };
-    steps.push(format!("Service {}: {endpoints}", chosen.backend));
+    steps.push(format!("Service {}: {endpoints}", selected.backend));
 
-    let forwarded = found.uri(request);
+    let forwarded = matched.uri(request);
     if forwarded != request.uri {
         steps.push(format!("forwarded as {forwarded}"));
     }
-    Ok(chosen.backend)
+    Ok(selected.backend)
 }
 
 /// Shows the access checks, or rejects a client that does not pass them.
-fn checks(
-    found: &RouteMatch<'_>,
+fn trace_access_checks(
+    matched: &RouteMatch<'_>,
     request: &Request<'_>,
     has_client: bool,
     steps: &mut Vec<String>,
 ) -> Result<(), Answer> {
-    let route = found.route;
+    let route = matched.route;
     let settings = &route.settings;
     let mut checks = 0;
     if !route.access.is_empty() {
@@ -351,7 +355,7 @@ fn checks(
     }
 
     if has_client && !settings.satisfy_any {
-        if let Some(answer) = found.refuse_source(request.client) {
+        if let Some(answer) = matched.refuse_source(request.client) {
             return Err(answer);
         }
     } else if !route.access.is_empty() {
@@ -392,10 +396,10 @@ fn check_network_policies(
         .iter()
         .filter_map(|address| Some(format!("{address}: {}", denied(*address)?)))
         .collect();
-    let all = reasons.len() == addresses.len();
+    let all_denied = reasons.len() == addresses.len();
     steps.extend(reasons);
 
-    if all {
+    if all_denied {
         let reason = Reason::Unavailable(Unavailable::Denied);
         return Err(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
     }
@@ -431,7 +435,7 @@ fn describe_no_match(view: &View, table: &Table, request: &Request<'_>, answer: 
                 );
             }
 
-            if let Some(reason) = gateway::status::unattached(view, &host) {
+            if let Some(reason) = gateway::status::unattached_reason(view, &host) {
                 return reason;
             }
 

@@ -73,14 +73,18 @@ impl Resolution {
         response_step: Option<usize>,
     ) -> Self {
         let host = request.host_name();
-        let route = table.find(request).ok().map(|found| found.route);
-        let shares = route
+        let route = table.find(request).ok().map(|matched| matched.route);
+        let weighted_backends = route
             .and_then(|route| route.gateway.as_ref())
             .map(|entry| entry.backends());
-        let backend = outcome.as_ref().ok().copied().or_else(|| match shares {
-            Some(shares) => shares.last()?.backend.as_deref().ok(),
-            None => Some(&*route?.backend),
-        });
+        let backend = outcome
+            .as_ref()
+            .ok()
+            .copied()
+            .or_else(|| match weighted_backends {
+                Some(weighted_backends) => weighted_backends.last()?.backend.as_deref().ok(),
+                None => Some(&*route?.backend),
+            });
         let endpoints = match backend.map(|backend| &backend.endpoints) {
             Some(Ok(Endpoints::Addresses(addresses))) => addresses.clone(),
             _ => Vec::new(),
@@ -109,7 +113,8 @@ impl Resolution {
             route: route.map(|route| (route.ingress.clone(), route.host.clone(), route.path.clone())),
             backend: backend.map(|backend| (backend.service.clone(), backend.port.clone())),
             endpoints,
-            has_other_backends: shares.is_some_and(|shares| shares.len() > 1)
+            has_other_backends: weighted_backends
+                .is_some_and(|weighted_backends| weighted_backends.len() > 1)
                 || route.is_some_and(|route| !route.canaries.is_empty()),
             refusal: outcome.err().map(|answer| answer.reason),
             response_step,
@@ -134,7 +139,7 @@ impl OtherBackend {
     }
 }
 
-fn other_backends(route: &Route, chosen: Option<&Backend>) -> Vec<OtherBackend> {
+fn other_backends(route: &Route, selected: Option<&Backend>) -> Vec<OtherBackend> {
     let mut others = Vec::new();
     for canary in &route.canaries {
         let rules = &canary.settings.canary;
@@ -145,10 +150,10 @@ fn other_backends(route: &Route, chosen: Option<&Backend>) -> Vec<OtherBackend> 
         }
     }
 
-    let shares = route.gateway.iter().flat_map(|entry| entry.backends());
-    for share in shares.filter(|share| share.weight > 0) {
-        match &share.backend {
-            Ok(backend) if chosen.is_some_and(|chosen| std::ptr::eq(chosen, &**backend)) => {}
+    let weighted_backends = route.gateway.iter().flat_map(|entry| entry.backends());
+    for weighted in weighted_backends.filter(|weighted| weighted.weight > 0) {
+        match &weighted.backend {
+            Ok(backend) if selected.is_some_and(|selected| std::ptr::eq(selected, &**backend)) => {}
             Ok(backend) => others.push(OtherBackend::of(backend)),
             Err(reason) => others.push(OtherBackend {
                 name: String::new(),
@@ -161,11 +166,11 @@ fn other_backends(route: &Route, chosen: Option<&Backend>) -> Vec<OtherBackend> 
 
 fn served_certificate(table: &Table, request: &Request<'_>) -> Option<ServedCertificate> {
     let host = request.host_name();
-    let passed = match request.entrance {
+    let passthrough = match request.entrance {
         EntryPoint::Ingress => table.pass_through(&host, 1.0),
         EntryPoint::Gateway(port) => table.ports.get(&port)?.pass_through(&host, 1.0),
     };
-    if request.scheme != Scheme::Https || passed.is_some() {
+    if request.scheme != Scheme::Https || passthrough.is_some() {
         return None;
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, bail};
 
-use super::snippet::restriction::blocks_attacks;
+use super::snippet::restriction::has_blocking_rules;
 use super::snippet::{self, Snippet, SnippetContext};
 use super::values::*;
 use super::{Effect, snippet_effect};
@@ -14,7 +14,7 @@ use crate::routing::template::Template;
 pub(super) struct Key {
     pub name: &'static str,
     /// Whether the annotation restricts access. If it cannot be applied, the paths of its Ingress return 503.
-    pub protects: bool,
+    pub restricts_access: bool,
     pub support: Support,
 }
 
@@ -34,15 +34,15 @@ use Support::{Conditional, Refused, Served, WithoutEffect};
 const fn key(name: &'static str, support: Support) -> Key {
     Key {
         name,
-        protects: false,
+        restricts_access: false,
         support,
     }
 }
 
-const fn guard(name: &'static str, support: Support) -> Key {
+const fn restricting_key(name: &'static str, support: Support) -> Key {
     Key {
         name,
-        protects: true,
+        restricts_access: true,
         support,
     }
 }
@@ -74,7 +74,7 @@ const NEGOTIATED: &str = "the protocol is negotiated with each backend";
 const NOT_YET_SUPPORTED: &str = "not supported yet";
 const NO_WAF: &str = "svcnet has no web application firewall";
 const NO_TRACING: &str = "requests are not traced";
-const KEPT_OPEN: &str = "connections to the authentication service always use keep-alive";
+const ALWAYS_KEEP_ALIVE: &str = "connections to the authentication service always use keep-alive";
 const TLS_DEFAULTS: &str = "svcnet supports TLS 1.2 and 1.3 with a fixed set of secure ciphers";
 
 /// Ordered by topic, as in the documentation of ingress-nginx.
@@ -109,7 +109,7 @@ pub(super) static KEYS: &[Key] = &[
     key("relative-redirects", set!(relative_redirects, boolean)),
     key(
         "use-port-in-redirects",
-        Served(|_, value| only_off(value, "HTTPS redirects always use port 443")),
+        Served(|_, value| require_off(value, "HTTPS redirects always use port 443")),
     ),
     // CORS
     key("enable-cors", set!(cors.enabled, boolean)),
@@ -123,12 +123,12 @@ pub(super) static KEYS: &[Key] = &[
     key("cors-allow-credentials", set!(cors.credentials, boolean)),
     key("cors-max-age", set!(cors.max_age, number)),
     // Source ranges and rate limits
-    guard("allowlist-source-range", set!(allowed, non_empty_networks)),
-    guard("whitelist-source-range", Served(whitelist)),
-    guard("denylist-source-range", set!(denied, non_empty_networks)),
-    guard("limit-rps", set!(limits.per_second, limit)),
-    guard("limit-rpm", set!(limits.per_minute, limit)),
-    guard("limit-connections", set!(limits.connections, limit)),
+    restricting_key("allowlist-source-range", set!(allowed, non_empty_networks)),
+    restricting_key("whitelist-source-range", Served(whitelist)),
+    restricting_key("denylist-source-range", set!(denied, non_empty_networks)),
+    restricting_key("limit-rps", set!(limits.per_second, limit)),
+    restricting_key("limit-rpm", set!(limits.per_minute, limit)),
+    restricting_key("limit-connections", set!(limits.connections, limit)),
     key("limit-burst-multiplier", set!(limits.burst, limit)),
     key("limit-whitelist", set!(limits.exempt, networks)),
     key("limit-allowlist", set!(limits.exempt, networks)),
@@ -148,16 +148,16 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key("satisfy", set!(satisfy_any, satisfy)),
     // Authentication
-    guard("auth-type", Served(auth_type)),
+    restricting_key("auth-type", Served(auth_type)),
     key("auth-secret", set!(basic_auth.secret, owned)),
-    guard("auth-secret-type", set!(basic_auth.format, auth_format)),
+    restricting_key("auth-secret-type", set!(basic_auth.format, auth_format)),
     key(
         "auth-realm",
         set!(basic_auth.realm, |value| attribute(value)
             .map(Option::unwrap_or_default)),
     ),
-    guard("auth-url", set!(external_auth.url, target)),
-    guard(
+    restricting_key("auth-url", set!(external_auth.url, target)),
+    restricting_key(
         "auth-method",
         set!(external_auth.method, |value| method(value).map(Some)),
     ),
@@ -166,7 +166,7 @@ pub(super) static KEYS: &[Key] = &[
         "auth-signin-redirect-param",
         set!(external_auth.signin_redirect_param, cookie),
     ),
-    guard(
+    restricting_key(
         "auth-response-headers",
         set!(external_auth.response_headers, |value| list(value, header_name)),
     ),
@@ -174,8 +174,8 @@ pub(super) static KEYS: &[Key] = &[
         "auth-request-redirect",
         set!(external_auth.request_redirect, template),
     ),
-    guard("auth-snippet", set!(external_auth.request_headers, auth_snippet)),
-    guard(
+    restricting_key("auth-snippet", set!(external_auth.request_headers, auth_snippet)),
+    restricting_key(
         "auth-proxy-set-headers",
         set!(external_auth.request_headers_from, |value| object(value)
             .map(Some)),
@@ -189,17 +189,17 @@ pub(super) static KEYS: &[Key] = &[
         "auth-cache-duration",
         Served(|settings, value| set_cache_durations(&mut settings.external_auth, value)),
     ),
-    key("auth-keepalive", WithoutEffect(KEPT_OPEN)),
-    key("auth-keepalive-requests", WithoutEffect(KEPT_OPEN)),
-    key("auth-keepalive-share-vars", WithoutEffect(KEPT_OPEN)),
-    key("auth-keepalive-timeout", WithoutEffect(KEPT_OPEN)),
+    key("auth-keepalive", WithoutEffect(ALWAYS_KEEP_ALIVE)),
+    key("auth-keepalive-requests", WithoutEffect(ALWAYS_KEEP_ALIVE)),
+    key("auth-keepalive-share-vars", WithoutEffect(ALWAYS_KEEP_ALIVE)),
+    key("auth-keepalive-timeout", WithoutEffect(ALWAYS_KEEP_ALIVE)),
     key(
         "enable-global-auth",
         set!(no_global_auth, |value| boolean(value).map(|enabled| !enabled)),
     ),
-    guard("auth-tls-secret", set!(client_auth.secret, owned)),
-    guard("auth-tls-verify-client", set!(client_auth.mode, certificates)),
-    guard(
+    restricting_key("auth-tls-secret", set!(client_auth.secret, owned)),
+    restricting_key("auth-tls-verify-client", set!(client_auth.mode, certificates)),
+    restricting_key(
         "auth-tls-match-cn",
         set!(client_auth.match_subject, |value| Regex::parse(value, false)
             .map(Some)),
@@ -316,8 +316,8 @@ pub(super) static KEYS: &[Key] = &[
         "proxy-ssl-server-name",
         WithoutEffect("the server name is sent if proxy-ssl-name is set"),
     ),
-    guard("proxy-ssl-verify", set!(verify_backend, switch)),
-    guard("proxy-ssl-secret", set!(backend_secret, owned)),
+    restricting_key("proxy-ssl-verify", set!(verify_backend, switch)),
+    restricting_key("proxy-ssl-secret", set!(backend_secret, owned)),
     key(
         "proxy-ssl-verify-depth",
         WithoutEffect("certificate chains of any length are verified"),
@@ -332,7 +332,7 @@ pub(super) static KEYS: &[Key] = &[
     key("configuration-snippet", Conditional(configuration_snippet)),
     key("server-snippet", Conditional(server_snippet)),
     key("stream-snippet", Refused("it could affect other Ingresses")),
-    guard(
+    restricting_key(
         "custom-headers",
         set!(response_headers_from, |value| object(value).map(Some)),
     ),
@@ -374,8 +374,8 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key("proxy-cookie-domain", set_url!(cookie_domain, replacement)),
     key("proxy-cookie-path", set_url!(cookie_path, replacement)),
-    key("proxy-redirect-from", set_url!(redirect_from, replaced)),
-    key("proxy-redirect-to", set_url!(redirect_to, replaced)),
+    key("proxy-redirect-from", set_url!(redirect_from, replacement_value)),
+    key("proxy-redirect-to", set_url!(redirect_to, replacement_value)),
     key("custom-http-errors", set!(custom_errors, errors)),
     key(
         "default-backend",
@@ -399,24 +399,24 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key(
         "enable-opentelemetry",
-        Served(|_, value| only_off(value, NO_TRACING)),
+        Served(|_, value| require_off(value, NO_TRACING)),
     ),
     key("opentelemetry-operation-name", Refused(NO_TRACING)),
     key("opentelemetry-trust-incoming-span", Refused(NO_TRACING)),
     key(
         "enable-opentracing",
-        Served(|_, value| only_off(value, NO_TRACING)),
+        Served(|_, value| require_off(value, NO_TRACING)),
     ),
     key(
         "enable-modsecurity",
         Served(|settings, value| {
             settings.waf = boolean(value)?;
-            only_off(value, NO_WAF)
+            require_off(value, NO_WAF)
         }),
     ),
     key(
         "enable-owasp-core-rules",
-        Served(|_, value| only_off(value, NO_WAF)),
+        Served(|_, value| require_off(value, NO_WAF)),
     ),
     key("modsecurity-snippet", Conditional(modsecurity_snippet)),
     key("modsecurity-transaction-id", Refused(NO_WAF)),
@@ -533,12 +533,12 @@ fn configuration_snippet(settings: &mut Settings, value: &str) -> Effect {
 
     // Annotations are read in alphabetical order, so the dedicated annotations come later and take
     // precedence.
-    for (setting, given) in [
+    for (setting, from_snippet) in [
         (&mut settings.timeouts.connect, timeouts.connect),
         (&mut settings.timeouts.send, timeouts.send),
         (&mut settings.timeouts.read, timeouts.read),
     ] {
-        *setting = given.or(*setting);
+        *setting = from_snippet.or(*setting);
     }
 
     settings.body_max = body_max.or(settings.body_max);
@@ -561,7 +561,7 @@ fn server_snippet(settings: &mut Settings, value: &str) -> Effect {
 
 fn modsecurity_snippet(settings: &mut Settings, value: &str) -> Effect {
     // Without blocking rules, the firewall only logs.
-    Effect::refused(NO_WAF, settings.waf && blocks_attacks(value))
+    Effect::refused(NO_WAF, settings.waf && has_blocking_rules(value))
 }
 
 fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<()> {
@@ -573,7 +573,7 @@ fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<()> {
 }
 
 /// Parses a switch for a feature that svcnet lacks. Only the off value is accepted.
-fn only_off(value: &str, reason: &str) -> Result<()> {
+fn require_off(value: &str, reason: &str) -> Result<()> {
     if boolean(value)? {
         bail!("{reason}");
     }

@@ -111,11 +111,11 @@ impl Key {
         match self.support {
             Support::Served(parse) => match parse(settings, value) {
                 Ok(()) => Effect::Served,
-                Err(error) => Effect::refused(error.to_string(), self.protects),
+                Err(error) => Effect::refused(error.to_string(), self.restricts_access),
             },
             Support::Conditional(read) => read(settings, value),
             Support::WithoutEffect(reason) => Effect::WithoutEffect(reason.to_string()),
-            Support::Refused(reason) => Effect::refused(reason, self.protects),
+            Support::Refused(reason) => Effect::refused(reason, self.restricts_access),
         }
     }
 }
@@ -131,31 +131,31 @@ pub(crate) fn snippet_effect(snippet: &Snippet) -> Effect {
 impl Settings {
     /// Corrects annotations that depend on each other, so that no setting relies on a missing one.
     fn resolve_conflicts(&mut self, namespace: &str) -> Vec<(&'static str, Effect)> {
-        let mut found = Vec::new();
+        let mut conflicts = Vec::new();
         let auth = &mut self.basic_auth;
         if auth.enabled {
             if let Err(error) = strip_own_namespace(&mut auth.secret, namespace) {
-                found.push(("auth-secret", Effect::refused(error.to_string(), true)));
+                conflicts.push(("auth-secret", Effect::refused(error.to_string(), true)));
             }
             if auth.secret.is_empty() {
-                found.push((
+                conflicts.push((
                     "auth-secret",
                     Effect::refused("required: the name of the Secret with the passwords", true),
                 ));
             }
         } else if !auth.secret.is_empty() {
             let reason = "auth-type is not set".to_string();
-            found.push(("auth-secret", Effect::WithoutEffect(reason)));
+            conflicts.push(("auth-secret", Effect::WithoutEffect(reason)));
         }
 
         // Without a CA certificate, the backend cannot be verified.
         if self.verify_backend && self.backend_secret.is_empty() {
             let reason = "proxy-ssl-secret must name a Secret with a CA certificate, ca.crt";
-            found.push(("proxy-ssl-verify", Effect::refused(reason, true)));
+            conflicts.push(("proxy-ssl-verify", Effect::refused(reason, true)));
         }
         if self.verify_backend && self.backend_tls_name.is_none() {
             let reason = "proxy-ssl-name must be the host name in the certificate";
-            found.push(("proxy-ssl-verify", Effect::refused(reason, true)));
+            conflicts.push(("proxy-ssl-verify", Effect::refused(reason, true)));
         }
 
         for (annotation, secret) in [
@@ -163,7 +163,7 @@ impl Settings {
             ("auth-tls-secret", &mut self.client_auth.secret),
         ] {
             if let Err(error) = strip_own_namespace(secret, namespace) {
-                found.push((annotation, Effect::refused(error.to_string(), true)));
+                conflicts.push((annotation, Effect::refused(error.to_string(), true)));
             }
         }
 
@@ -184,31 +184,31 @@ impl Settings {
             .take_if(|key| key.namespace != namespace)
         {
             let reason = format!("the ConfigMap {} must be in the namespace {namespace}", key.name);
-            found.push(("auth-proxy-set-headers", Effect::refused(reason, true)));
+            conflicts.push(("auth-proxy-set-headers", Effect::refused(reason, true)));
         }
 
         if let Some(url) = &self.external_auth.url
-            && let Err(error) = service_url(url)
+            && let Err(error) = check_service_url(url)
         {
-            found.push(("auth-url", Effect::refused(error.to_string(), true)));
+            conflicts.push(("auth-url", Effect::refused(error.to_string(), true)));
         }
         if let Some(url) = &self.mirror.target
-            && let Err(error) = service_url(url)
+            && let Err(error) = check_service_url(url)
         {
             self.mirror.target = None;
-            found.push(("mirror-target", Effect::refused(error.to_string(), false)));
+            conflicts.push(("mirror-target", Effect::refused(error.to_string(), false)));
         }
 
-        found
+        conflicts
     }
 }
 
 /// Reduces `NAMESPACE/NAME` to the name. Only the Ingress's own namespace is allowed.
 fn strip_own_namespace(secret: &mut String, namespace: &str) -> Result<()> {
-    let Some((given, name)) = secret.split_once('/') else {
+    let Some((secret_namespace, name)) = secret.split_once('/') else {
         return Ok(());
     };
-    if given != namespace {
+    if secret_namespace != namespace {
         bail!("the Secret must be in the namespace {namespace}");
     }
 
@@ -217,7 +217,7 @@ fn strip_own_namespace(secret: &mut String, namespace: &str) -> Result<()> {
 }
 
 /// Whether svcnet may send its own requests to a URL.
-pub(crate) fn service_url(url: &Template) -> Result<()> {
+pub(crate) fn check_service_url(url: &Template) -> Result<()> {
     let is_constant = *url == Template::literal(url.prefix());
     let url = url.prefix();
     if !url.starts_with("http://") && !url.starts_with("https://") {
@@ -252,19 +252,19 @@ fn check_authority(text: &str) -> Result<()> {
 
 /// Suggests the nearest known annotation, because a typo may have removed a restriction.
 fn unknown_annotation_message(name: &str) -> String {
-    match nearest(name, KEYS.iter().map(|key| key.name)) {
-        Some(near) => format!("unknown annotation: did you mean {near}?"),
+    match closest_name(name, KEYS.iter().map(|key| key.name)) {
+        Some(suggestion) => format!("unknown annotation: did you mean {suggestion}?"),
         None => "unknown annotation".to_string(),
     }
 }
 
 /// The known name that `name` is probably a misspelling of.
-pub(super) fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
-    let (distance, near) = known
+pub(super) fn closest_name(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let (distance, suggestion) = known
         .map(|known| (strsim::levenshtein(name, known), known))
         .min()?;
     if distance <= 1 + name.len() / 8 {
-        Some(near)
+        Some(suggestion)
     } else {
         None
     }
@@ -291,9 +291,10 @@ mod tests {
             ("whitelist-source-rnge", "10.0.0.0/8"),
             ("made-up", "x"),
         ]);
-        let shown: Vec<String> = parsed.findings.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = parsed.findings.iter().map(ToString::to_string).collect();
+
         assert_eq!(
-            shown,
+            messages,
             [
                 "made-up: refused: unknown annotation",
                 "proxy-buffering: no effect: bodies are streamed and never buffered",
@@ -307,32 +308,51 @@ mod tests {
         assert_eq!(parsed.closed_by(true).unwrap().name, "whitelist-source-range");
     }
 
+    /// The name of the annotation that makes the paths return 503.
+    fn closing_annotation(annotations: &[(&str, &str)]) -> Option<String> {
+        parse(annotations)
+            .closed_by(true)
+            .map(|finding| finding.name.clone())
+    }
+
     #[test]
     fn authentication_that_cannot_work_closes_the_paths() {
-        let closed = |annotations| {
-            parse(annotations)
-                .closed_by(true)
-                .map(|finding| finding.name.clone())
-        };
-        assert_eq!(closed(&[("auth-type", "basic"), ("auth-secret", "s")]), None);
         assert_eq!(
-            closed(&[("auth-type", "basic"), ("auth-secret", "default/s")]),
+            closing_annotation(&[("auth-type", "basic"), ("auth-secret", "s")]),
             None
         );
         assert_eq!(
-            closed(&[("auth-type", "basic"), ("auth-secret", "other/s")]).unwrap(),
+            closing_annotation(&[("auth-type", "basic"), ("auth-secret", "default/s")]),
+            None
+        );
+        assert_eq!(
+            closing_annotation(&[("auth-type", "basic"), ("auth-secret", "other/s")]).unwrap(),
             "auth-secret"
         );
-        assert_eq!(closed(&[("auth-type", "basic")]).unwrap(), "auth-secret");
-        assert_eq!(closed(&[("auth-type", "digest")]).unwrap(), "auth-type");
-        assert_eq!(closed(&[("auth-url", "$http_x")]).unwrap(), "auth-url");
         assert_eq!(
-            closed(&[("auth-url", "http://127.0.0.1:10250/")]).unwrap(),
+            closing_annotation(&[("auth-type", "basic")]).unwrap(),
+            "auth-secret"
+        );
+        assert_eq!(
+            closing_annotation(&[("auth-type", "digest")]).unwrap(),
+            "auth-type"
+        );
+
+        assert_eq!(
+            closing_annotation(&[("auth-url", "$http_x")]).unwrap(),
             "auth-url"
         );
-        assert_eq!(closed(&[("auth-tls-secret", "s")]), None);
-        assert_eq!(closed(&[("auth-tls-secret", "o/s")]).unwrap(), "auth-tls-secret");
-        assert_eq!(closed(&[("auth-secret", "s")]), None);
+        assert_eq!(
+            closing_annotation(&[("auth-url", "http://127.0.0.1:10250/")]).unwrap(),
+            "auth-url"
+        );
+
+        assert_eq!(closing_annotation(&[("auth-tls-secret", "s")]), None);
+        assert_eq!(
+            closing_annotation(&[("auth-tls-secret", "o/s")]).unwrap(),
+            "auth-tls-secret"
+        );
+        assert_eq!(closing_annotation(&[("auth-secret", "s")]), None);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::values::{size, time};
 use crate::routing::rules::{AccessRule, Location, Rules};
 use crate::routing::settings::{HeaderAction, HeaderChange, Timeouts};
 use crate::routing::template::Template;
-use restriction::{location, reply_if, restricts, rule};
+use restriction::{conditional_reply, location, restricts, rule};
 
 /// The effect of a snippet: changes to requests and responses, and the requests that it blocks.
 #[derive(Debug, Default, PartialEq)]
@@ -138,7 +138,7 @@ impl Snippet {
                 }
             }
             ["return" | "if", ..] if context != SnippetContext::Http => {
-                self.rules.replies.push(reply_if(directive)?)
+                self.rules.replies.push(conditional_reply(directive)?)
             }
             ["satisfy", checks @ ("any" | "all")] if context == SnippetContext::Path => {
                 self.satisfy_any = Some(*checks == "any");
@@ -146,18 +146,21 @@ impl Snippet {
             ["location", matcher @ ..] if context == SnippetContext::Server => {
                 let inner = read_location(directive)?;
                 let matcher = location(matcher)?;
+
                 // The rest of the host is unaffected.
                 let closed = inner
                     .rules
                     .closed
                     .as_ref()
                     .map(|reason| format!("requests to {matcher} get 503: {reason}"));
+
                 self.refused = self.refused.take().or(closed).or(inner.refused);
                 self.rules.locations.push(Location {
                     matcher,
                     rules: inner.rules,
                 });
             }
+
             ["proxy_connect_timeout", timeout] if context == SnippetContext::Path => {
                 self.timeouts.connect = Some(duration(timeout)?);
             }
@@ -170,6 +173,7 @@ impl Snippet {
             ["client_max_body_size", max] if context == SnippetContext::Path => {
                 self.body_max = Some(size(max)?);
             }
+
             ["auth_request_set", variable, value] if context == SnippetContext::Path => {
                 let name = variable.strip_prefix('$');
                 let header = value
@@ -178,6 +182,7 @@ impl Snippet {
                 let Some((name, header)) = name.zip(header) else {
                     bail!("`auth_request_set` only reads headers, not {value}");
                 };
+
                 self.auth_variables.insert(name.to_string(), header);
             }
             words if context == SnippetContext::Path => self.change_headers(words)?,
@@ -326,25 +331,32 @@ fn template(value: &str) -> Result<Template> {
 mod tests {
     use super::*;
 
-    fn shown(text: &str) -> Result<String, String> {
-        let snippet = headers(text).map_err(|error| error.to_string())?;
-        let action = |change: &HeaderChange| match &change.action {
+    fn format_change(change: &HeaderChange) -> String {
+        match &change.action {
             HeaderAction::Set(value) => format!("{}={value}", change.name),
             HeaderAction::Add(value) => format!("{}+={value}", change.name),
             HeaderAction::AddOnSuccess(value) => format!("{}+?={value}", change.name),
             HeaderAction::Remove => format!("-{}", change.name),
-        };
-        let side = |changes: &[HeaderChange]| changes.iter().map(action).collect::<Vec<_>>().join(" ");
+        }
+    }
+
+    fn format_changes(changes: &[HeaderChange]) -> String {
+        changes.iter().map(format_change).collect::<Vec<_>>().join(" ")
+    }
+
+    fn format_snippet(text: &str) -> Result<String, String> {
+        let snippet = headers(text).map_err(|error| error.to_string())?;
+
         Ok(format!(
             "{} | {}",
-            side(&snippet.request),
-            side(&snippet.response)
+            format_changes(&snippet.request),
+            format_changes(&snippet.response)
         ))
     }
 
     #[test]
     fn header_lines_become_typed_changes() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("more_set_headers \"X-A: b\";", " | x-a=b"),
             ("more_set_headers 'A: 1' \"B: \\\"q\\\"\";", " | a=1 b=\"q\""),
             (
@@ -370,13 +382,13 @@ mod tests {
             ),
             ("", " | "),
         ] {
-            assert_eq!(shown(text).as_deref(), Ok(wanted), "{text}");
+            assert_eq!(format_snippet(text).as_deref(), Ok(expected), "{text}");
         }
     }
 
     #[test]
     fn one_other_line_refuses_all_changes_to_headers() {
-        for (text, why) in [
+        for (text, reason) in [
             (
                 "more_set_headers \"A: b\";\nproxy_pass http://x;",
                 "not `proxy_pass`",
@@ -390,15 +402,15 @@ mod tests {
             ("add_header A \"b;", "quote"),
             ("add_header A b", "semicolon"),
         ] {
-            let error = shown(text).unwrap_err();
-            assert!(error.contains(why), "{text}: {error}");
+            let error = format_snippet(text).unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
             let snippet = read(text, SnippetContext::Path);
             assert!(snippet.response.is_empty() && snippet.rules.is_empty(), "{text}");
         }
     }
 
     /// Whether a snippet for the server closes the host.
-    fn closes(text: &str) -> bool {
+    fn closes_host(text: &str) -> bool {
         read(text, SnippetContext::Server).rules.closed.is_some()
     }
 
@@ -425,8 +437,9 @@ mod tests {
             "deny all",
             "location /x { deny all; ",
         ] {
-            assert!(closes(text), "{text}");
+            assert!(closes_host(text), "{text}");
         }
+
         for text in [
             "auth_basic off;",
             "limit_rate 100k;",
@@ -441,8 +454,9 @@ mod tests {
             "if ($request_method = 'OPTIONS') { add_header A b; return 204; }",
             "add_header A b",
         ] {
-            assert!(!closes(text), "{text}");
+            assert!(!closes_host(text), "{text}");
         }
+
         let http = read(
             "limit_req_zone $a zone=b:1m rate=1r/s; server { deny all; } deny 10.0.0.1;",
             SnippetContext::Http,

@@ -133,7 +133,7 @@ pub(crate) fn template(text: &str) -> Result<Option<Template>> {
 }
 
 /// Parses the old or the new value of a replacement.
-pub(crate) fn replaced(text: &str) -> Result<Template> {
+pub(crate) fn replacement_value(text: &str) -> Result<Template> {
     if text.starts_with('~') {
         bail!("regular expressions are not supported here: use literal text");
     }
@@ -143,7 +143,7 @@ pub(crate) fn replaced(text: &str) -> Result<Template> {
 /// Parses a replacement of the form `FROM TO`.
 pub(crate) fn replacement(text: &str) -> Result<(Template, Template)> {
     match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [from, to] => Ok((replaced(from)?, replaced(to)?)),
+        [from, to] => Ok((replacement_value(from)?, replacement_value(to)?)),
         _ => invalid_value(text, "two words, the old value and the new one"),
     }
 }
@@ -315,7 +315,8 @@ mod tests {
     #[test]
     fn sizes_have_units() {
         assert_eq!(size("8m").unwrap(), 8 << 20);
-        assert_eq!((size("0").unwrap(), size("1K").unwrap()), (0, 1024));
+        assert_eq!(size("0").unwrap(), 0);
+        assert_eq!(size("1K").unwrap(), 1024);
         assert_eq!(
             size("8mb").unwrap_err().to_string(),
             "\"8mb\" is not a size like 8m"
@@ -323,23 +324,26 @@ mod tests {
         assert!(size("").is_err() && size("m").is_err() && size("99999999999g").is_err());
     }
 
+    fn format_durations(text: &str) -> Result<String> {
+        let mut entries = Vec::new();
+        for (status, duration) in cache_durations(text)? {
+            let status = status.map_or("any".to_string(), |status| status.as_u16().to_string());
+            entries.push(format!("{status}={}", duration.as_secs()));
+        }
+
+        Ok(entries.join(" "))
+    }
+
     #[test]
     fn durations_belong_to_statuses() {
-        let shown = |text: &str| {
-            let durations = cache_durations(text).map_err(|error| error.to_string())?;
-            let durations = durations.iter().map(|(status, time)| {
-                let status = status.map_or("any".to_string(), |status| status.as_u16().to_string());
-                format!("{status}={}", time.as_secs())
-            });
-            Ok::<_, String>(durations.collect::<Vec<_>>().join(" "))
-        };
         assert_eq!(
-            shown("200 202 10m, 401 30s,any 1h 5m").unwrap(),
+            format_durations("200 202 10m, 401 30s,any 1h 5m").unwrap(),
             "200=600 202=600 401=30 any=3900"
         );
-        assert_eq!(shown("1d").unwrap(), "200=86400");
+        assert_eq!(format_durations("1d").unwrap(), "200=86400");
+
         for invalid in ["200", "200 5", "200 5x", "5m 2x", "x"] {
-            assert!(shown(invalid).is_err(), "{invalid}");
+            assert!(format_durations(invalid).is_err(), "{invalid}");
         }
     }
 

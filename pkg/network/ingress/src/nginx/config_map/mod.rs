@@ -15,7 +15,7 @@ use crate::nginx::annotations::values::{
     boolean, cookie, errors, header_name, limit, list, method, networks, number, object, owned,
     redirect_code, retry_on, seconds, size, target, template, timeout,
 };
-use crate::nginx::annotations::{Effect, Finding, service_url};
+use crate::nginx::annotations::{Effect, Finding, check_service_url};
 use crate::routing::defaults::{Defaults, Pattern, words};
 use crate::routing::log_format::{Escaping, LogFormat};
 use crate::routing::settings::RetryOn;
@@ -26,14 +26,14 @@ impl Defaults {
         let mut defaults = Self::default();
         for (key, value) in data {
             let value = value.trim();
-            let set = match key.strip_prefix("global-auth-") {
+            let result = match key.strip_prefix("global-auth-") {
                 Some(name) => defaults.set_global_auth(name, value).map(|()| Effect::Served),
                 None => match defaults.restrictions.set(key, value) {
                     Some(restriction) => restriction.map(|()| Effect::Served),
                     None => defaults.set(key, value, data),
                 },
             };
-            let effect = match set {
+            let effect = match result {
                 Ok(effect) => effect,
                 Err(error) => defaults.reject(key, error.to_string()),
             };
@@ -52,10 +52,10 @@ impl Defaults {
         // An invalid cache option is harmless: without a cache, the service authorizes each request.
         if key.starts_with("global-auth-") && !key.starts_with("global-auth-cache-") {
             self.global_auth_error = Some(format!("{key}: {reason}"));
-            self.refuse(key, format!("{reason}; paths that need it get 503"));
+            self.report_unenforced(key, format!("{reason}; paths that need it get 503"));
         }
         if key == "proxy-real-ip-cidr" {
-            self.refuse(key, format!("{reason}; no proxy is trusted"));
+            self.report_unenforced(key, format!("{reason}; no proxy is trusted"));
         }
 
         match self
@@ -70,7 +70,7 @@ impl Defaults {
     }
 
     /// Reports an unsupported option whose absence may give clients more access than intended.
-    fn refuse(&mut self, key: &str, reason: String) {
+    fn report_unenforced(&mut self, key: &str, reason: String) {
         self.restrictions.refused.push(Finding {
             name: key.to_string(),
             effect: Effect::refused(reason, false),
@@ -88,7 +88,7 @@ impl Defaults {
             "url" => {
                 auth.url = target(value)?;
                 if let Some(url) = &auth.url {
-                    service_url(url)?;
+                    check_service_url(url)?;
                 }
             }
             "method" => auth.method = Some(method(value)?),
@@ -144,8 +144,8 @@ impl Defaults {
             "enable-ssl-passthrough" => self.ssl_passthrough = boolean(value)?,
             "allow-snippet-annotations" => self.snippets = boolean(value)?,
             "custom-http-errors" => self.custom_errors = errors(value)?,
-            "limit-req-status-code" => self.limit_status = error(value)?,
-            "limit-conn-status-code" => self.limit_connections_status = error(value)?,
+            "limit-req-status-code" => self.limit_status = error_status(value)?,
+            "limit-conn-status-code" => self.limit_connections_status = error_status(value)?,
             _ => return self.set_proxy_option(key, value, data),
         }
 
@@ -167,6 +167,7 @@ impl Defaults {
             "compute-full-forwarded-for" => self.headers.appends_forwarded_for = boolean(value)?,
             "proxy-add-original-uri-header" => self.headers.original_uri = boolean(value)?,
             "generate-request-id" => self.headers.generates_id = boolean(value)?,
+
             "proxy-next-upstream" => {
                 let non_idempotent = self.retries.on.as_ref().is_some_and(|on| on.non_idempotent);
                 self.retries.on = retry_on(value)?;
@@ -180,6 +181,7 @@ impl Defaults {
                 let on = self.retries.on.get_or_insert_with(RetryOn::usual);
                 on.non_idempotent |= boolean(value)?;
             }
+
             "use-gzip" => self.gzip.enabled = boolean(value)?,
             "gzip-level" => self.gzip.level = number::<u32>(value)?.clamp(1, 9),
             "gzip-min-length" => self.gzip.min_length = number(value)?,
@@ -189,9 +191,11 @@ impl Defaults {
             "brotli-level" => self.brotli.level = number::<u32>(value)?.min(11),
             "brotli-min-length" => self.brotli.min_length = number(value)?,
             "brotli-types" => self.brotli.types = words(value),
+
             "use-http2" => self.tls.http2 = boolean(value)?,
             "ssl-reject-handshake" => self.tls.refuses_unknown = boolean(value)?,
             "ssl-protocols" => return self.set_protocols(value),
+
             "disable-access-log" | "disable-http-access-log" => self.access_log.disabled |= boolean(value)?,
             "skip-access-log-urls" => self.access_log.skipped = list(value, Pattern::parse)?,
             // These are only validated here, and applied with `log-format-upstream`.
@@ -213,12 +217,13 @@ impl Defaults {
                     Some(Arc::new(format))
                 };
             }
+
             "bind-address" if !value.is_empty() => {
                 let reason = "nodes listen on all of their addresses";
-                self.refuse(key, reason.to_string());
+                self.report_unenforced(key, reason.to_string());
                 bail!(reason);
             }
-            _ => return Ok(options::other(key, value)),
+            _ => return Ok(options::classify(key, value)),
         }
 
         Ok(Effect::Served)
@@ -249,7 +254,7 @@ fn is_enabled(data: &BTreeMap<String, String>, key: &str) -> bool {
         .is_some_and(|value| matches!(boolean(value.trim()), Ok(true)))
 }
 
-fn error(value: &str) -> Result<StatusCode> {
+fn error_status(value: &str) -> Result<StatusCode> {
     match value.parse::<StatusCode>() {
         Ok(status) if status.as_u16() >= 400 => Ok(status),
         _ => bail!("{value:?} is not an error status code"),
@@ -290,8 +295,10 @@ mod tests {
         ];
         let data = data.map(|(key, value)| (key.to_string(), value.to_string()));
         let defaults = Defaults::parse(&data.into());
+
         assert_eq!(defaults.hsts.header().unwrap(), "max-age=60; includeSubDomains");
         assert_eq!(defaults.body_max, 0);
+
         let findings: Vec<String> = defaults.findings.iter().map(ToString::to_string).collect();
         assert_eq!(
             findings,

@@ -2,7 +2,7 @@
 
 use super::restrictions::NO_WAF;
 use crate::nginx::annotations::values::boolean;
-use crate::nginx::annotations::{Effect, nearest};
+use crate::nginx::annotations::{Effect, closest_name};
 
 /// Options that do not apply to svcnet, grouped by reason. A name that ends with `*` matches by prefix.
 static IGNORED: &[(&str, &[&str])] = &[
@@ -146,7 +146,7 @@ static IGNORED: &[(&str, &[&str])] = &[
     ),
 ];
 
-const ANNOTATION: &str = "use the annotation with the same name";
+const USE_ANNOTATION: &str = "use the annotation with the same name";
 const NO_NGINX: &str = "svcnet does not run nginx";
 
 /// An option for which only the default is supported.
@@ -168,7 +168,7 @@ const fn default_only(
 
 static DEFAULT_ONLY: &[DefaultOnly] = &[
     default_only("bind-address", &[], "nodes listen on all of their addresses"),
-    default_only("disable-proxy-intercept-errors", &["false"], ANNOTATION),
+    default_only("disable-proxy-intercept-errors", &["false"], USE_ANNOTATION),
     default_only("enable-modsecurity", &["false"], NO_WAF),
     default_only("enable-ocsp", &["false"], "OCSP stapling is not supported"),
     default_only("enable-opentelemetry", &["false"], "requests are not traced"),
@@ -187,11 +187,11 @@ static DEFAULT_ONLY: &[DefaultOnly] = &[
     default_only("main-snippet", &[], NO_NGINX),
     default_only("modsecurity-snippet", &[], NO_WAF),
     default_only("plugins", &[], NO_NGINX),
-    default_only("proxy-cookie-domain", &["off"], ANNOTATION),
-    default_only("proxy-cookie-path", &["off"], ANNOTATION),
-    default_only("proxy-redirect-from", &["off"], ANNOTATION),
-    default_only("proxy-redirect-to", &["off"], ANNOTATION),
-    default_only("relative-redirects", &["false"], ANNOTATION),
+    default_only("proxy-cookie-domain", &["off"], USE_ANNOTATION),
+    default_only("proxy-cookie-path", &["off"], USE_ANNOTATION),
+    default_only("proxy-redirect-from", &["off"], USE_ANNOTATION),
+    default_only("proxy-redirect-to", &["off"], USE_ANNOTATION),
+    default_only("relative-redirects", &["false"], USE_ANNOTATION),
     default_only("stream-snippet", &[], NO_NGINX),
     default_only("use-geoip", &["false"], "svcnet has no GeoIP database"),
     default_only("use-geoip2", &["false"], "svcnet has no GeoIP database"),
@@ -203,7 +203,7 @@ static DEFAULT_ONLY: &[DefaultOnly] = &[
 ];
 
 /// How svcnet treats an option that [`Defaults`](super::Defaults) does not have.
-pub(super) fn other(key: &str, value: &str) -> Effect {
+pub(super) fn classify(key: &str, value: &str) -> Effect {
     let ignored = IGNORED
         .iter()
         .find(|(_, names)| names.iter().any(|name| matches_option(name, key)));
@@ -212,7 +212,7 @@ pub(super) fn other(key: &str, value: &str) -> Effect {
     }
 
     let Some(option) = DEFAULT_ONLY.iter().find(|option| option.name == key) else {
-        return Effect::refused(unknown(key), false);
+        return Effect::refused(unknown_option_message(key), false);
     };
 
     let is_off = option.values == ["false"] && matches!(boolean(value), Ok(false));
@@ -231,9 +231,9 @@ fn matches_option(pattern: &str, key: &str) -> bool {
 }
 
 /// Suggests the nearest served option, because a typo may have removed a restriction.
-fn unknown(key: &str) -> String {
-    match nearest(key, SERVED.iter().copied()) {
-        Some(near) => format!("unknown option: did you mean {near}?"),
+fn unknown_option_message(key: &str) -> String {
+    match closest_name(key, SERVED.iter().copied()) {
+        Some(suggestion) => format!("unknown option: did you mean {suggestion}?"),
         None => "unknown option".to_string(),
     }
 }
@@ -273,22 +273,25 @@ mod tests {
     #[test]
     fn options_are_needless_known_or_unknown() {
         assert!(matches!(
-            other("jaeger-service-name", "x"),
+            classify("jaeger-service-name", "x"),
             Effect::WithoutEffect(_)
         ));
         assert!(matches!(
-            other("variables-hash-max-size", "1"),
+            classify("variables-hash-max-size", "1"),
             Effect::WithoutEffect(_)
         ));
+
         for key in ["enable-opentelemetry", "enable-modsecurity", "relative-redirects"] {
-            assert_eq!(other(key, "false"), Effect::Served, "{key}");
+            assert_eq!(classify(key, "false"), Effect::Served, "{key}");
         }
+
         assert_eq!(
-            other("load-balance", "ewma"),
+            classify("load-balance", "ewma"),
             Effect::refused("load balancing is always round-robin", false)
         );
+
         let typo = Effect::refused("unknown option: did you mean whitelist-source-range?", false);
-        assert_eq!(other("whitelist-source-rnge", "10.0.0.0/8"), typo);
-        assert_eq!(other("made-up", ""), Effect::refused("unknown option", false));
+        assert_eq!(classify("whitelist-source-rnge", "10.0.0.0/8"), typo);
+        assert_eq!(classify("made-up", ""), Effect::refused("unknown option", false));
     }
 }

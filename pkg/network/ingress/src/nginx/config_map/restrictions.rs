@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow};
 
-use crate::nginx::annotations::snippet::restriction::blocks_attacks;
+use crate::nginx::annotations::snippet::restriction::has_blocking_rules;
 use crate::nginx::annotations::snippet::{self, SnippetContext};
 use crate::nginx::annotations::values::{boolean, list, networks, owned};
 use crate::nginx::annotations::{Effect, Finding, snippet_effect};
@@ -23,7 +23,7 @@ impl Restrictions {
                 return Some(self.add_snippet(key, value));
             }
             // Without blocking rules, ModSecurity only logs.
-            "modsecurity-snippet" if blocks_attacks(value) => Effect::refused(NO_WAF, false),
+            "modsecurity-snippet" if has_blocking_rules(value) => Effect::refused(NO_WAF, false),
             "enable-modsecurity" if matches!(boolean(value), Ok(true)) => Effect::refused(NO_WAF, false),
             _ => return None,
         };

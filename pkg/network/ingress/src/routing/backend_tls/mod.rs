@@ -37,13 +37,13 @@ impl BackendTls {
         (
             host,
             &verifier,
-            client_certificate.map(|client_certificate| &client_certificate.key.cert),
+            client_certificate.map(|certificate| &certificate.key.cert),
         )
             .hash(&mut hasher);
 
         let config = client_config(
             verifier,
-            client_certificate.map(|client_certificate| client_certificate.key.clone()),
+            client_certificate.map(|certificate| certificate.key.clone()),
         );
         Some(Self {
             id: hasher.finish(),
@@ -54,7 +54,7 @@ impl BackendTls {
     }
 
     /// The configuration for raw streams, without ALPN.
-    pub(crate) fn for_streams(&self) -> Arc<ClientConfig> {
+    pub(crate) fn stream_config(&self) -> Arc<ClientConfig> {
         let mut config = ClientConfig::clone(&self.http1);
         config.alpn_protocols.clear();
         Arc::new(config)
@@ -66,22 +66,22 @@ impl BackendTls {
         (name, &secret.version, verify).hash(&mut hasher);
         let id = hasher.finish();
         if !verify {
-            return Ok(Self::of_secret(id, secret, Arc::new(Unverified::default())));
+            return Ok(Self::from_secret(id, secret, Arc::new(Unverified::default())));
         }
 
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(secret.authorities.iter().cloned());
         ensure!(!roots.is_empty(), "ca.crt contains no CA certificate");
-        Ok(Self::of_secret(id, secret, Arc::new(roots)))
+        Ok(Self::from_secret(id, secret, Arc::new(roots)))
     }
 
-    fn of_secret(id: u64, secret: &Secret, trust: Arc<impl Trust>) -> Self {
+    fn from_secret(id: u64, secret: &Secret, trust: Arc<impl Trust>) -> Self {
         // A Secret may contain only the CA certificate.
         let identity = secret
             .certificate
             .as_ref()
             .ok()
-            .map(|client_certificate| client_certificate.key.clone());
+            .map(|certificate| certificate.key.clone());
         Self {
             id,
             http1: with_alpn(client_config(trust.clone(), identity.clone()), b"http/1.1"),

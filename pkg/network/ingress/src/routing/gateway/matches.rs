@@ -119,24 +119,24 @@ fn form_decode(text: &str) -> String {
 }
 
 fn headers(spec: &Value) -> Result<Vec<(HeaderName, TextMatch)>> {
-    let mut found: Vec<(HeaderName, TextMatch)> = Vec::new();
+    let mut matches: Vec<(HeaderName, TextMatch)> = Vec::new();
     for header in spec.list("headers") {
         let name = header_name(header.text("name"))?;
         // Header names are case-insensitive. The first entry wins.
-        if found.iter().all(|(known, _)| *known != name) {
-            found.push((name, TextMatch::of("headers", header)?));
+        if matches.iter().all(|(earlier, _)| *earlier != name) {
+            matches.push((name, TextMatch::of("headers", header)?));
         }
     }
 
-    Ok(found)
+    Ok(matches)
 }
 
 /// Compiles a pattern that must match the whole text.
 fn compile_anchored(field: &str, pattern: &str) -> Result<Regex> {
     // Compiled separately first, so that an unbalanced parenthesis cannot close the group.
-    Regex::uncharged(pattern, false)?;
-    Regex::uncharged(&format!("^(?:{pattern})$"), false)?
-        .charged()
+    Regex::compile(pattern, false)?;
+    Regex::compile(&format!("^(?:{pattern})$"), false)?
+        .charge_budget()
         .map_err(|reason| anyhow!("matches.{field}: {reason}"))
 }
 
@@ -165,7 +165,7 @@ impl TextMatch {
             .unwrap_or_default()
             .split('&')
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-            .find(|(spec, _)| form_decode(spec) == name)
+            .find(|(key, _)| form_decode(key) == name)
             .is_some_and(|(_, value)| self.accepts(&form_decode(value)))
     }
 

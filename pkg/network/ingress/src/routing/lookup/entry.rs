@@ -20,7 +20,7 @@ impl Entry {
                 let location = redirect.location(request, path, self.port);
                 Some(Answer::redirect(redirect.status, location, Reason::Redirect))
             }
-            Action::Fail(reason) => Some(failed(reason)),
+            Action::Fail(reason) => Some(invalid_route_response(reason)),
             Action::Forward(_) => None,
         }
     }
@@ -32,8 +32,8 @@ impl Entry {
         path: &str,
         random: f64,
     ) -> Result<SelectedBackend<'_>, Answer> {
-        let (backend, share) = pick(self.backends(), random).map_err(failed)?;
-        if let Some(filters) = &share.changes
+        let (backend, weighted) = pick(self.backends(), random).map_err(invalid_route_response)?;
+        if let Some(filters) = &weighted.changes
             && let Some(answer) = self.filter_response(filters, request, path)
         {
             return Err(answer);
@@ -41,8 +41,8 @@ impl Entry {
 
         match &backend.endpoints {
             Ok(_) => Ok(SelectedBackend {
-                changes: share.changes.as_deref(),
-                share: Some(share),
+                changes: weighted.changes.as_deref(),
+                share: Some(weighted),
                 ..backend.into()
             }),
             Err(reason) => {
@@ -78,7 +78,7 @@ impl Entry {
     }
 }
 
-fn failed(reason: &str) -> Answer {
+fn invalid_route_response(reason: &str) -> Answer {
     Answer::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         Reason::Closed(reason.to_string()),

@@ -12,20 +12,18 @@ use crate::routing::template::Variable;
 
 impl RouteMatch<'_> {
     /// The response of a snippet, if there is one. As in nginx, it comes before redirects and authentication.
-    pub(super) fn guard(&self, request: &Request<'_>) -> Option<Answer> {
+    pub(super) fn snippet_response(&self, request: &Request<'_>) -> Option<Answer> {
         let guards = self.route.guards.as_ref()?;
-        let found = guards
-            .server
-            .iter()
-            .find_map(|rules| self.evaluate_rules(rules, request, &"server-snippet"));
-        if found.is_some() {
-            return found;
+        for rules in &guards.server {
+            if let Some(answer) = self.evaluate_rules(rules, request, &"server-snippet") {
+                return Some(answer);
+            }
         }
 
         if let Some(location) = locate(guards.server.iter(), &self.path)
             && self.is_more_specific(&location.matcher)
         {
-            return Some(self.at_location(location, request));
+            return Some(self.location_response(location, request));
         }
 
         guards
@@ -47,7 +45,7 @@ impl RouteMatch<'_> {
         }
     }
 
-    fn at_location(&self, location: &Location, request: &Request<'_>) -> Answer {
+    fn location_response(&self, location: &Location, request: &Request<'_>) -> Answer {
         let source = format!("location {} of a server-snippet", location.matcher);
         if let Some(answer) = self.evaluate_rules(&location.rules, request, &source) {
             return answer;
@@ -69,16 +67,16 @@ impl RouteMatch<'_> {
             return Some(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
         }
 
-        let found = rules.replies.iter().find(|reply| {
+        let conditional = rules.replies.iter().find(|reply| {
             reply
                 .condition
                 .as_ref()
-                .is_none_or(|condition| self.holds(condition, request))
+                .is_none_or(|condition| self.evaluate_condition(condition, request))
         })?;
-        Some(self.render_reply(&found.reply, request, source))
+        Some(self.render_reply(&conditional.reply, request, source))
     }
 
-    fn holds(&self, condition: &Condition, request: &Request<'_>) -> bool {
+    fn evaluate_condition(&self, condition: &Condition, request: &Request<'_>) -> bool {
         // Rendering escapes a path and drops values that are not ASCII, and a client could exploit both to
         // bypass the rule.
         let value = match condition.value.variable() {
@@ -93,13 +91,13 @@ impl RouteMatch<'_> {
             _ => self.render(&condition.value, request),
         };
 
-        let holds = match &condition.test {
+        let is_match = match &condition.test {
             Test::IsSet => !matches!(value.as_str(), "" | "0"),
             Test::Equals(expected) => value == self.render(expected, request),
             Test::Matches(regex) => regex.is_match(&value),
         };
 
-        holds != condition.negated
+        is_match != condition.negated
     }
 
     fn render_reply(&self, reply: &Reply, request: &Request<'_>, source: &dyn Display) -> Answer {

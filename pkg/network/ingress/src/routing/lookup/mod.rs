@@ -23,10 +23,10 @@ use crate::routing::settings::Redirect;
 use crate::routing::table::routes::Weighted;
 use crate::routing::table::{self, Backend, Host, Name, Route, Table, Unavailable};
 use crate::routing::template::Template;
-use crate::routing::variables::Matched;
+use crate::routing::variables::RequestVariables;
 
 /// The path that cloud load balancers request at a node's address for health checks.
-const HEALTH: &str = "/healthz";
+const HEALTH_PATH: &str = "/healthz";
 
 /// A response that svcnet generates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl<'t> From<&'t table::Canary> for SelectedBackend<'t> {
 impl Table {
     pub fn find(&self, request: &Request<'_>) -> Result<RouteMatch<'_>, Answer> {
         let path = normalise(request.path())
-            .map_err(|bad| Answer::new(StatusCode::BAD_REQUEST, Reason::BadPath(bad)))?;
+            .map_err(|error| Answer::new(StatusCode::BAD_REQUEST, Reason::BadPath(error)))?;
         let host_name = request.host_name();
         if let EntryPoint::Gateway(port) = request.entrance {
             return self.find_gateway_route(port, request, &host_name, path);
@@ -168,15 +168,15 @@ impl Table {
             Some(Name::AliasOf(_)) | None => None,
         };
 
-        let found = host
+        let matched = host
             .into_iter()
             .flat_map(|host| &host.routes)
             .chain(&self.fallback)
             .find_map(|route| Some((route, route.matcher.matches(&path)?)));
 
-        if path == HEALTH
-            && self.is_unnamed(&host_name)
-            && found.as_ref().is_none_or(|(route, _)| route.is_root())
+        if path == HEALTH_PATH
+            && self.is_unknown_host(&host_name)
+            && matched.as_ref().is_none_or(|(route, _)| route.is_root())
         {
             return Err(Answer {
                 text: Some(String::new()),
@@ -184,14 +184,14 @@ impl Table {
             });
         }
 
-        match found {
+        match matched {
             Some((route, captures)) => Ok(RouteMatch {
                 host,
                 route,
                 captures,
                 path,
             }),
-            None => Err(unserved(host, &path, request)),
+            None => Err(no_match_response(host, &path, request)),
         }
     }
 
@@ -225,11 +225,11 @@ impl Table {
 }
 
 /// The response to a request that no rule matches.
-fn unserved(host: Option<&Host>, path: &str, request: &Request<'_>) -> Answer {
+fn no_match_response(host: Option<&Host>, path: &str, request: &Request<'_>) -> Answer {
     if path == "/"
         && let Some(root) = host.and_then(|host| host.app_root.as_ref())
     {
-        let root = root.render(&Matched {
+        let root = root.render(&RequestVariables {
             request,
             captures: &Captures::new(),
             route: None,
@@ -270,11 +270,11 @@ impl<'t> RouteMatch<'t> {
             ));
         }
 
-        if let Some(answer) = self.guard(request) {
+        if let Some(answer) = self.snippet_response(request) {
             return Some(answer);
         }
         if request.scheme == Scheme::Https
-            && let Some(answer) = self.refuse_certificate(request)
+            && let Some(answer) = self.check_client_certificate(request)
         {
             return Some(answer);
         }
@@ -288,18 +288,18 @@ impl<'t> RouteMatch<'t> {
         if request.method == Method::OPTIONS && settings.cors.allowed_origin(request).is_some() {
             return Some(Answer::new(StatusCode::NO_CONTENT, Reason::Preflight));
         }
-        if let Some(answer) = self.any_redirect(table, request) {
+        if let Some(answer) = self.first_redirect(table, request) {
             return Some(answer);
         }
 
         // Without TLS there is no certificate. CAs fetch their ACME challenges over plain HTTP.
         if request.scheme == Scheme::Http && !self.route.stays_http {
-            return self.refuse_certificate(request);
+            return self.check_client_certificate(request);
         }
         None
     }
 
-    fn refuse_certificate(&self, request: &Request<'_>) -> Option<Answer> {
+    fn check_client_certificate(&self, request: &Request<'_>) -> Option<Answer> {
         self.route
             .client_auth
             .as_ref()?
@@ -308,7 +308,7 @@ impl<'t> RouteMatch<'t> {
     }
 
     /// The first redirect that applies to the request.
-    fn any_redirect(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
+    fn first_redirect(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
         let settings = &self.route.settings;
         let redirect = self
             .redirect(&settings.temporal_redirect, StatusCode::FOUND, request)
@@ -392,7 +392,7 @@ impl<'t> RouteMatch<'t> {
             request,
             random,
         );
-        let chosen: SelectedBackend<'t> = match canary {
+        let selected: SelectedBackend<'t> = match canary {
             Some(canary) if canary.backend.endpoints.is_ok() => canary.into(),
             _ => (&self.route.backend).into(),
         };
@@ -402,8 +402,8 @@ impl<'t> RouteMatch<'t> {
             .default_backend
             .as_ref()
             .filter(|backend| backend.endpoints.is_ok());
-        match (&chosen.backend.endpoints, default) {
-            (Ok(_), _) => Ok(chosen),
+        match (&selected.backend.endpoints, default) {
+            (Ok(_), _) => Ok(selected),
             (Err(_), Some(backend)) => Ok(SelectedBackend {
                 stands_in: true,
                 ..backend.into()
@@ -415,8 +415,13 @@ impl<'t> RouteMatch<'t> {
         }
     }
 
-    /// The backend that serves the error page for a status. `own` is true if svcnet generated the error.
-    pub fn error_backend(&self, table: &'t Table, status: StatusCode, own: bool) -> Option<&'t Arc<Backend>> {
+    /// The backend that serves the error page for a status. `is_generated` is true if svcnet generated the error.
+    pub fn error_backend(
+        &self,
+        table: &'t Table,
+        status: StatusCode,
+        is_generated: bool,
+    ) -> Option<&'t Arc<Backend>> {
         let settings = &self.route.settings;
         let replaced = if settings.custom_errors.is_empty() {
             &table.defaults.custom_errors
@@ -424,7 +429,7 @@ impl<'t> RouteMatch<'t> {
             &settings.custom_errors
         };
 
-        if !replaced.contains(&status) || (!own && settings.keeps_errors) {
+        if !replaced.contains(&status) || (!is_generated && settings.keeps_errors) {
             return None;
         }
 
@@ -436,8 +441,8 @@ impl<'t> RouteMatch<'t> {
     }
 
     /// Path and query for a backend that may have a filter of its own.
-    pub fn uri_for(&self, chosen: &SelectedBackend<'_>, request: &Request<'_>) -> String {
-        match chosen.changes.and_then(|changes| changes.rewrite.as_ref()) {
+    pub fn uri_for(&self, selected: &SelectedBackend<'_>, request: &Request<'_>) -> String {
+        match selected.changes.and_then(|changes| changes.rewrite.as_ref()) {
             Some(change) => change.apply(&self.path, request.query()),
             None => self.uri(request),
         }
@@ -485,8 +490,8 @@ impl<'t> RouteMatch<'t> {
         template.identify(&self.variables(request))
     }
 
-    fn variables<'r>(&'r self, request: &'r Request<'r>) -> Matched<'r> {
-        Matched {
+    fn variables<'r>(&'r self, request: &'r Request<'r>) -> RequestVariables<'r> {
+        RequestVariables {
             request,
             captures: &self.captures,
             route: Some(self.route),

@@ -15,9 +15,9 @@ thread_local! {
 }
 
 /// Restores the previous budget, also after a panic.
-struct Restore(Option<usize>);
+struct BudgetGuard(Option<usize>);
 
-impl Drop for Restore {
+impl Drop for BudgetGuard {
     fn drop(&mut self) {
         REMAINING.set(self.0);
     }
@@ -25,7 +25,7 @@ impl Drop for Restore {
 
 /// Runs `read` with a new budget, which all patterns that it compiles share.
 pub(crate) fn for_object<T>(read: impl FnOnce() -> T) -> T {
-    let _restore = Restore(REMAINING.replace(Some(OBJECT_MIB_MAX << 20)));
+    let _guard = BudgetGuard(REMAINING.replace(Some(OBJECT_MIB_MAX << 20)));
     read()
 }
 

@@ -16,7 +16,7 @@ use regex_automata::PatternID;
 use regex_automata::nfa::thompson::{Config, NFA, State, WhichCaptures};
 use regex_automata::util::primitives::StateID;
 
-use super::compile;
+use super::compile_nfa;
 
 /// The maximum number of states in all automata of a pattern. A search needs one bit per state and byte.
 const STATES_MAX: usize = 1000;
@@ -45,8 +45,8 @@ enum BacktrackFrame {
 impl LookAround {
     /// `None` for a pattern without look-around.
     pub(super) fn new(pattern: &str, case_insensitive: bool) -> Result<Option<Self>> {
-        let find_look_arounds = find_look_arounds(pattern)?;
-        if find_look_arounds.is_empty() {
+        let look_arounds = find_look_arounds(pattern)?;
+        if look_arounds.is_empty() {
             return Ok(None);
         }
 
@@ -54,11 +54,14 @@ impl LookAround {
         let mut marked = String::new();
         let mut end = 0;
         let mut assertions = Vec::new();
-        for (number, (opening, span)) in find_look_arounds.into_iter().enumerate() {
+        for (number, (opening, span)) in look_arounds.into_iter().enumerate() {
             let inner = &pattern[span.start + opening.len()..span.end - 1];
             let is_ahead = !opening.contains('<');
             let is_negated = opening.ends_with('!');
-            let groups = compile(inner, false, Config::new())?.group_info().all_group_len() - 1;
+            let groups = compile_nfa(inner, false, Config::new())?
+                .group_info()
+                .all_group_len()
+                - 1;
             if groups > 0 && !is_negated {
                 bail!("a group within (?=…) or (?<=…) must start with (?:");
             }
@@ -74,11 +77,11 @@ impl LookAround {
             let config = Config::new()
                 .reverse(is_ahead)
                 .which_captures(WhichCaptures::None);
-            let nfa = compile(inner, case_insensitive, config)?;
+            let nfa = compile_nfa(inner, case_insensitive, config)?;
             assertions.push(Assertion { nfa, is_negated });
         }
 
-        let nfa = compile(&(marked + &pattern[end..]), case_insensitive, Config::new())?;
+        let nfa = compile_nfa(&(marked + &pattern[end..]), case_insensitive, Config::new())?;
         let states: usize = assertions
             .iter()
             .map(|assertion| assertion.nfa.states().len())
@@ -131,7 +134,7 @@ impl LookAround {
                     continue;
                 }
             };
-            if !insert(&mut visited, at * nfa.states().len() + id.as_usize()) {
+            if !set_bit(&mut visited, at * nfa.states().len() + id.as_usize()) {
                 continue;
             }
 
@@ -194,7 +197,7 @@ impl Assertion {
         let mut holds = vec![self.is_negated; text.len() + 1];
         let mut seen_at = vec![None; nfa.states().len()];
         let mut current = Vec::new();
-        let mut following = Vec::new();
+        let mut next_states = Vec::new();
 
         for count in 0..=text.len() {
             let at = if nfa.is_reverse() {
@@ -221,10 +224,10 @@ impl Assertion {
                 }
                 follow_epsilon(nfa, state, text, at, |next| current.push(next));
                 if let Some(next) = byte.and_then(|byte| consume(state, *byte)) {
-                    following.push(next);
+                    next_states.push(next);
                 }
             }
-            std::mem::swap(&mut current, &mut following);
+            std::mem::swap(&mut current, &mut next_states);
         }
 
         holds
@@ -257,7 +260,7 @@ fn consume(state: &State, byte: u8) -> Option<StateID> {
 }
 
 /// Sets a bit, and returns whether it is new.
-fn insert(bits: &mut Vec<u64>, index: usize) -> bool {
+fn set_bit(bits: &mut Vec<u64>, index: usize) -> bool {
     let word = index / 64;
     let mask = 1 << (index % 64);
     if bits.len() <= word {
@@ -271,7 +274,7 @@ fn insert(bits: &mut Vec<u64>, index: usize) -> bool {
 
 /// The outermost look-arounds with their parentheses. The compiler reports nested and unbalanced ones.
 fn find_look_arounds(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
-    let mut found = Vec::new();
+    let mut look_arounds = Vec::new();
     let mut open = Vec::new();
     let mut classes = 0;
     let mut has_flags = false;
@@ -307,18 +310,18 @@ fn find_look_arounds(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>>
             }
             ')' if classes == 0 => {
                 if let Some(Some((opening, start))) = open.pop() {
-                    found.push((opening, start..at + 1));
+                    look_arounds.push((opening, start..at + 1));
                 }
             }
             _ => {}
         }
     }
 
-    if has_flags && !found.is_empty() {
+    if has_flags && !look_arounds.is_empty() {
         bail!("with look-around, the only supported flag is (?i) at the start");
     }
 
-    Ok(found)
+    Ok(look_arounds)
 }
 
 #[cfg(test)]
@@ -329,7 +332,7 @@ mod tests {
 
     #[test]
     fn look_around_matches_as_in_pcre() {
-        for (pattern, text, wanted) in [
+        for (pattern, text, expected) in [
             ("/(?!admin)(.*)", "/shop/1", "/shop/1 shop/1"),
             ("/(?!admin)(.*)", "/Admin/1", "no match"),
             ("/(?!(api|ws)(/|$))(.*)", "/apis", "/apis   apis"),
@@ -342,14 +345,16 @@ mod tests {
             (r"/[(?!]a\(?!", "/!a!", "/!a!"),
             (r"/(?![)\]])(.)", "/)", "no match"),
         ] {
-            let found = Regex::new(pattern, true).unwrap().captures(text);
-            let found = found.map_or("no match".to_string(), |groups| groups.join(" "));
-            assert_eq!(found, wanted, "{pattern} {text}");
+            let groups = Regex::new(pattern, true).unwrap().captures(text);
+            let groups = groups.map_or("no match".to_string(), |groups| groups.join(" "));
+            assert_eq!(groups, expected, "{pattern} {text}");
         }
+
         let inner = Regex::new("(?i)(?<!x)a(?=b)", false).unwrap();
         assert!(inner.is_match("xab Ab") && !inner.is_match("Xab a"));
-        for refused in ["(?!a(?!b))", "(?=(a))", "a(?i)(?!b)", "(?!a", "(?!a{2000})"] {
-            assert!(Regex::new(refused, false).is_err(), "{refused}");
+
+        for unsupported in ["(?!a(?!b))", "(?=(a))", "a(?i)(?!b)", "(?!a", "(?!a{2000})"] {
+            assert!(Regex::new(unsupported, false).is_err(), "{unsupported}");
         }
     }
 
@@ -360,15 +365,23 @@ mod tests {
         assert!(regex.captures(&path).is_none() && regex.captures(&(path + "b")).is_some());
     }
 
+    fn is_match(pattern: &str, text: &str) -> bool {
+        Regex::new(pattern, false).unwrap().is_match(text)
+    }
+
     proptest! {
         #[test]
         fn an_assertion_holds_where_the_plain_pattern_matches(
             inner in r"([ab.][*+?]?|\$|\^|\||\\b|\(\?:a\|bb\)){1,5}",
             text in "[ab/]{0,6}",
         ) {
-            let matches = |pattern: String| Regex::new(&pattern, false).unwrap().is_match(&text);
-            prop_assert_eq!(matches(format!("^.(?!{inner})")), !text.is_empty() && !matches(format!("^.(?:{inner})")));
-            prop_assert_eq!(matches(format!("(?<={inner}).$")), matches(format!("(?:{inner}).$")));
+            let negative_ahead = is_match(&format!("^.(?!{inner})"), &text);
+            let plain_ahead = is_match(&format!("^.(?:{inner})"), &text);
+            prop_assert_eq!(negative_ahead, !text.is_empty() && !plain_ahead);
+
+            let behind = is_match(&format!("(?<={inner}).$"), &text);
+            let plain_behind = is_match(&format!("(?:{inner}).$"), &text);
+            prop_assert_eq!(behind, plain_behind);
         }
     }
 }

@@ -57,11 +57,11 @@ impl Regex {
     }
 
     pub(crate) fn parse(pattern: &str, case_insensitive: bool) -> Result<Self> {
-        Self::uncharged(pattern, case_insensitive)?.charged()
+        Self::compile(pattern, case_insensitive)?.charge_budget()
     }
 
     /// Compiles a pattern without charging the object's budget.
-    pub(crate) fn uncharged(pattern: &str, case_insensitive: bool) -> Result<Self> {
+    pub(crate) fn compile(pattern: &str, case_insensitive: bool) -> Result<Self> {
         let engine = Engine::new(pattern, case_insensitive)
             .map_err(|reason| anyhow!("{pattern:?} is not a supported regular expression: {reason}"))?;
         Ok(Self {
@@ -71,7 +71,7 @@ impl Regex {
     }
 
     /// Fails if the pattern exceeds what is left of the object's budget.
-    pub(crate) fn charged(self) -> Result<Self> {
+    pub(crate) fn charge_budget(self) -> Result<Self> {
         let free = FREE_BYTES + FREE_BYTES_PER_SOURCE_BYTE * self.pattern.len();
         budget::charge(self.engine.bytes().saturating_sub(free))
             .map_err(|reason| anyhow!("{:?} is too large: {reason}", self.pattern))?;
@@ -80,10 +80,10 @@ impl Regex {
 
     /// Builds a small, case-insensitive pattern that matches a superset of what `pattern` matches from the
     /// start of a text.
-    pub(crate) fn covering(pattern: &str) -> Result<Self> {
+    pub(crate) fn literal_prefix(pattern: &str) -> Result<Self> {
         // An alternative may start with anything.
         if pattern.contains('|') {
-            return Self::uncharged("", true);
+            return Self::compile("", true);
         }
 
         let pattern = pattern.strip_prefix('^').unwrap_or(pattern);
@@ -93,7 +93,7 @@ impl Regex {
         if rest.starts_with(['?', '*', '{', '\\']) {
             literal.pop();
         }
-        Self::uncharged(&literal, true)
+        Self::compile(&literal, true)
     }
 
     pub fn pattern(&self) -> &str {
@@ -123,7 +123,7 @@ impl Engine {
             return Ok(Self::LookAround(engine));
         }
 
-        let nfa = compile(pattern, case_insensitive, thompson::Config::new())?;
+        let nfa = compile_nfa(pattern, case_insensitive, thompson::Config::new())?;
         if nfa.states().len() * nfa.group_info().slot_len() > SEARCH_CELLS_MAX {
             bail!("it has too many capturing groups for its size: start groups with (?:");
         }
@@ -148,14 +148,14 @@ impl Engine {
     fn captures(&self, text: &str) -> Option<Captures> {
         match self {
             Self::Plain(engine) => {
-                let mut found = engine.create_captures();
+                let mut captures = engine.create_captures();
                 let input = Input::new(text).anchored(Anchored::Yes);
-                engine.captures(&mut engine.create_cache(), input, &mut found);
-                if !found.is_match() {
+                engine.captures(&mut engine.create_cache(), input, &mut captures);
+                if !captures.is_match() {
                     return None;
                 }
 
-                let ranges = found.iter().map(|span| span.map_or(0..0, |span| span.range()));
+                let ranges = captures.iter().map(|span| span.map_or(0..0, |span| span.range()));
                 Some(ranges.map(|range| group(text, range)).collect())
             }
             Self::LookAround(engine) => {
@@ -183,7 +183,7 @@ fn enables_unicode(pattern: &str) -> bool {
 
 /// PCRE and RE2 accept more than `regex-automata`, such as `/users/{id}`, `[\w-.]` and `\Q...\E`. Such
 /// patterns are translated from RE2's syntax.
-fn compile(pattern: &str, case_insensitive: bool, config: thompson::Config) -> Result<NFA> {
+fn compile_nfa(pattern: &str, case_insensitive: bool, config: thompson::Config) -> Result<NFA> {
     compile_natively(pattern, case_insensitive, config.clone()).or_else(|reason| {
         // A translation would lose Unicode classes, and looking them up takes a lock.
         if pattern.contains(r"\p") || pattern.contains(r"\P") {
@@ -288,7 +288,7 @@ mod tests {
     #[test]
     fn a_covering_pattern_is_the_certain_start() {
         for (pattern, start) in [("^/a/[0-9]{9}", "/a/"), ("/ab{0,9}", "/a"), ("/a|/b", "")] {
-            assert_eq!(Regex::covering(pattern).unwrap().pattern(), start);
+            assert_eq!(Regex::literal_prefix(pattern).unwrap().pattern(), start);
         }
     }
 }

@@ -51,14 +51,14 @@ impl GatewayPort {
             .max_by_key(|listener| (listener.hostname == host, listener.hostname.len()))
     }
 
-    pub(super) fn has(&self, name: &str, protocol: Protocol) -> bool {
+    pub(super) fn has_listener(&self, name: &str, protocol: Protocol) -> bool {
         self.listener(name)
             .is_some_and(|listener| listener.protocol == protocol)
     }
 
     /// As [`Passthrough::find`], unless a more specific listener terminates the connection.
     pub(crate) fn pass_through(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
-        if !self.has(name, Protocol::Passthrough) {
+        if !self.has_listener(name, Protocol::Passthrough) {
             return None;
         }
         self.passthrough.find(name, random)
@@ -66,7 +66,7 @@ impl GatewayPort {
 
     /// The backends of the TLSRoute for a server name, if svcnet terminates its connections.
     pub(super) fn terminated(&self, name: &str) -> Option<&[Weighted]> {
-        if !self.has(name, Protocol::Tls) {
+        if !self.has_listener(name, Protocol::Tls) {
             return None;
         }
         self.terminated.route(name)

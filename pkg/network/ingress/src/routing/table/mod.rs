@@ -205,7 +205,7 @@ impl Table {
         let (_, entry) = self.lookup(host)?;
         match entry {
             Name::AliasOf(other) => self.names.get(other),
-            found => Some(found),
+            entry => Some(entry),
         }
     }
 
@@ -218,7 +218,7 @@ impl Table {
     }
 
     /// Whether no Ingress matches the host, not even by a wildcard.
-    pub(crate) fn is_unnamed(&self, host: &str) -> bool {
+    pub(crate) fn is_unknown_host(&self, host: &str) -> bool {
         self.lookup(host).is_none_or(|(name, _)| name.is_empty())
     }
 
@@ -229,20 +229,20 @@ impl Table {
     }
 
     /// Selects the certificate for a server name. `None` rejects the handshake.
-    pub fn tls(&self, entrance: EntryPoint, name: Option<&str>) -> Option<TlsChoice<'_>> {
+    pub fn tls(&self, entry_point: EntryPoint, name: Option<&str>) -> Option<TlsChoice<'_>> {
         let server_name = name.unwrap_or_default();
-        if let EntryPoint::Gateway(port) = entrance {
+        if let EntryPoint::Gateway(port) = entry_point {
             return self.ports.get(&port)?.tls(server_name);
         }
-        if self.terminated(entrance, server_name).is_some() {
+        if self.terminated(entry_point, server_name).is_some() {
             return self.shared.tls(server_name);
         }
 
         let certificate = name.and_then(|name| self.certificate(name));
-        let is_unknown = certificate.is_none() && name.is_none_or(|name| self.is_unnamed(name));
+        let is_unknown = certificate.is_none() && name.is_none_or(|name| self.is_unknown_host(name));
         if is_unknown {
-            let lacks_listener = self.has_only_gateways() && self.shared.tls(server_name).is_none();
-            if self.defaults.tls.refuses_unknown || lacks_listener {
+            let is_listener_missing = self.has_only_gateways() && self.shared.tls(server_name).is_none();
+            if self.defaults.tls.refuses_unknown || is_listener_missing {
                 return None;
             }
         }
@@ -270,8 +270,8 @@ impl Table {
     }
 
     /// The backends of a TLSRoute for a connection that svcnet terminates.
-    pub(crate) fn terminated(&self, entrance: EntryPoint, name: &str) -> Option<&[routes::Weighted]> {
-        match entrance {
+    pub(crate) fn terminated(&self, entry_point: EntryPoint, name: &str) -> Option<&[routes::Weighted]> {
+        match entry_point {
             EntryPoint::Gateway(port) => self.ports.get(&port)?.terminated(name),
             EntryPoint::Ingress => {
                 let listener = self.shared.listener(name)?;
@@ -306,19 +306,19 @@ impl Table {
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
-        let own = self
+        let for_host = self
             .certificates
             .get(host)
             .or_else(|| self.certificates.get(&wildcard(host)?));
-        if own.is_some() {
-            return own;
+        if for_host.is_some() {
+            return for_host;
         }
 
         // Fall back to a Gateway's catch-all listener. Hosts that only Ingresses use keep the default
         // certificate.
-        let any = self.certificates.get("")?;
-        if self.is_unnamed(host) || self.gateway.0.contains_key(host) {
-            Some(any)
+        let catch_all = self.certificates.get("")?;
+        if self.is_unknown_host(host) || self.gateway.0.contains_key(host) {
+            Some(catch_all)
         } else {
             None
         }

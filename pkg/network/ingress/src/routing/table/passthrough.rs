@@ -29,8 +29,8 @@ impl Passthrough {
     /// The backend of the most specific TLSRoute for a server name, or why there is none. See [`pick`] for
     /// `random`.
     pub fn find(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
-        let found = hostnames(name).find_map(|hostname| self.0.get(&hostname))?;
-        match found {
+        let entry = hostnames(name).find_map(|hostname| self.0.get(&hostname))?;
+        match entry {
             Entry::Ingress(backend) => Some(Ok(backend)),
             Entry::TlsRoute(backends) => Some(pick(backends, random).map(|(backend, _)| backend)),
         }
@@ -90,7 +90,7 @@ impl Table {
             }
             Entry::Ingress(backend) => Some(Ok(backend)),
             // A listener that terminates TLS matches the name.
-            Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
+            Entry::TlsRoute(_) if !self.shared.has_listener(name, Protocol::Passthrough) => None,
             Entry::TlsRoute(_) if hostname != name && self.certificates.contains_key(name) => None,
             Entry::TlsRoute(backends) => Some(pick(backends, random).map(|(backend, _)| backend)),
         }

@@ -73,18 +73,18 @@ impl Routes {
     /// normalised one.
     pub fn find(&self, request: &Request<'_>, host: &str, path: &str) -> Option<(&str, &Route, Captures)> {
         for (name, routes) in hostnames(host).filter_map(|name| self.0.get_key_value(&name)) {
-            let mut found = first_match(routes, request.scheme, request, host, path);
+            let mut matched = first_match(routes, request.scheme, request, host, path);
 
             // Behind a proxy that terminates TLS, requests for HTTPS may arrive at the listener for HTTP.
-            if found.is_none() && request.trusted {
+            if matched.is_none() && request.trusted {
                 let other = match request.scheme {
                     Scheme::Http => Scheme::Https,
                     Scheme::Https => Scheme::Http,
                 };
-                found = first_match(routes, other, request, host, path);
+                matched = first_match(routes, other, request, host, path);
             }
 
-            if let Some((route, captures)) = found {
+            if let Some((route, captures)) = matched {
                 return Some((name, route, captures));
             }
         }

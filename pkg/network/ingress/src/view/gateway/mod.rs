@@ -224,10 +224,10 @@ impl View {
         reference.is_permitted(grants)
     }
 
-    /// Whether a namespace is among those that an object of the namespace `own` allows.
-    pub(crate) fn includes(&self, allowed: &Namespaces, own: &str, namespace: &str) -> bool {
+    /// Whether a namespace is among those that an object of the namespace `own_namespace` allows.
+    pub(crate) fn includes(&self, allowed: &Namespaces, own_namespace: &str, namespace: &str) -> bool {
         match allowed {
-            Namespaces::Same => namespace == own,
+            Namespaces::Same => namespace == own_namespace,
             Namespaces::All => true,
             Namespaces::Selected(selector) => {
                 selector.matches_labels(self.namespaces.get(&ObjectKey::new("", namespace)))
@@ -238,7 +238,7 @@ impl View {
     /// The Secrets with certificates that Gateways and their ListenerSets may use.
     pub fn secrets_needed(&self) -> impl Iterator<Item = ObjectKey> {
         self.own_gateways().flat_map(move |(key, gateway)| {
-            let of_listeners = self
+            let listener_secrets = self
                 .listeners(key, &gateway.spec)
                 .flat_map(move |(set, listener)| {
                     listener
@@ -247,29 +247,29 @@ impl View {
                         .flatten()
                         .filter(move |secret| self.listener_may_use(key, set, secret))
                 });
-            let for_backends = gateway.spec.tls.backend.iter().flatten();
-            of_listeners
-                .chain(for_backends.filter(move |secret| self.may_use(key, secret)))
+            let backend_secrets = gateway.spec.tls.backend.iter().flatten();
+            listener_secrets
+                .chain(backend_secrets.filter(move |secret| self.may_use(key, secret)))
                 .cloned()
         })
     }
 
     /// The ConfigMaps with the CAs for clients and backends.
     pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
-        let of_clients = self.own_gateways().flat_map(move |(key, gateway)| {
+        let client_authorities = self.own_gateways().flat_map(move |(key, gateway)| {
             gateway
                 .spec
                 .tls
                 .validations()
-                .flat_map(|one| one.authorities.iter().flatten())
+                .flat_map(|validation| validation.authorities.iter().flatten())
                 .filter(move |name| self.may_refer(GATEWAYS, key, "ConfigMap", name))
                 .cloned()
         });
-        let of_backends = self
+        let backend_authorities = self
             .tls_policies
             .iter()
             .flat_map(|(key, policy)| policy.spec.config_maps(&key.namespace));
-        of_clients.chain(of_backends)
+        client_authorities.chain(backend_authorities)
     }
 
     /// Whether a Gateway may use the certificate in a Secret.
@@ -385,9 +385,9 @@ impl Gateway {
     }
 }
 
-/// The object that a reference points to, or its kind if that is not the `wanted` kind of the core group.
-fn core_object(reference: ObjectRef<'_>, wanted: &str) -> Result<ObjectKey, String> {
-    if !reference.is("", wanted) {
+/// The object that a reference points to, or its kind if that is not the `expected` kind of the core group.
+fn core_object(reference: ObjectRef<'_>, expected: &str) -> Result<ObjectKey, String> {
+    if !reference.is("", expected) {
         let kind = format!("{}.{}", reference.kind, reference.group);
         return Err(kind.trim_end_matches('.').to_string());
     }
@@ -438,7 +438,7 @@ impl Listener {
 
     /// The kinds of routes that may attach.
     pub fn route_kinds(&self) -> Vec<RouteKind> {
-        let possible: &[RouteKind] = match self.protocol {
+        let supported: &[RouteKind] = match self.protocol {
             Protocol::Http | Protocol::Https => &[RouteKind::Http, RouteKind::Grpc],
             Protocol::Passthrough | Protocol::Tls => &[RouteKind::Tls],
             Protocol::Tcp => &[RouteKind::Tcp],
@@ -446,7 +446,7 @@ impl Listener {
             Protocol::Unsupported => &[],
         };
 
-        possible
+        supported
             .iter()
             .copied()
             .filter(|kind| self.kinds.is_empty() || self.kinds.contains(&Some(*kind)))
@@ -457,7 +457,7 @@ impl Listener {
 impl Object<Route> {
     pub fn route(kind: RouteKind, object: &DynamicObject, keep_status: bool) -> Self {
         let spec = read::Route::new(&object.metadata, &object.data);
-        let own = object.metadata.namespace.as_deref().unwrap_or_default();
+        let own_namespace = object.metadata.namespace.as_deref().unwrap_or_default();
 
         let route = Route {
             hostnames: spec.hostnames().map(str::to_ascii_lowercase).collect(),
@@ -465,7 +465,7 @@ impl Object<Route> {
             rules: budget::for_object(|| {
                 spec.rules()
                     .iter()
-                    .map(|rule| Rule::of(kind, rule, own))
+                    .map(|rule| Rule::of(kind, rule, own_namespace))
                     .collect()
             }),
         };

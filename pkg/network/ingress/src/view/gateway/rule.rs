@@ -23,11 +23,11 @@ pub use crate::routing::gateway::matches::{Match, TextMatch};
 /// The value used for disabled timeouts.
 const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The default of `retry.attempts`: three tries in total, as for Ingresses.
-const RETRIES: u32 = 2;
+const DEFAULT_RETRIES: u32 = 2;
 /// The cap on retries, so that one request cannot monopolize a backend.
 const RETRIES_MAX: u32 = 100;
 /// The default of `retry.backoff`, as in Envoy.
-const BACKOFF: Duration = Duration::from_millis(25);
+const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
@@ -53,7 +53,7 @@ struct RuleTimeouts {
 
 impl Rule {
     pub(super) fn of(kind: RouteKind, rule: &Value, namespace: &str) -> Self {
-        let mut found = Self {
+        let mut parsed = Self {
             matches: Vec::new(),
             settings: Arc::default(),
             redirect: None,
@@ -77,8 +77,8 @@ impl Rule {
             ..Settings::default()
         };
 
-        if let Err(error) = found.read(kind, rule, namespace, &mut settings) {
-            found.unsupported = Some(error.to_string());
+        if let Err(error) = parsed.read(kind, rule, namespace, &mut settings) {
+            parsed.unsupported = Some(error.to_string());
         }
 
         let timeouts = RuleTimeouts::of(rule.child("timeouts"));
@@ -88,8 +88,8 @@ impl Rule {
             settings.retries = retries(retry, &timeouts);
         }
 
-        found.settings = Arc::new(settings);
-        found
+        parsed.settings = Arc::new(settings);
+        parsed
     }
 
     fn read(
@@ -207,8 +207,8 @@ fn retries(retry: &Value, timeouts: &RuleTimeouts) -> Retries {
                 .filter_map(|code| StatusCode::from_u16(code.try_into().ok()?).ok())
                 .collect(),
         }),
-        tries: Some(1 + attempts.unwrap_or(RETRIES).min(RETRIES_MAX)),
+        tries: Some(1 + attempts.unwrap_or(DEFAULT_RETRIES).min(RETRIES_MAX)),
         timeout: timeouts.request.filter(|limit| !limit.is_zero()),
-        backoff: Some(duration(retry.text("backoff")).unwrap_or(BACKOFF)),
+        backoff: Some(duration(retry.text("backoff")).unwrap_or(DEFAULT_BACKOFF)),
     }
 }

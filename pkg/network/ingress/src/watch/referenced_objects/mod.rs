@@ -32,19 +32,19 @@ const CACHED_KINDS: [SecretKind; 2] = [SecretKind::IngressSecret, SecretKind::In
 static WRITES: Semaphore = Semaphore::const_new(4);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Name {
+pub(crate) enum ObjectName {
     Secret(ObjectKey),
     ConfigMap(ObjectKey),
 }
 
 /// A state of an object; `None` while it does not exist.
-type ObjectState = (Name, Result<Option<DynamicObject>, Unavailable>);
+type ObjectState = (ObjectName, Result<Option<DynamicObject>, Unavailable>);
 
 /// Why this node does not have the state of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unavailable {
     /// The first request has not completed yet.
-    Awaited,
+    Pending,
     /// The server is unreachable or fails, and there is no stored copy.
     Unknown,
     /// This node may not read this object.
@@ -58,11 +58,11 @@ pub(crate) struct ReferencedObjects {
     cache: Option<Cache>,
     sender: mpsc::Sender<ObjectState>,
     receiver: mpsc::Receiver<ObjectState>,
-    watches: HashMap<Name, AbortOnDropHandle<()>>,
-    unavailable: HashMap<Name, Unavailable>,
+    watches: HashMap<ObjectName, AbortOnDropHandle<()>>,
+    unavailable: HashMap<ObjectName, Unavailable>,
     /// The objects that were needed at startup and have been unknown since. `None` before the first
     /// [`Self::watch`].
-    unknown_since_start: Option<HashSet<Name>>,
+    unknown_since_start: Option<HashSet<ObjectName>>,
 }
 
 impl ReferencedObjects {
@@ -87,9 +87,9 @@ impl ReferencedObjects {
 
     /// Watches exactly the objects that a view needs, and removes all others from the view.
     pub(crate) fn watch(&mut self, view: &mut View) {
-        let secrets = view.secrets_needed().map(Name::Secret);
-        let needed: HashSet<Name> = secrets
-            .chain(view.config_maps_needed().map(Name::ConfigMap))
+        let secrets = view.secrets_needed().map(ObjectName::Secret);
+        let needed: HashSet<ObjectName> = secrets
+            .chain(view.config_maps_needed().map(ObjectName::ConfigMap))
             .collect();
         for name in &needed {
             if !self.watches.contains_key(name) {
@@ -99,7 +99,7 @@ impl ReferencedObjects {
                     name.clone(),
                     AbortOnDropHandle::new(svcnet_runtime::task::spawn(watch)),
                 );
-                self.unavailable.insert(name.clone(), Unavailable::Awaited);
+                self.unavailable.insert(name.clone(), Unavailable::Pending);
             }
         }
 
@@ -120,10 +120,10 @@ impl ReferencedObjects {
             }
 
             match name {
-                Name::Secret(key) => {
+                ObjectName::Secret(key) => {
                     view.secrets.set(key, None);
                 }
-                Name::ConfigMap(key) => {
+                ObjectName::ConfigMap(key) => {
                     view.config_maps.set(key, None);
                 }
             }
@@ -135,25 +135,25 @@ impl ReferencedObjects {
     }
 
     /// An object whose first request has not completed yet.
-    pub(crate) fn awaited(&self) -> Option<&Name> {
+    pub(crate) fn first_pending(&self) -> Option<&ObjectName> {
         self.unavailable
             .iter()
-            .find(|(_, reason)| **reason == Unavailable::Awaited)
+            .find(|(_, reason)| **reason == Unavailable::Pending)
             .map(|(name, _)| name)
     }
 
     /// The objects for which the server has not responded yet.
-    pub(crate) fn unknown(&self) -> impl Iterator<Item = &Name> {
+    pub(crate) fn unknown(&self) -> impl Iterator<Item = &ObjectName> {
         self.unavailable
             .iter()
-            .filter(|(_, reason)| matches!(reason, Unavailable::Awaited | Unavailable::Unknown))
+            .filter(|(_, reason)| matches!(reason, Unavailable::Pending | Unavailable::Unknown))
             .map(|(name, _)| name)
     }
 
     /// An object that running nodes have, and this one has lacked since it started. Objects that are referred
     /// to later do not count: if the server fails at that moment, all nodes lack them, and must keep serving
     /// the other hosts.
-    pub(crate) fn unknown_since_start(&self) -> Option<&Name> {
+    pub(crate) fn unknown_since_start(&self) -> Option<&ObjectName> {
         self.unknown_since_start.iter().flatten().min()
     }
 
@@ -167,21 +167,21 @@ impl ReferencedObjects {
     /// The Secrets that may exist, although the view lacks them.
     pub(crate) fn unavailable_secrets(&self) -> impl Iterator<Item = &ObjectKey> {
         self.unavailable.keys().filter_map(|name| match name {
-            Name::Secret(key) => Some(key),
-            Name::ConfigMap(_) => None,
+            ObjectName::Secret(key) => Some(key),
+            ObjectName::ConfigMap(_) => None,
         })
     }
 
     /// The Secrets that this node may not read, although it is not excluded.
     pub(crate) fn forbidden_secrets(&self) -> impl Iterator<Item = &ObjectKey> {
         self.unavailable.iter().filter_map(|entry| match entry {
-            (Name::Secret(key), Unavailable::Forbidden) => Some(key),
+            (ObjectName::Secret(key), Unavailable::Forbidden) => Some(key),
             _ => None,
         })
     }
 
     /// Waits for the next state of an object. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> (Name, Option<DynamicObject>) {
+    pub(crate) async fn next(&mut self) -> (ObjectName, Option<DynamicObject>) {
         loop {
             let Some((name, state)) = self.receiver.recv().await else {
                 // `self` holds a sender.
@@ -195,7 +195,7 @@ impl ReferencedObjects {
         }
     }
 
-    fn record(&mut self, name: &Name, unavailable: Option<Unavailable>) {
+    fn record(&mut self, name: &ObjectName, unavailable: Option<Unavailable>) {
         if let Some(unknown) = &mut self.unknown_since_start
             && unavailable != Some(Unavailable::Unknown)
         {
@@ -207,14 +207,14 @@ impl ReferencedObjects {
             return;
         };
         self.unavailable.insert(name.clone(), reason);
-        if matches!(name, Name::Secret(_)) && reason != Unavailable::Unknown {
+        if matches!(name, ObjectName::Secret(_)) && reason != Unavailable::Unknown {
             tracing::warn!(object.name = %name, "this node may not read a Secret of an Ingress or Gateway, \
                 and does not serve the hosts that need it");
         }
     }
 }
 
-impl Name {
+impl ObjectName {
     fn key(&self) -> &ObjectKey {
         match self {
             Self::Secret(key) | Self::ConfigMap(key) => key,
@@ -244,7 +244,7 @@ impl Name {
     }
 
     /// Applies a state of the object to the view. An unreadable object counts as missing.
-    pub(crate) fn set(self, view: &mut View, object: Option<DynamicObject>) {
+    pub(crate) fn apply_to(self, view: &mut View, object: Option<DynamicObject>) {
         match self {
             Self::Secret(key) => {
                 let secret = object.and_then(|object| object.try_parse().ok());
@@ -266,7 +266,7 @@ fn is_valid_name(name: &str) -> bool {
             .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Secret(key) => write!(f, "the Secret {key}"),
@@ -278,7 +278,7 @@ impl fmt::Display for Name {
 /// Sends each state of an object.
 async fn watch_object(
     client: kube::Client,
-    name: Name,
+    name: ObjectName,
     file: Option<CacheFile>,
     sender: mpsc::Sender<ObjectState>,
 ) {
@@ -287,16 +287,16 @@ async fn watch_object(
         return;
     }
 
-    let saved: Option<Option<DynamicObject>> = file
+    let cached: Option<Option<DynamicObject>> = file
         .as_ref()
         .and_then(|file| serde_json::from_slice(&file.read()?).ok());
-    let mut unavailable = if saved.is_some() {
+    let mut unavailable = if cached.is_some() {
         None
     } else {
-        Some(Unavailable::Awaited)
+        Some(Unavailable::Pending)
     };
-    if let Some(saved) = saved
-        && sender.send((name.clone(), Ok(saved))).await.is_err()
+    if let Some(cached) = cached
+        && sender.send((name.clone(), Ok(cached))).await.is_err()
     {
         return;
     }
@@ -323,7 +323,7 @@ async fn watch_object(
                 tracing::debug!(object.name = %name, %error, "cannot watch an object that an Ingress refers to");
                 match denial(&name, &error) {
                     Some(reason) if unavailable != Some(reason) => Err(reason),
-                    None if unavailable == Some(Unavailable::Awaited) => Err(Unavailable::Unknown),
+                    None if unavailable == Some(Unavailable::Pending) => Err(Unavailable::Unknown),
                     // Keep the last known state while the server is down.
                     _ => continue,
                 }
@@ -349,7 +349,7 @@ async fn watch_object(
 }
 
 /// Classifies a watch error. Returns `None` unless the server has denied access.
-fn denial(name: &Name, error: &watcher::Error) -> Option<Unavailable> {
+fn denial(name: &ObjectName, error: &watcher::Error) -> Option<Unavailable> {
     let (watcher::Error::InitialListFailed(kube::Error::Api(status))
     | watcher::Error::WatchStartFailed(kube::Error::Api(status))
     | watcher::Error::WatchFailed(kube::Error::Api(status))
@@ -367,7 +367,7 @@ fn denial(name: &Name, error: &watcher::Error) -> Option<Unavailable> {
         .iter()
         .flat_map(|details| &details.causes)
         .any(|cause| cause.reason == CAUSE_SECRET_NOT_REFERENCED);
-    if matches!(name, Name::ConfigMap(_)) || is_unreferenced {
+    if matches!(name, ObjectName::ConfigMap(_)) || is_unreferenced {
         Some(Unavailable::Forbidden)
     } else {
         Some(Unavailable::NodeExcluded)

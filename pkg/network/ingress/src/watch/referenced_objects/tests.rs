@@ -11,34 +11,42 @@ fn cache_in(directory: &tempfile::TempDir) -> Cache {
     Cache::unmanaged(directory.path().into(), directory.path().into())
 }
 
+fn file_count(directory: &tempfile::TempDir) -> usize {
+    std::fs::read_dir(directory.path()).unwrap().count()
+}
+
+/// A ConfigMap as it appears in a list, without `apiVersion` and `kind`.
+fn config_map(version: &str) -> serde_json::Value {
+    let metadata = json!({"name": "h", "namespace": "d", "resourceVersion": version});
+    json!({"metadata": metadata, "data": {"X-Version": version}})
+}
+
 /// A ConfigMap that changes after it was listed.
 fn respond(uri: &http::Uri) -> serde_json::Value {
-    // Objects in lists have neither apiVersion nor kind.
-    let object = |version: &str| {
-        let metadata = json!({"name": "h", "namespace": "d", "resourceVersion": version});
-        json!({"metadata": metadata, "data": {"X-Version": version}})
-    };
     if uri.to_string().contains("watch=true") {
-        let mut object = object("2");
-        (object["apiVersion"], object["kind"]) = (json!("v1"), json!("ConfigMap"));
+        let mut object = config_map("2");
+        object["apiVersion"] = json!("v1");
+        object["kind"] = json!("ConfigMap");
         json!({"type": "MODIFIED", "object": object})
     } else {
         let metadata = json!({"resourceVersion": "1"});
-        json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": metadata, "items": [object("1")]})
+        json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": metadata, "items": [config_map("1")]})
     }
 }
 
 #[tokio::test]
 async fn only_named_objects_are_followed() {
-    let (asked, mut asked_for) = unbounded_channel();
+    let (uri_sender, mut requested_uris) = unbounded_channel();
     let service = tower::service_fn(move |request: http::Request<Body>| {
-        _ = asked.send(request.uri().to_string());
+        _ = uri_sender.send(request.uri().to_string());
         let body = respond(request.uri()).to_string() + "\n";
         async { Ok::<_, Infallible>(http::Response::new(Body::from(body.into_bytes()))) }
     });
+
     let directory = tempfile::tempdir().unwrap();
-    let kept = Some(cache_in(&directory));
-    let mut named = ReferencedObjects::new(kube::Client::new(service, "d"), kept);
+    let cache = Some(cache_in(&directory));
+    let mut referenced = ReferencedObjects::new(kube::Client::new(service, "d"), cache);
+
     let mut view = View::default();
     let ingress = json!({"metadata": {"name": "w", "namespace": "d", "annotations": {
         "kubernetes.io/ingress.class": "nginx", "nginx.ingress.kubernetes.io/custom-headers": "d/h",
@@ -46,25 +54,31 @@ async fn only_named_objects_are_followed() {
     let key = ObjectKey::new("d", "w");
     let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
     view.ingresses.set(key.clone(), Some(ingress));
-    named.watch(&mut view);
-    assert!(named.awaited().is_some());
+
+    referenced.watch(&mut view);
+    assert!(referenced.first_pending().is_some());
+
     for version in ["1", "2"] {
-        let (name, object) = named.next().await;
-        name.set(&mut view, object);
+        let (name, object) = referenced.next().await;
+        name.apply_to(&mut view, object);
         let data = view.config_maps.get(&ObjectKey::new("d", "h")).unwrap();
         assert_eq!(data.as_ref().unwrap()["X-Version"], version);
     }
-    assert!(named.awaited().is_none());
-    let uri = asked_for.recv().await.unwrap();
+
+    assert!(referenced.first_pending().is_none());
+
+    let uri = requested_uris.recv().await.unwrap();
     assert!(
         uri.starts_with("/api/v1/namespaces/d/configmaps?") && uri.contains("metadata.name%3Dh"),
         "{uri}"
     );
-    let files = || std::fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(files(), 1);
+
+    assert_eq!(file_count(&directory), 1);
+
     view.ingresses.set(key, None);
-    named.watch(&mut view);
-    assert_eq!((files(), view.config_maps.len()), (0, 0));
+    referenced.watch(&mut view);
+    assert_eq!(file_count(&directory), 0);
+    assert_eq!(view.config_maps.len(), 0);
 }
 
 /// A view with an Ingress for each of these Secrets.
@@ -78,6 +92,7 @@ fn view_with(secrets: &[&str]) -> View {
         let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
         view.ingresses.set(ObjectKey::new("d", *secret), Some(ingress));
     }
+
     view
 }
 
@@ -98,39 +113,46 @@ fn server(code: u16, cause: &'static str) -> kube::Client {
 }
 
 /// Watches the Secrets until each has its first state.
-async fn settle(named: &mut ReferencedObjects, secrets: &[&str]) {
-    named.watch(&mut view_with(secrets));
-    while named.awaited().is_some() {
-        named.next().await;
+async fn watch_until_loaded(referenced: &mut ReferencedObjects, secrets: &[&str]) {
+    referenced.watch(&mut view_with(secrets));
+    while referenced.first_pending().is_some() {
+        referenced.next().await;
     }
+}
+
+/// Starts with the cache in `directory`, against a server that responds with `code`.
+fn start(code: u16, directory: &tempfile::TempDir) -> ReferencedObjects {
+    ReferencedObjects::new(server(code, ""), Some(cache_in(directory)))
+}
+
+fn secret(name: &str) -> ObjectName {
+    ObjectName::Secret(ObjectKey::new("d", name))
 }
 
 #[tokio::test]
 async fn a_secret_is_unknown_without_a_server_unless_its_absence_was_stored() {
     let directory = tempfile::tempdir().unwrap();
-    let start = |code| ReferencedObjects::new(server(code, ""), Some(cache_in(&directory)));
-    let secret = |name| Name::Secret(ObjectKey::new("d", name));
 
-    let mut rebooted = start(503);
-    settle(&mut rebooted, &["a"]).await;
+    let mut rebooted = start(503, &directory);
+    watch_until_loaded(&mut rebooted, &["a"]).await;
     assert_eq!(rebooted.unknown_since_start(), Some(&secret("a")));
 
-    let mut connected = start(200);
-    settle(&mut connected, &["a"]).await;
+    let mut connected = start(200, &directory);
+    watch_until_loaded(&mut connected, &["a"]).await;
     assert_eq!(
         (connected.unknown_since_start(), connected.unknown().count()),
         (None, 0)
     );
 
-    let mut restarted = start(503);
-    settle(&mut restarted, &["a", "not,a=name"]).await;
+    let mut restarted = start(503, &directory);
+    watch_until_loaded(&mut restarted, &["a", "not,a=name"]).await;
     assert_eq!(
         (restarted.unknown_since_start(), restarted.unknown().count()),
         (None, 0)
     );
 
     // No other node has this one either.
-    settle(&mut restarted, &["a", "new"]).await;
+    watch_until_loaded(&mut restarted, &["a", "new"]).await;
     assert_eq!(restarted.unknown().collect::<Vec<_>>(), [&secret("new")]);
     assert_eq!(restarted.unknown_since_start(), None);
 }
@@ -138,11 +160,14 @@ async fn a_secret_is_unknown_without_a_server_unless_its_absence_was_stored() {
 #[tokio::test]
 async fn one_forbidden_secret_does_not_exclude_the_node() {
     for (cause, is_excluded) in [(CAUSE_SECRET_NOT_REFERENCED, false), ("", true)] {
-        let mut named = ReferencedObjects::new(server(403, cause), None);
-        settle(&mut named, &["a"]).await;
-        assert_eq!(named.is_node_excluded(), is_excluded);
+        let mut referenced = ReferencedObjects::new(server(403, cause), None);
+        watch_until_loaded(&mut referenced, &["a"]).await;
+        assert_eq!(referenced.is_node_excluded(), is_excluded);
         assert_eq!(
-            (named.unavailable_secrets().count(), named.unknown_since_start()),
+            (
+                referenced.unavailable_secrets().count(),
+                referenced.unknown_since_start()
+            ),
             (1, None)
         );
     }

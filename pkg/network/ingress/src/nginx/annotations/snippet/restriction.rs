@@ -20,7 +20,7 @@ pub(super) fn restricts(directive: &Directive) -> bool {
         Some(Block::Code(code)) => {
             (name.starts_with("access_by_lua") && !only_sets_headers(code)) || code.contains("ngx.exit")
         }
-        Some(Block::Directives(_)) if answers_preflights(directive) => false,
+        Some(Block::Directives(_)) if handles_cors_preflight(directive) => false,
         Some(Block::Directives(inner)) => name == "limit_except" || inner.iter().any(restricts),
         // Fail closed for an unknown kind of block.
         Some(_) => true,
@@ -29,7 +29,7 @@ pub(super) fn restricts(directive: &Directive) -> bool {
             | "access_by_lua_file" => true,
             "auth_request_set" => false,
             "ssl_verify_client" => !is_off,
-            "modsecurity_rules" => blocks_attacks(&directive.words.join(" ")),
+            "modsecurity_rules" => has_blocking_rules(&directive.words.join(" ")),
             _ => name.starts_with("auth_") && !is_off,
         },
     }
@@ -53,7 +53,7 @@ fn is_harmless_word(word: &str) -> bool {
 }
 
 /// Detects manual CORS handling: `if ($request_method = OPTIONS) { add_header …; return 204; }`
-fn answers_preflights(directive: &Directive) -> bool {
+fn handles_cors_preflight(directive: &Directive) -> bool {
     directive.words == ["if", "$request_method", "=", "OPTIONS"]
         && directive.inner().iter().all(|nested| {
             nested.words == ["return", "204"] || nested.words == ["return", "200"] || !restricts(nested)
@@ -62,7 +62,7 @@ fn answers_preflights(directive: &Directive) -> bool {
 
 /// Whether a snippet with a syntax error may contain a restriction.
 pub(super) fn may_restrict(text: &str) -> bool {
-    let starts = [
+    let prefixes = [
         "deny",
         "return",
         "satisfy",
@@ -73,11 +73,11 @@ pub(super) fn may_restrict(text: &str) -> bool {
     ];
 
     text.split(|c: char| c.is_whitespace() || matches!(c, ';' | '{' | '}'))
-        .any(|word| starts.iter().any(|start| word.starts_with(start)))
+        .any(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
 }
 
 /// Whether ModSecurity rules do more than log.
-pub(crate) fn blocks_attacks(rules: &str) -> bool {
+pub(crate) fn has_blocking_rules(rules: &str) -> bool {
     let mut words = rules
         .split_whitespace()
         .map(|word| word.trim_matches(['\'', '"', ';']));
@@ -96,7 +96,7 @@ pub(super) fn rule(allows: bool, source: &str) -> Result<Option<AccessRule>> {
 }
 
 /// Parses a `return`, or an `if` that contains only a `return`.
-pub(super) fn reply_if(directive: &Directive) -> Result<Conditional> {
+pub(super) fn conditional_reply(directive: &Directive) -> Result<Conditional> {
     if directive.name() == "return" {
         let reply = reply(&directive.words[1..])?;
         return Ok(Conditional {

@@ -17,28 +17,28 @@ use crate::view::View;
 use crate::view::gateway::Protocol;
 
 /// An Ingress whose `ssl-passthrough` does not apply to a host.
-pub(crate) struct Overruled {
+pub(crate) struct OverriddenPassthrough {
     pub(crate) ingress: ObjectKey,
     pub(crate) host: String,
     pub(crate) reason: String,
 }
 
-pub(super) struct HeldHosts<'a, 'v> {
+pub(super) struct TlsConflicts<'a, 'v> {
     view: &'v View,
     claims: &'a Claims<'v>,
     /// The certificates of Ingresses, by host.
     ingress_certificates: Arc<HashMap<String, Arc<Certificate>>>,
-    pub(super) overruled: Vec<Overruled>,
+    pub(super) overridden: Vec<OverriddenPassthrough>,
 }
 
-impl<'a, 'v> HeldHosts<'a, 'v> {
+impl<'a, 'v> TlsConflicts<'a, 'v> {
     /// `table` must not have the certificates of Gateways yet.
     pub(super) fn new(view: &'v View, claims: &'a Claims<'v>, table: &Table) -> Self {
         Self {
             view,
             claims,
             ingress_certificates: table.certificates.clone(),
-            overruled: Vec::new(),
+            overridden: Vec::new(),
         }
     }
 
@@ -69,19 +69,19 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
         }
 
         let certificates = &gateway_listener.certificates.usable;
-        if let Some(own) = certificates.iter().find(|certificate| certificate.covers(host)) {
-            Arc::make_mut(&mut table.certificates).insert(host.to_string(), own.clone());
+        if let Some(certificate) = certificates.iter().find(|certificate| certificate.covers(host)) {
+            Arc::make_mut(&mut table.certificates).insert(host.to_string(), certificate.clone());
         }
     }
 
     /// Whether the host's certificate is that of an Ingress in another namespace.
     fn has_foreign_certificate(&self, host: &str, namespace: &str, table: &Table) -> bool {
         let exact = self.ingress_certificates.get(host);
-        let offered = exact.or_else(|| self.ingress_certificates.get(&wildcard(host)?));
-        let Some((offered, chosen)) = offered.zip(table.certificate(host)) else {
+        let from_ingress = exact.or_else(|| self.ingress_certificates.get(&wildcard(host)?));
+        let Some((from_ingress, selected)) = from_ingress.zip(table.certificate(host)) else {
             return false;
         };
-        if !Arc::ptr_eq(offered, chosen) {
+        if !Arc::ptr_eq(from_ingress, selected) {
             return false;
         }
 
@@ -91,13 +91,13 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
             .iter()
             .filter(|(key, _)| key.namespace == namespace)
             .filter_map(|(_, secret)| secret.certificate.as_ref().ok())
-            .any(|certificate| Arc::ptr_eq(&certificate.key, &chosen.key))
+            .any(|certificate| Arc::ptr_eq(&certificate.key, &selected.key))
     }
 
     fn report(&mut self, host: &str, attempt: &Attempt<'_>) {
         for (key, ingress) in self.claims.ingresses(host) {
             if ingress.annotations.settings.ssl_passthrough && key.namespace != attempt.key.namespace {
-                self.overruled.push(Overruled {
+                self.overridden.push(OverriddenPassthrough {
                     ingress: key.clone(),
                     host: host.to_string(),
                     reason: format!("{} {} claimed the host first", attempt.kind.name(), attempt.key),
