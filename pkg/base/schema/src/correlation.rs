@@ -14,19 +14,19 @@ pub(crate) struct OldItems<'a> {
 
 impl<'a> OldItems<'a> {
     pub(crate) fn new(list: &'a Shape, old: Option<&'a Value>) -> Self {
-        let mut found = Self {
+        let mut old_items = Self {
             keys: &list.constraints().list_keys,
             items: HashMap::new(),
         };
         if list.list_type == Some(ListType::Map) {
             for item in old.and_then(Value::as_array).into_iter().flatten() {
-                if let Some(key) = found.key(item) {
-                    found.items.entry(key).or_insert(item);
+                if let Some(key) = old_items.key(item) {
+                    old_items.items.entry(key).or_insert(item);
                 }
             }
         }
 
-        found
+        old_items
     }
 
     pub(crate) fn get(&self, new: &'a Value) -> Option<&'a Value> {

@@ -26,11 +26,11 @@ impl std::error::Error for DefaultsTooLarge {}
 
 pub(crate) fn apply(shape: &Shape, value: &mut Value) -> Result<(), DefaultsTooLarge> {
     let mut bytes_left = DEFAULTS_BYTES_MAX;
-    fill(shape, value, &mut bytes_left)
+    apply_defaults(shape, value, &mut bytes_left)
 }
 
 /// `bytes_left` keeps a long list of items with large defaults from exhausting the memory.
-fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), DefaultsTooLarge> {
+fn apply_defaults(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), DefaultsTooLarge> {
     if !shape.has_defaults {
         return Ok(());
     }
@@ -44,7 +44,11 @@ fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), 
 
     match value {
         Value::Object(fields) => {
-            for (name, property) in shape.defaulted.iter().filter_map(|at| shape.properties.get(*at)) {
+            for (name, property) in shape
+                .defaulted
+                .iter()
+                .filter_map(|index| shape.properties.get(*index))
+            {
                 if !fields.contains_key(&**name)
                     && let Some(default) = copy_default(property, name, bytes_left)?
                 {
@@ -54,14 +58,14 @@ fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), 
 
             for (name, value) in fields {
                 if let Some(child) = shape.child(name) {
-                    fill(child, value, bytes_left)?;
+                    apply_defaults(child, value, bytes_left)?;
                 }
             }
         }
         Value::Array(items) => {
             if let Some(shape) = &shape.items {
                 for item in items {
-                    fill(shape, item, bytes_left)?;
+                    apply_defaults(shape, item, bytes_left)?;
                 }
             }
         }

@@ -19,7 +19,13 @@ pub(crate) enum Depth {
 }
 
 /// Validates the embedded resources in a value, including the value itself.
-pub(crate) fn validate(shape: &Shape, value: &Value, at: &Location<'_>, depth: Depth, report: &mut Report) {
+pub(crate) fn validate(
+    shape: &Shape,
+    value: &Value,
+    location: &Location<'_>,
+    depth: Depth,
+    report: &mut Report,
+) {
     if !shape.has_embedded || report.is_full() {
         return;
     }
@@ -27,15 +33,15 @@ pub(crate) fn validate(shape: &Shape, value: &Value, at: &Location<'_>, depth: D
     if shape.is_embedded
         && let Value::Object(fields) = value
     {
-        validate_resource(shape.host, fields, at, depth, report);
+        validate_resource(shape.host, fields, location, depth, report);
     }
-    validate_below(shape, value, at, depth, report);
+    validate_children(shape, value, location, depth, report);
 }
 
-pub(crate) fn validate_below(
+pub(crate) fn validate_children(
     shape: &Shape,
     value: &Value,
-    at: &Location<'_>,
+    location: &Location<'_>,
     depth: Depth,
     report: &mut Report,
 ) {
@@ -43,13 +49,13 @@ pub(crate) fn validate_below(
         (Value::Object(fields), _) => {
             for (name, value) in fields {
                 if let Some(child) = shape.child(name) {
-                    validate(child, value, &at.member(shape, name), depth, report);
+                    validate(child, value, &location.member(shape, name), depth, report);
                 }
             }
         }
         (Value::Array(items), Some(shape)) => {
             for (index, item) in items.iter().enumerate() {
-                validate(shape, item, &at.index(index), depth, report);
+                validate(shape, item, &location.index(index), depth, report);
             }
         }
         _ => {}
@@ -59,23 +65,23 @@ pub(crate) fn validate_below(
 pub(crate) fn validate_resource(
     host: &dyn Host,
     fields: &Map<String, Value>,
-    at: &Location<'_>,
+    location: &Location<'_>,
     depth: Depth,
     report: &mut Report,
 ) {
-    validate_type_name(fields, "apiVersion", api_version_problem, at, depth, report);
-    validate_type_name(fields, "kind", kind_problem, at, depth, report);
+    validate_type_name(fields, "apiVersion", api_version_problem, location, depth, report);
+    validate_type_name(fields, "kind", kind_problem, location, depth, report);
 
     let Some(metadata) = fields.get("metadata") else {
         return;
     };
 
     if let Some(detail) = host.metadata_error(metadata) {
-        report.invalid(at.child("metadata"), metadata, detail);
+        report.invalid(location.child("metadata"), metadata, detail);
     } else if depth == Depth::Contents {
-        let at = at.field("metadata");
-        validate_metadata(metadata, &at, report);
-        validate_owners(metadata, &at, report);
+        let location = location.field("metadata");
+        validate_metadata(metadata, &location, report);
+        validate_owners(metadata, &location, report);
     }
 }
 
@@ -84,21 +90,21 @@ fn validate_type_name(
     fields: &Map<String, Value>,
     name: &str,
     find_problem: fn(&str) -> Option<String>,
-    at: &Location<'_>,
+    location: &Location<'_>,
     depth: Depth,
     report: &mut Report,
 ) {
     match (fields.get(name), depth) {
         (None | Some(Value::String(_)), Depth::Types) => {}
-        (None, _) => report.required(at.child(name), ""),
+        (None, _) => report.required(location.child(name), ""),
         (Some(value @ Value::String(text)), _) => {
             if text.is_empty() {
-                report.invalid(at.child(name), value, "must not be empty");
+                report.invalid(location.child(name), value, "must not be empty");
             } else if let Some(detail) = find_problem(text) {
-                report.invalid(at.child(name), value, detail);
+                report.invalid(location.child(name), value, detail);
             }
         }
-        (Some(value), _) => report.invalid(at.child(name), value, "must be a string"),
+        (Some(value), _) => report.invalid(location.child(name), value, "must be a string"),
     }
 }
 
@@ -122,26 +128,26 @@ pub fn kind_problem(kind: &str) -> Option<String> {
     ))
 }
 
-fn report_each(at: &Location<'_>, text: &str, problems: Vec<String>, report: &mut Report) {
+fn report_each(location: &Location<'_>, text: &str, problems: Vec<String>, report: &mut Report) {
     for problem in problems {
-        report.push(FieldError::invalid(at.path(), text, problem));
+        report.push(FieldError::invalid(location.path(), text, problem));
     }
 }
 
-fn validate_metadata(metadata: &Value, at: &Location<'_>, report: &mut Report) {
+fn validate_metadata(metadata: &Value, location: &Location<'_>, report: &mut Report) {
     let prefix = metadata.text("generateName");
     if prefix != "." && prefix != ".." {
         let problems = names::object_name(NameRule::PathSegment, prefix, true);
-        report_each(&at.field("generateName"), prefix, problems, report);
+        report_each(&location.field("generateName"), prefix, problems, report);
     }
 
     let name = metadata.text("name");
-    report_each(&at.field("name"), name, names::path_segment(name), report);
+    report_each(&location.field("name"), name, names::path_segment(name), report);
 
     let namespace = metadata.text("namespace");
     if !namespace.is_empty() {
         report_each(
-            &at.field("namespace"),
+            &location.field("namespace"),
             namespace,
             names::dns_label(namespace),
             report,
@@ -149,14 +155,19 @@ fn validate_metadata(metadata: &Value, at: &Location<'_>, report: &mut Report) {
     }
 
     for (key, value) in metadata.entries("labels") {
-        report_each(&at.field("labels"), key, names::qualified_name(key), report);
-        report_each(&at.field("labels"), value, names::label_value(value), report);
+        report_each(&location.field("labels"), key, names::qualified_name(key), report);
+        report_each(
+            &location.field("labels"),
+            value,
+            names::label_value(value),
+            report,
+        );
     }
 
     let mut annotations_bytes = 0;
     for (key, value) in metadata.entries("annotations") {
         let problems = names::qualified_name(&key.to_lowercase());
-        report_each(&at.field("annotations"), key, problems, report);
+        report_each(&location.field("annotations"), key, problems, report);
         annotations_bytes += key.len() + value.len();
     }
 
@@ -167,30 +178,30 @@ fn validate_metadata(metadata: &Value, at: &Location<'_>, report: &mut Report) {
         .collect();
     for finalizer in &finalizers {
         let problems = names::qualified_name(finalizer);
-        report_each(&at.field("finalizers"), finalizer, problems, report);
+        report_each(&location.field("finalizers"), finalizer, problems, report);
     }
 
     if annotations_bytes > ANNOTATIONS_BYTES_MAX {
         report.push(FieldError::too_long(
-            at.child("annotations"),
+            location.child("annotations"),
             ANNOTATIONS_BYTES_MAX,
         ));
     }
     if finalizers.contains(&"orphan") && finalizers.contains(&"foregroundDeletion") {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
-        report.invalid(at.child("finalizers"), &metadata["finalizers"], detail);
+        report.invalid(location.child("finalizers"), &metadata["finalizers"], detail);
     }
     if metadata["generation"].as_i64().is_some_and(i64::is_negative) {
         report.invalid(
-            at.child("generation"),
+            location.child("generation"),
             &metadata["generation"],
             "must be greater than or equal to 0",
         );
     }
 }
 
-fn validate_owners(metadata: &Value, at: &Location<'_>, report: &mut Report) {
-    let path: FieldPath = at.child("ownerReferences");
+fn validate_owners(metadata: &Value, location: &Location<'_>, report: &mut Report) {
+    let path: FieldPath = location.child("ownerReferences");
     let mut controller: Option<String> = None;
     for owner in metadata.list("ownerReferences") {
         let api_version = owner.text("apiVersion");

@@ -20,7 +20,7 @@ macro_rules! matches_pattern {
 }
 
 impl Format {
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Some(Self(match name.replace('-', "").as_str() {
             "bsonobjectid" => |text| text.len() == 24 && is_hex(text),
             "byte" => is_base64,
@@ -58,7 +58,7 @@ impl Format {
 }
 
 pub fn is_validated_format(name: &str) -> bool {
-    Format::named(name).is_some()
+    Format::from_name(name).is_some()
 }
 
 fn is_hex(text: &str) -> bool {
@@ -133,8 +133,8 @@ fn is_duration(text: &str) -> bool {
     has_unit
 }
 
-fn split_while(text: &str, belongs: fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+fn split_while(text: &str, predicate: fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
 /// A single label may have a dash only as its second character, and a top-level domain has only letters.

@@ -100,7 +100,7 @@ impl Schema {
             Part::Object => embedded::Depth::Contents,
             Part::Status => embedded::Depth::Types,
         };
-        embedded::validate_below(root, new, &Location::Root, depth, &mut report);
+        embedded::validate_children(root, new, &Location::Root, depth, &mut report);
 
         // An object that already has duplicates may keep them, and add more.
         let duplicates = lists::validate(root, new);

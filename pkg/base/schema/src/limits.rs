@@ -78,7 +78,7 @@ impl RegexBudget {
     }
 }
 
-struct Pending<'a> {
+struct PendingSchema<'a> {
     schema: &'a Value,
     depth: usize,
     /// The number of ancestors that have rules.
@@ -86,7 +86,7 @@ struct Pending<'a> {
 }
 
 pub(crate) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
-    let mut pending = vec![Pending {
+    let mut pending = vec![PendingSchema {
         schema,
         depth: 1,
         scopes: 0,
@@ -94,7 +94,7 @@ pub(crate) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
     let mut count = 0;
     let mut in_scope = 0;
 
-    while let Some(Pending {
+    while let Some(PendingSchema {
         schema,
         depth,
         mut scopes,
@@ -117,7 +117,7 @@ pub(crate) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
         }
 
         for (_, _, child) in subschemas(schema) {
-            pending.push(Pending {
+            pending.push(PendingSchema {
                 schema: child,
                 depth: depth + 1,
                 scopes,

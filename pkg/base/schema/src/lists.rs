@@ -13,7 +13,7 @@ pub(crate) fn validate(shape: &Shape, object: &Value) -> Report {
     report
 }
 
-fn walk(shape: &Shape, value: &Value, at: &Location<'_>, report: &mut Report) {
+fn walk(shape: &Shape, value: &Value, location: &Location<'_>, report: &mut Report) {
     if !shape.has_unique_lists || report.is_full() {
         return;
     }
@@ -22,20 +22,20 @@ fn walk(shape: &Shape, value: &Value, at: &Location<'_>, report: &mut Report) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 if let Some(child) = shape.child(name) {
-                    walk(child, value, &at.member(shape, name), report);
+                    walk(child, value, &location.member(shape, name), report);
                 }
             }
         }
         Value::Array(items) => {
             match shape.list_type {
-                Some(ListType::Set) => check_unique(items, at, report),
-                Some(ListType::Map) => check_keys(&shape.constraints().list_keys, items, at, report),
+                Some(ListType::Set) => check_unique(items, location, report),
+                Some(ListType::Map) => check_keys(&shape.constraints().list_keys, items, location, report),
                 _ => {}
             }
 
             if let Some(shape) = &shape.items {
                 for (index, item) in items.iter().enumerate() {
-                    walk(shape, item, &at.index(index), report);
+                    walk(shape, item, &location.index(index), report);
                 }
             }
         }
@@ -43,10 +43,10 @@ fn walk(shape: &Shape, value: &Value, at: &Location<'_>, report: &mut Report) {
     }
 }
 
-fn check_keys(names: &[String], items: &[Value], at: &Location<'_>, report: &mut Report) {
+fn check_keys(names: &[String], items: &[Value], location: &Location<'_>, report: &mut Report) {
     if let Some(index) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let detail = "must be an object for an array of list-type map";
-        return report.invalid(at.index(index).path(), &items[index], detail);
+        return report.invalid(location.index(index).path(), &items[index], detail);
     }
     if items.len() < 2 {
         return;
@@ -63,17 +63,17 @@ fn check_keys(names: &[String], items: &[Value], at: &Location<'_>, report: &mut
         *count += 1;
 
         if *count == 2 && !report.is_full() {
-            let shown: Map<_, _> = names
+            let key: Map<_, _> = names
                 .iter()
                 .filter_map(|name| Some((name.clone(), item.get(name)?.clone())))
                 .collect();
-            report.duplicate(at.index(index).path(), &shown.into());
+            report.duplicate(location.index(index).path(), &key.into());
         }
     }
 }
 
 /// Reports only the second occurrence of each value.
-fn check_unique(items: &[Value], at: &Location<'_>, report: &mut Report) {
+fn check_unique(items: &[Value], location: &Location<'_>, report: &mut Report) {
     if items.len() < 2 {
         return;
     }
@@ -83,7 +83,7 @@ fn check_unique(items: &[Value], at: &Location<'_>, report: &mut Report) {
         let count = counts.entry(item).or_default();
         *count += 1;
         if *count == 2 && !report.is_full() {
-            report.duplicate(at.index(index).path(), item);
+            report.duplicate(location.index(index).path(), item);
         }
     }
 }

@@ -5,14 +5,14 @@ use svcnet_sort::CompactSort;
 
 use crate::limits::UNKNOWN_FIELDS_MAX;
 use crate::numbers::INTEGER_MAX;
-use crate::report::{Location, truncated};
-use crate::shape::{Additional, META_FIELDS, Shape};
+use crate::report::{Location, truncate};
+use crate::shape::{AdditionalProperties, META_FIELDS, Shape};
 
 /// Returns the paths of the unknown fields. The metadata of the root is left to the caller.
 pub(crate) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
     let mut pruner = Pruner::default();
     if let Value::Object(fields) = object {
-        pruner.object(Some(shape), fields, &Location::Root, Mode::Root);
+        pruner.prune_object(Some(shape), fields, &Location::Root, Mode::Root);
     }
 
     pruner.unknown.compact_sort();
@@ -25,8 +25,10 @@ pub(crate) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
 pub(crate) fn has_unknown_fields(shape: &Shape, value: &Value, is_root: bool) -> bool {
     let mut pruner = Pruner::default();
     match &mut value.clone() {
-        Value::Object(fields) if is_root => pruner.object(Some(shape), fields, &Location::Root, Mode::Root),
-        value => pruner.value(Some(shape), value, &Location::Root, Mode::Prune),
+        Value::Object(fields) if is_root => {
+            pruner.prune_object(Some(shape), fields, &Location::Root, Mode::Root)
+        }
+        value => pruner.prune_value(Some(shape), value, &Location::Root, Mode::Prune),
     }
 
     !pruner.unknown.is_empty()
@@ -50,9 +52,9 @@ struct Pruner {
 }
 
 impl Pruner {
-    fn value(&mut self, shape: Option<&Shape>, value: &mut Value, at: &Location<'_>, mode: Mode) {
+    fn prune_value(&mut self, shape: Option<&Shape>, value: &mut Value, location: &Location<'_>, mode: Mode) {
         match value {
-            Value::Object(fields) => self.object(shape, fields, at, mode),
+            Value::Object(fields) => self.prune_object(shape, fields, location, mode),
             Value::Array(items) => {
                 let mode = if shape.is_some_and(|shape| shape.preserves_unknown) {
                     Mode::Preserve
@@ -61,7 +63,7 @@ impl Pruner {
                 };
                 let shape = shape.and_then(|shape| shape.items.as_deref());
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.value(shape, item, &at.index(index), mode);
+                    self.prune_value(shape, item, &location.index(index), mode);
                 }
             }
             // Go writes 1.0 as 1, and typed clients cannot decode the former into an integer.
@@ -75,17 +77,18 @@ impl Pruner {
         }
     }
 
-    fn object(
+    fn prune_object(
         &mut self,
         shape: Option<&Shape>,
         fields: &mut Map<String, Value>,
-        at: &Location<'_>,
+        location: &Location<'_>,
         mode: Mode,
     ) {
         let is_root = mode == Mode::Root;
         let preserve = mode == Mode::Preserve || shape.is_some_and(|shape| shape.preserves_unknown);
         let is_embedded = shape.is_some_and(|shape| shape.is_embedded);
-        let is_open = shape.is_some_and(|shape| !matches!(shape.additional, Additional::Unspecified));
+        let is_open =
+            shape.is_some_and(|shape| !matches!(shape.additional, AdditionalProperties::Unspecified));
 
         fields.retain(|name, value| {
             let is_meta = (is_root || is_embedded) && META_FIELDS.contains(&name.as_str());
@@ -107,18 +110,18 @@ impl Pruner {
                     let capacity = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
                     for path in shape.host.coerce_metadata(value).into_iter().take(capacity) {
                         self.unknown_in_metadata
-                            .push(truncated(at.field(&path).to_string()));
+                            .push(truncate(location.field(&path).to_string()));
                     }
                 }
             } else if let Some(shape) = shape
                 && (child.is_some() || is_open)
             {
-                self.value(child, value, &at.member(shape, name), Mode::Prune);
+                self.prune_value(child, value, &location.member(shape, name), Mode::Prune);
             } else if preserve {
-                self.value(None, value, &at.field(name), Mode::Preserve);
+                self.prune_value(None, value, &location.field(name), Mode::Preserve);
             } else {
                 if self.unknown.len() < UNKNOWN_FIELDS_MAX {
-                    self.unknown.push(truncated(at.field(name).dotted()));
+                    self.unknown.push(truncate(location.field(name).dotted()));
                 }
                 return false;
             }

@@ -94,7 +94,7 @@ impl fmt::Display for Location<'_> {
 impl Report {
     pub(crate) fn push(&mut self, error: FieldError) {
         if !self.is_full() {
-            self.errors.push(bounded(error));
+            self.errors.push(truncate_error(error));
         }
     }
 
@@ -178,49 +178,49 @@ impl Report {
 }
 
 /// Truncates the long parts of an error.
-pub(crate) fn bounded(mut error: FieldError) -> FieldError {
+pub(crate) fn truncate_error(mut error: FieldError) -> FieldError {
     let path = error.path.to_string();
     if path.len() > ERROR_TEXT_BYTES_MAX {
-        error.path = FieldPath::new(&truncated(path));
+        error.path = FieldPath::new(&truncate(path));
     }
 
     // A type error is recognized by the end of its detail, so it must not be truncated.
     let is_type_invalid = error.is_type_invalid();
     match &mut error.problem {
         Problem::InvalidStruct(text) | Problem::DuplicateStruct(text) if !is_type_invalid => {
-            *text = truncated(std::mem::take(text));
+            *text = truncate(std::mem::take(text));
         }
         Problem::Invalid(value) | Problem::NotFound(value) | Problem::Duplicate(value) => {
-            *value = bounded_value(value);
+            *value = truncate_value(value);
         }
         _ => {}
     }
 
     if !is_type_invalid {
-        error.detail = truncated(error.detail);
+        error.detail = truncate(error.detail);
     }
 
     error
 }
 
 /// A copy of a small value, or the start of a large one as a string.
-pub(crate) fn bounded_value(value: &Value) -> Value {
+pub(crate) fn truncate_value(value: &Value) -> Value {
     // Parsed objects take up to a hundred times the memory of their text.
     const STRUCTURED_BYTES_MAX: usize = 512;
 
     if let Value::String(text) = value {
-        return truncated(text.clone()).into();
+        return truncate(text.clone()).into();
     }
 
     let json = value.to_string();
     if json.len() <= STRUCTURED_BYTES_MAX {
         value.clone()
     } else {
-        truncated(json).into()
+        truncate(json).into()
     }
 }
 
-pub(crate) fn truncated(text: String) -> String {
+pub(crate) fn truncate(text: String) -> String {
     const ELLIPSIS: &str = "...";
 
     if text.len() <= ERROR_TEXT_BYTES_MAX {

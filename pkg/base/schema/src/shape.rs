@@ -45,7 +45,7 @@ pub(crate) enum ListType {
     Map,
 }
 
-pub(crate) enum Additional {
+pub(crate) enum AdditionalProperties {
     Unspecified,
     Allowed(bool),
     Schema(Arc<Shape>),
@@ -68,7 +68,7 @@ pub(crate) struct Shape {
     pub has_rules: bool,
     /// Sorted by name.
     pub properties: Box<[(Box<str>, Arc<Shape>)]>,
-    pub additional: Additional,
+    pub additional: AdditionalProperties,
     pub items: Option<Arc<Shape>>,
     pub required: Box<[String]>,
     /// The indexes of the properties that have a default.
@@ -76,7 +76,7 @@ pub(crate) struct Shape {
     constraints: Option<Box<Constraints>>,
 }
 
-/// The keywords that most nodes lack.
+/// The keywords that most nodes do not have.
 #[derive(Default)]
 pub(crate) struct Constraints {
     pub default: Option<DefaultValue>,
@@ -96,7 +96,7 @@ pub(crate) struct Constraints {
     pub one_of: Box<[Arc<Shape>]>,
     pub not: Option<Arc<Shape>>,
     pub rules: Box<[Rule]>,
-    pub compiled: OnceLock<Option<Box<Compiled>>>,
+    pub compiled: OnceLock<Option<Box<CompiledRules>>>,
 }
 
 pub(crate) struct DefaultValue {
@@ -132,14 +132,14 @@ pub(crate) struct Rule {
     pub optional_old_self: Option<bool>,
 }
 
-pub(crate) struct Compiled {
-    pub declared: Declared,
+pub(crate) struct CompiledRules {
+    pub declared: DeclType,
     /// One entry per rule.
     pub programs: Box<[Result<Programs, InvalidRule>]>,
 }
 
 /// The CEL type of a value.
-pub(crate) struct Declared {
+pub(crate) struct DeclType {
     pub type_: Type,
     pub json_bytes_min: u64,
 }
@@ -255,17 +255,17 @@ impl JsonType {
 
 impl Shape {
     pub(crate) fn property(&self, name: &str) -> Option<&Self> {
-        let at = self
+        let index = self
             .properties
-            .binary_search_by(|(own, _)| (**own).cmp(name))
+            .binary_search_by(|(candidate, _)| (**candidate).cmp(name))
             .ok()?;
-        self.properties.get(at).map(|(_, shape)| &**shape)
+        self.properties.get(index).map(|(_, shape)| &**shape)
     }
 
     /// The schema of a map's values.
     pub(crate) fn values(&self) -> Option<&Self> {
         match &self.additional {
-            Additional::Schema(shape) => Some(shape),
+            AdditionalProperties::Schema(shape) => Some(shape),
             _ => None,
         }
     }
@@ -368,27 +368,27 @@ impl Rule {
 
 /// The schemas directly within a schema, with their keywords, in the order in which Kubernetes validates them.
 pub(crate) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<'_>, &Value)> {
-    let mut found = Vec::new();
+    let mut children = Vec::new();
     for keyword in Keyword::ALL {
         match (keyword, &schema[keyword.name()]) {
             (Keyword::Properties | Keyword::Definitions | Keyword::Dependencies, Value::Object(named)) => {
                 for (name, child) in named {
-                    found.push((keyword, Slot::Name(name), child));
+                    children.push((keyword, Slot::Name(name), child));
                 }
             }
             (Keyword::AllOf | Keyword::OneOf | Keyword::AnyOf | Keyword::Items, Value::Array(list)) => {
                 for (index, child) in list.iter().enumerate() {
-                    found.push((keyword, Slot::Index(index), child));
+                    children.push((keyword, Slot::Index(index), child));
                 }
             }
             (Keyword::AdditionalProperties | Keyword::Not | Keyword::Items, child @ Value::Object(_)) => {
-                found.push((keyword, Slot::Only, child));
+                children.push((keyword, Slot::Only, child));
             }
             _ => {}
         }
     }
 
-    found.into_iter()
+    children.into_iter()
 }
 
 /// Compiles a schema whose size has been checked.
@@ -400,7 +400,7 @@ pub(crate) fn build(schema: &Value, host: &'static dyn Host) -> Arc<Shape> {
     };
 
     // The root is never shared: it is larger than each of its subtrees.
-    builder.shape(schema)
+    builder.build_shape(schema)
 }
 
 struct Builder<'a> {
@@ -418,7 +418,7 @@ struct Child<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn shape(&mut self, schema: &'a Value) -> Arc<Shape> {
+    fn build_shape(&mut self, schema: &'a Value) -> Arc<Shape> {
         let mut identity = String::new();
         let mut has_constraints = false;
         for (keyword, value) in schema.as_object().into_iter().flatten() {
@@ -438,7 +438,7 @@ impl<'a> Builder<'a> {
 
         let mut children = Vec::new();
         for (keyword, slot, child) in subschemas(schema) {
-            let child = self.shape(child);
+            let child = self.build_shape(child);
             let name = if let Slot::Name(name) = slot { name } else { "" };
             _ = write!(identity, "{keyword}{name:?}{:p},", Arc::as_ptr(&child));
             children.push(Child {
@@ -452,7 +452,7 @@ impl<'a> Builder<'a> {
             return shape.clone();
         }
 
-        let mut shape = structure(schema, &children, self.host);
+        let mut shape = build_structure(schema, &children, self.host);
         if has_constraints {
             shape.constraints = Some(Box::new(self.constraints(schema, &children)));
         }
@@ -479,7 +479,7 @@ impl<'a> Builder<'a> {
         Constraints {
             default,
             format_name: schema.text("format").into(),
-            format: Format::named(schema.text("format")),
+            format: Format::from_name(schema.text("format")),
             pattern,
             allowed: schema.list("enum").into(),
             minimum: Bound::parse(schema, "minimum", "exclusiveMinimum"),
@@ -488,7 +488,7 @@ impl<'a> Builder<'a> {
             length: Range::parse(schema, "minLength", "maxLength"),
             items: Range::parse(schema, "minItems", "maxItems"),
             properties: Range::parse(schema, "minProperties", "maxProperties"),
-            list_keys: texts(schema, LIST_KEYS),
+            list_keys: strings(schema, LIST_KEYS),
             all_of: shapes_of(children, Keyword::AllOf).collect(),
             any_of: shapes_of(children, Keyword::AnyOf).collect(),
             one_of: shapes_of(children, Keyword::OneOf).collect(),
@@ -509,7 +509,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-fn structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Host) -> Shape {
+fn build_structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Host) -> Shape {
     let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
     for child in children {
         if child.keyword == Keyword::Properties
@@ -541,11 +541,11 @@ fn structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Host) ->
         preserves_unknown: schema.flag(PRESERVE),
         properties: properties.into(),
         additional: match shapes_of(children, Keyword::AdditionalProperties).next() {
-            Some(shape) => Additional::Schema(shape),
-            None => allowed.map_or(Additional::Unspecified, Additional::Allowed),
+            Some(shape) => AdditionalProperties::Schema(shape),
+            None => allowed.map_or(AdditionalProperties::Unspecified, AdditionalProperties::Allowed),
         },
         items: shapes_of(children, Keyword::Items).next(),
-        required: texts(schema, "required"),
+        required: strings(schema, "required"),
         has_defaults: false,
         has_embedded: false,
         has_unique_lists: false,
@@ -562,7 +562,7 @@ fn shapes_of(children: &[Child<'_>], keyword: Keyword) -> impl Iterator<Item = A
         .map(|child| child.shape.clone())
 }
 
-fn texts(schema: &Value, keyword: &str) -> Box<[String]> {
+fn strings(schema: &Value, keyword: &str) -> Box<[String]> {
     schema
         .list(keyword)
         .iter()
@@ -577,16 +577,21 @@ mod tests {
 
     use super::*;
 
+    fn string_schema(description: &str, max: u32) -> Value {
+        json!({"type": "string", "description": description, "maxLength": max})
+    }
+
     #[test]
     fn equal_subtrees_are_stored_once() {
-        let text = |description: &str, max: u32| json!({"type": "string", "description": description, "maxLength": max});
-        let properties = json!({"a": text("A", 1), "b": text("B", 1), "c": text("A", 2)});
+        let properties =
+            json!({"a": string_schema("A", 1), "b": string_schema("B", 1), "c": string_schema("A", 2)});
         let root = build(
             &json!({"type": "object", "properties": properties}),
             crate::STANDALONE,
         );
-        let shape = |name| root.property(name).unwrap();
-        assert!(std::ptr::eq(shape("a"), shape("b")));
-        assert!(!std::ptr::eq(shape("a"), shape("c")));
+
+        let [a, b, c] = ["a", "b", "c"].map(|name| root.property(name).unwrap());
+        assert!(std::ptr::eq(a, b));
+        assert!(!std::ptr::eq(a, c));
     }
 }

@@ -9,8 +9,10 @@ use svcnet_regex::{OutOfSteps, Steps};
 use crate::correlation::{OldItems, is_unchanged};
 use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, STEPS_MAX};
 use crate::numbers::{self, Violation};
-use crate::report::{Location, Report, bounded, bounded_value, go_json, go_quote, go_value, truncated};
-use crate::shape::{Additional, JsonType, LazyPattern, Range, Shape};
+use crate::report::{
+    Location, Report, go_json, go_quote, go_value, truncate, truncate_error, truncate_value,
+};
+use crate::shape::{AdditionalProperties, JsonType, LazyPattern, Range, Shape};
 
 /// The steps that an error counts as, in addition to its size.
 const ERROR_STEPS: usize = 10;
@@ -40,7 +42,7 @@ pub(crate) fn validate(
         errors_max: ERRORS_MAX,
         steps: report.steps,
     };
-    validator.correlated(shape, new, old, &Location::Root);
+    validator.validate_with_ratcheting(shape, new, old, &Location::Root);
     report.steps = validator.steps;
 
     if validator.steps > STEPS_MAX {
@@ -50,8 +52,8 @@ pub(crate) fn validate(
         return report.abort(FieldError::forbidden(path, detail));
     }
 
-    for (at, error) in validator.errors.iter().enumerate() {
-        if !validator.errors[..at].contains(error) {
+    for (index, error) in validator.errors.iter().enumerate() {
+        if !validator.errors[..index].contains(error) {
             report.push(error.clone());
         }
     }
@@ -75,9 +77,15 @@ struct Branch {
 // The methods that return a number count matches like kube-openapi's `Result.MatchCount`.
 impl Validator<'_> {
     /// Validates a value, and drops its errors if it has not changed (ratcheting).
-    fn correlated(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>) -> usize {
+    fn validate_with_ratcheting(
+        &mut self,
+        shape: &Shape,
+        new: &Value,
+        old: Option<&Value>,
+        location: &Location<'_>,
+    ) -> usize {
         let before = self.errors.len();
-        let matches = self.value(shape, new, old, at);
+        let matches = self.validate_value(shape, new, old, location);
         if self.errors.len() > before && old.is_some_and(|old| is_unchanged(shape, new, old)) {
             self.errors.truncate(before);
         }
@@ -85,33 +93,39 @@ impl Validator<'_> {
         matches
     }
 
-    fn value(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>) -> usize {
+    fn validate_value(
+        &mut self,
+        shape: &Shape,
+        new: &Value,
+        old: Option<&Value>,
+        location: &Location<'_>,
+    ) -> usize {
         self.steps += 1;
         if self.steps > STEPS_MAX || self.errors.len() >= self.errors_max {
             return 0;
         }
 
-        let mut matches = self.type_(shape, new, at);
+        let mut matches = self.validate_type(shape, new, location);
         if !new.is_null() {
-            matches += 4 + self.alternatives(shape, new, at);
+            matches += 4 + self.validate_junctors(shape, new, location);
         }
 
         matches += match new {
-            Value::String(text) => self.string(shape, text, at),
-            Value::Number(number) => self.number(shape, number, at),
-            Value::Array(items) => self.array(shape, items, old, at),
+            Value::String(text) => self.validate_string(shape, text, location),
+            Value::Number(number) => self.validate_number(shape, number, location),
+            Value::Array(items) => self.validate_array(shape, items, old, location),
             _ => 0,
         };
 
-        self.enumeration(shape, new, at);
+        self.validate_enum(shape, new, location);
         if let Value::Object(fields) = new {
-            matches += self.object(shape, fields, old, at);
+            matches += self.validate_object(shape, fields, old, location);
         }
 
         matches
     }
 
-    fn type_(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> usize {
+    fn validate_type(&mut self, shape: &Shape, value: &Value, location: &Location<'_>) -> usize {
         let is_default = matches!(self.subject, Subject::Default(_));
         let is_int_or_string = shape.is_int_or_string && !is_default;
         let expected = if is_int_or_string {
@@ -130,7 +144,7 @@ impl Validator<'_> {
         let (actual, actual_format) = match value {
             Value::Null if expected.is_empty() || shape.is_nullable => return 1,
             Value::Null => {
-                self.wrong_type(at, expected, "null");
+                self.report_wrong_type(location, expected, "null");
                 return 0;
             }
             _ if expected.is_empty() && format.is_empty() => return 0,
@@ -161,33 +175,33 @@ impl Validator<'_> {
         }
 
         if !is_sequence && !format.is_empty() && format != actual_format {
-            self.wrong_type(at, format, actual_format);
+            self.report_wrong_type(location, format, actual_format);
         } else {
-            self.wrong_type(at, expected, actual.name());
+            self.report_wrong_type(location, expected, actual.name());
         }
 
         1
     }
 
     /// `anyOf`, `oneOf`, `allOf` and `not`. Their subschemas are not ratcheted by themselves.
-    fn alternatives(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> usize {
+    fn validate_junctors(&mut self, shape: &Shape, value: &Value, location: &Location<'_>) -> usize {
         let constraints = shape.constraints();
         let mut matches = 0;
         if !constraints.any_of.is_empty() {
-            let (valid, best) = self.choose(&constraints.any_of, value, at, 1);
+            let (valid, best) = self.validate_alternatives(&constraints.any_of, value, location, 1);
             if valid == 0 {
-                self.composite(at, "must validate at least one schema (anyOf)");
+                self.report_composite(location, "must validate at least one schema (anyOf)");
             }
             matches += self.merge(best);
         }
 
         if !constraints.one_of.is_empty() {
-            let (valid, best) = self.choose(&constraints.one_of, value, at, usize::MAX);
+            let (valid, best) = self.validate_alternatives(&constraints.one_of, value, location, usize::MAX);
             let rule = "must validate one and only one schema (oneOf)";
             match valid {
-                0 => self.composite(at, &format!("{rule}. Found none valid")),
+                0 => self.report_composite(location, &format!("{rule}. Found none valid")),
                 1 => {}
-                _ => self.composite(at, &format!("{rule}. Found {valid} valid alternatives")),
+                _ => self.report_composite(location, &format!("{rule}. Found {valid} valid alternatives")),
             }
             if valid < 2 {
                 matches += self.merge(best);
@@ -196,7 +210,7 @@ impl Validator<'_> {
 
         let mut failed = 0;
         for shape in &constraints.all_of {
-            let branch = self.branch(shape, value, at, 0);
+            let branch = self.validate_branch(shape, value, location, 0);
             if !branch.errors.is_empty() {
                 failed += 1;
             }
@@ -208,13 +222,13 @@ impl Validator<'_> {
             } else {
                 ""
             };
-            self.composite(at, &format!("must validate all the schemas (allOf){none}"));
+            self.report_composite(location, &format!("must validate all the schemas (allOf){none}"));
         }
 
         if let Some(shape) = &constraints.not
-            && self.branch(shape, value, at, 0).errors.is_empty()
+            && self.validate_branch(shape, value, location, 0).errors.is_empty()
         {
-            self.composite(at, "must not validate the schema (not)");
+            self.report_composite(location, "must not validate the schema (not)");
         }
 
         matches
@@ -222,18 +236,18 @@ impl Validator<'_> {
 
     /// Counts valid alternatives, and stops at `valid_max`. Also returns the first valid branch, or else the failed
     /// branch with the most matches.
-    fn choose(
+    fn validate_alternatives(
         &mut self,
         shapes: &[Arc<Shape>],
         value: &Value,
-        at: &Location<'_>,
+        location: &Location<'_>,
         valid_max: usize,
     ) -> (usize, Option<Branch>) {
         let mut valid = 0;
         let mut best: Option<Branch> = None;
         for shape in shapes {
-            let held = best.as_ref().map_or(0, |best| best.errors.len());
-            let branch = self.branch(shape, value, at, held);
+            let retained_errors = best.as_ref().map_or(0, |best| best.errors.len());
+            let branch = self.validate_branch(shape, value, location, retained_errors);
             let is_valid = branch.errors.is_empty();
             if valid == 0 && (is_valid || best.as_ref().is_none_or(|best| branch.matches > best.matches)) {
                 best = Some(branch);
@@ -250,13 +264,19 @@ impl Validator<'_> {
         (valid, best)
     }
 
-    /// Validates one alternative. `held` is the number of errors that the caller retains from another branch.
-    fn branch(&mut self, shape: &Shape, value: &Value, at: &Location<'_>, held: usize) -> Branch {
+    /// Validates one alternative. `retained_errors` counts those that the caller keeps from another branch.
+    fn validate_branch(
+        &mut self,
+        shape: &Shape,
+        value: &Value,
+        location: &Location<'_>,
+        retained_errors: usize,
+    ) -> Branch {
         let outer = std::mem::take(&mut self.errors);
         let outer_max = self.errors_max;
-        self.errors_max = outer_max.saturating_sub(outer.len() + held).max(1);
+        self.errors_max = outer_max.saturating_sub(outer.len() + retained_errors).max(1);
 
-        let matches = self.value(shape, value, None, at);
+        let matches = self.validate_value(shape, value, None, location);
         self.errors_max = outer_max;
         let errors = std::mem::replace(&mut self.errors, outer);
         Branch { errors, matches }
@@ -269,41 +289,41 @@ impl Validator<'_> {
         branch.matches
     }
 
-    fn string(&mut self, shape: &Shape, text: &str, at: &Location<'_>) -> usize {
+    fn validate_string(&mut self, shape: &Shape, text: &str, location: &Location<'_>) -> usize {
         let constraints = shape.constraints();
         self.steps += text.len() / BYTES_PER_STEP;
         let has_range = constraints.length.min.is_some() || constraints.length.max.is_some();
         let length = if has_range { text.chars().count() } else { 0 };
 
         if let Some(max) = constraints.length.violated_max(length) {
-            self.push(FieldError::too_long(self.path(at), max), 0);
+            self.push(FieldError::too_long(self.path(location), max), 0);
         } else if let Some(min) = constraints.length.violated_min(length) {
-            self.invalid(
-                at,
+            self.report_invalid(
+                location,
                 go_quote(text),
                 &format!("should be at least {min} chars long"),
             );
         } else if let Some(pattern) = &constraints.pattern {
-            self.pattern(pattern, text, at);
+            self.validate_pattern(pattern, text, location);
         }
 
         let Some(format) = constraints.format else {
             return 1;
         };
         if !format.accepts(text) {
-            self.wrong_type(at, &constraints.format_name, text);
+            self.report_wrong_type(location, &constraints.format_name, text);
         }
 
         2
     }
 
-    fn pattern(&mut self, pattern: &LazyPattern, text: &str, at: &Location<'_>) {
+    fn validate_pattern(&mut self, pattern: &LazyPattern, text: &str, location: &Location<'_>) {
         let source = &pattern.text;
         let compiled = match pattern.get() {
             Ok(compiled) => compiled,
             Err(error) => {
                 let detail = format!("should match '{source}, but pattern is invalid: {error}'");
-                return self.invalid(at, go_quote(text), &detail);
+                return self.report_invalid(location, go_quote(text), &detail);
             }
         };
 
@@ -313,25 +333,28 @@ impl Validator<'_> {
 
         match is_match {
             Ok(true) => {}
-            Ok(false) => self.invalid(at, go_quote(text), &format!("should match '{source}'")),
+            Ok(false) => self.report_invalid(location, go_quote(text), &format!("should match '{source}'")),
             Err(OutOfSteps { .. }) => self.steps = STEPS_MAX + 1,
         }
     }
 
-    fn number(&mut self, shape: &Shape, number: &Number, at: &Location<'_>) -> usize {
+    fn validate_number(&mut self, shape: &Shape, number: &Number, location: &Location<'_>) -> usize {
         let type_ = shape.type_.name();
         let format = &shape.constraints().format_name;
         if numbers::exceeds_format(type_, format, number) {
-            let detail = format!("Checked value must be of type {type_} with format {format} in {at}");
+            let detail = format!("Checked value must be of type {type_} with format {format} in {location}");
             self.push(FieldError::invalid(self.path(&Location::Root), "", detail), 0);
         }
 
         for violation in numbers::check(shape.constraints(), number) {
             match violation {
-                Violation::Keyword(detail) => self.invalid(at, go_value(&number.clone().into()), &detail),
+                Violation::Keyword(detail) => {
+                    self.report_invalid(location, go_value(&number.clone().into()), &detail)
+                }
                 Violation::FactorNotPositive(factor) => {
-                    let detail = format!("factor MultipleOf declared for {at} must be positive: {factor}");
-                    self.push(FieldError::invalid_struct(self.path(at), factor, detail), 0);
+                    let detail =
+                        format!("factor MultipleOf declared for {location} must be positive: {factor}");
+                    self.push(FieldError::invalid_struct(self.path(location), factor, detail), 0);
                 }
             }
         }
@@ -339,46 +362,58 @@ impl Validator<'_> {
         2
     }
 
-    fn array(&mut self, shape: &Shape, items: &[Value], old: Option<&Value>, at: &Location<'_>) -> usize {
+    fn validate_array(
+        &mut self,
+        shape: &Shape,
+        items: &[Value],
+        old: Option<&Value>,
+        location: &Location<'_>,
+    ) -> usize {
         let mut matches = 2;
         if let Some(item_shape) = &shape.items {
             let old = OldItems::new(shape, old);
             for (index, item) in items.iter().enumerate() {
-                matches += self.correlated(item_shape, item, old.get(item), &at.index(index));
+                matches +=
+                    self.validate_with_ratcheting(item_shape, item, old.get(item), &location.index(index));
             }
         }
 
-        self.count(shape.constraints().items, items.len(), "items", at);
+        self.validate_count(shape.constraints().items, items.len(), "items", location);
         matches
     }
 
-    fn object(
+    fn validate_object(
         &mut self,
         shape: &Shape,
         fields: &Map<String, Value>,
         old: Option<&Value>,
-        at: &Location<'_>,
+        location: &Location<'_>,
     ) -> usize {
-        self.count(shape.constraints().properties, fields.len(), "properties", at);
+        self.validate_count(
+            shape.constraints().properties,
+            fields.len(),
+            "properties",
+            location,
+        );
         self.steps += fields.len() + shape.required.len();
 
         let mut matches = 1;
         for (name, value) in fields {
             if let Some(child) = shape.child(name) {
                 // The old object was converted to the version of the request, so these always appear unchanged.
-                let is_type = matches!(at, Location::Root) && (name == "apiVersion" || name == "kind");
+                let is_type = matches!(location, Location::Root) && (name == "apiVersion" || name == "kind");
                 let old = if is_type {
                     None
                 } else {
                     old.and_then(|old| old.get(name))
                 };
-                matches += self.correlated(child, value, old, &at.field(name));
-            } else if matches!(shape.additional, Additional::Allowed(false))
+                matches += self.validate_with_ratcheting(child, value, old, &location.field(name));
+            } else if matches!(shape.additional, AdditionalProperties::Allowed(false))
                 && self.errors.len() < self.errors_max
             {
-                let detail = format!("{at}.{name} in body is a forbidden property");
+                let detail = format!("{location}.{name} in body is a forbidden property");
                 self.push(
-                    FieldError::invalid(self.path(at), name.as_str(), detail),
+                    FieldError::invalid(self.path(location), name.as_str(), detail),
                     name.len(),
                 );
             }
@@ -386,27 +421,27 @@ impl Validator<'_> {
 
         for name in &shape.required {
             if !fields.contains_key(name) && self.errors.len() < self.errors_max {
-                self.push(FieldError::required(self.path(&at.field(name)), ""), 0);
+                self.push(FieldError::required(self.path(&location.field(name)), ""), 0);
             }
         }
 
         matches
     }
 
-    fn count(&mut self, range: Range, count: usize, noun: &str, at: &Location<'_>) {
+    fn validate_count(&mut self, range: Range, count: usize, noun: &str, location: &Location<'_>) {
         if let Some(min) = range.violated_min(count) {
-            self.invalid(
-                at,
+            self.report_invalid(
+                location,
                 count.to_string(),
                 &format!("should have at least {min} {noun}"),
             );
         }
         if let Some(max) = range.violated_max(count) {
-            self.push(FieldError::too_many(self.path(at), count, max), 0);
+            self.push(FieldError::too_many(self.path(location), count, max), 0);
         }
     }
 
-    fn enumeration(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) {
+    fn validate_enum(&mut self, shape: &Shape, value: &Value, location: &Location<'_>) {
         let allowed = &shape.constraints().allowed;
         self.steps += allowed.len() / 4;
         if allowed.is_empty() || allowed.iter().any(|entry| matches_entry(value, entry)) {
@@ -422,53 +457,54 @@ impl Validator<'_> {
             }
             let text = entry.as_str().map_or_else(|| go_json(entry), str::to_string);
             known_bytes += text.len() + 1;
-            texts.push(truncated(text));
+            texts.push(truncate(text));
         }
 
         let known: Vec<&str> = texts.iter().map(String::as_str).collect();
         let size = value.to_string().len() + known_bytes + known.len() * BYTES_PER_STEP;
         self.push(
-            FieldError::not_supported(self.path(at), bounded_value(value), &known),
+            FieldError::not_supported(self.path(location), truncate_value(value), &known),
             size,
         );
     }
 
-    fn wrong_type(&mut self, at: &Location<'_>, expected: &str, actual: &str) {
-        let name = truncated(at.to_string());
-        let error = FieldError::type_invalid(self.path(at), &name, expected, &truncated(go_quote(actual)));
+    fn report_wrong_type(&mut self, location: &Location<'_>, expected: &str, actual: &str) {
+        let name = truncate(location.to_string());
+        let error =
+            FieldError::type_invalid(self.path(location), &name, expected, &truncate(go_quote(actual)));
         self.push(error, 0);
     }
 
-    fn invalid(&mut self, at: &Location<'_>, value: String, detail: &str) {
+    fn report_invalid(&mut self, location: &Location<'_>, value: String, detail: &str) {
         self.push(
-            FieldError::invalid_struct(self.path(at), value, format!("{at} in body {detail}")),
+            FieldError::invalid_struct(self.path(location), value, format!("{location} in body {detail}")),
             0,
         );
     }
 
     /// Kubernetes reports the errors of junctors at the root.
-    fn composite(&mut self, at: &Location<'_>, detail: &str) {
-        let detail = format!("{} {detail}", go_quote(&at.to_string()));
+    fn report_composite(&mut self, location: &Location<'_>, detail: &str) {
+        let detail = format!("{} {detail}", go_quote(&location.to_string()));
         self.push(FieldError::invalid(self.path(&Location::Root), "", detail), 0);
     }
 
     fn push(&mut self, error: FieldError, value_bytes: usize) {
         self.steps += ERROR_STEPS + (error.detail.len() + value_bytes) / BYTES_PER_STEP;
         if self.errors.len() < self.errors_max {
-            self.errors.push(bounded(error));
+            self.errors.push(truncate_error(error));
         }
     }
 
-    fn path(&self, at: &Location<'_>) -> FieldPath {
+    fn path(&self, location: &Location<'_>) -> FieldPath {
         let base = match self.subject {
-            Subject::Object => return at.path(),
+            Subject::Object => return location.path(),
             Subject::Status => FieldPath::new("status"),
             Subject::Default(base) => base.path(),
         };
 
-        match at {
+        match location {
             Location::Root => base,
-            _ => base.child(&at.to_string()),
+            _ => base.child(&location.to_string()),
         }
     }
 }

@@ -35,22 +35,22 @@ pub(super) struct Placement<'a> {
 
 pub(super) struct Costs {
     /// Whether the cost limit for a single expression applies.
-    limits_each: bool,
+    enforces_expression_limit: bool,
     total: u64,
     most_expensive: Vec<(u64, FieldPath)>,
 }
 
 impl Costs {
-    pub(super) fn new(limits_each: bool) -> Self {
+    pub(super) fn new(enforces_expression_limit: bool) -> Self {
         Self {
-            limits_each,
+            enforces_expression_limit,
             total: 0,
             most_expensive: Vec::new(),
         }
     }
 
     fn add(&mut self, rule: &FieldPath, field: &str, cost: u64, report: &mut Report) {
-        if self.limits_each && cost > EXPRESSION_COST_MAX {
+        if self.enforces_expression_limit && cost > EXPRESSION_COST_MAX {
             let detail = cost_message(&format!("estimated {field} cost"), cost, EXPRESSION_COST_MAX);
             report.forbidden(rule.child(field), &detail);
         }
@@ -64,7 +64,7 @@ impl Costs {
         }
     }
 
-    pub(super) fn check_total(self, at: &Location<'_>, report: &mut Report) {
+    pub(super) fn check_total(self, location: &Location<'_>, report: &mut Report) {
         if self.total <= SCHEMA_COST_MAX {
             return;
         }
@@ -76,7 +76,7 @@ impl Costs {
         }
 
         let name = format!("{RULES} estimated rule cost total for entire OpenAPIv3 schema");
-        report.forbidden(at.path(), &cost_message(&name, self.total, SCHEMA_COST_MAX));
+        report.forbidden(location.path(), &cost_message(&name, self.total, SCHEMA_COST_MAX));
     }
 }
 
@@ -93,56 +93,69 @@ fn cost_message(name: &str, cost: u64, limit: u64) -> String {
     )
 }
 
-pub(super) fn check_fields(schema: &Value, shape: Option<&Shape>, at: &Location<'_>, report: &mut Report) {
-    let rules_at = at.field(RULES);
+pub(super) fn check_fields(
+    schema: &Value,
+    shape: Option<&Shape>,
+    location: &Location<'_>,
+    report: &mut Report,
+) {
+    let rules_location = location.field(RULES);
     for (index, rule) in schema.list(RULES).iter().enumerate() {
-        let at = rules_at.index(index);
-        check_texts(rule, &at, report);
+        let location = rules_location.index(index);
+        check_texts(rule, &location, report);
 
         if let Some(reason) = rule["reason"].as_str()
             && !REASONS.contains(&reason)
         {
-            report.push(FieldError::not_supported(at.child("reason"), reason, &REASONS));
+            report.push(FieldError::not_supported(
+                location.child("reason"),
+                reason,
+                &REASONS,
+            ));
         }
 
-        check_field_path(rule, shape, &at, report);
+        check_field_path(rule, shape, &location, report);
     }
 }
 
-fn check_texts(rule: &Value, at: &Location<'_>, report: &mut Report) {
+fn check_texts(rule: &Value, location: &Location<'_>, report: &mut Report) {
     let expression = rule.text("rule").trim();
     let message = rule.text("message");
     if expression.is_empty() {
-        report.required(at.child("rule"), "rule is not specified");
+        report.required(location.child("rule"), "rule is not specified");
     } else if is_blank(message) {
         let detail = "must be non-empty if specified";
-        report.invalid(at.child("message"), &rule["message"], detail);
+        report.invalid(location.child("message"), &rule["message"], detail);
     } else if has_line_breaks(message.trim()) {
         let detail = "must not contain line breaks";
-        report.invalid(at.child("message"), &rule["message"], detail);
+        report.invalid(location.child("message"), &rule["message"], detail);
     } else if has_line_breaks(expression) && message.is_empty() {
         let detail = "message must be specified if rule contains line breaks";
-        report.required(at.child("message"), detail);
+        report.required(location.child("message"), detail);
     }
 
     if is_blank(rule.text("messageExpression")) {
         let detail = "messageExpression must be non-empty if specified";
-        report.required(at.child("messageExpression"), detail);
+        report.required(location.child("messageExpression"), detail);
     }
 }
 
-fn check_field_path(rule: &Value, shape: Option<&Shape>, at: &Location<'_>, report: &mut Report) {
+fn check_field_path(rule: &Value, shape: Option<&Shape>, location: &Location<'_>, report: &mut Report) {
     let value = &rule["fieldPath"];
     let target = rule.text("fieldPath");
 
     if is_blank(target) {
-        report.invalid(at.child("fieldPath"), value, "must be non-empty if specified");
+        report.invalid(
+            location.child("fieldPath"),
+            value,
+            "must be non-empty if specified",
+        );
     }
     if has_line_breaks(target) {
-        report.invalid(at.child("fieldPath"), value, "must not contain line breaks");
+        report.invalid(location.child("fieldPath"), value, "must not contain line breaks");
     }
     if shape.is_some_and(|shape| field_path::resolve(shape, target).is_none()) {
-        report.invalid(at.child("fieldPath"), value, "must be a valid path");
+        report.invalid(location.child("fieldPath"), value, "must be a valid path");
     }
 }
 
@@ -157,7 +170,7 @@ fn has_line_breaks(text: &str) -> bool {
 
 pub(super) fn check_programs(
     shape: &Shape,
-    at: &Location<'_>,
+    location: &Location<'_>,
     placement: Placement<'_>,
     costs: &mut Costs,
     report: &mut Report,
@@ -167,19 +180,19 @@ pub(super) fn check_programs(
         return;
     }
 
-    let Some(compiled) = rules::compiled(shape, placement.is_root) else {
+    let Some(compiled) = rules::compiled_rules(shape, placement.is_root) else {
         let detail = format!(
             "internal error: failed to construct type information for {RULES} rules: unable to convert structural \
              schema to CEL declarations"
         );
-        return report.push(FieldError::internal(at.child(RULES), detail));
+        return report.push(FieldError::internal(location.child(RULES), detail));
     };
 
     let count_max = REQUEST_BYTES_MAX / (compiled.declared.json_bytes_min + 1);
     let cardinality = placement.cardinality.unwrap_or(count_max);
 
     for (index, (rule, programs)) in rules.iter().zip(&compiled.programs).enumerate() {
-        let path = at.child(RULES).index(index);
+        let path = location.child(RULES).index(index);
         match programs {
             Ok(programs) => {
                 let cost = programs.rule.estimated_cost().saturating_mul(cardinality);

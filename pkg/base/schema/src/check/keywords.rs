@@ -18,7 +18,7 @@ use crate::shape::{
 pub(super) fn check(
     schema: &Value,
     root: &Shape,
-    at: &Location<'_>,
+    location: &Location<'_>,
     costs: Option<&mut Costs>,
     report: &mut Report,
 ) {
@@ -34,10 +34,10 @@ pub(super) fn check(
             cardinality: Some(1),
         },
         is_in_meta: false,
-        no_defaults: None,
+        defaults_forbidden: None,
     };
 
-    checker.node(schema, Some(root), at, scope);
+    checker.check_node(schema, Some(root), location, scope);
     checker.report.extend(checker.rule_report);
 }
 
@@ -53,18 +53,24 @@ struct Scope<'a> {
     placement: Placement<'a>,
     is_in_meta: bool,
     /// Set if defaults are forbidden. The text describes the position for the error message.
-    no_defaults: Option<&'a str>,
+    defaults_forbidden: Option<&'a str>,
 }
 
 impl Checker<'_> {
     /// `shape` is `None` within a junctor (`allOf`, `anyOf`, `oneOf` or `not`).
-    fn node(&mut self, schema: &Value, shape: Option<&Shape>, at: &Location<'_>, scope: Scope<'_>) {
+    fn check_node(
+        &mut self,
+        schema: &Value,
+        shape: Option<&Shape>,
+        location: &Location<'_>,
+        scope: Scope<'_>,
+    ) {
         if self.report.is_full() {
             return;
         }
 
         let before = self.report.len();
-        check_supported(schema, at, scope, self.report);
+        check_supported(schema, location, scope, self.report);
 
         for (keyword, slot, child) in subschemas(schema) {
             let top_level;
@@ -80,68 +86,74 @@ impl Checker<'_> {
                     }
                     if is_meta && scope.placement.is_root {
                         top_level = format!("in top-level {name}");
-                        inner.no_defaults = Some(&top_level);
+                        inner.defaults_forbidden = Some(&top_level);
                     }
                     shape.and_then(|shape| shape.property(name))
                 }
                 (Keyword::AdditionalProperties, _) => {
                     if scope.is_in_meta {
-                        inner.no_defaults = Some("inside additionalProperties applying to object metadata");
+                        inner.defaults_forbidden =
+                            Some("inside additionalProperties applying to object metadata");
                     }
                     shape.and_then(Shape::values)
                 }
                 (Keyword::Items, _) => {
                     if schema.text(LIST_TYPE) != "map" {
-                        inner.placement.uncorrelatable.get_or_insert(at);
+                        inner.placement.uncorrelatable.get_or_insert(location);
                     }
                     shape.and_then(|shape| shape.items.as_deref())
                 }
                 _ => None,
             };
 
-            self.node(child, child_shape, &Location::Schema(at, keyword, slot), inner);
+            self.check_node(
+                child,
+                child_shape,
+                &Location::Schema(location, keyword, slot),
+                inner,
+            );
         }
 
-        check_topology(schema, at, self.report);
+        check_topology(schema, location, self.report);
         if schema.text(LIST_TYPE) == "map" {
-            check_map_list(schema, at, self.report);
+            check_map_list(schema, location, self.report);
         }
 
-        check_identities(schema, at, self.report);
-        expressions::check_fields(schema, shape, at, self.report);
+        check_identities(schema, location, self.report);
+        expressions::check_fields(schema, shape, location, self.report);
 
         if self.report.len() == before
             && let Some(shape) = shape
             && let Some(costs) = &mut self.costs
         {
-            expressions::check_programs(shape, at, scope.placement, costs, &mut self.rule_report);
+            expressions::check_programs(shape, location, scope.placement, costs, &mut self.rule_report);
         }
     }
 }
 
 /// How often the children of a schema can occur in one object.
-fn cardinality_below(schema: &Value, own: Option<u64>) -> Option<u64> {
+fn cardinality_below(schema: &Value, cardinality: Option<u64>) -> Option<u64> {
     let count = match schema.text("type") {
         "array" => schema["maxItems"].as_i64()?,
         "object" if schema.has("additionalProperties") => schema["maxProperties"].as_i64()?,
         _ => 1,
     };
-    Some(own?.saturating_mul(u64::try_from(count).unwrap_or_default()))
+    Some(cardinality?.saturating_mul(u64::try_from(count).unwrap_or_default()))
 }
 
-fn check_supported(schema: &Value, at: &Location<'_>, scope: Scope<'_>, report: &mut Report) {
+fn check_supported(schema: &Value, location: &Location<'_>, scope: Scope<'_>, report: &mut Report) {
     let type_ = schema.text("type");
     if !type_.is_empty() && !JsonType::names().contains(&type_) {
         report.push(FieldError::not_supported(
-            at.child("type"),
+            location.child("type"),
             type_,
             &JsonType::names(),
         ));
     }
-    if let Some(place) = scope.no_defaults
+    if let Some(position) = scope.defaults_forbidden
         && schema.has("default")
     {
-        report.forbidden(at.child("default"), &format!("must not be set {place}"));
+        report.forbidden(location.child("default"), &format!("must not be set {position}"));
     }
 
     for keyword in [
@@ -153,42 +165,63 @@ fn check_supported(schema: &Value, at: &Location<'_>, scope: Scope<'_>, report: 
         "$ref",
     ] {
         if is_set(schema, keyword) {
-            report.forbidden(at.child(keyword), &format!("{keyword} is not supported"));
+            report.forbidden(location.child(keyword), &format!("{keyword} is not supported"));
         }
     }
 
     if type_ == "null" {
         let detail = "type cannot be set to null, use nullable as an alternative";
-        report.forbidden(at.child("type"), detail);
+        report.forbidden(location.child("type"), detail);
     }
     if !schema.list("items").is_empty() {
         report.forbidden(
-            at.child("items"),
+            location.child("items"),
             "items must be a schema object and not an array",
         );
     }
     if scope.is_in_meta && schema.flag(EMBEDDED) {
-        report.forbidden(at.child(EMBEDDED), "must not be used inside of resource meta");
+        report.forbidden(
+            location.child(EMBEDDED),
+            "must not be used inside of resource meta",
+        );
     }
     if schema.flag("uniqueItems") {
         let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        report.forbidden(at.child("uniqueItems"), detail);
+        report.forbidden(location.child("uniqueItems"), detail);
     }
 
     let restricts_additional = schema.has("additionalProperties") && schema["additionalProperties"] != true;
     if is_set(schema, "properties") && restricts_additional {
         let detail = "additionalProperties and properties are mutual exclusive";
-        report.forbidden(at.child("additionalProperties"), detail);
+        report.forbidden(location.child("additionalProperties"), detail);
     }
 }
 
-fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
+fn check_topology(schema: &Value, location: &Location<'_>, report: &mut Report) {
     if schema[PRESERVE] == false {
-        report.invalid(at.child(PRESERVE), &schema[PRESERVE], "must be true or undefined");
+        report.invalid(
+            location.child(PRESERVE),
+            &schema[PRESERVE],
+            "must be true or undefined",
+        );
     }
 
-    check_topology_keyword(schema, MAP_TYPE, "object", &["atomic", "granular"], at, report);
-    check_topology_keyword(schema, LIST_TYPE, "array", &["atomic", "set", "map"], at, report);
+    check_topology_keyword(
+        schema,
+        MAP_TYPE,
+        "object",
+        &["atomic", "granular"],
+        location,
+        report,
+    );
+    check_topology_keyword(
+        schema,
+        LIST_TYPE,
+        "array",
+        &["atomic", "set", "map"],
+        location,
+        report,
+    );
 
     let type_ = schema.text("type");
 
@@ -204,12 +237,12 @@ fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
     {
         // Kubernetes prints the list type in both cases.
         let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
-        report.invalid(at.child("items").child(keyword), &items[LIST_TYPE], detail);
+        report.invalid(location.child("items").child(keyword), &items[LIST_TYPE], detail);
     }
 
     if is_set(schema, LIST_KEYS) && schema[LIST_TYPE] != "map" {
         let detail = format!("must be map if {LIST_KEYS} is non-empty");
-        report.required_or_invalid(at.child(LIST_TYPE), schema.text(LIST_TYPE), &detail);
+        report.required_or_invalid(location.child(LIST_TYPE), schema.text(LIST_TYPE), &detail);
     }
 }
 
@@ -219,7 +252,7 @@ fn check_topology_keyword(
     keyword: &str,
     required_type: &str,
     known: &[&str],
-    at: &Location<'_>,
+    location: &Location<'_>,
     report: &mut Report,
 ) {
     let Some(value) = schema[keyword].as_str() else {
@@ -229,26 +262,32 @@ fn check_topology_keyword(
     let type_ = schema.text("type");
     if type_ != required_type {
         let detail = format!("must be {required_type} if {keyword} is specified");
-        report.required_or_invalid(at.child("type"), type_, &detail);
+        report.required_or_invalid(location.child("type"), type_, &detail);
     }
     if !known.contains(&value) {
-        report.push(FieldError::not_supported(at.child(keyword), value, known));
+        report.push(FieldError::not_supported(location.child(keyword), value, known));
     }
 }
 
-fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
+fn check_map_list(schema: &Value, location: &Location<'_>, report: &mut Report) {
     let condition = format!("{LIST_TYPE} is map");
     if !is_set(schema, LIST_KEYS) {
-        report.required(at.child(LIST_KEYS), &format!("must not be empty if {condition}"));
+        report.required(
+            location.child(LIST_KEYS),
+            &format!("must not be empty if {condition}"),
+        );
     }
 
     let items = &schema["items"];
     if items.is_null() {
-        return report.required(at.child("items"), &format!("must have a schema if {condition}"));
+        return report.required(
+            location.child("items"),
+            &format!("must have a schema if {condition}"),
+        );
     }
     if !items.is_object() {
         return report.invalid(
-            at.child("items"),
+            location.child("items"),
             items,
             format!("must only have a single schema if {condition}"),
         );
@@ -256,7 +295,7 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
     if items["type"] != "object" {
         let detail = format!("must be object if parent array's {condition}");
         return report.invalid(
-            at.child("items").child("type"),
+            location.child("items").child("type"),
             &items.text("type").into(),
             detail,
         );
@@ -267,7 +306,7 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
     for key in schema.list(LIST_KEYS).iter().filter_map(Value::as_str) {
         match items["properties"].get(key).map(|property| property.text("type")) {
             Some("array" | "object") => {
-                let path = at.child("items").child("properties").key(key).child("type");
+                let path = location.child("items").child("properties").key(key).child("type");
                 report.invalid(
                     path,
                     &items["type"],
@@ -276,25 +315,29 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
             }
             Some(_) => {}
             None => report.invalid(
-                at.child(LIST_KEYS),
+                location.child(LIST_KEYS),
                 keys,
                 "entries must all be names of item properties",
             ),
         }
 
         if !seen.insert(key) {
-            report.invalid(at.child(LIST_KEYS), keys, "must not contain duplicate entries");
+            report.invalid(
+                location.child(LIST_KEYS),
+                keys,
+                "must not contain duplicate entries",
+            );
         }
     }
 }
 
 /// Requires that the items of a set, and the keys of a map list, can never be missing or null.
-fn check_identities(schema: &Value, at: &Location<'_>, report: &mut Report) {
+fn check_identities(schema: &Value, location: &Location<'_>, report: &mut Report) {
     let list_type = schema.text(LIST_TYPE);
     let items = &schema["items"];
     if matches!(list_type, "set" | "map") && items.flag("nullable") {
         let detail = format!("cannot be nullable when {LIST_TYPE} is {list_type}");
-        report.forbidden(at.child("items").child("nullable"), &detail);
+        report.forbidden(location.child("items").child("nullable"), &detail);
     }
     if list_type != "map" {
         return;
@@ -306,7 +349,7 @@ fn check_identities(schema: &Value, at: &Location<'_>, report: &mut Report) {
             continue;
         };
 
-        let path = at.child("items").child("properties").key(key);
+        let path = location.child("items").child("properties").key(key);
         let reason = format!("this property is in {LIST_KEYS}, so it");
         if !required.contains(key) && !property.has("default") {
             report.required(

@@ -15,7 +15,7 @@ use crate::rules;
 use crate::shape::{self, EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE};
 
 /// The keywords that a root with the `status` subresource may not have.
-const NOT_WITH_STATUS: [&str; 22] = [
+const FORBIDDEN_WITH_STATUS: [&str; 22] = [
     "id",
     "$schema",
     "$ref",
@@ -52,17 +52,17 @@ pub fn check(
     host: &'static dyn Host,
 ) -> Vec<FieldError> {
     let base = path.to_string();
-    let at = Location::Field(&Location::Root, &base);
+    let location = Location::Field(&Location::Root, &base);
     if let Err(error) = limits::check_size(open_api_v3) {
-        return vec![FieldError::forbidden(at.path(), error.to_string())];
+        return vec![FieldError::forbidden(location.path(), error.to_string())];
     }
 
     let mut report = Report::default();
     if has_status {
-        check_root_with_status(open_api_v3, &at, &mut report);
+        check_root_with_status(open_api_v3, &location, &mut report);
     }
     if open_api_v3.flag("nullable") {
-        report.forbidden(at.child("nullable"), "nullable cannot be true at the root");
+        report.forbidden(location.child("nullable"), "nullable cannot be true at the root");
     }
 
     // Each stage relies on the one before it.
@@ -70,15 +70,15 @@ pub fn check(
     let unsupported = structural::unsupported_keyword(open_api_v3);
     let mut structure = Report::default();
     if unsupported.is_none() {
-        structure = structural::check(open_api_v3, &at, regexes);
+        structure = structural::check(open_api_v3, &location, regexes);
         if structure.is_empty() {
             rules::compile_all(&root, true, regexes);
         }
         if let Err(error) = regexes.check() {
-            return vec![FieldError::forbidden(at.path(), error.to_string())];
+            return vec![FieldError::forbidden(location.path(), error.to_string())];
         }
         if structure.is_empty() {
-            defaults::check(&root, &at, &mut structure);
+            defaults::check(&root, &location, &mut structure);
         }
     }
 
@@ -87,28 +87,28 @@ pub fn check(
 
     let mut costs = expressions::Costs::new(old != Some(open_api_v3));
     let rule_costs = if is_structural { Some(&mut costs) } else { None };
-    keywords::check(open_api_v3, &root, &at, rule_costs, &mut report);
+    keywords::check(open_api_v3, &root, &location, rule_costs, &mut report);
 
     if let Some(detail) = unsupported
         && report.is_empty()
     {
-        report.push(FieldError::invalid(at.path(), "", detail));
+        report.push(FieldError::invalid(location.path(), "", detail));
     }
 
-    costs.check_total(&at, &mut report);
+    costs.check_total(&location, &mut report);
     report.into_errors()
 }
 
-fn check_root_with_status(schema: &Value, at: &Location<'_>, report: &mut Report) {
+fn check_root_with_status(schema: &Value, location: &Location<'_>, report: &mut Report) {
     let suffix = "at the root of the schema if the status subresource is enabled";
     if !["", "object"].contains(&schema.text("type")) {
         let detail = format!("only \"object\" is allowed as the type {suffix}");
-        return report.invalid(at.child("type"), &schema["type"], detail);
+        return report.invalid(location.child("type"), &schema["type"], detail);
     }
 
     // Kubernetes prints the whole schema here, which can be megabytes.
     let mut offending = Map::new();
-    for keyword in NOT_WITH_STATUS {
+    for keyword in FORBIDDEN_WITH_STATUS {
         if structural::is_set(schema, keyword) {
             offending.insert(keyword.to_string(), schema[keyword].clone());
         }
@@ -119,6 +119,6 @@ fn check_root_with_status(schema: &Value, at: &Location<'_>, report: &mut Report
                        MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties \
                        ExternalDocs Example XPreserveUnknownFields XValidations";
         let detail = format!("only [{allowed}] fields are allowed {suffix}");
-        report.invalid(at.path(), &offending.into(), detail);
+        report.invalid(location.path(), &offending.into(), detail);
     }
 }

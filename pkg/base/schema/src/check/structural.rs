@@ -13,7 +13,7 @@ use crate::shape::{
 };
 
 /// The keywords that may not appear within a junctor, with the value that they must have there.
-const NOT_IN_JUNCTORS: [(&str, &str); 12] = [
+const FORBIDDEN_IN_JUNCTORS: [(&str, &str); 12] = [
     ("type", "empty"),
     ("default", "undefined"),
     ("title", "empty"),
@@ -79,19 +79,24 @@ pub(super) fn unsupported_keyword(schema: &Value) -> Option<String> {
     subschemas(schema).find_map(|(_, _, child)| unsupported_keyword(child))
 }
 
-pub(super) fn check(schema: &Value, at: &Location<'_>, regexes: &RegexBudget) -> Report {
+pub(super) fn check(schema: &Value, location: &Location<'_>, regexes: &RegexBudget) -> Report {
     let mut checker = Checker {
         report: Report::default(),
         valid_patterns: HashSet::new(),
         regexes,
     };
 
-    checker.node(schema, Level::Root, at);
+    checker.check_node(schema, Level::Root, location);
 
     // Kubernetes checks this only for the junctors of the root.
     for (keyword, slot, nested) in subschemas(schema) {
         if keyword.is_junctor() {
-            checker.completeness(nested, schema, &Location::Schema(at, keyword, slot), at);
+            checker.check_completeness(
+                nested,
+                schema,
+                &Location::Schema(location, keyword, slot),
+                location,
+            );
         }
     }
 
@@ -120,76 +125,81 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    fn node(&mut self, schema: &'a Value, level: Level, at: &Location<'_>) {
-        self.type_(schema, level, at);
-        self.pattern(schema, at);
+    fn check_node(&mut self, schema: &'a Value, level: Level, location: &Location<'_>) {
+        self.check_type(schema, level, location);
+        self.check_pattern(schema, location);
         if level == Level::Root || schema.flag(EMBEDDED) {
-            self.resource(schema, level, at);
+            self.check_resource(schema, level, location);
         }
 
         for keyword in [PRESERVE, EMBEDDED] {
             if schema.flag(INT_OR_STRING) && schema.flag(keyword) {
                 let detail = format!("must be false if {INT_OR_STRING} is true");
-                self.report.invalid(at.child(keyword), &schema[keyword], detail);
+                self.report
+                    .invalid(location.child(keyword), &schema[keyword], detail);
             }
         }
 
         for (keyword, slot, child) in subschemas(schema) {
-            let at = Location::Schema(at, keyword, slot);
+            let location = Location::Schema(location, keyword, slot);
             match (keyword, slot) {
-                (Keyword::Items, _) => self.node(child, Level::Item, &at),
+                (Keyword::Items, _) => self.check_node(child, Level::Item, &location),
                 (Keyword::Properties | Keyword::AdditionalProperties, _) => {
-                    self.node(child, Level::Field, &at)
+                    self.check_node(child, Level::Field, &location)
                 }
                 (Keyword::AnyOf, _) if is_int_or_string(schema) => {}
                 (Keyword::AllOf, Slot::Index(0)) if is_int_or_string(child) => {
-                    self.nested(child, AnyOf::Skip, &at)
+                    self.check_nested(child, AnyOf::Skip, &location)
                 }
-                _ => self.nested(child, AnyOf::Check, &at),
+                _ => self.check_nested(child, AnyOf::Check, &location),
             }
         }
     }
 
-    fn type_(&mut self, schema: &Value, level: Level, at: &Location<'_>) {
+    fn check_type(&mut self, schema: &Value, level: Level, location: &Location<'_>) {
         let type_ = schema.text("type");
         if type_ == "array" && !schema["items"].is_object() {
-            self.report.required(at.child("items"), "must be specified");
+            self.report.required(location.child("items"), "must be specified");
         }
 
         if schema.flag(EMBEDDED) && type_ != "object" {
             let detail = format!("must be object if {EMBEDDED} is true");
-            self.report.required_or_invalid(at.child("type"), type_, &detail);
+            self.report
+                .required_or_invalid(location.child("type"), type_, &detail);
         } else if type_.is_empty() && !schema.flag(INT_OR_STRING) && !schema.flag(PRESERVE) {
             let detail = match level {
                 Level::Root => "must not be empty at the root",
                 Level::Item => "must not be empty for specified array items",
                 Level::Field => "must not be empty for specified object fields",
             };
-            self.report.required(at.child("type"), detail);
+            self.report.required(location.child("type"), detail);
         }
 
         if level == Level::Root && !type_.is_empty() && type_ != "object" {
-            self.report
-                .invalid(at.child("type"), &schema["type"], "must be object at the root");
+            self.report.invalid(
+                location.child("type"),
+                &schema["type"],
+                "must be object at the root",
+            );
         }
     }
 
     /// Checks the schema of the root or of an embedded resource.
-    fn resource(&mut self, schema: &Value, level: Level, at: &Location<'_>) {
+    fn check_resource(&mut self, schema: &Value, level: Level, location: &Location<'_>) {
         let additional = "additionalProperties";
         if level == Level::Root && is_set(schema, additional) {
             self.report
-                .forbidden(at.child(additional), "must not be used at the root");
+                .forbidden(location.child(additional), "must not be used at the root");
         }
         if schema.flag(EMBEDDED) && is_set(schema, additional) {
             self.report.forbidden(
-                at.child(additional),
+                location.child(additional),
                 &format!("must not be used if {EMBEDDED} is set"),
             );
         }
         if schema.flag(EMBEDDED) && !schema.flag(PRESERVE) && !is_set(schema, "properties") {
             let detail = format!("must not be empty if {EMBEDDED} is true without {PRESERVE}");
-            self.report.required(at.child("properties"), &detail);
+            self.report.required(location.child("properties"), &detail);
         }
 
         for (name, expected) in [
@@ -200,7 +210,7 @@ impl<'a> Checker<'a> {
             let Some(property) = schema["properties"].get(name) else {
                 continue;
             };
-            let path = at.child("properties").key(name);
+            let path = location.child("properties").key(name);
             if property.text("type") != expected {
                 let detail = format!("must be {expected}");
                 self.report
@@ -215,23 +225,25 @@ impl<'a> Checker<'a> {
     }
 
     /// Checks a schema within a junctor (`allOf`, `anyOf`, `oneOf` or `not`).
-    fn nested(&mut self, schema: &'a Value, any_of: AnyOf, at: &Location<'_>) {
-        self.pattern(schema, at);
-        for (keyword, expected) in NOT_IN_JUNCTORS {
+    fn check_nested(&mut self, schema: &'a Value, any_of: AnyOf, location: &Location<'_>) {
+        self.check_pattern(schema, location);
+        for (keyword, expected) in FORBIDDEN_IN_JUNCTORS {
             if is_set(schema, keyword) {
-                self.report
-                    .forbidden(at.child(keyword), &format!("must be {expected} to be structural"));
+                self.report.forbidden(
+                    location.child(keyword),
+                    &format!("must be {expected} to be structural"),
+                );
             }
         }
 
         if is_set(schema, "additionalProperties") && schema["additionalProperties"] != false {
             self.report.forbidden(
-                at.child("additionalProperties"),
+                location.child("additionalProperties"),
                 "must be undefined to be structural",
             );
         }
         if schema["properties"].get("metadata").is_some() {
-            let path = at.child("properties").key("metadata");
+            let path = location.child("properties").key("metadata");
             self.report
                 .forbidden(path, "must not be specified in a nested context");
         }
@@ -240,12 +252,12 @@ impl<'a> Checker<'a> {
             match keyword {
                 Keyword::AdditionalProperties => {}
                 Keyword::AnyOf if any_of == AnyOf::Skip => {}
-                _ => self.nested(child, AnyOf::Check, &Location::Schema(at, keyword, slot)),
+                _ => self.check_nested(child, AnyOf::Check, &Location::Schema(location, keyword, slot)),
             }
         }
     }
 
-    fn pattern(&mut self, schema: &'a Value, at: &Location<'_>) {
+    fn check_pattern(&mut self, schema: &'a Value, location: &Location<'_>) {
         let text = schema.text("pattern");
         let is_known = text.is_empty() || self.valid_patterns.contains(text);
         if is_known || self.report.is_full() || self.regexes.check().is_err() {
@@ -261,34 +273,41 @@ impl<'a> Checker<'a> {
                 self.regexes.charge(FAILED_REGEX_BYTES);
                 let detail = format!("must be a valid regular expression, but isn't: {error}");
                 self.report
-                    .invalid(at.child("pattern"), &schema["pattern"], detail);
+                    .invalid(location.child("pattern"), &schema["pattern"], detail);
             }
         }
     }
 
     /// Each field and item that a junctor mentions must also be specified outside of it.
-    fn completeness(
+    fn check_completeness(
         &mut self,
         nested: &Value,
         outer: &Value,
-        nested_at: &Location<'_>,
-        outer_at: &Location<'_>,
+        nested_location: &Location<'_>,
+        outer_location: &Location<'_>,
     ) {
         if !outer.is_object() {
-            let detail = format!("because it is defined in {nested_at}");
-            return self.report.required(outer_at.path(), &detail);
+            let detail = format!("because it is defined in {nested_location}");
+            return self.report.required(outer_location.path(), &detail);
         }
 
         for (keyword, slot, child) in subschemas(nested) {
-            let child_at = Location::Schema(nested_at, keyword, slot);
-            let below = Location::Schema(outer_at, keyword, slot);
+            let child_location = Location::Schema(nested_location, keyword, slot);
+            let outer_child_location = Location::Schema(outer_location, keyword, slot);
             match (keyword, slot) {
                 (Keyword::Properties, Slot::Name(name)) => {
-                    self.completeness(child, &outer["properties"][name], &child_at, &below);
+                    self.check_completeness(
+                        child,
+                        &outer["properties"][name],
+                        &child_location,
+                        &outer_child_location,
+                    );
                 }
-                (Keyword::Items, _) => self.completeness(child, &outer["items"], &child_at, &below),
+                (Keyword::Items, _) => {
+                    self.check_completeness(child, &outer["items"], &child_location, &outer_child_location)
+                }
                 (Keyword::AdditionalProperties, _) => {}
-                _ => self.completeness(child, outer, &child_at, outer_at),
+                _ => self.check_completeness(child, outer, &child_location, outer_location),
             }
         }
     }

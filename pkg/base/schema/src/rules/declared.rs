@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use svcnet_cel::{ListKind, Type, escape};
 
-use crate::shape::{Declared, JsonType, ListType, META_FIELDS, Shape};
+use crate::shape::{DeclType, JsonType, ListType, META_FIELDS, Shape};
 
 /// The size of the largest request, which bounds everything that a schema does not.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
@@ -14,17 +14,17 @@ const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
 const NAME_BYTES_MAX: usize = 256;
 
 /// `None` if rules cannot access such values.
-pub(super) fn declare(shape: &Shape, is_root: bool) -> Option<Declared> {
-    Declarer::default().declare(shape, "selfType", is_root)
+pub(super) fn declare(shape: &Shape, is_root: bool) -> Option<DeclType> {
+    DeclTypeBuilder::default().declare(shape, "selfType", is_root)
 }
 
 #[derive(Default)]
-struct Declarer {
+struct DeclTypeBuilder {
     long_names: usize,
 }
 
-impl Declarer {
-    fn declare(&mut self, shape: &Shape, name: &str, is_root: bool) -> Option<Declared> {
+impl DeclTypeBuilder {
+    fn declare(&mut self, shape: &Shape, name: &str, is_root: bool) -> Option<DeclType> {
         let constraints = shape.constraints();
         let (type_, json_bytes_min) = match (shape.type_, shape.values()) {
             _ if shape.is_int_or_string => (
@@ -35,9 +35,9 @@ impl Declarer {
             (JsonType::Boolean, _) => (Type::Bool, 4),
             (JsonType::Integer, _) => (Type::Int, 1),
             (JsonType::Number, _) => (Type::Double, 1),
-            (JsonType::String, _) => string(shape),
+            (JsonType::String, _) => declare_string(shape),
             (JsonType::Array, _) => {
-                let items = self.child(shape.items.as_deref()?, name, "@idx")?;
+                let items = self.declare_child(shape.items.as_deref()?, name, "@idx")?;
                 let count_max = CONTENT_BYTES_MAX / (items.json_bytes_min + 1);
                 let kind = match shape.list_type {
                     Some(ListType::Set) => ListKind::Set,
@@ -48,22 +48,22 @@ impl Declarer {
                 (Type::list_of_kind(items.type_, kind).bounded(size_max), 2)
             }
             (JsonType::Object, Some(values)) => {
-                let values = self.child(values, name, "@elem")?;
+                let values = self.declare_child(values, name, "@elem")?;
                 // Each entry has a key of two characters in quotes, a colon and a comma.
                 let count_max = CONTENT_BYTES_MAX / (values.json_bytes_min + 6);
                 let size_max = constraints.properties.limit().unwrap_or(count_max);
                 (Type::map(Type::String, values.type_).bounded(size_max), 2)
             }
-            (JsonType::Object, None) => self.object(shape, name, is_root || shape.is_embedded),
+            (JsonType::Object, None) => self.declare_object(shape, name, is_root || shape.is_embedded),
         };
 
-        Some(Declared {
+        Some(DeclType {
             type_,
             json_bytes_min,
         })
     }
 
-    fn child(&mut self, shape: &Shape, parent: &str, field: &str) -> Option<Declared> {
+    fn declare_child(&mut self, shape: &Shape, parent: &str, field: &str) -> Option<DeclType> {
         let name = if parent.len() + field.len() < NAME_BYTES_MAX {
             format!("{parent}.{field}")
         } else {
@@ -74,7 +74,7 @@ impl Declarer {
         self.declare(shape, &name, false)
     }
 
-    fn object(&mut self, shape: &Shape, name: &str, is_resource: bool) -> (Type, u64) {
+    fn declare_object(&mut self, shape: &Shape, name: &str, is_resource: bool) -> (Type, u64) {
         let adds_meta = is_resource && !specifies_meta(shape);
         let mut object = ObjectBuilder::new(shape);
 
@@ -83,7 +83,7 @@ impl Declarer {
                 continue;
             }
             let escaped = escape(property).unwrap_or_default();
-            if let Some(declared) = self.child(child, name, &escaped) {
+            if let Some(declared) = self.declare_child(child, name, &escaped) {
                 object.add(property, declared, child.default_value().is_some());
             }
         }
@@ -93,7 +93,7 @@ impl Declarer {
             let names = ["name", "generateName"].map(|field| (field.to_string(), text.clone()));
             let metadata = Type::object(format!("{name}.metadata"), names);
             for (property, type_) in META_FIELDS.into_iter().zip([text.clone(), text, metadata]) {
-                let declared = Declared {
+                let declared = DeclType {
                     type_,
                     json_bytes_min: 2,
                 };
@@ -121,7 +121,7 @@ impl<'a> ObjectBuilder<'a> {
         }
     }
 
-    fn add(&mut self, property: &str, declared: Declared, has_default: bool) {
+    fn add(&mut self, property: &str, declared: DeclType, has_default: bool) {
         if self.required.contains(property) && !has_default {
             self.json_bytes_min += property.len() as u64 + declared.json_bytes_min + 4;
         }
@@ -150,7 +150,7 @@ fn has_string(object: &Shape, name: &str) -> bool {
 }
 
 /// The sizes are those of k8s.io/apiserver, pkg/cel/limits.go.
-fn string(shape: &Shape) -> (Type, u64) {
+fn declare_string(shape: &Shape) -> (Type, u64) {
     let constraints = shape.constraints();
     match &*constraints.format_name {
         "byte" => (

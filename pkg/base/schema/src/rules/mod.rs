@@ -12,16 +12,16 @@ pub(crate) use declared::REQUEST_BYTES_MAX;
 use crate::correlation::{OldItems, is_unchanged};
 use crate::host::Host;
 use crate::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
-use crate::report::{Location, Report, bounded};
-use crate::shape::{Compiled, InvalidRule, Programs, Rule, Shape};
+use crate::report::{Location, Report, truncate_error};
+use crate::shape::{CompiledRules, InvalidRule, Programs, Rule, Shape};
 
 /// MaxEvaluatedMessageExpressionSizeBytes
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 const NO_FURTHER_RULES: &str = "no further validation rules will be run";
 
 /// The rules of one node, compiled on first use. `None` if the node has no CEL type.
-pub(crate) fn compiled(shape: &Shape, is_root: bool) -> Option<&Compiled> {
-    compiled_within(shape, is_root, &RegexBudget::default())
+pub(crate) fn compiled_rules(shape: &Shape, is_root: bool) -> Option<&CompiledRules> {
+    compile_with_budget(shape, is_root, &RegexBudget::default())
 }
 
 /// Compiles the rules of a whole schema, until the budget is exceeded.
@@ -31,7 +31,7 @@ pub(crate) fn compile_all(shape: &Shape, is_root: bool, regexes: &RegexBudget) {
     }
 
     if !shape.constraints().rules.is_empty() {
-        compiled_within(shape, is_root, regexes);
+        compile_with_budget(shape, is_root, regexes);
     }
 
     for child in shape.children() {
@@ -39,7 +39,11 @@ pub(crate) fn compile_all(shape: &Shape, is_root: bool, regexes: &RegexBudget) {
     }
 }
 
-fn compiled_within<'a>(shape: &'a Shape, is_root: bool, regexes: &RegexBudget) -> Option<&'a Compiled> {
+fn compile_with_budget<'a>(
+    shape: &'a Shape,
+    is_root: bool,
+    regexes: &RegexBudget,
+) -> Option<&'a CompiledRules> {
     let constraints = shape.constraints();
     let compiled = constraints.compiled.get_or_init(|| {
         let declared = declared::declare(shape, is_root)?;
@@ -48,7 +52,7 @@ fn compiled_within<'a>(shape: &'a Shape, is_root: bool, regexes: &RegexBudget) -
             .iter()
             .map(|rule| compile(rule, &declared.type_, regexes, shape.host))
             .collect();
-        Some(Box::new(Compiled { declared, programs }))
+        Some(Box::new(CompiledRules { declared, programs }))
     });
     compiled.as_deref()
 }
@@ -72,7 +76,7 @@ fn compile(
         .variable("self", type_.clone())
         .variable("oldSelf", old_type);
 
-    let program = compile_charged(&env, &rule.expression, regexes).map_err(|error| InvalidRule {
+    let program = compile_and_charge(&env, &rule.expression, regexes).map_err(|error| InvalidRule {
         detail: format!("compilation failed: {error}"),
         uses_old_self: error.uses("oldSelf"),
     })?;
@@ -92,7 +96,7 @@ fn compile(
 }
 
 fn compile_message(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Program, InvalidRule> {
-    match compile_charged(env, source, regexes) {
+    match compile_and_charge(env, source, regexes) {
         Ok(program) if *program.result_type() == Type::String => Ok(program),
         Ok(_) => Err(InvalidRule::new("messageExpression must evaluate to a string")),
         Err(error) => Err(InvalidRule::new(format!(
@@ -102,7 +106,7 @@ fn compile_message(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Pro
 }
 
 /// Compiles an expression, and charges its regular expressions to the budget.
-fn compile_charged(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Program, CompileError> {
+fn compile_and_charge(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Program, CompileError> {
     let program = env.compile(source);
     let bytes = match &program {
         Ok(program) => program.pattern_bytes(),
@@ -125,7 +129,7 @@ pub(crate) fn validate_object(
         root,
         budget: &mut Budget::new(Budget::PER_REQUEST),
         report,
-        ratchets: true,
+        is_ratcheting: true,
         warnings: Vec::new(),
     };
 
@@ -137,7 +141,7 @@ pub(crate) fn validate_object(
 pub(crate) fn validate_default(
     root: &Shape,
     shape: &Shape,
-    at: &Location<'_>,
+    location: &Location<'_>,
     budget: &mut Budget,
     report: &mut Report,
 ) {
@@ -145,26 +149,26 @@ pub(crate) fn validate_default(
         return;
     };
 
-    let mut found = Report::default();
+    let mut nested_report = Report::default();
     let before = budget.clone();
     for old in [Some(default), None] {
-        let mut own = before.clone();
+        let mut attempt_budget = before.clone();
         let mut evaluator = Evaluator {
             root,
-            budget: &mut own,
-            report: &mut found,
-            ratchets: false,
+            budget: &mut attempt_budget,
+            report: &mut nested_report,
+            is_ratcheting: false,
             warnings: Vec::new(),
         };
-        evaluator.walk(shape, default, old, at, false);
+        evaluator.walk(shape, default, old, location, false);
 
-        *budget = Budget::new(own.remaining().min(budget.remaining()));
-        if !found.is_empty() {
+        *budget = Budget::new(attempt_budget.remaining().min(budget.remaining()));
+        if !nested_report.is_empty() {
             break;
         }
     }
 
-    report.extend(found);
+    report.extend(nested_report);
 }
 
 /// The outcome of the `messageExpression` of a violated rule.
@@ -180,7 +184,7 @@ struct Evaluator<'a> {
     root: &'a Shape,
     budget: &'a mut Budget,
     report: &'a mut Report,
-    ratchets: bool,
+    is_ratcheting: bool,
     warnings: Vec<String>,
 }
 
@@ -192,7 +196,7 @@ impl Evaluator<'_> {
         shape: &Shape,
         new: &Value,
         old: Option<&Value>,
-        at: &Location<'_>,
+        location: &Location<'_>,
         parent_unchanged: bool,
     ) {
         if !shape.has_rules || new.is_null() || self.report.is_full() {
@@ -201,9 +205,9 @@ impl Evaluator<'_> {
 
         let old = old.filter(|old| !old.is_null());
         let unchanged =
-            parent_unchanged || (self.ratchets && old.is_some_and(|old| is_unchanged(shape, new, old)));
+            parent_unchanged || (self.is_ratcheting && old.is_some_and(|old| is_unchanged(shape, new, old)));
         if !shape.constraints().rules.is_empty() {
-            self.node(shape, new, old, at, unchanged);
+            self.evaluate_rules(shape, new, old, location, unchanged);
         }
 
         match (new, &shape.items) {
@@ -212,34 +216,41 @@ impl Evaluator<'_> {
                     let Some(child) = shape.child(name) else { continue };
                     let old = old.and_then(|old| old.get(name));
                     // The old object was converted to the version of the request, so these always appear unchanged.
-                    if matches!(at, Location::Root) && (name == "apiVersion" || name == "kind") {
-                        let ratchets = std::mem::replace(&mut self.ratchets, false);
-                        self.walk(child, value, old, &at.field(name), false);
-                        self.ratchets = ratchets;
+                    if matches!(location, Location::Root) && (name == "apiVersion" || name == "kind") {
+                        let is_ratcheting = std::mem::replace(&mut self.is_ratcheting, false);
+                        self.walk(child, value, old, &location.field(name), false);
+                        self.is_ratcheting = is_ratcheting;
                     } else {
-                        self.walk(child, value, old, &at.member(shape, name), unchanged);
+                        self.walk(child, value, old, &location.member(shape, name), unchanged);
                     }
                 }
             }
             (Value::Array(items), Some(item_shape)) if item_shape.has_rules => {
                 let old = OldItems::new(shape, old);
                 for (index, item) in items.iter().enumerate() {
-                    self.walk(item_shape, item, old.get(item), &at.index(index), unchanged);
+                    self.walk(item_shape, item, old.get(item), &location.index(index), unchanged);
                 }
             }
             _ => {}
         }
     }
 
-    fn node(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, unchanged: bool) {
-        let Some(compiled) = compiled(shape, std::ptr::eq(shape, self.root)) else {
+    fn evaluate_rules(
+        &mut self,
+        shape: &Shape,
+        new: &Value,
+        old: Option<&Value>,
+        location: &Location<'_>,
+        unchanged: bool,
+    ) {
+        let Some(compiled) = compiled_rules(shape, std::ptr::eq(shape, self.root)) else {
             return;
         };
 
         if self.budget.remaining() == 0 {
             return self
                 .report
-                .abort(rule_error(shape, at, EvalError::OutOfBudget.to_string()));
+                .abort(rule_error(shape, location, EvalError::OutOfBudget.to_string()));
         }
 
         let type_ = &compiled.declared.type_;
@@ -257,7 +268,7 @@ impl Evaluator<'_> {
                 Err(_) if rule.expression.trim().is_empty() => continue,
                 Err(error) => {
                     let detail = format!("rule compile error: {}", error.detail);
-                    self.report.push(rule_error(shape, at, detail));
+                    self.report.push(rule_error(shape, location, detail));
                     continue;
                 }
             };
@@ -271,19 +282,19 @@ impl Evaluator<'_> {
                 Ok(None) => {}
                 Ok(Some(variables)) => {
                     let message = match &programs.message {
-                        Some(Ok(program)) => self.message(program, rule, &variables),
+                        Some(Ok(program)) => self.evaluate_message(program, rule, &variables),
                         _ => Message::Static,
                     };
                     let is_tolerated = unchanged && !programs.uses_old_self;
-                    self.violation(shape, rule, at, message, is_tolerated);
+                    self.report_violation(shape, rule, location, message, is_tolerated);
                 }
-                Err(error) => self.failure(shape, rule, at, &error),
+                Err(error) => self.report_failure(shape, rule, location, &error),
             }
         }
     }
 
     /// Reports a rule whose evaluation failed.
-    fn failure(&mut self, shape: &Shape, rule: &Rule, at: &Location<'_>, error: &EvalError) {
+    fn report_failure(&mut self, shape: &Shape, rule: &Rule, location: &Location<'_>, error: &EvalError) {
         let name = if rule.message.is_empty() {
             rule.expression.trim()
         } else {
@@ -291,26 +302,26 @@ impl Evaluator<'_> {
         };
 
         match error {
-            EvalError::OutOfBudget => self.report.abort(rule_error(shape, at, error.to_string())),
+            EvalError::OutOfBudget => self.report.abort(rule_error(shape, location, error.to_string())),
             EvalError::CostLimit => {
                 let detail =
                     format!("'{error}': {NO_FURTHER_RULES} due to call cost exceeds limit for rule: {name}");
-                self.report.abort(rule_error(shape, at, detail));
+                self.report.abort(rule_error(shape, location, detail));
             }
             EvalError::Failed(_) if error.is_no_overload() => {
                 let problem =
                     "call arguments did not match a supported operator, function or macro signature";
                 let detail = format!("'{error}': {problem} for rule: {name}");
-                self.report.push(rule_error(shape, at, detail));
+                self.report.push(rule_error(shape, location, detail));
             }
             EvalError::Failed(_) => {
                 let detail = format!("{error} evaluating rule: {name}");
-                self.report.push(rule_error(shape, at, detail));
+                self.report.push(rule_error(shape, location, detail));
             }
         }
     }
 
-    fn message(&mut self, program: &Program, rule: &Rule, variables: &Variables<'_>) -> Message {
+    fn evaluate_message(&mut self, program: &Program, rule: &Rule, variables: &Variables<'_>) -> Message {
         match program.eval(variables, self.budget) {
             Ok(value) => {
                 let text = value.as_str().unwrap_or_default().trim();
@@ -330,17 +341,17 @@ impl Evaluator<'_> {
         }
     }
 
-    fn violation(
+    fn report_violation(
         &mut self,
         shape: &Shape,
         rule: &Rule,
-        at: &Location<'_>,
+        location: &Location<'_>,
         message: Message,
         is_tolerated: bool,
     ) {
         let path = match field_path::resolve(shape, &rule.field_path) {
-            Some(relative) if relative != FieldPath::default() => at.child(&relative.to_string()),
-            _ => at.path(),
+            Some(relative) if relative != FieldPath::default() => location.child(&relative.to_string()),
+            _ => location.path(),
         };
         let type_ = shape.type_.name();
         let detail = match message {
@@ -361,13 +372,13 @@ impl Evaluator<'_> {
         if !is_tolerated {
             self.report.push(error);
         } else if self.warnings.len() < ERRORS_MAX {
-            self.warnings.push(bounded(error).to_string());
+            self.warnings.push(truncate_error(error).to_string());
         }
     }
 }
 
-fn rule_error(shape: &Shape, at: &Location<'_>, detail: String) -> FieldError {
-    FieldError::invalid(at.path(), shape.type_.name(), detail)
+fn rule_error(shape: &Shape, location: &Location<'_>, detail: String) -> FieldError {
+    FieldError::invalid(location.path(), shape.type_.name(), detail)
 }
 
 type Variables<'a> = Vec<(&'static str, CelValue<'a>)>;
