@@ -112,20 +112,20 @@ impl ApiError {
     }
 
     /// `Operation cannot be fulfilled on services "nginx": …`
-    pub fn conflict(kind: &Kind, name: &str, why: &str) -> Self {
+    pub fn conflict(kind: &Kind, name: &str, detail: &str) -> Self {
         let resource = kind.resource();
-        let message = format!("Operation cannot be fulfilled on {resource} \"{name}\": {why}");
+        let message = format!("Operation cannot be fulfilled on {resource} \"{name}\": {detail}");
         Self::with_details(Reason::Conflict, kind, kind.plural, name, message)
     }
 
     /// `services "nginx" is forbidden: …`
-    pub fn forbidden(kind: &Kind, name: &str, why: &str) -> Self {
+    pub fn forbidden(kind: &Kind, name: &str, detail: &str) -> Self {
         let object = if name.is_empty() {
             String::new()
         } else {
             format!(" \"{name}\"")
         };
-        let message = format!("{}{object} is forbidden: {why}", kind.resource());
+        let message = format!("{}{object} is forbidden: {detail}", kind.resource());
         Self::with_details(Reason::Forbidden, kind, kind.plural, name, message)
     }
 
@@ -152,8 +152,11 @@ impl ApiError {
     }
 
     /// `Internal error occurred: …`
-    pub fn internal(why: impl std::fmt::Display) -> Self {
-        Self::new(Reason::InternalError, format!("Internal error occurred: {why}"))
+    pub fn internal(detail: impl std::fmt::Display) -> Self {
+        Self::new(
+            Reason::InternalError,
+            format!("Internal error occurred: {detail}"),
+        )
     }
 
     /// The `Status` object.

@@ -9,15 +9,15 @@ use crate::metallb::LegacyConfig;
 use crate::registry::kinds;
 use crate::selector::{FieldSelector, LabelSelector};
 
-fn line(text: &str) -> (&str, &str) {
+fn split_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
 
 /// The kind with this plural. Other words select a kind too, so that no input is wasted.
-fn kind_named(word: &str) -> &'static Kind {
-    let named = kinds().iter().find(|kind| kind.plural == word);
+fn kind_by_plural(word: &str) -> &'static Kind {
+    let exact_match = kinds().iter().find(|kind| kind.plural == word);
     let sum: usize = word.bytes().map(usize::from).sum();
-    named.unwrap_or(&kinds()[sum % kinds().len()])
+    exact_match.unwrap_or(&kinds()[sum % kinds().len()])
 }
 
 /// Lines: plural of a kind, an object in JSON, the selector.
@@ -25,28 +25,27 @@ pub fn selectors(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
-    let (kind, rest) = line(text);
-    let (object, selector) = line(rest);
-    let kind = kind_named(kind);
+
+    let (kind, rest) = split_line(text);
+    let (object, selector) = split_line(rest);
+    let kind = kind_by_plural(kind);
     let object: Value = serde_json::from_str(object).unwrap_or_default();
+
     if let Ok(labels) = selector.parse::<LabelSelector>() {
-        let again = labels.to_string().parse::<LabelSelector>();
-        assert_eq!(again.as_ref(), Ok(&labels), "{labels}");
+        let reparsed = labels.to_string().parse::<LabelSelector>();
+        assert_eq!(reparsed.as_ref(), Ok(&labels), "{labels}");
         assert!(!labels.is_everything() || labels.matches_object(&object));
     }
+
     if let Ok(fields) = FieldSelector::parse(selector, kind) {
-        let again = FieldSelector::parse(&fields.to_string(), kind);
-        assert_eq!(again.as_ref(), Ok(&fields), "{fields}");
+        let reparsed = FieldSelector::parse(&fields.to_string(), kind);
+        assert_eq!(reparsed.as_ref(), Ok(&fields), "{fields}");
+
         if let Some(name) = fields.required("metadata.name")
             && fields.matches(&object)
         {
-            assert_eq!(
-                object
-                    .pointer("/metadata/name")
-                    .and_then(Value::as_str)
-                    .unwrap_or_default(),
-                name
-            );
+            let actual = object["metadata"]["name"].as_str().unwrap_or_default();
+            assert_eq!(actual, name);
         }
     }
 }

@@ -28,9 +28,9 @@ impl Object {
     /// The object as the API server would store it, except for allocated values. Errors are those of
     /// `fieldValidation=Strict`.
     pub fn check(mut self, kind: &Kind, namespace: &str) -> Result<Value, ApiError> {
-        let found = schema::check(kind, &self.value);
-        let strict_error = found.strict_error(&self.duplicates);
-        if let Some(error) = found.type_error.or(strict_error) {
+        let result = schema::check(kind, &self.value);
+        let strict_error = result.strict_error(&self.duplicates);
+        if let Some(error) = result.type_error.or(strict_error) {
             return Err(schema::encode_error(kind, &error));
         }
 
@@ -71,31 +71,34 @@ mod tests {
     use super::*;
     use crate::registry;
 
+    fn check_policy(rest: &str) -> Result<Value, String> {
+        let kind = registry::by_kind("networking.k8s.io/v1", "NetworkPolicy").unwrap();
+        let text = format!("apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\n{rest}");
+        let object = objects(&text).unwrap().remove(0);
+        object.check(kind, "default").map_err(|error| error.message)
+    }
+
     #[test]
     fn objects_are_rejected_with_the_messages_of_the_server() {
-        let kind = registry::by_kind("networking.k8s.io/v1", "NetworkPolicy").unwrap();
-        let check = |rest: &str| {
-            let text = format!("apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\n{rest}");
-            let object = objects(&text).unwrap().remove(0);
-            object.check(kind, "default").map_err(|error| error.message)
-        };
-        let stored = check("metadata: {name: a}\nspec: {podSelector: {}}").unwrap();
+        let stored = check_policy("metadata: {name: a}\nspec: {podSelector: {}}").unwrap();
         assert_eq!(stored["metadata"]["namespace"], "default");
         assert_eq!(stored["spec"]["policyTypes"][0], "Ingress");
+
         let rule = "metadata: {name: a}\nspec: {podSelector: {}, ingress: [{ports: [{port: \"80\"}]}]}";
         assert_eq!(
-            check(rule).unwrap_err(),
+            check_policy(rule).unwrap_err(),
             "NetworkPolicy.networking.k8s.io \"a\" is invalid: spec.ingress[0].ports[0].port: Invalid value: \"80\": must \
              contain at least one letter (a-z)"
         );
-        let unknown = check("metadata: {name: a}\nspec: {podSelector: {}, ingress: [{port: []}]}");
+
+        let unknown = check_policy("metadata: {name: a}\nspec: {podSelector: {}, ingress: [{port: []}]}");
         assert!(
             unknown
                 .unwrap_err()
                 .ends_with("strict decoding error: unknown field \"spec.ingress[0].port\"")
         );
         assert!(
-            check("spec: {podSelector: {}}")
+            check_policy("spec: {podSelector: {}}")
                 .unwrap_err()
                 .contains("name or generateName is required")
         );

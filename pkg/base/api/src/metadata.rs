@@ -143,10 +143,10 @@ fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>)
         return errors;
     };
 
-    let known: HashSet<&Value> = old.list("finalizers").iter().collect();
+    let existing: HashSet<&Value> = old.list("finalizers").iter().collect();
     let added: Vec<String> = finalizers
         .items()
-        .filter(|finalizer| !known.contains(finalizer.value))
+        .filter(|finalizer| !existing.contains(finalizer.value))
         .map(|finalizer| finalizer.value.to_string())
         .collect();
     if !added.is_empty() {
@@ -186,12 +186,15 @@ mod tests {
             .collect()
     }
 
+    fn object_named(name: &str) -> Value {
+        json!({"metadata": {"name": name, "namespace": "default"}})
+    }
+
     #[test]
     fn names_follow_the_rule_of_the_kind() {
-        let named = |name: &str| json!({"metadata": {"name": name, "namespace": "default"}});
-        assert!(errors("ConfigMap", named("kube-root-ca.crt"), None).is_empty());
+        assert!(errors("ConfigMap", object_named("kube-root-ca.crt"), None).is_empty());
         assert_eq!(
-            errors("Service", named("1.a"), None),
+            errors("Service", object_named("1.a"), None),
             [
                 "metadata.name: Invalid value: \"1.a\": a lowercase RFC 1123 label must consist of lower case alphanumeric \
               characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex \
@@ -203,7 +206,7 @@ mod tests {
             ["metadata.name: Required value: name or generateName is required"]
         );
         assert_eq!(
-            errors("Node", named("n1"), None),
+            errors("Node", object_named("n1"), None),
             ["metadata.namespace: Forbidden: not allowed on this type"]
         );
     }
@@ -216,6 +219,7 @@ mod tests {
             "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}],
         }});
         let found = errors("Pod", object, None);
+
         assert_eq!(found.len(), 4, "{found:?}");
         assert!(
             found[0]
@@ -248,39 +252,50 @@ mod tests {
         }
     }
 
+    fn object_with_uid(name: &str) -> Value {
+        json!({"metadata": {"name": name, "namespace": "default", "uid": "1"}})
+    }
+
     #[test]
     fn what_identifies_an_object_does_not_change() {
-        let object = |name: &str| json!({"metadata": {"name": name, "namespace": "default", "uid": "1"}});
         assert_eq!(
-            errors("Pod", object("b"), Some(object("a"))),
+            errors("Pod", object_with_uid("b"), Some(object_with_uid("a"))),
             ["metadata.name: Invalid value: \"b\": field is immutable"]
         );
     }
 
+    fn object_with_finalizers(finalizers: &[&str], timestamp: Option<&str>) -> Value {
+        let metadata = json!({"name": "a", "namespace": "default", "finalizers": finalizers});
+        let mut object = json!({"metadata": metadata});
+        if let Some(timestamp) = timestamp {
+            object["metadata"]["deletionTimestamp"] = timestamp.into();
+        }
+        object
+    }
+
+    fn update_errors(finalizers: &[&str], timestamp: Option<&str>) -> Vec<String> {
+        let old = object_with_finalizers(&["example.com/a", "example.com/b"], timestamp);
+        errors(
+            "ConfigMap",
+            object_with_finalizers(finalizers, timestamp),
+            Some(old),
+        )
+    }
+
     #[test]
     fn an_object_that_is_being_deleted_takes_no_new_finalizers() {
-        let object = |finalizers: &[&str], timestamp: Option<&str>| {
-            let metadata = json!({"name": "a", "namespace": "default", "finalizers": finalizers});
-            let mut object = json!({"metadata": metadata});
-            if let Some(timestamp) = timestamp {
-                object["metadata"]["deletionTimestamp"] = timestamp.into();
-            }
-            object
-        };
-        let change = |finalizers: &[&str], timestamp| {
-            let old = object(&["example.com/a", "example.com/b"], timestamp);
-            errors("ConfigMap", object(finalizers, timestamp), Some(old))
-        };
         let deleted = Some("2026-11-27T00:00:00Z");
         assert!(
-            change(&["example.com/c"], None).is_empty(),
+            update_errors(&["example.com/c"], None).is_empty(),
             "it is not being deleted"
         );
+
         for fewer in [&["example.com/b", "example.com/a"][..], &["example.com/b"], &[]] {
-            assert!(change(fewer, deleted).is_empty(), "{fewer:?}");
+            assert!(update_errors(fewer, deleted).is_empty(), "{fewer:?}");
         }
+
         assert_eq!(
-            change(&["example.com/a", "example.com/c", "example.com/d"], deleted),
+            update_errors(&["example.com/a", "example.com/c", "example.com/d"], deleted),
             [
                 "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found \
                  new finalizers []string{\"example.com/c\", \"example.com/d\"}"

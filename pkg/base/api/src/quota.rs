@@ -110,7 +110,7 @@ fn is_pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -
 
 fn is_best_effort(pod: &Value) -> bool {
     ["requests", "limits"].into_iter().all(|part| {
-        let usage = charged(pod, part);
+        let usage = charged_resources(pod, part);
         !usage.contains_key("cpu") && !usage.contains_key("memory")
     })
 }
@@ -170,31 +170,33 @@ pub fn listed(owner: &Value, field: &str) -> Usage {
 
 /// The `requests` or `limits` that the spec of a Pod declares in total, without its overhead.
 pub fn declared(spec: &Value, part: &str) -> Usage {
-    total(spec, part, &|container| listed(&container["resources"], part))
+    total_resources(spec, part, &|container| listed(&container["resources"], part))
 }
 
 /// The `requests` or `limits` that a Pod is charged for. During a resize, that is the larger of the desired
 /// and the actual resources.
-pub(crate) fn charged(pod: &Value, part: &str) -> Usage {
+pub(crate) fn charged_resources(pod: &Value, part: &str) -> Usage {
     let resize = ResizeStatus::of(pod);
-    let mut total = total(&pod["spec"], part, &|container| {
-        largest(resize.sources(container, part))
+    let mut total = total_resources(&pod["spec"], part, &|container| {
+        max_usage(resize.sources(container, part))
     });
-    let mut pod_level = largest(resize.pod_sources(part));
+    let mut pod_level = max_usage(resize.pod_sources(part));
     pod_level.retain(|name, _| is_pod_level(name) && pod["spec"]["resources"][part].has(name));
     total.extend(pod_level);
 
     // Overhead alone does not create a limit.
     let mut overhead = listed(&pod["spec"], "overhead");
     overhead.retain(|name, _| part == "requests" || total.contains_key(name));
-    merged(total, overhead, Total::plus)
+    merge_usage(total, overhead, Total::plus)
 }
 
-fn largest(sources: Vec<(&Value, &str)>) -> Usage {
+fn max_usage(sources: Vec<(&Value, &str)>) -> Usage {
     sources
         .into_iter()
         .map(|(owner, field)| listed(owner, field))
-        .fold(Usage::new(), |maximum, list| merged(maximum, list, Total::max))
+        .fold(Usage::new(), |maximum, list| {
+            merge_usage(maximum, list, Total::max)
+        })
 }
 
 pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
@@ -206,7 +208,7 @@ pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
 }
 
 /// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running.
-pub(crate) fn peak(spec: &Value, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage {
+pub(crate) fn peak_resources(spec: &Value, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage {
     let mut sidecars = Usage::new();
     let mut maximum = Usage::new();
 
@@ -218,18 +220,18 @@ pub(crate) fn peak(spec: &Value, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage 
         if container.text("restartPolicy") == "Always" {
             sidecars.extend(running.clone());
         }
-        maximum = merged(maximum, running, Total::max);
+        maximum = merge_usage(maximum, running, Total::max);
     }
 
     let running = spec.list("containers").iter().fold(sidecars, |sum, container| {
-        merged(sum, amounts_of(container), Total::plus)
+        merge_usage(sum, amounts_of(container), Total::plus)
     });
-    merged(running, maximum, Total::max)
+    merge_usage(running, maximum, Total::max)
 }
 
 /// Pod-level amounts replace the peak of the containers.
-fn total(spec: &Value, part: &str, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage {
-    let mut total = peak(spec, amounts_of);
+fn total_resources(spec: &Value, part: &str, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage {
+    let mut total = peak_resources(spec, amounts_of);
 
     // A pod-level limit is also the default of a request that no container has.
     let mut pod_level = listed(&spec["resources"], "limits");
@@ -239,12 +241,12 @@ fn total(spec: &Value, part: &str, amounts_of: &dyn Fn(&Value) -> Usage) -> Usag
     total
 }
 
-fn merged(mut all: Usage, more: Usage, merge: fn(Total, Total) -> Total) -> Usage {
-    for (name, amount) in more {
-        let total = all.entry(name).or_default();
+fn merge_usage(mut usage: Usage, other: Usage, merge: fn(Total, Total) -> Total) -> Usage {
+    for (name, amount) in other {
+        let total = usage.entry(name).or_default();
         *total = merge(*total, amount);
     }
-    all
+    usage
 }
 
 #[cfg(test)]
@@ -254,62 +256,72 @@ mod tests {
     use super::*;
     use crate::registry::by_kind;
 
-    fn used(kind: &str, object: &Value) -> String {
+    fn format_usage(kind: &str, object: &Value) -> String {
         let all = usage(by_kind("v1", kind).unwrap(), object).into_iter();
         let all = all.map(|(name, amount)| format!("{name}={amount}"));
         all.collect::<Vec<_>>().join(" ")
     }
 
-    fn pod(more: Value) -> Value {
-        let container =
-            |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": "512Mi"}}});
+    fn container(cpu: &str) -> Value {
+        json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": "512Mi"}}})
+    }
+
+    fn pod(spec_fields: Value) -> Value {
         let mut pod = json!({"spec": {"containers": [container("100m"), container("1")]}});
         pod["spec"]
             .as_object_mut()
             .unwrap()
-            .extend(more.as_object().unwrap().clone());
+            .extend(spec_fields.as_object().unwrap().clone());
         pod
     }
 
     #[test]
     fn objects_use_what_kubernetes_counts() {
         assert_eq!(
-            used("Pod", &pod(json!({}))),
+            format_usage("Pod", &pod(json!({}))),
             "count/pods=1 cpu=1100m memory=1Gi pods=1 requests.cpu=1100m requests.memory=1Gi"
         );
-        let mut done = pod(json!({}));
-        done["status"]["phase"] = json!("Succeeded");
-        assert_eq!(used("Pod", &done), "count/pods=1");
+
+        let mut succeeded = pod(json!({}));
+        succeeded["status"]["phase"] = json!("Succeeded");
+        assert_eq!(format_usage("Pod", &succeeded), "count/pods=1");
+
         let service = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 80}, {"port": 81}]}});
         assert_eq!(
-            used("Service", &service),
+            format_usage("Service", &service),
             "count/services=1 services=1 services.loadbalancers=1 services.nodeports=2"
         );
+
         let claim =
             json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "2Gi"}}}});
         assert_eq!(
-            used("PersistentVolumeClaim", &claim),
+            format_usage("PersistentVolumeClaim", &claim),
             "count/persistentvolumeclaims=1 fast.storageclass.storage.k8s.io/persistentvolumeclaims=1 \
              fast.storageclass.storage.k8s.io/requests.storage=2Gi persistentvolumeclaims=1 requests.storage=2Gi"
         );
-        assert_eq!(used("Secret", &json!({})), "count/secrets=1 secrets=1");
+        assert_eq!(format_usage("Secret", &json!({})), "count/secrets=1 secrets=1");
     }
 
     #[test]
     fn scopes_select_pods() {
         let pods = by_kind("v1", "Pod").unwrap();
-        let is_in = |scope: &str, pod: &Value| counts(&json!({"spec": {"scopes": [scope]}}), pods, pod);
-        let (plain, empty) = (pod(json!({})), json!({"spec": {"containers": [{"name": "c"}]}}));
-        assert!(
-            is_in("NotBestEffort", &plain) && !is_in("BestEffort", &plain) && is_in("BestEffort", &empty)
-        );
-        let ending = pod(json!({"activeDeadlineSeconds": 5}));
-        assert!(is_in("Terminating", &ending) && is_in("NotTerminating", &plain));
+        let matches_scope =
+            |scope: &str, pod: &Value| counts(&json!({"spec": {"scopes": [scope]}}), pods, pod);
+        let plain = pod(json!({}));
+        let empty = json!({"spec": {"containers": [{"name": "c"}]}});
+
+        assert!(matches_scope("NotBestEffort", &plain));
+        assert!(!matches_scope("BestEffort", &plain));
+        assert!(matches_scope("BestEffort", &empty));
+
+        let terminating = pod(json!({"activeDeadlineSeconds": 5}));
+        assert!(matches_scope("Terminating", &terminating));
+        assert!(matches_scope("NotTerminating", &plain));
+
         let class = json!({"scopeName": "PriorityClass", "operator": "In", "values": ["high"]});
         let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [class]}}});
-        assert!(
-            counts(&quota, pods, &pod(json!({"priorityClassName": "high"}))) && !counts(&quota, pods, &plain)
-        );
+        assert!(counts(&quota, pods, &pod(json!({"priorityClassName": "high"}))));
+        assert!(!counts(&quota, pods, &plain));
     }
 
     #[test]

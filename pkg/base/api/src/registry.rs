@@ -46,14 +46,14 @@ static KINDS: [Kind; 75] = [
     kinds::gateway::UDP_ROUTE,
     kinds::gateway::REFERENCE_GRANT,
     kinds::gateway::BACKEND_TLS_POLICY,
-    kinds::gateway::gateway_class::KIND.older("v1beta1"),
-    kinds::gateway::GATEWAY.older("v1beta1"),
-    kinds::gateway::HTTP_ROUTE.older("v1beta1"),
-    kinds::gateway::REFERENCE_GRANT.older("v1beta1"),
-    kinds::gateway::GRPC_ROUTE.older("v1alpha2"),
-    kinds::gateway::TLS_ROUTE.older("v1alpha2"),
-    kinds::gateway::TCP_ROUTE.older("v1alpha2"),
-    kinds::gateway::UDP_ROUTE.older("v1alpha2"),
+    kinds::gateway::gateway_class::KIND.older_version("v1beta1"),
+    kinds::gateway::GATEWAY.older_version("v1beta1"),
+    kinds::gateway::HTTP_ROUTE.older_version("v1beta1"),
+    kinds::gateway::REFERENCE_GRANT.older_version("v1beta1"),
+    kinds::gateway::GRPC_ROUTE.older_version("v1alpha2"),
+    kinds::gateway::TLS_ROUTE.older_version("v1alpha2"),
+    kinds::gateway::TCP_ROUTE.older_version("v1alpha2"),
+    kinds::gateway::UDP_ROUTE.older_version("v1alpha2"),
     kinds::event::view::KIND,
     kinds::service_account::KIND,
     kinds::workloads::replication_controller::KIND,
@@ -142,7 +142,7 @@ impl Kind {
             Some(conversion) => (conversion.to_stored)(object),
             None => object,
         };
-        self.stored().versioned(object)
+        self.stored().set_api_version(object)
     }
 
     /// Converts a stored object to this kind.
@@ -155,10 +155,10 @@ impl Kind {
             Some(conversion) => (conversion.to_served)(object),
             None => object,
         };
-        self.versioned(object)
+        self.set_api_version(object)
     }
 
-    fn versioned(&self, mut object: Value) -> Value {
+    fn set_api_version(&self, mut object: Value) -> Value {
         if let Some(version) = object.get_mut("apiVersion") {
             *version = self.api_version().into();
         }
@@ -202,18 +202,18 @@ pub fn stored_kinds() -> impl Iterator<Item = &'static Kind> + Clone {
 
 /// In the order of the table.
 pub fn group_versions() -> Vec<GroupVersion> {
-    let mut found: Vec<GroupVersion> = Vec::new();
+    let mut versions: Vec<GroupVersion> = Vec::new();
     for kind in &KINDS {
         let group_version = GroupVersion {
             group: kind.group,
             version: kind.version,
         };
-        if !found.contains(&group_version) {
-            found.push(group_version);
+        if !versions.contains(&group_version) {
+            versions.push(group_version);
         }
     }
 
-    found
+    versions
 }
 
 /// Finds a kind by the parts of a URL, as in `("discovery.k8s.io", "v1", "endpointslices")`.
@@ -247,6 +247,7 @@ mod tests {
             );
             assert_eq!(kind.singular, kind.kind.to_lowercase());
         }
+
         assert!(by_resource("", "v1", "gadgets").is_none());
         assert!(by_kind("v2", "Pod").is_none());
     }

@@ -31,14 +31,14 @@ pub(crate) trait Checks {
     /// Requires a valid port number.
     fn check_port(&self) -> Option<FieldError>;
 
-    /// Requires one of the known strings.
-    fn check_known(&self, known: &[&str]) -> Option<FieldError>;
+    /// Requires one of the supported strings.
+    fn check_required_one_of(&self, supported: &[&str]) -> Option<FieldError>;
 
-    /// Like [`Self::check_known`], but reports a missing value as an unsupported one.
-    fn check_one_of(&self, known: &[&str]) -> Option<FieldError>;
+    /// Like [`Self::check_required_one_of`], but reports a missing value as an unsupported one.
+    fn check_one_of(&self, supported: &[&str]) -> Option<FieldError>;
 
-    /// Requires one of the known strings, if the field is set.
-    fn check_supported(&self, known: &[&str]) -> Option<FieldError>;
+    /// Requires one of the supported strings, if the field is set.
+    fn check_optional_one_of(&self, supported: &[&str]) -> Option<FieldError>;
 
     /// `ValidateImmutableField`
     fn check_unchanged(&self, old: &Value) -> Option<FieldError>;
@@ -52,7 +52,7 @@ pub(crate) trait Checks {
 
     /// Like [`Self::check_endpoint_address`], but with the message that older kinds use for an invalid
     /// address.
-    fn check_any_endpoint_address(&self) -> Vec<FieldError>;
+    fn check_legacy_endpoint_address(&self) -> Vec<FieldError>;
 
     /// Labels, or a selector made of them.
     fn check_labels(&self) -> Vec<FieldError>;
@@ -70,7 +70,7 @@ pub(crate) trait Checks {
     /// The addresses of a load balancer (`ValidateLoadBalancerStatus`).
     fn check_load_balancer(&self) -> Vec<FieldError>;
 
-    fn check_no_address(&self) -> Option<FieldError>;
+    fn check_not_ip_address(&self) -> Option<FieldError>;
 }
 
 impl Checks for Field<'_> {
@@ -112,25 +112,29 @@ impl Checks for Field<'_> {
         Some(FieldError::invalid(self.path.clone(), number, detail))
     }
 
-    fn check_known(&self, known: &[&str]) -> Option<FieldError> {
+    fn check_required_one_of(&self, supported: &[&str]) -> Option<FieldError> {
         if self.text().is_empty() {
             return Some(self.required(""));
         }
-        self.check_one_of(known)
+        self.check_one_of(supported)
     }
 
-    fn check_one_of(&self, known: &[&str]) -> Option<FieldError> {
-        if known.contains(&self.text()) {
+    fn check_one_of(&self, supported: &[&str]) -> Option<FieldError> {
+        if supported.contains(&self.text()) {
             return None;
         }
-        Some(FieldError::not_supported(self.path.clone(), self.text(), known))
+        Some(FieldError::not_supported(
+            self.path.clone(),
+            self.text(),
+            supported,
+        ))
     }
 
-    fn check_supported(&self, known: &[&str]) -> Option<FieldError> {
+    fn check_optional_one_of(&self, supported: &[&str]) -> Option<FieldError> {
         if !self.is_set() {
             return None;
         }
-        self.check_one_of(known)
+        self.check_one_of(supported)
     }
 
     fn check_unchanged(&self, old: &Value) -> Option<FieldError> {
@@ -184,7 +188,7 @@ impl Checks for Field<'_> {
         errors
     }
 
-    fn check_any_endpoint_address(&self) -> Vec<FieldError> {
+    fn check_legacy_endpoint_address(&self) -> Vec<FieldError> {
         let malformed = self.check(names::ip_address);
         if malformed.is_empty() {
             self.check_endpoint_address()
@@ -255,13 +259,13 @@ impl Checks for Field<'_> {
             errors.extend(ingress.get("ip").check_optional(names::ip_address));
             let hostname = ingress.get("hostname");
             errors.extend(hostname.check_optional(names::dns_subdomain));
-            errors.extend(hostname.check_no_address());
+            errors.extend(hostname.check_not_ip_address());
         }
 
         errors
     }
 
-    fn check_no_address(&self) -> Option<FieldError> {
+    fn check_not_ip_address(&self) -> Option<FieldError> {
         if self.text().parse::<IpAddr>().is_err() {
             return None;
         }
@@ -273,11 +277,11 @@ impl Checks for Field<'_> {
 /// still be updated.
 pub(crate) fn without_preexisting(
     mut errors: Vec<FieldError>,
-    known: impl FnOnce() -> Vec<FieldError>,
+    preexisting: impl FnOnce() -> Vec<FieldError>,
 ) -> Vec<FieldError> {
     if !errors.is_empty() {
-        let known: HashSet<String> = known().iter().map(ToString::to_string).collect();
-        errors.retain(|error| !known.contains(&error.to_string()));
+        let preexisting: HashSet<String> = preexisting().iter().map(ToString::to_string).collect();
+        errors.retain(|error| !preexisting.contains(&error.to_string()));
     }
     errors
 }
@@ -303,7 +307,7 @@ pub(crate) fn objects(list: Option<&mut Value>) -> impl Iterator<Item = &mut Map
 }
 
 /// The object in a field, created if it is missing.
-pub(crate) fn object_in<'a>(value: &'a mut Value, name: &str) -> &'a mut Map<String, Value> {
+pub(crate) fn ensure_object<'a>(value: &'a mut Value, name: &str) -> &'a mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -334,10 +338,13 @@ pub(crate) fn is_unset(value: Option<&Value>) -> bool {
 mod tests {
     use super::*;
 
+    fn check_address(ip: &str) -> Vec<FieldError> {
+        Field::of(&serde_json::json!({"ip": ip}), "ip").check_endpoint_address()
+    }
+
     #[test]
     fn special_addresses_are_rejected_by_range() {
-        let check = |ip: &str| Field::of(&serde_json::json!({"ip": ip}), "ip").check_endpoint_address();
-        for (address, words) in [
+        for (address, expected) in [
             ("0.0.0.0", "may not be unspecified (0.0.0.0)"),
             ("127.0.0.1", "loopback range"),
             ("169.254.1.1", "link-local range"),
@@ -346,12 +353,13 @@ mod tests {
             ("ff02::1", "link-local multicast range"),
             ("::1", "loopback range"),
         ] {
-            let errors = check(address);
+            let errors = check_address(address);
             assert!(
-                errors.len() == 1 && errors[0].to_string().contains(words),
+                errors.len() == 1 && errors[0].to_string().contains(expected),
                 "{errors:?}"
             );
         }
-        assert!(check("192.168.1.23").is_empty() && check("2001:db8::1").is_empty());
+
+        assert!(check_address("192.168.1.23").is_empty() && check_address("2001:db8::1").is_empty());
     }
 }

@@ -80,6 +80,7 @@ fn any_json() -> impl Strategy<Value = Value> {
         ])
         .prop_map(Value::from),
     ];
+
     leaf.prop_recursive(5, 60, 6, |inner| {
         let field = prop::sample::select(FIELDS.to_vec());
         prop_oneof![
@@ -106,6 +107,7 @@ fn any_object() -> impl Strategy<Value = Value> {
         ],
         0..7,
     );
+
     let spec = prop::sample::subsequence(
         vec![
             "ports",
@@ -120,6 +122,7 @@ fn any_object() -> impl Strategy<Value = Value> {
         ],
         0..9,
     );
+
     let values = prop::collection::vec(any_json(), 16);
     prop_oneof![
         any_json(),
@@ -141,18 +144,21 @@ proptest! {
     #[test]
     fn every_step_accepts_any_object(new in any_object(), old in any_object()) {
         for kind in kinds() {
-            let checked = check(kind, &new);
+            let result = check(kind, &new);
             let mut pruned = new.clone();
             prune(kind, &mut pruned);
             prop_assert_eq!(check(kind, &pruned).unknown, Vec::<String>::new());
-            prop_assert!(checked.type_error.is_some() || check(kind, &pruned).type_error.is_none());
+            prop_assert!(result.type_error.is_some() || check(kind, &pruned).type_error.is_none());
+
             for object in [&new, &pruned] {
                 let mut object = object.clone();
                 (kind.default)(&mut object, None);
                 (kind.default)(&mut object, Some(&old));
+
                 let errors = kind.validate(&object, Some(&old));
                 let _: Vec<(String, Value)> = errors.iter().map(|e| (e.to_string(), e.to_cause())).collect();
                 table(kind, [&object], &json!({}), IncludeObject::Metadata, 0);
+
                 for field in kind.selectable_fields {
                     field_value(&object, field);
                 }
@@ -167,12 +173,13 @@ proptest! {
             prune(kind, &mut object);
             if object.is_object() && check(kind, &object).type_error.is_none() {
                 (kind.default)(&mut object, None);
-                let checked = check(kind, &object);
-                prop_assert_eq!(&checked.type_error, &None, "{}: {}", kind.kind, object);
-                prop_assert_eq!(checked.unknown, Vec::<String>::new(), "{}: {}", kind.kind, object);
-                let mut again = object.clone();
-                (kind.default)(&mut again, None);
-                prop_assert_eq!(again, object);
+                let result = check(kind, &object);
+                prop_assert_eq!(&result.type_error, &None, "{}: {}", kind.kind, object);
+                prop_assert_eq!(result.unknown, Vec::<String>::new(), "{}: {}", kind.kind, object);
+
+                let mut redefaulted = object.clone();
+                (kind.default)(&mut redefaulted, None);
+                prop_assert_eq!(redefaulted, object);
             }
         }
     }

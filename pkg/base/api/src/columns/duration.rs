@@ -17,25 +17,25 @@ pub fn human_duration(seconds: i64) -> String {
     } else if seconds < 120 {
         format!("{seconds}s")
     } else if minutes < 10 {
-        two_units(minutes, "m", seconds % 60, "s")
+        format_two_units(minutes, "m", seconds % 60, "s")
     } else if minutes < 180 {
         format!("{minutes}m")
     } else if hours < 8 {
-        two_units(hours, "h", minutes % 60, "m")
+        format_two_units(hours, "h", minutes % 60, "m")
     } else if hours < 48 {
         format!("{hours}h")
     } else if hours < 24 * 8 {
-        two_units(days, "d", hours % 24, "h")
+        format_two_units(days, "d", hours % 24, "h")
     } else if days < 365 * 2 {
         format!("{days}d")
     } else if days < 365 * 8 {
-        two_units(days / 365, "y", days % 365, "d")
+        format_two_units(days / 365, "y", days % 365, "d")
     } else {
         format!("{}y", days / 365)
     }
 }
 
-fn two_units(major: i64, major_unit: &str, minor: i64, minor_unit: &str) -> String {
+fn format_two_units(major: i64, major_unit: &str, minor: i64, minor_unit: &str) -> String {
     match minor {
         0 => format!("{major}{major_unit}"),
         _ => format!("{major}{major_unit}{minor}{minor_unit}"),
@@ -45,7 +45,7 @@ fn two_units(major: i64, major_unit: &str, minor: i64, minor_unit: &str) -> Stri
 /// The time from an RFC 3339 timestamp to `now`, in seconds since the epoch. `<unknown>` without a timestamp.
 pub fn age_since(timestamp: &str, now: i64) -> String {
     match timestamp.parse::<Timestamp>() {
-        Ok(then) => human_duration(now.saturating_sub(then.as_second())),
+        Ok(time) => human_duration(now.saturating_sub(time.as_second())),
         Err(_) => "<unknown>".to_string(),
     }
 }
@@ -56,7 +56,10 @@ mod tests {
 
     #[test]
     fn durations_print_like_in_kubectl() {
-        let (minute, hour, day) = (60, 3600, 86_400);
+        let minute = 60;
+        let hour = 3600;
+        let day = 86_400;
+
         for (seconds, text) in [
             (-5, "<invalid>"),
             (-1, "0s"),
@@ -78,6 +81,7 @@ mod tests {
         ] {
             assert_eq!(human_duration(seconds), text);
         }
+
         assert_eq!(age_since("1970-01-01T00:01:00Z", 100), "40s");
         assert_eq!(age_since("1970-01-01T00:01:00.500000Z", 100), "40s");
         assert_eq!(age_since("", 100), "<unknown>");

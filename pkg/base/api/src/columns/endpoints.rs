@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{AGE, NAME, NONE, abbreviated, column};
+use super::{AGE, NAME, NONE, abbreviate, column};
 use crate::kind::Column;
 use crate::rules::Fields;
 
@@ -59,11 +59,11 @@ fn ready_endpoints(endpoints: &Value) -> String {
         return NONE.to_string();
     }
 
-    let mut all = Vec::new();
+    let mut formatted = Vec::new();
     for subset in subsets {
         let addresses = subset.list("addresses");
         if subset.list("ports").is_empty() {
-            all.extend(addresses.iter().map(|address| address.text("ip").to_string()));
+            formatted.extend(addresses.iter().map(|address| address.text("ip").to_string()));
         }
 
         for port in subset.list("ports") {
@@ -71,22 +71,22 @@ fn ready_endpoints(endpoints: &Value) -> String {
             for address in addresses {
                 let ip = address.text("ip");
                 if ip.contains(':') {
-                    all.push(format!("[{ip}]:{number}"));
+                    formatted.push(format!("[{ip}]:{number}"));
                 } else {
-                    all.push(format!("{ip}:{number}"));
+                    formatted.push(format!("{ip}:{number}"));
                 }
             }
         }
     }
 
-    abbreviated(&all)
+    abbreviate(&formatted)
 }
 
 fn or_unset(items: Vec<String>) -> String {
     if items.is_empty() {
         "<unset>".to_string()
     } else {
-        abbreviated(&items)
+        abbreviate(&items)
     }
 }
 
@@ -94,40 +94,48 @@ fn or_unset(items: Vec<String>) -> String {
 mod tests {
     use super::*;
 
+    fn format_subsets(subsets: Value) -> String {
+        ready_endpoints(&json!({"subsets": subsets}))
+    }
+
+    fn addresses(n: usize) -> Value {
+        (1..=n).map(|i| json!({"ip": format!("10.244.1.{i}")})).collect()
+    }
+
     #[test]
     fn addresses_are_joined_with_ports_and_shortened() {
-        let printed = |subsets: Value| ready_endpoints(&json!({"subsets": subsets}));
-        assert_eq!(printed(Value::Null), "<none>");
-        let addresses =
-            |n: usize| -> Value { (1..=n).map(|i| json!({"ip": format!("10.244.1.{i}")})).collect() };
+        assert_eq!(format_subsets(Value::Null), "<none>");
         assert_eq!(
-            printed(json!([{"addresses": addresses(2), "ports": [{"port": 80}]}])),
+            format_subsets(json!([{"addresses": addresses(2), "ports": [{"port": 80}]}])),
             "10.244.1.1:80,10.244.1.2:80"
         );
         assert_eq!(
-            printed(json!([{"addresses": addresses(3), "ports": [{"port": 80}, {"port": 443}]}])),
+            format_subsets(json!([{"addresses": addresses(3), "ports": [{"port": 80}, {"port": 443}]}])),
             "10.244.1.1:80,10.244.1.2:80,10.244.1.3:80 + 3 more..."
         );
         assert_eq!(
-            printed(json!([{"addresses": [{"ip": "fd00::1"}], "ports": [{"port": 80}]}])),
+            format_subsets(json!([{"addresses": [{"ip": "fd00::1"}], "ports": [{"port": 80}]}])),
             "[fd00::1]:80"
         );
-        assert_eq!(printed(json!([{"addresses": addresses(1)}])), "10.244.1.1");
+        assert_eq!(format_subsets(json!([{"addresses": addresses(1)}])), "10.244.1.1");
         assert_eq!(
-            printed(json!([{"notReadyAddresses": addresses(1), "ports": [{"port": 80}]}])),
+            format_subsets(json!([{"notReadyAddresses": addresses(1), "ports": [{"port": 80}]}])),
             ""
         );
     }
 
+    fn slice_cells(slice: Value) -> Vec<Value> {
+        ENDPOINT_SLICE.iter().map(|c| (c.cell)(&slice, 0)).collect()
+    }
+
     #[test]
     fn slices_list_ports_and_addresses() {
-        let printed =
-            |slice: Value| -> Vec<Value> { ENDPOINT_SLICE.iter().map(|c| (c.cell)(&slice, 0)).collect() };
-        let cells = printed(json!({
+        let cells = slice_cells(json!({
             "addressType": "IPv4", "ports": [{"port": 80}, {}],
             "endpoints": [{"addresses": ["a"]}, {"addresses": ["b"]}, {"addresses": ["c"]}, {"addresses": ["d"]}],
         }));
+
         assert_eq!(cells[1..4], ["IPv4", "80,*", "a,b,c + 1 more..."]);
-        assert_eq!(printed(json!({}))[2..4], ["<unset>", "<unset>"]);
+        assert_eq!(slice_cells(json!({}))[2..4], ["<unset>", "<unset>"]);
     }
 }

@@ -123,6 +123,7 @@ mod tests {
             "involvedObject": {"kind": "Service", "name": "nginx"}, "source": {"component": "svcnet-controller"},
         });
         let cells: Vec<Value> = EVENT.iter().map(|c| (c.cell)(&event, 100)).collect();
+
         assert_eq!(
             cells,
             [
@@ -138,7 +139,11 @@ mod tests {
                 json!("nginx.17"),
             ]
         );
-        let newer = json!({"eventTime": "1970-01-01T00:00:10.000000Z"});
-        assert_eq!(((EVENT[0].cell)(&newer, 100), count(&newer)), (json!("90s"), 1));
+
+        let with_event_time = json!({"eventTime": "1970-01-01T00:00:10.000000Z"});
+        assert_eq!(
+            ((EVENT[0].cell)(&with_event_time, 100), count(&with_event_time)),
+            (json!("90s"), 1)
+        );
     }
 }

@@ -87,11 +87,11 @@ pub fn row(kind: &Kind, object: &Value, include: IncludeObject, now: i64) -> Val
     } else {
         None
     };
-    let read = stored.as_ref().unwrap_or(object);
+    let source = stored.as_ref().unwrap_or(object);
     let cells: Value = kind
         .columns
         .iter()
-        .map(|column| (column.cell)(read, now))
+        .map(|column| (column.cell)(source, now))
         .collect();
 
     let object = match include {
@@ -188,7 +188,7 @@ pub(crate) fn or_none(text: &str) -> Value {
 }
 
 /// `a,b,c + 2 more...`, like the printers of endpoints.
-fn abbreviated(items: &[String]) -> String {
+fn abbreviate(items: &[String]) -> String {
     match items.get(..3) {
         Some(first) if items.len() > 3 => format!("{} + {} more...", first.join(","), items.len() - 3),
         _ => items.join(","),
@@ -201,7 +201,7 @@ mod tests {
     use crate::registry::{by_kind, kinds};
 
     /// Each kind with its columns, and those that only `-o wide` shows.
-    const SHOWN: [(&str, &str, &str); 38] = [
+    const EXPECTED_COLUMNS: [(&str, &str, &str); 38] = [
         ("Namespace", "Name Status Age", ""),
         (
             "Node",
@@ -318,18 +318,22 @@ mod tests {
         ),
     ];
 
+    fn headings(columns: &[Column], include: fn(u8) -> bool) -> String {
+        let names: Vec<String> = columns
+            .iter()
+            .filter(|column| include(column.priority))
+            .map(|column| column.name.replace(' ', "_"))
+            .collect();
+        names.join(" ")
+    }
+
     #[test]
     fn columns_are_those_of_kube_apiserver() {
-        for (kind, narrow, wide) in SHOWN {
+        for (kind, narrow, wide) in EXPECTED_COLUMNS {
             let columns = kinds().iter().find(|k| k.kind == kind).unwrap().columns;
-            let of = |wide: bool| {
-                let names = columns
-                    .iter()
-                    .filter(|c| (c.priority > 0) == wide)
-                    .map(|c| c.name.replace(' ', "_"));
-                names.collect::<Vec<_>>().join(" ")
-            };
-            assert_eq!((of(false).as_str(), of(true).as_str()), (narrow, wide), "{kind}");
+
+            assert_eq!(headings(columns, |priority| priority == 0), narrow, "{kind}");
+            assert_eq!(headings(columns, |priority| priority > 0), wide, "{kind}");
             assert_eq!(columns.iter().filter(|c| c.format == "name").count(), 1, "{kind}");
         }
     }
@@ -348,6 +352,7 @@ mod tests {
             IncludeObject::default(),
             65,
         );
+
         assert_eq!(
             (&table["kind"], &table["apiVersion"]),
             (&json!("Table"), &json!("meta.k8s.io/v1"))

@@ -121,6 +121,7 @@ mod tests {
             },
         });
         let cells: Vec<Value> = NODE.iter().map(|c| (c.cell)(&node, 0)).collect();
+
         assert_eq!(
             cells,
             [
@@ -136,9 +137,10 @@ mod tests {
                 "<unknown>",
             ]
         );
-        let lost = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+
+        let unreachable = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
         assert_eq!(
-            (status(&lost).as_str(), status(&json!({})).as_str()),
+            (status(&unreachable).as_str(), status(&json!({})).as_str()),
             ("NotReady", "Unknown")
         );
     }

@@ -133,15 +133,15 @@ fn status(pod: &Value) -> String {
     }
 
     if pod["metadata"].has("deletionTimestamp") {
-        let lost = status.text("reason") == "NodeLost";
-        text = if lost { "Unknown" } else { "Terminating" }.to_string();
+        let is_node_lost = status.text("reason") == "NodeLost";
+        text = if is_node_lost { "Unknown" } else { "Terminating" }.to_string();
     }
 
     text
 }
 
 /// The init container that blocks the pod's startup, and its index.
-fn initializing(pod: &Value) -> Option<(usize, &Value)> {
+fn blocking_init_container(pod: &Value) -> Option<(usize, &Value)> {
     let statuses = pod["status"].list("initContainerStatuses");
     statuses.iter().enumerate().find(|(_, c)| {
         let terminated = &c["state"]["terminated"];
@@ -151,7 +151,7 @@ fn initializing(pod: &Value) -> Option<(usize, &Value)> {
 
 fn init_status(pod: &Value) -> Option<String> {
     let total = pod["spec"].list("initContainers").len();
-    let (index, container) = initializing(pod)?;
+    let (index, container) = blocking_init_container(pod)?;
 
     let waiting = container["state"]["waiting"].text("reason");
     Some(match container_reason(container) {
@@ -183,7 +183,7 @@ fn container_reason(container: &Value) -> Option<String> {
 
 fn restarts(pod: &Value, now: i64) -> String {
     let status = &pod["status"];
-    let containers: Vec<&Value> = match initializing(pod) {
+    let containers: Vec<&Value> = match blocking_init_container(pod) {
         Some((index, _)) if condition(pod, "Initialized") != Some("True") => status
             .list("initContainerStatuses")
             .iter()
@@ -226,7 +226,7 @@ fn readiness_gates(pod: &Value) -> String {
 mod tests {
     use super::*;
 
-    fn printed(pod: &Value) -> Vec<Value> {
+    fn cells(pod: &Value) -> Vec<Value> {
         POD.iter().map(|c| (c.cell)(pod, 100)).collect()
     }
 
@@ -251,23 +251,26 @@ mod tests {
             "<none>",
             "<none>",
         ];
-        assert_eq!(printed(&pod), expected);
-        let mut lost = pod;
-        lost["status"]["conditions"][0]["status"] = json!("False");
-        assert_eq!(printed(&lost)[1], "0/1");
+
+        assert_eq!(cells(&pod), expected);
+
+        let mut not_ready = pod;
+        not_ready["status"]["conditions"][0]["status"] = json!("False");
+        assert_eq!(cells(&not_ready)[1], "0/1");
+    }
+
+    fn pod_with_state(state: Value) -> Value {
+        let last = json!({"terminated": {"finishedAt": "1970-01-01T00:00:10Z"}});
+        json!({
+            "spec": {"containers": [{}, {}]},
+            "status": {"phase": "Running", "containerStatuses": [
+                {"state": state, "restartCount": 2, "lastState": last}, {"ready": true, "state": {"running": {}}},
+            ]},
+        })
     }
 
     #[test]
     fn containers_have_the_last_word() {
-        let pod = |state: Value| {
-            let last = json!({"terminated": {"finishedAt": "1970-01-01T00:00:10Z"}});
-            json!({
-                "spec": {"containers": [{}, {}]},
-                "status": {"phase": "Running", "containerStatuses": [
-                    {"state": state, "restartCount": 2, "lastState": last}, {"ready": true, "state": {"running": {}}},
-                ]},
-            })
-        };
         for (state, text) in [
             (json!({"running": {}}), "Running"),
             (
@@ -278,10 +281,11 @@ mod tests {
             (json!({"terminated": {"signal": 9}}), "Signal:9"),
             (json!({"terminated": {"reason": "Completed"}}), "NotReady"),
         ] {
-            assert_eq!(printed(&pod(state))[2], text);
+            assert_eq!(cells(&pod_with_state(state))[2], text);
         }
+
         assert_eq!(
-            printed(&pod(Value::Null))[1..4],
+            cells(&pod_with_state(Value::Null))[1..4],
             ["1/2", "Running", "2 (90s ago)"]
         );
     }
@@ -297,9 +301,11 @@ mod tests {
                 ],
             },
         });
-        assert_eq!(printed(&pod)[1..4], ["2/2", "Running", "1"]);
+
+        assert_eq!(cells(&pod)[1..4], ["2/2", "Running", "1"]);
+
         pod["status"]["initContainerStatuses"][0]["started"] = json!(false);
-        assert_eq!(printed(&pod)[1..3], ["1/2", "Init:0/1"]);
+        assert_eq!(cells(&pod)[1..3], ["1/2", "Init:0/1"]);
     }
 
     #[test]
@@ -310,6 +316,7 @@ mod tests {
             {"name": "c", "restartCount": 0, "state": {"waiting": {"reason": "PodInitializing"}}},
         ]);
         let pod = json!({"status": {"phase": "Pending", "initContainerStatuses": init}});
+
         assert_eq!(restarts(&pod, 100), "3");
     }
 
@@ -319,16 +326,20 @@ mod tests {
             "metadata": {}, "spec": {"initContainers": [{}, {}]},
             "status": {"phase": "Pending", "initContainerStatuses": [{"state": {"terminated": {"exitCode": 0}}}, {}]},
         });
+
         assert_eq!(status(&pod), "Init:1/2");
+
         pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:10Z");
         assert_eq!(status(&pod), "Terminating");
     }
 
+    fn terminated(reason: &str, code: i32) -> Value {
+        json!({"state": {"terminated": {"reason": reason, "exitCode": code}}})
+    }
+
     #[test]
     fn a_completed_container_does_not_hide_a_failed_one() {
-        let ended =
-            |reason: &str, code: i32| json!({"state": {"terminated": {"reason": reason, "exitCode": code}}});
-        let pod = json!({"status": {"phase": "Failed", "containerStatuses": [ended("Completed", 0), ended("Error", 1)]}});
+        let pod = json!({"status": {"phase": "Failed", "containerStatuses": [terminated("Completed", 0), terminated("Error", 1)]}});
         assert_eq!(status(&pod), "Error");
     }
 }

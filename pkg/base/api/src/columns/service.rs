@@ -40,15 +40,15 @@ pub(crate) const SERVICE: [Column; 7] = [
 
 fn external_ip(service: &Value) -> String {
     let spec = &service["spec"];
-    let given: Vec<&str> = spec
+    let external_ips: Vec<&str> = spec
         .list("externalIPs")
         .iter()
         .filter_map(Value::as_str)
         .collect();
 
     match spec.text("type") {
-        "ClusterIP" | "NodePort" if given.is_empty() => NONE.to_string(),
-        "ClusterIP" | "NodePort" => given.join(","),
+        "ClusterIP" | "NodePort" if external_ips.is_empty() => NONE.to_string(),
+        "ClusterIP" | "NodePort" => external_ips.join(","),
         "LoadBalancer" => {
             let assigned: BTreeSet<&str> = service["status"]["loadBalancer"]
                 .list("ingress")
@@ -56,7 +56,7 @@ fn external_ip(service: &Value) -> String {
                 .map(ingress_address)
                 .filter(|address| !address.is_empty())
                 .collect();
-            let all: Vec<&str> = assigned.into_iter().chain(given).collect();
+            let all: Vec<&str> = assigned.into_iter().chain(external_ips).collect();
 
             if all.is_empty() {
                 "<pending>".to_string()
@@ -101,7 +101,7 @@ fn format_port(port: &Value) -> String {
 mod tests {
     use super::*;
 
-    fn printed(spec: Value, status: Value) -> Vec<String> {
+    fn format_row(spec: Value, status: Value) -> Vec<String> {
         let service = json!({"metadata": {"name": "a"}, "spec": spec, "status": status});
         let cells = SERVICE.iter().map(|c| (c.cell)(&service, 0));
         cells
@@ -123,37 +123,48 @@ mod tests {
             "<unknown>",
             "<none>",
         ];
-        assert_eq!(printed(spec, Value::Null), expected);
+
+        assert_eq!(format_row(spec, Value::Null), expected);
+    }
+
+    fn external_ip_cell(spec: Value, status: Value) -> String {
+        format_row(spec, status)[3].clone()
+    }
+
+    fn ingress(items: Value) -> Value {
+        json!({"loadBalancer": {"ingress": items}})
+    }
+
+    fn load_balancer() -> Value {
+        json!({"type": "LoadBalancer"})
     }
 
     #[test]
     fn addresses_from_outside() {
-        let external = |spec: Value, status: Value| printed(spec, status)[3].clone();
-        let ingress = |items: Value| json!({"loadBalancer": {"ingress": items}});
-        let balancer = || json!({"type": "LoadBalancer"});
-        assert_eq!(external(balancer(), Value::Null), "<pending>");
+        assert_eq!(external_ip_cell(load_balancer(), Value::Null), "<pending>");
         assert_eq!(
-            external(balancer(), ingress(json!([{"ip": "172.30.0.240"}]))),
+            external_ip_cell(load_balancer(), ingress(json!([{"ip": "172.30.0.240"}]))),
             "172.30.0.240"
         );
         assert_eq!(
-            external(balancer(), ingress(json!([{"ip": "b"}, {"hostname": "a"}]))),
+            external_ip_cell(load_balancer(), ingress(json!([{"ip": "b"}, {"hostname": "a"}]))),
             "a,b"
         );
+
         let both = json!({"type": "LoadBalancer", "externalIPs": ["192.0.2.1"]});
         assert_eq!(
-            external(both, ingress(json!([{"ip": "172.30.0.240"}]))),
+            external_ip_cell(both, ingress(json!([{"ip": "172.30.0.240"}]))),
             "172.30.0.240,192.0.2.1"
         );
         assert_eq!(
-            external(
+            external_ip_cell(
                 json!({"type": "NodePort", "externalIPs": ["1", "2"]}),
                 Value::Null
             ),
             "1,2"
         );
         assert_eq!(
-            external(
+            external_ip_cell(
                 json!({"type": "ExternalName", "externalName": "a.b"}),
                 Value::Null
             ),
@@ -163,15 +174,19 @@ mod tests {
 
     #[test]
     fn ports_headless_and_selectors() {
-        let cells = printed(
+        let cells = format_row(
             json!({
                 "type": "NodePort", "clusterIP": "None", "selector": {"b": "2", "a": "1"},
                 "ports": [{"port": 80, "nodePort": 31853, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}],
             }),
             Value::Null,
         );
+
         assert_eq!(cells[2..5], ["None", "<none>", "80:31853/TCP,53/UDP"]);
         assert_eq!(cells[6], "a=1,b=2");
-        assert_eq!(printed(json!({"type": "ExternalName"}), Value::Null)[4], "<none>");
+        assert_eq!(
+            format_row(json!({"type": "ExternalName"}), Value::Null)[4],
+            "<none>"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Compares defaults and validation with `answers.json`: what kube-apiserver 1.34.3 answered to a valid
+//! Compares defaults and validation with `answers.json`: the responses of kube-apiserver 1.34.3 to a valid
 //! object of each kind, and to the same object with changes, sent for creation or as an update. `base`
 //! changes the object before the update, and `statuses` are successive updates of its status. Rows with
 //! `since` have the messages in the source of that version.
@@ -12,10 +12,13 @@ use crate::rules::Fields;
 /// Sets a value by its JSON pointer, and removes it if it is null.
 fn set(object: &mut Value, pointer: &str, value: &Value) {
     let (parent, name) = pointer.rsplit_once('/').unwrap();
-    let parent = parent.split('/').skip(1).fold(object, |at, step| match at {
-        Value::Array(items) => &mut items[step.parse::<usize>().unwrap()],
-        at => &mut at[step],
-    });
+    let parent = parent
+        .split('/')
+        .skip(1)
+        .fold(object, |node, segment| match node {
+            Value::Array(items) => &mut items[segment.parse::<usize>().unwrap()],
+            node => &mut node[segment],
+        });
     match parent {
         Value::Array(items) => items[name.parse::<usize>().unwrap()] = value.clone(),
         Value::Object(fields) if value.is_null() => _ = fields.remove(name),
@@ -23,15 +26,17 @@ fn set(object: &mut Value, pointer: &str, value: &Value) {
     }
 }
 
-fn created(kind: &Kind, base: &Value, changes: &Value) -> Value {
+fn create(kind: &Kind, base: &Value, changes: &Value) -> Value {
     let mut object = base.clone();
     object["metadata"] = json!({"name": "a", "uid": "UID"});
     if kind.namespaced {
         object["metadata"]["namespace"] = json!("default");
     }
+
     for (pointer, value) in changes.as_object().into_iter().flatten() {
         set(&mut object, pointer, value);
     }
+
     if kind.status {
         object.as_object_mut().unwrap().remove("status");
     }
@@ -40,7 +45,7 @@ fn created(kind: &Kind, base: &Value, changes: &Value) -> Value {
 }
 
 /// Writes the statuses in turn, and returns the errors of the last write.
-fn with_statuses(kind: &Kind, mut object: Value, statuses: &[Value]) -> (Value, Vec<String>) {
+fn update_statuses(kind: &Kind, mut object: Value, statuses: &[Value]) -> (Value, Vec<String>) {
     let mut errors = Vec::new();
     for status in statuses {
         let old = object.clone();
@@ -52,68 +57,79 @@ fn with_statuses(kind: &Kind, mut object: Value, statuses: &[Value]) -> (Value, 
 }
 
 /// The parts of an object that `stored` has.
-fn shown(object: &Value, stored: &Value) -> Value {
-    let of = |name: &String| match name.as_str() {
-        "labels" | "annotations" => object["metadata"][name].clone(),
-        _ => object[name].clone(),
-    };
-    let names = stored.as_object().unwrap().keys();
-    names.map(|name| (name.clone(), of(name))).collect()
+fn select_fields(object: &Value, stored: &Value) -> Value {
+    let mut selected = json!({});
+    for name in stored.as_object().unwrap().keys() {
+        selected[name] = match name.as_str() {
+            "labels" | "annotations" => object["metadata"][name].clone(),
+            _ => object[name].clone(),
+        };
+    }
+
+    selected
 }
 
 #[test]
 fn answers_are_those_of_kube_apiserver() {
-    let answers: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
-    let mut differing = Vec::new();
-    for row in answers.list("rows") {
-        let (name, changes) = (row.text("kind"), &row["set"]);
-        let base = &answers["bases"][name];
+    let recording: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
+    let mut differences = Vec::new();
+
+    for row in recording.list("rows") {
+        let name = row.text("kind");
+        let changes = &row["set"];
+        let base = &recording["bases"][name];
         let kind = by_kind(base.text("apiVersion"), name).unwrap();
-        let old = created(kind, base, &row["base"]);
-        let (new, found) = if row.has("statuses") {
-            with_statuses(kind, old, row.list("statuses"))
+        let old = create(kind, base, &row["base"]);
+
+        let (new, mut found) = if row.has("statuses") {
+            update_statuses(kind, old, row.list("statuses"))
         } else if row.flag("update") {
             let mut new = old.clone();
             for (pointer, value) in changes.as_object().into_iter().flatten() {
                 set(&mut new, pointer, value);
             }
+
             (kind.default)(&mut new, Some(&old));
             let found = kind.messages(&new, Some(&old));
             (new, found)
         } else {
-            let new = created(kind, base, changes);
+            let new = create(kind, base, changes);
             let found = kind.messages(&new, None);
             (new, found)
         };
-        let mut found = found;
+
         let expected = row.list("errors").iter().filter_map(Value::as_str);
         let mut expected: Vec<String> = expected.map(str::to_string).collect();
         found.sort();
         found.dedup();
         expected.sort();
+
         if found != expected {
-            differing.push(format!(
+            differences.push(format!(
                 "{name} {changes} {}\n  expected {expected:#?}\n  found {found:#?}",
                 row["statuses"]
             ));
         }
+
         let stored = &row["stored"];
-        if stored.is_object() && shown(&new, stored) != *stored {
-            let is = shown(&new, stored);
-            differing.push(format!("{name} {changes}\n  expected {stored}\n  stored   {is}"));
+        if stored.is_object() && select_fields(&new, stored) != *stored {
+            let actual = select_fields(&new, stored);
+            differences.push(format!(
+                "{name} {changes}\n  expected {stored}\n  stored   {actual}"
+            ));
         }
     }
     assert!(
-        differing.is_empty(),
+        differences.is_empty(),
         "{} differ:\n{}",
-        differing.len(),
-        differing.join("\n")
+        differences.len(),
+        differences.join("\n")
     );
 }
 
 #[test]
 fn an_invalid_object_of_an_earlier_release_can_be_updated_but_not_made_worse() {
-    let answers: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
+    let recording: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
     let kind = by_kind("batch/v1", "Job").unwrap();
     let invalid = json!({
         "/metadata/finalizers": ["a.test/held"],
@@ -122,7 +138,8 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated_but_not_made_worse() {
         "/spec/successPolicy": {"rules": [{}]},
         "/spec/template/spec/securityContext": {"sysctls": [{"name": "net..x-", "value": "1"}]},
     });
-    let old = created(kind, &answers["bases"]["Job"], &invalid);
+    let old = create(kind, &recording["bases"]["Job"], &invalid);
+
     assert_eq!(kind.messages(&old, None).len(), 2);
 
     let errors_after = |pointer: &str, value: Value| {
@@ -130,6 +147,7 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated_but_not_made_worse() {
         set(&mut new, pointer, &value);
         kind.messages(&new, Some(&old)).len()
     };
+
     assert_eq!(errors_after("/metadata/finalizers", Value::Null), 0);
     assert_eq!(errors_after("/status/active", json!(1)), 0);
     assert_eq!(errors_after("/spec/suspend", json!(true)), 0);

@@ -65,19 +65,19 @@ pub(crate) const COMMUNITY: Kind = Kind {
 
 const PEER_COLUMNS: [Column; 5] = [
     NAME,
-    column("Address", "The router's address.", |it, _| {
-        it["spec"]["peerAddress"].clone()
+    column("Address", "The router's address.", |object, _| {
+        object["spec"]["peerAddress"].clone()
     }),
-    column("ASN", "The router's AS number.", |it, _| {
-        as_json(&it["spec"]["peerASN"])
+    column("ASN", "The router's AS number.", |object, _| {
+        as_json(&object["spec"]["peerASN"])
     }),
-    column("BFD Profile", "Has no effect in svcnet.", |it, _| {
-        it["spec"]["bfdProfile"].clone()
+    column("BFD Profile", "Has no effect in svcnet.", |object, _| {
+        object["spec"]["bfdProfile"].clone()
     }),
     column(
         "Multi Hops",
         "Whether the router is on another network.",
-        |it, _| as_json(&it["spec"]["ebgpMultiHop"]),
+        |object, _| as_json(&object["spec"]["ebgpMultiHop"]),
     ),
 ];
 
@@ -86,22 +86,22 @@ const ADVERTISEMENT_COLUMNS: [Column; 5] = [
     column(
         "IPAddressPools",
         "The pools that are advertised, by name.",
-        |it, _| as_json(&it["spec"]["ipAddressPools"]),
+        |object, _| as_json(&object["spec"]["ipAddressPools"]),
     ),
     column(
         "IPAddressPool Selectors",
         "The pools that are advertised, by label.",
-        |it, _| as_json(&it["spec"]["ipAddressPoolSelectors"]),
+        |object, _| as_json(&object["spec"]["ipAddressPoolSelectors"]),
     ),
-    column("Peers", "The BGPPeers that get the routes.", |it, _| {
-        as_json(&it["spec"]["peers"])
+    column("Peers", "The BGPPeers that get the routes.", |object, _| {
+        as_json(&object["spec"]["peers"])
     }),
     Column {
         priority: 10,
         ..column(
             "Node Selectors",
             "The nodes that advertise the addresses.",
-            |it, _| as_json(&it["spec"]["nodeSelectors"]),
+            |object, _| as_json(&object["spec"]["nodeSelectors"]),
         )
     },
 ];

@@ -102,7 +102,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if usages.is_empty() {
         errors.push(usages.required(""));
     }
-    errors.extend(usages.items().filter_map(|usage| usage.check_supported(&USAGES)));
+    errors.extend(
+        usages
+            .items()
+            .filter_map(|usage| usage.check_optional_one_of(&USAGES)),
+    );
     errors.extend(usages.duplicates());
     errors.extend(validate_signer(&spec.get("signerName")));
 
@@ -171,8 +175,8 @@ fn validate_signer(signer: &Field<'_>) -> Vec<FieldError> {
 fn validate_labels(signer: &Field<'_>, segment: &str, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for label in segment.split('.') {
-        for why in rule(label) {
-            let detail = format!("validating label {label:?}: {why}");
+        for problem in rule(label) {
+            let detail = format!("validating label {label:?}: {problem}");
             errors.push(FieldError::invalid(signer.path.clone(), segment, detail));
         }
         if !errors.is_empty() {
@@ -194,9 +198,9 @@ fn validate_conditions(conditions: &Field<'_>) -> Vec<FieldError> {
 
         let status = condition.get("status");
         if FINAL_CONDITIONS.contains(&type_.text()) {
-            errors.extend(status.check_known(&["True"]));
+            errors.extend(status.check_required_one_of(&["True"]));
         } else {
-            errors.extend(status.check_known(&["False", "True", "Unknown"]));
+            errors.extend(status.check_required_one_of(&["False", "True", "Unknown"]));
         }
 
         let is_new = seen.insert(type_.text());

@@ -57,14 +57,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     if let Some(old) = old {
-        errors.extend(immutable_data(new, old, &["data", "binaryData"]));
+        errors.extend(validate_immutable_data(new, old, &["data", "binaryData"]));
     }
 
     errors
 }
 
 /// Rejects changes of an object with `immutable: true`.
-pub(super) fn immutable_data(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
+pub(super) fn validate_immutable_data(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
     if !old.flag("immutable") {
         return Vec::new();
     }
@@ -87,12 +87,13 @@ pub(super) fn immutable_data(new: &Value, old: &Value, fields: &[&str]) -> Vec<F
 mod tests {
     use super::*;
 
+    fn with_name(value: &Value) -> Value {
+        let mut value = value.clone();
+        value["metadata"] = json!({"name": "config", "namespace": "default"});
+        value
+    }
+
     fn errors(new: &Value, old: Option<&Value>) -> Vec<String> {
-        let with_name = |value: &Value| {
-            let mut value = value.clone();
-            value["metadata"] = json!({"name": "config", "namespace": "default"});
-            value
-        };
         KIND.messages(&with_name(new), old.map(with_name).as_ref())
     }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 const FS_GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: [&str; 2] = ["Ephemeral", "Persistent"];
@@ -92,7 +92,7 @@ const COLUMNS: [Column; 8] = [
 ];
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     // Its feature gate, VolumeLimitScaling, is off by default.
     spec.remove("preventPodSchedulingIfMissing");
     set_default(spec, "attachRequired", true);
@@ -107,7 +107,10 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
-    errors.extend(spec.get("fsGroupPolicy").check_supported(&FS_GROUP_POLICIES));
+    errors.extend(
+        spec.get("fsGroupPolicy")
+            .check_optional_one_of(&FS_GROUP_POLICIES),
+    );
 
     let mut audiences = HashSet::new();
     for request in spec.get("tokenRequests").items() {
@@ -133,7 +136,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(
         modes
             .items()
-            .filter_map(|mode| mode.check_supported(&LIFECYCLE_MODES)),
+            .filter_map(|mode| mode.check_optional_one_of(&LIFECYCLE_MODES)),
     );
 
     if let Some(old) = old {
@@ -157,22 +160,22 @@ mod tests {
 
     #[test]
     fn defaults_are_those_of_kubernetes() {
-        let filled = driver(json!({"attachRequired": false, "preventPodSchedulingIfMissing": true}));
+        let defaulted = driver(json!({"attachRequired": false, "preventPodSchedulingIfMissing": true}));
         assert_eq!(
-            filled["spec"],
+            defaulted["spec"],
             json!({
                 "attachRequired": false, "podInfoOnMount": false, "storageCapacity": false, "requiresRepublish": false,
                 "seLinuxMount": false, "fsGroupPolicy": "ReadWriteOnceWithFSType", "volumeLifecycleModes": ["Persistent"],
             })
         );
-        assert_eq!(KIND.messages(&filled, None), [""; 0]);
+        assert_eq!(KIND.messages(&defaulted, None), [""; 0]);
     }
 
     #[test]
     fn values_are_known_and_some_cannot_change() {
-        let wrong = driver(json!({"fsGroupPolicy": "All", "volumeLifecycleModes": ["Always"]}));
+        let invalid = driver(json!({"fsGroupPolicy": "All", "volumeLifecycleModes": ["Always"]}));
         assert_eq!(
-            KIND.messages(&wrong, None),
+            KIND.messages(&invalid, None),
             [
                 "spec.fsGroupPolicy: Unsupported value: \"All\": supported values: \"File\", \"None\", \
                  \"ReadWriteOnceWithFSType\"",
@@ -180,6 +183,7 @@ mod tests {
                  \"Persistent\"",
             ]
         );
+
         let old = driver(json!({}));
         assert_eq!(
             KIND.messages(&driver(json!({"attachRequired": false})), Some(&old)),

@@ -9,7 +9,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     group: "storage.k8s.io",
@@ -38,22 +38,22 @@ const COLUMNS: [Column; 3] = [
 
 /// Go encodes a node without drivers as `null`, and clients expect a list.
 fn default(new: &mut Value, _old: Option<&Value>) {
-    set_default(object_in(new, "spec"), "drivers", json!([]));
+    set_default(ensure_object(new, "spec"), "drivers", json!([]));
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     let stored: HashMap<&str, _> = old
         .into_iter()
         .flat_map(|old| old["spec"].list("drivers"))
-        .map(|driver| (driver.text("name"), identity(driver)))
+        .map(|driver| (driver.text("name"), immutable_fields(driver)))
         .collect();
 
     for driver in Field::of(new, "spec").get("drivers").items() {
         let name = driver.get("name");
         errors.extend(name.check_required(|name| names::dns_subdomain(&name.to_lowercase())));
-        if !name.is_empty() && !known.insert(name.text()) {
+        if !name.is_empty() && !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
 
@@ -64,7 +64,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
         let is_changed = stored
             .get(name.text())
-            .is_some_and(|stored| *stored != identity(driver.value));
+            .is_some_and(|stored| *stored != immutable_fields(driver.value));
         if is_changed {
             errors.push(driver.invalid("field is immutable"));
         }
@@ -74,7 +74,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 /// The immutable fields of a driver. Its limit on attached volumes is mutable.
-fn identity(driver: &Value) -> (&str, &[Value]) {
+fn immutable_fields(driver: &Value) -> (&str, &[Value]) {
     (driver.text("nodeID"), driver.list("topologyKeys"))
 }
 
@@ -95,15 +95,19 @@ mod tests {
         assert_eq!(KIND.messages(&empty, None), [""; 0]);
     }
 
+    fn driver(id: &str, count: i64) -> Value {
+        json!({"name": "disk.example.com", "nodeID": id, "allocatable": {"count": count}})
+    }
+
     #[test]
     fn a_driver_is_named_once_and_keeps_its_id() {
-        let driver = |id: &str, count: i64| json!({"name": "disk.example.com", "nodeID": id, "allocatable": {"count": count}});
         let old = node(json!([driver("a", 1)]));
         assert_eq!(KIND.messages(&node(json!([driver("a", 2)])), Some(&old)), [""; 0]);
-        let moved = KIND.messages(&node(json!([driver("b", 1)])), Some(&old));
+
+        let errors = KIND.messages(&node(json!([driver("b", 1)])), Some(&old));
         assert!(
-            moved[0].starts_with("spec.drivers[0]: Invalid value: ")
-                && moved[0].ends_with("field is immutable")
+            errors[0].starts_with("spec.drivers[0]: Invalid value: ")
+                && errors[0].ends_with("field is immutable")
         );
         assert_eq!(
             KIND.messages(&node(json!([driver("a", 1), driver("a", 1), {"name": ""}])), None),

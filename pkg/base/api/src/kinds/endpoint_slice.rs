@@ -65,7 +65,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let type_ = Field::of(new, "addressType");
-    errors.extend(type_.check_known(&["FQDN", "IPv4", "IPv6"]));
+    errors.extend(type_.check_required_one_of(&["FQDN", "IPv4", "IPv6"]));
     errors.extend(old.and_then(|old| type_.check_unchanged(&old["addressType"])));
 
     let endpoints = Field::of(new, "endpoints");
@@ -161,12 +161,12 @@ fn validate_hint_names(hints: &Field<'_>, rule: fn(&str) -> Vec<String>) -> Vec<
     }
 
     let mut errors = Vec::new();
-    let mut known: Vec<&str> = Vec::new();
+    let mut seen: Vec<&str> = Vec::new();
     for name in hints.items().map(|hint| hint.get("name")) {
-        if known.contains(&name.text()) {
+        if seen.contains(&name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
+        seen.push(name.text());
         errors.extend(name.check(rule));
     }
 
@@ -180,15 +180,15 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     }
 
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for port in ports.items() {
         let name = port.get("name");
         errors.extend(name.check_optional(names::dns_label));
-        if !known.insert(name.text()) {
+        if !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
 
-        errors.extend(port.get("protocol").check_known(&PROTOCOLS));
+        errors.extend(port.get("protocol").check_required_one_of(&PROTOCOLS));
         // A missing port means all ports. kube-apiserver accepts numbers out of range, which no client can
         // use.
         let number = port.get("port");
@@ -222,6 +222,7 @@ mod tests {
             slice["ports"],
             json!([{"name": "", "port": 80, "protocol": "TCP"}])
         );
+
         let endpoints =
             json!([{"addresses": ["10.244.1.2"], "conditions": {"ready": true}, "nodeName": "n1"}]);
         assert!(errors(json!({"addressType": "IPv4", "endpoints": endpoints}), None).is_empty());
@@ -231,41 +232,51 @@ mod tests {
     fn the_topology_of_v1beta1_is_only_kept() {
         let topology = json!({"topology.kubernetes.io/zone": "a"});
         let slice = json!({"endpoints": [{"addresses": ["10.0.0.1"], "deprecatedTopology": topology}]});
-        let (mut new, mut kept) = (slice.clone(), slice.clone());
-        default(&mut new, None);
-        default(&mut kept, Some(&slice));
-        assert!(new["endpoints"][0].get("deprecatedTopology").is_none());
-        assert_eq!(kept["endpoints"], slice["endpoints"]);
+        let mut created = slice.clone();
+        let mut updated = slice.clone();
+
+        default(&mut created, None);
+        default(&mut updated, Some(&slice));
+        assert!(created["endpoints"][0].get("deprecatedTopology").is_none());
+        assert_eq!(updated["endpoints"], slice["endpoints"]);
+    }
+
+    fn slice_with_hints(hints: Value) -> Value {
+        json!({"addressType": "IPv4", "endpoints": [{"addresses": ["10.0.0.1"], "hints": hints}]})
+    }
+
+    fn named_hints(names: &[&str]) -> Value {
+        Value::from_iter(names.iter().map(|name| json!({"name": name})))
     }
 
     #[test]
     fn hints_are_few_different_names() {
-        let slice = |hints: Value| json!({"addressType": "IPv4", "endpoints": [{"addresses": ["10.0.0.1"], "hints": hints}]});
-        let names = |names: &[&str]| Value::from_iter(names.iter().map(|name| json!({"name": name})));
         let many = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
         for (hints, expected) in [
             (
-                json!({"forZones": names(&many)}),
+                json!({"forZones": named_hints(&many)}),
                 "endpoints[0].hints.forZones: Too many: 9: must have at most 8 items",
             ),
             (
-                json!({"forNodes": names(&["a", "a"])}),
+                json!({"forNodes": named_hints(&["a", "a"])}),
                 "endpoints[0].hints.forNodes[1].name: Duplicate value: \"a\"",
             ),
             (
-                json!({"forZones": names(&["a b"])}),
+                json!({"forZones": named_hints(&["a b"])}),
                 "endpoints[0].hints.forZones[0].name: Invalid value: \"a b\"",
             ),
         ] {
-            let found = errors(slice(hints.clone()), None);
+            let found = errors(slice_with_hints(hints.clone()), None);
             assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
-            let mut stored = slice(hints.clone());
+
+            let mut stored = slice_with_hints(hints.clone());
             stored["metadata"] = json!({"name": "nginx-abc", "namespace": "default"});
-            assert_eq!(errors(slice(hints), Some(&stored)), [""; 0]);
+            assert_eq!(errors(slice_with_hints(hints), Some(&stored)), [""; 0]);
         }
+
         assert_eq!(
             errors(
-                slice(json!({"forZones": names(&["a"]), "forNodes": names(&["n1"])})),
+                slice_with_hints(json!({"forZones": named_hints(&["a"]), "forNodes": named_hints(&["n1"])})),
                 None
             ),
             [""; 0]
@@ -308,6 +319,7 @@ mod tests {
         ] {
             assert_eq!(errors(fields, None), [expected]);
         }
+
         let old = json!({"metadata": {"name": "nginx-abc", "namespace": "default"}, "addressType": "IPv6"});
         assert_eq!(
             errors(json!({"addressType": "IPv4"}), Some(&old)),

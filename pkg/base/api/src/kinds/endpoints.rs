@@ -44,19 +44,19 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
 
         for address in lists.iter().flat_map(Field::items) {
             let ip = address.get("ip");
-            errors.extend(ip.check_any_endpoint_address());
+            errors.extend(ip.check_legacy_endpoint_address());
             errors.extend(address.get("hostname").check_optional(names::dns_label));
             errors.extend(address.get("nodeName").check_if_set(names::dns_subdomain));
         }
 
-        let several = subset.value.list("ports").len() > 1;
+        let has_multiple_ports = subset.value.list("ports").len() > 1;
         for port in subset.get("ports").items() {
             let name = port.get("name");
-            if several || !name.is_empty() {
+            if has_multiple_ports || !name.is_empty() {
                 errors.extend(name.check_required(names::dns_label));
             }
             errors.extend(port.get("port").check_port());
-            errors.extend(port.get("protocol").check_known(&PROTOCOLS));
+            errors.extend(port.get("protocol").check_required_one_of(&PROTOCOLS));
             errors.extend(port.get("appProtocol").check_if_set(names::qualified_name));
         }
     }
@@ -81,10 +81,14 @@ mod tests {
         assert!(
             errors(&json!([{"addresses": [{"ip": "192.168.1.23"}], "ports": [{"port": 3306}]}])).is_empty()
         );
-        let mut none = json!({"metadata": {"name": "db", "namespace": "default"}});
-        default(&mut none, None);
+
+        let mut without_subsets = json!({"metadata": {"name": "db", "namespace": "default"}});
+        default(&mut without_subsets, None);
         assert_eq!(
-            (none.get("subsets"), KIND.validate(&none, None)),
+            (
+                without_subsets.get("subsets"),
+                KIND.validate(&without_subsets, None)
+            ),
             (None, Vec::new())
         );
     }

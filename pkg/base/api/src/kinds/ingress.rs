@@ -179,7 +179,7 @@ fn validate_tls(tls: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     let mut errors: Vec<FieldError> = tls
         .get("hosts")
         .items()
-        .flat_map(|host| host.check(host_name))
+        .flat_map(|host| host.check(check_host_name))
         .collect();
     if !legacy.secret_names {
         errors.extend(tls.get("secretName").check_optional(names::dns_subdomain));
@@ -188,7 +188,7 @@ fn validate_tls(tls: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     errors
 }
 
-fn host_name(host: &str) -> Vec<String> {
+fn check_host_name(host: &str) -> Vec<String> {
     if host.contains('*') {
         names::wildcard_subdomain(host)
     } else {
@@ -199,8 +199,8 @@ fn host_name(host: &str) -> Vec<String> {
 /// `validateIngressRules`
 fn validate_rule(rule: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     let host = rule.get("host");
-    let mut errors: Vec<FieldError> = host.check_no_address().into_iter().collect();
-    errors.extend(host.check_optional(host_name));
+    let mut errors: Vec<FieldError> = host.check_not_ip_address().into_iter().collect();
+    errors.extend(host.check_optional(check_host_name));
     if !(host.text().contains('*') && legacy.wildcard_rules) {
         errors.extend(validate_http(&rule.get("http")));
     }
@@ -298,14 +298,17 @@ mod tests {
         json!({"service": {"name": "web", "port": {"number": 80}}})
     }
 
+    fn http_path(type_: &str, path: &str) -> Value {
+        json!({"pathType": type_, "path": path, "backend": backend()})
+    }
+
     #[test]
     fn valid_ingresses_pass() {
-        let path = |type_: &str, path: &str| json!({"pathType": type_, "path": path, "backend": backend()});
         let spec = json!({
             "ingressClassName": "nginx", "defaultBackend": backend(),
             "tls": [{"hosts": ["a.example.com", "*.example.com"], "secretName": "cert"}],
             "rules": [
-                {"host": "*.example.com", "http": {"paths": [path("Prefix", "/"), path("Exact", "/a/b")]}},
+                {"host": "*.example.com", "http": {"paths": [http_path("Prefix", "/"), http_path("Exact", "/a/b")]}},
                 {"http": {"paths": [{"pathType": "ImplementationSpecific", "backend": {
                     "service": {"name": "web", "port": {"name": "http"}}}}]}},
                 {"host": "b.example.com"},
@@ -313,36 +316,43 @@ mod tests {
                     "resource": {"apiGroup": "example.com", "kind": "Bucket", "name": "static"}}}]}},
             ],
         });
+
         assert_eq!(errors(&spec), [""; 0]);
+    }
+
+    fn spec_with_path(path: Value) -> Value {
+        json!({"rules": [{"http": {"paths": [path]}}]})
+    }
+
+    fn spec_with_backend(backend: Value) -> Value {
+        json!({"defaultBackend": backend})
     }
 
     #[test]
     fn invalid_ingresses_are_rejected() {
-        let path = |path: Value| json!({"rules": [{"http": {"paths": [path]}}]});
-        let with = |backend: Value| json!({"defaultBackend": backend});
         for (spec, expected) in [
             (
                 json!({}),
                 "spec: Invalid value: []networking.IngressRule(nil): either `defaultBackend` or `rules` must be specified",
             ),
             (
-                path(json!({"path": "/", "backend": backend()})),
+                spec_with_path(json!({"path": "/", "backend": backend()})),
                 "spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified",
             ),
             (
-                path(json!({"path": "a", "pathType": "Prefix", "backend": backend()})),
+                spec_with_path(json!({"path": "a", "pathType": "Prefix", "backend": backend()})),
                 "spec.rules[0].http.paths[0].path: Invalid value: \"a\": must be an absolute path",
             ),
             (
-                path(json!({"path": "/a//b", "pathType": "Exact", "backend": backend()})),
+                spec_with_path(json!({"path": "/a//b", "pathType": "Exact", "backend": backend()})),
                 "spec.rules[0].http.paths[0].path: Invalid value: \"/a//b\": must not contain '//'",
             ),
             (
-                path(json!({"path": "/a/..", "pathType": "Exact", "backend": backend()})),
+                spec_with_path(json!({"path": "/a/..", "pathType": "Exact", "backend": backend()})),
                 "spec.rules[0].http.paths[0].path: Invalid value: \"/a/..\": cannot end with '/..'",
             ),
             (
-                path(json!({"path": "/", "pathType": "Regex", "backend": backend()})),
+                spec_with_path(json!({"path": "/", "pathType": "Regex", "backend": backend()})),
                 "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \"Exact\", \
                  \"ImplementationSpecific\", \"Prefix\"",
             ),
@@ -362,27 +372,29 @@ mod tests {
                 "spec.rules[0].host: Invalid value: \"10.0.0.1\": must be a DNS name, not an IP address",
             ),
             (
-                with(json!({})),
+                spec_with_backend(json!({})),
                 "spec.defaultBackend: Invalid value: \"\": resource or service backend is required",
             ),
             (
-                with(json!({"service": {"name": "web"}})),
+                spec_with_backend(json!({"service": {"name": "web"}})),
                 "spec.defaultBackend: Required value: port name or number is required",
             ),
             (
-                with(json!({"service": {"port": {"number": 80}}})),
+                spec_with_backend(json!({"service": {"port": {"number": 80}}})),
                 "spec.defaultBackend.service.name: Required value",
             ),
             (
-                with(json!({"service": {"name": "web", "port": {"number": 80, "name": "http"}}})),
+                spec_with_backend(
+                    json!({"service": {"name": "web", "port": {"number": 80, "name": "http"}}}),
+                ),
                 "spec.defaultBackend: Invalid value: \"\": cannot set both port name & port number",
             ),
             (
-                with(json!({"service": {"name": "web", "port": {"number": 70000}}})),
+                spec_with_backend(json!({"service": {"name": "web", "port": {"number": 70000}}})),
                 "spec.defaultBackend.service.port.number: Invalid value: 70000: must be between 1 and 65535, inclusive",
             ),
             (
-                with(json!({"resource": {"kind": "a/b", "name": "c"}})),
+                spec_with_backend(json!({"resource": {"kind": "a/b", "name": "c"}})),
                 "spec.defaultBackend.resource.kind: Invalid value: \"a/b\": may not contain '/'",
             ),
         ] {
@@ -397,23 +409,32 @@ mod tests {
             "spec": {"ingressClassName": "b", "defaultBackend": backend()},
         });
         let errors = KIND.validate(&new, None);
+
         assert_eq!(
             errors[0].to_string(),
             "annotations.kubernetes.io/ingress.class: Invalid value: \"a\": must match `ingressClassName` when both are \
              specified"
         );
         assert_eq!(KIND.validate(&new, Some(&new)), []);
+
         new["metadata"]["annotations"][ANNOTATION_CLASS] = json!("b");
         assert_eq!(KIND.validate(&new, None), []);
     }
 
+    fn host_rules(names: &[&str]) -> Vec<Value> {
+        names.iter().map(|n| json!({"host": n})).collect::<Vec<_>>()
+    }
+
     #[test]
     fn cells_are_those_of_kubernetes() {
-        let rules = |names: &[&str]| names.iter().map(|n| json!({"host": n})).collect::<Vec<_>>();
         assert_eq!(hosts(&[]), "*");
-        assert_eq!(hosts(&rules(&["", ""])), "*");
-        assert_eq!(hosts(&rules(&["a", "b", "c"])), "a,b,c");
-        assert_eq!(hosts(&rules(&["a", "b", "c", "d", "e"])), "a,b,c + 2 more...");
+        assert_eq!(hosts(&host_rules(&["", ""])), "*");
+        assert_eq!(hosts(&host_rules(&["a", "b", "c"])), "a,b,c");
+        assert_eq!(
+            hosts(&host_rules(&["a", "b", "c", "d", "e"])),
+            "a,b,c + 2 more..."
+        );
+
         let status =
             json!({"ingress": [{"ip": "10.0.0.2"}, {"hostname": "lb.example.com"}, {"ip": "10.0.0.1"}]});
         assert_eq!(addresses(&status), "10.0.0.1,10.0.0.2,lb.example.com");

@@ -27,7 +27,7 @@ pub(crate) const KIND: Kind = Kind {
 
 const COLUMNS: [Column; 4] = [
     Column {
-        cell: |class, _| json!(marked_name(&class["metadata"])),
+        cell: |class, _| json!(display_name(&class["metadata"])),
         ..NAME
     },
     column(
@@ -43,7 +43,7 @@ const COLUMNS: [Column; 4] = [
     AGE,
 ];
 
-fn marked_name(metadata: &Value) -> String {
+fn display_name(metadata: &Value) -> String {
     let name = metadata.text("name");
     if metadata["annotations"]["ingressclass.kubernetes.io/is-default-class"] == "true" {
         return format!("{name} (default)");
@@ -145,9 +145,12 @@ mod tests {
         );
     }
 
+    fn spec_with_parameters(parameters: Value) -> Value {
+        json!({"controller": "example.com/a", "parameters": parameters})
+    }
+
     #[test]
     fn invalid_classes_are_rejected() {
-        let with = |parameters: Value| json!({"controller": "example.com/a", "parameters": parameters});
         for (spec, expected) in [
             (json!({}), "spec.controller: Required value"),
             (
@@ -160,18 +163,21 @@ mod tests {
                  '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')",
             ),
             (
-                with(json!({"kind": "K", "name": "n", "scope": "Namespace"})),
+                spec_with_parameters(json!({"kind": "K", "name": "n", "scope": "Namespace"})),
                 "spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'",
             ),
             (
-                with(json!({"kind": "K", "name": "n", "namespace": "a"})),
+                spec_with_parameters(json!({"kind": "K", "name": "n", "namespace": "a"})),
                 "spec.parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'",
             ),
             (
-                with(json!({"kind": "K", "name": "n", "scope": "Moon"})),
+                spec_with_parameters(json!({"kind": "K", "name": "n", "scope": "Moon"})),
                 "spec.parameters.scope: Unsupported value: \"Moon\": supported values: \"Cluster\", \"Namespace\"",
             ),
-            (with(json!({"name": "n"})), "spec.parameters.kind: Required value"),
+            (
+                spec_with_parameters(json!({"name": "n"})),
+                "spec.parameters.kind: Required value",
+            ),
             (
                 json!({"controller": format!("a.b/{}", "c".repeat(250))}),
                 "spec.controller: Too long: may not be more than 250 bytes",
@@ -179,10 +185,9 @@ mod tests {
         ] {
             assert_eq!(errors(spec), [expected]);
         }
-        let (old, new) = (
-            class(json!({"controller": "a.b/c"})),
-            class(json!({"controller": "a.b/d"})),
-        );
+
+        let old = class(json!({"controller": "a.b/c"}));
+        let new = class(json!({"controller": "a.b/d"}));
         assert_eq!(
             KIND.validate(&new, Some(&old))[0].to_string(),
             "spec.controller: Invalid value: \"a.b/d\": field is immutable"
@@ -192,6 +197,7 @@ mod tests {
     #[test]
     fn cells_are_those_of_kubernetes() {
         assert_eq!(parameters(&Value::Null), "<none>");
+
         let full = json!({"apiGroup": "k8s.example.com", "kind": "Params", "name": "external"});
         assert_eq!(parameters(&full), "Params.k8s.example.com/external");
         assert_eq!(
@@ -204,9 +210,9 @@ mod tests {
     fn the_default_class_is_marked() {
         let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
         assert_eq!(
-            marked_name(&json!({"name": "a", "annotations": annotations})),
+            display_name(&json!({"name": "a", "annotations": annotations})),
             "a (default)"
         );
-        assert_eq!(marked_name(&json!({"name": "a"})), "a");
+        assert_eq!(display_name(&json!({"name": "a"})), "a");
     }
 }

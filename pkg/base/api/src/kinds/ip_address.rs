@@ -89,6 +89,7 @@ mod tests {
         for name in ["10.96.0.7", "fd00::7"] {
             assert_eq!(errors(&address(name, parent.clone())), [""; 0]);
         }
+
         assert_eq!(
             errors(&address("web", parent.clone())),
             [
@@ -103,6 +104,7 @@ mod tests {
             errors(&address("fd00:0::7", parent.clone())),
             ["metadata.name: Invalid value: \"fd00:0::7\": must be in canonical form (\"fd00::7\")"]
         );
+
         assert_eq!(
             errors(&address("10.96.0.7", Value::Null)),
             ["spec.parentRef: Required value"]
@@ -114,6 +116,7 @@ mod tests {
                 "spec.parentRef.name: Required value",
             ]
         );
+
         let old = address("10.96.0.7", parent);
         let new = address("10.96.0.7", json!({"resource": "services", "name": "other"}));
         assert_eq!(
@@ -125,8 +128,10 @@ mod tests {
     #[test]
     fn parents_print_as_in_kubernetes() {
         assert_eq!(parent(&Value::Null), "<none>");
+
         let service = json!({"group": "", "resource": "services", "namespace": "default", "name": "web"});
         assert_eq!(parent(&service), "services/default/web");
+
         let gateway = json!({"group": "gateway.networking.k8s.io", "resource": "gateways", "name": "edge"});
         assert_eq!(parent(&gateway), "gateways.gateway.networking.k8s.io/edge");
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::l2_advertisement::{as_json, mark_ignored, selectors};
+use super::l2_advertisement::{as_json, mark_ignored, validate_selectors};
 use crate::columns::{NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::metallb::AddressRange;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Field, Fields, ensure_object, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "IPAddressPool",
@@ -50,7 +50,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
     mark_ignored(new, old);
     // The defaults of MetalLB's CustomResourceDefinition apply only if there is a spec.
     if new.has("spec") {
-        let spec = object_in(new, "spec");
+        let spec = ensure_object(new, "spec");
         set_default(spec, "autoAssign", true);
         set_default(spec, "avoidBuggyIPs", false);
     }
@@ -69,7 +69,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     }
 
     // The earlier ranges by first address. They are disjoint, so only the nearest one can overlap a new range.
-    let mut known: BTreeMap<_, (&str, AddressRange)> = BTreeMap::new();
+    let mut seen: BTreeMap<_, (&str, AddressRange)> = BTreeMap::new();
     for address in addresses.items() {
         let range = match address.text().parse::<AddressRange>() {
             Ok(range) => range,
@@ -79,18 +79,18 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
             }
         };
 
-        let nearest = known.range(..=range.last()).next_back().map(|(_, entry)| entry);
+        let nearest = seen.range(..=range.last()).next_back().map(|(_, entry)| entry);
         if let Some((text, other)) = nearest
             && other.overlaps(range)
         {
             errors.push(address.invalid(format!("overlaps with already defined \"{text}\"")));
         } else {
-            known.insert(range.first(), (address.text(), range));
+            seen.insert(range.first(), (address.text(), range));
         }
     }
 
     for list in ["namespaceSelectors", "serviceSelectors"] {
-        errors.extend(selectors(&spec.get("serviceAllocation").get(list)));
+        errors.extend(validate_selectors(&spec.get("serviceAllocation").get(list)));
     }
 
     errors

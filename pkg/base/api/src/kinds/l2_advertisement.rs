@@ -8,7 +8,7 @@ use crate::columns::{NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::metallb::ANNOTATION_IGNORED;
-use crate::rules::{Field, Fields, object_in};
+use crate::rules::{Field, Fields, ensure_object};
 use crate::selector::LabelSelector;
 use crate::wellknown::NAMESPACE_METALLB;
 
@@ -28,24 +28,24 @@ const COLUMNS: [Column; 5] = [
     column(
         "IPAddressPools",
         "The pools that are announced, by name.",
-        |it, _| as_json(&it["spec"]["ipAddressPools"]),
+        |object, _| as_json(&object["spec"]["ipAddressPools"]),
     ),
     column(
         "IPAddressPool Selectors",
         "The pools that are announced, by label.",
-        |it, _| as_json(&it["spec"]["ipAddressPoolSelectors"]),
+        |object, _| as_json(&object["spec"]["ipAddressPoolSelectors"]),
     ),
     column(
         "Interfaces",
         "The interfaces on which addresses are announced.",
-        |it, _| as_json(&it["spec"]["interfaces"]),
+        |object, _| as_json(&object["spec"]["interfaces"]),
     ),
     Column {
         priority: 10,
         ..column(
             "Node Selectors",
             "The nodes that may announce the addresses.",
-            |it, _| as_json(&it["spec"]["nodeSelectors"]),
+            |object, _| as_json(&object["spec"]["nodeSelectors"]),
         )
     },
 ];
@@ -77,8 +77,8 @@ pub(super) fn mark_ignored(new: &mut Value, old: Option<&Value>) {
     }
 
     // The metadata or its annotations may be missing, because validation runs later.
-    object_in(new, "metadata");
-    let annotations = object_in(&mut new["metadata"], "annotations");
+    ensure_object(new, "metadata");
+    let annotations = ensure_object(&mut new["metadata"], "annotations");
     if value.is_null() {
         annotations.remove(ANNOTATION_IGNORED);
     } else {
@@ -94,7 +94,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = Field::of(new, "spec");
     for list in ["ipAddressPoolSelectors", "nodeSelectors", "serviceSelectors"] {
-        errors.extend(selectors(&spec.get(list)));
+        errors.extend(validate_selectors(&spec.get(list)));
     }
 
     for preferred in spec.get("preferredNodeSelectors").items() {
@@ -103,7 +103,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
             let detail = "should be greater than or equal to 1 and less than or equal to 100";
             errors.push(FieldError::invalid(weight.path.clone(), weight.number(), detail));
         }
-        errors.extend(selector(&preferred.get("preference")));
+        errors.extend(validate_selector(&preferred.get("preference")));
     }
 
     for list in ["ipAddressPools", "interfaces"] {
@@ -114,11 +114,11 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
 }
 
 /// Validates a list of `metav1.LabelSelector`s.
-pub(super) fn selectors(list: &Field<'_>) -> Vec<FieldError> {
-    list.items().filter_map(|item| selector(&item)).collect()
+pub(super) fn validate_selectors(list: &Field<'_>) -> Vec<FieldError> {
+    list.items().filter_map(|item| validate_selector(&item)).collect()
 }
 
-fn selector(field: &Field<'_>) -> Option<FieldError> {
+fn validate_selector(field: &Field<'_>) -> Option<FieldError> {
     // The schema check covers the structure, but not the operators and values.
     let typed = meta::LabelSelector::deserialize(field.value).ok()?;
     let error = LabelSelector::try_from(&typed).err()?;
@@ -137,9 +137,10 @@ mod tests {
             "ipAddressPools": ["a", "a"],
             "nodeSelectors": [{"matchLabels": {"a": "b"}}, {"matchExpressions": [{"key": "a", "operator": "Is"}]}],
         }});
-        let words: Vec<String> = KIND.messages(&new, None);
+        let messages: Vec<String> = KIND.messages(&new, None);
+
         assert_eq!(
-            words,
+            messages,
             [
                 "spec.nodeSelectors[1]: Invalid value: {\"matchExpressions\":[{\"key\":\"a\",\"operator\":\"Is\"}]}: \
                  \"Is\" is not a valid label selector operator",
@@ -155,39 +156,42 @@ mod tests {
             {"weight": 1, "preference": {"matchExpressions": [{"key": "a", "operator": "Is"}]}},
         ]}});
         let errors = KIND.validate(&new, None);
-        let words: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        assert_eq!(words.len(), 2, "{words:?}");
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+
+        assert_eq!(messages.len(), 2, "{messages:?}");
         assert!(
-            words[0].starts_with("spec.preferredNodeSelectors[1].weight: Invalid value: 101"),
-            "{words:?}"
+            messages[0].starts_with("spec.preferredNodeSelectors[1].weight: Invalid value: 101"),
+            "{messages:?}"
         );
         assert!(
-            words[1].starts_with("spec.preferredNodeSelectors[2].preference: "),
-            "{words:?}"
+            messages[1].starts_with("spec.preferredNodeSelectors[2].preference: "),
+            "{messages:?}"
         );
+    }
+
+    fn admit(namespace: &str, old: Option<&Value>) -> Value {
+        let mut new = json!({"metadata": {"name": "a", "namespace": namespace}, "spec": {}});
+        mark_ignored(&mut new, old);
+        new
     }
 
     #[test]
     fn objects_in_other_namespaces_stay_annotated() {
-        let made = |namespace: &str, old: Option<&Value>| {
-            let mut new = json!({"metadata": {"name": "a", "namespace": namespace}, "spec": {}});
-            mark_ignored(&mut new, old);
-            new
-        };
-        let marked = made("default", None);
+        let annotated = admit("default", None);
         assert_eq!(
-            marked["metadata"]["annotations"][ANNOTATION_IGNORED],
+            annotated["metadata"]["annotations"][ANNOTATION_IGNORED],
             "not in metallb-system"
         );
         assert_eq!(
-            made("default", Some(&marked)),
-            marked,
+            admit("default", Some(&annotated)),
+            annotated,
             "clients cannot remove the annotation"
         );
-        let older = json!({"metadata": {"name": "a", "namespace": "default"}, "spec": {}});
-        assert_eq!(made("default", Some(&older)), older);
+
+        let legacy = json!({"metadata": {"name": "a", "namespace": "default"}, "spec": {}});
+        assert_eq!(admit("default", Some(&legacy)), legacy);
         assert_eq!(
-            made("metallb-system", None)["metadata"]["annotations"],
+            admit("metallb-system", None)["metadata"]["annotations"],
             Value::Null
         );
     }

@@ -54,12 +54,13 @@ mod tests {
 
     use super::*;
 
+    fn lease(seconds: i64) -> Value {
+        let metadata = json!({"name": "n1", "namespace": "kube-node-lease"});
+        json!({"metadata": metadata, "spec": {"leaseDurationSeconds": seconds}})
+    }
+
     #[test]
     fn a_lease_lasts() {
-        let lease = |seconds: i64| {
-            let metadata = json!({"name": "n1", "namespace": "kube-node-lease"});
-            json!({"metadata": metadata, "spec": {"leaseDurationSeconds": seconds}})
-        };
         assert!(KIND.validate(&lease(6), None).is_empty());
         assert_eq!(
             KIND.validate(&lease(0), None)[0].to_string(),

@@ -50,14 +50,14 @@ fn default_from(limit: &mut Map<String, Value>, field: &str, from: &str) {
         return;
     }
 
-    let filled = limit.entry(field).or_insert(Value::Null);
-    if filled.is_null() {
-        *filled = Map::new().into();
+    let target = limit.entry(field).or_insert(Value::Null);
+    if target.is_null() {
+        *target = Map::new().into();
     }
 
-    if let Value::Object(filled) = filled {
+    if let Value::Object(target) = target {
         for (name, amount) in amounts {
-            filled.entry(name).or_insert(amount);
+            target.entry(name).or_insert(amount);
         }
     }
 }
@@ -70,7 +70,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_limits(range: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for limit in Field::of(range, "spec").get("limits").items() {
         let type_ = limit.get("type");
         let mut type_errors = type_.check(names::qualified_name);
@@ -79,7 +79,7 @@ fn validate_limits(range: &Value) -> Vec<FieldError> {
         }
         errors.extend(type_errors);
 
-        if !known.insert(type_.text()) {
+        if !seen.insert(type_.text()) {
             errors.push(type_.duplicate());
         }
         errors.extend(validate_limit(&limit));
@@ -148,12 +148,12 @@ fn nano_or_zero(quantity: &str) -> f64 {
 
 /// Validates the resource names. A default with an invalid name would make every new pod invalid.
 fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
-    let is_of_containers = matches!(limit.value.text("type"), "Container" | "Pod");
+    let is_container_limit = matches!(limit.value.text("type"), "Container" | "Pod");
     let mut errors = Vec::new();
     for field in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
         for (name, _) in limit.value.entries(field) {
             let path = limit.path.child(field).key(name);
-            if is_of_containers {
+            if is_container_limit {
                 errors.extend(validate_container_resource_name(&path, name));
             } else {
                 errors.extend(check_text(&path, name, names::qualified_name));
@@ -175,10 +175,10 @@ struct Bound {
     label: &'static str,
 }
 
-/// Requires that the amounts in `less` do not exceed the amounts in `more`.
+/// Requires that the amounts in `lower` do not exceed the amounts in `upper`.
 struct Order {
-    less: Bound,
-    more: Bound,
+    lower: Bound,
+    upper: Bound,
     /// The field at which an error is reported.
     error_path: Bound,
     /// The field whose value the error shows.
@@ -208,38 +208,38 @@ const DEFAULT_LIMIT: Bound = Bound {
 
 const ORDERS: [Order; 6] = [
     Order {
-        less: MIN,
-        more: MAX,
+        lower: MIN,
+        upper: MAX,
         error_path: MIN,
         error_value: MIN,
     },
     Order {
-        less: MIN,
-        more: REQUEST,
+        lower: MIN,
+        upper: REQUEST,
         error_path: REQUEST,
         error_value: REQUEST,
     },
     Order {
-        less: REQUEST,
-        more: MAX,
+        lower: REQUEST,
+        upper: MAX,
         error_path: REQUEST,
         error_value: REQUEST,
     },
     Order {
-        less: REQUEST,
-        more: DEFAULT_LIMIT,
+        lower: REQUEST,
+        upper: DEFAULT_LIMIT,
         error_path: REQUEST,
         error_value: REQUEST,
     },
     Order {
-        less: MIN,
-        more: DEFAULT,
+        lower: MIN,
+        upper: DEFAULT,
         error_path: DEFAULT,
         error_value: MIN,
     },
     Order {
-        less: DEFAULT,
-        more: MAX,
+        lower: DEFAULT,
+        upper: MAX,
         error_path: DEFAULT,
         error_value: MAX,
     },
@@ -247,21 +247,21 @@ const ORDERS: [Order; 6] = [
 
 fn validate_order(limit: &Field<'_>, order: &Order) -> Vec<FieldError> {
     let Order {
-        less,
-        more,
+        lower,
+        upper,
         error_path,
         error_value,
     } = order;
 
     let mut errors = Vec::new();
-    for (name, amount) in limit.value.entries(less.field) {
-        let max = limit.value[more.field].text(name);
+    for (name, amount) in limit.value.entries(lower.field) {
+        let max = limit.value[upper.field].text(name);
         if !max.is_empty()
             && let Ok(nano) = nano_quantity(amount)
             && let Ok(nano_max) = nano_quantity(max)
             && nano > nano_max
         {
-            let detail = format!("{} {amount} is greater than {} {max}", less.label, more.label);
+            let detail = format!("{} {amount} is greater than {} {max}", lower.label, upper.label);
             let path = limit.path.child(error_path.field).key(name);
             let value = limit.value[error_value.field].text(name);
             errors.push(FieldError::invalid(path, value, detail));

@@ -26,6 +26,11 @@ fn errors_with_duplicate(version: &str, kind: &str, pointer: &str, mut old: Valu
     kind.messages(&new, Some(&old))
 }
 
+fn reports_last_item(error: &str) -> bool {
+    let index = format!("[{}]", LENGTH - 1);
+    error.contains(&index) && (error.contains("Duplicate") || error.contains("overlaps"))
+}
+
 #[test]
 fn a_duplicate_is_found_at_the_end_of_a_long_list() {
     let ports = list(|number, name| json!({"name": name, "port": number, "nodePort": number}));
@@ -69,10 +74,10 @@ fn a_duplicate_is_found_at_the_end_of_a_long_list() {
         ),
     ] {
         let errors = errors_with_duplicate(version, kind, pointer, object);
-        let last = format!("[{}]", LENGTH - 1);
-        let is_duplicate = |error: &String| {
-            error.contains(&last) && (error.contains("Duplicate") || error.contains("overlaps"))
-        };
-        assert!(errors.iter().any(is_duplicate), "{kind}: {errors:?}");
+
+        assert!(
+            errors.iter().any(|error| reports_last_item(error)),
+            "{kind}: {errors:?}"
+        );
     }
 }

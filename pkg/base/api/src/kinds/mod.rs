@@ -128,7 +128,7 @@ impl Kind {
     };
 
     /// Derives an older version of this kind, with identical fields.
-    pub(crate) const fn older(self, version: &'static str) -> Self {
+    pub(crate) const fn older_version(self, version: &'static str) -> Self {
         Self {
             version,
             stored_version: Some(self.version),

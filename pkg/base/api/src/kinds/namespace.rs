@@ -8,7 +8,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
 use crate::metadata::unqualified_finalizers;
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 /// The label by which selectors can match a namespace's name.
 const LABEL_NAME: &str = "kubernetes.io/metadata.name";
@@ -41,11 +41,11 @@ const COLUMNS: [Column; 3] = [
 fn default(new: &mut Value, _old: Option<&Value>) {
     let name = new["metadata"].text("name").to_string();
     if !name.is_empty() {
-        object_in(&mut new["metadata"], "labels").insert(LABEL_NAME.to_string(), json!(name));
+        ensure_object(&mut new["metadata"], "labels").insert(LABEL_NAME.to_string(), json!(name));
     }
 
-    object_in(new, "spec");
-    set_default(object_in(new, "status"), "phase", "Active");
+    ensure_object(new, "spec");
+    set_default(ensure_object(new, "status"), "phase", "Active");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -78,9 +78,10 @@ mod tests {
             })
         );
         assert_eq!(KIND.validate(&new, None), []);
-        let mut dying = new.clone();
-        dying["status"]["phase"] = json!("Terminating");
-        default(&mut dying, Some(&new));
-        assert_eq!(dying["status"]["phase"], "Terminating");
+
+        let mut terminating = new.clone();
+        terminating["status"]["phase"] = json!("Terminating");
+        default(&mut terminating, Some(&new));
+        assert_eq!(terminating["status"]["phase"], "Terminating");
     }
 }

@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, column, format_selector};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, ensure_object, set_default};
 use crate::types::legacy;
 
 pub(crate) const KIND: Kind = Kind {
@@ -37,7 +37,7 @@ const COLUMNS: [Column; 3] = [
 ];
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    object_in(new, "spec")
+    ensure_object(new, "spec")
         .entry("podSelector")
         .or_insert_with(|| json!({}));
 
@@ -83,7 +83,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(
         types
             .items()
-            .filter_map(|type_| type_.check_supported(&["Egress", "Ingress"])),
+            .filter_map(|type_| type_.check_optional_one_of(&["Egress", "Ingress"])),
     );
     errors
 }
@@ -92,7 +92,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
 fn validate_port(item: &Field<'_>) -> Vec<FieldError> {
     let mut errors: Vec<FieldError> = item
         .get("protocol")
-        .check_supported(&PROTOCOLS)
+        .check_optional_one_of(&PROTOCOLS)
         .into_iter()
         .collect();
 
@@ -172,26 +172,28 @@ mod tests {
         KIND.messages(&new, None)
     }
 
+    fn default_spec(spec: Value) -> Value {
+        let mut new = json!({"spec": spec});
+        default(&mut new, None);
+        new["spec"].clone()
+    }
+
     #[test]
     fn types_and_protocols_have_defaults() {
-        let filled = |spec: Value| {
-            let mut new = json!({"spec": spec});
-            default(&mut new, None);
-            new["spec"].clone()
-        };
         assert_eq!(
-            filled(json!(null)),
+            default_spec(json!(null)),
             json!({"podSelector": {}, "policyTypes": ["Ingress"]})
         );
         assert_eq!(
-            filled(json!({"podSelector": {}, "egress": [{"ports": [{"port": 53}]}]})),
+            default_spec(json!({"podSelector": {}, "egress": [{"ports": [{"port": 53}]}]})),
             json!({
                 "podSelector": {}, "egress": [{"ports": [{"port": 53, "protocol": "TCP"}]}],
                 "policyTypes": ["Ingress", "Egress"],
             })
         );
+
         let deny = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": []});
-        assert_eq!(filled(deny.clone()), deny);
+        assert_eq!(default_spec(deny.clone()), deny);
     }
 
     #[test]
@@ -212,9 +214,12 @@ mod tests {
         );
     }
 
+    fn ingress(rule: Value) -> Value {
+        json!({"ingress": [rule]})
+    }
+
     #[test]
     fn invalid_policies_are_rejected() {
-        let ingress = |rule: Value| json!({"ingress": [rule]});
         for (spec, expected) in [
             (
                 ingress(json!({"ports": [{"port": 0}]})),
@@ -275,10 +280,12 @@ mod tests {
     #[test]
     fn selectors_print_as_kubectl_shows_them() {
         assert_eq!(format_selector(&json!({})), "<none>");
+
         let selector = json!({
             "matchLabels": {"b": "2", "a": "1"},
             "matchExpressions": [{"key": "c", "operator": "In", "values": ["y", "x"]}, {"key": "d", "operator": "Exists"}],
         });
+
         assert_eq!(format_selector(&selector), "a=1,b=2,c in (x,y),d");
     }
 }

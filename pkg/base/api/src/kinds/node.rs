@@ -7,7 +7,7 @@ use crate::columns;
 use crate::field::{FieldError, FieldPath};
 use crate::kind::Kind;
 use crate::names;
-use crate::rules::{Checks as _, Field, is_unset, object_in};
+use crate::rules::{Checks as _, Field, ensure_object, is_unset};
 use crate::types::legacy;
 
 pub(crate) const KIND: Kind = Kind {
@@ -28,8 +28,8 @@ pub(crate) const KIND: Kind = Kind {
 
 /// `podCIDR` equals `podCIDRs[0]`. Some clients set only one of them.
 fn default(new: &mut Value, _old: Option<&Value>) {
-    object_in(new, "status");
-    object_in(new, "spec");
+    ensure_object(new, "status");
+    ensure_object(new, "spec");
 
     let spec = &mut new["spec"];
     let single = spec["podCIDR"].clone();
@@ -54,11 +54,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let taints = Field::new(FieldPath::new("metadata").child("taints"), &spec.value["taints"]);
     for taint in taints.items() {
         errors.extend(taint.get("key").check(names::qualified_name));
-        errors.extend(
-            taint
-                .get("effect")
-                .check_known(&["NoExecute", "NoSchedule", "PreferNoSchedule"]),
-        );
+        errors.extend(taint.get("effect").check_required_one_of(&[
+            "NoExecute",
+            "NoSchedule",
+            "PreferNoSchedule",
+        ]));
     }
 
     errors.extend(Field::of(new, "status").get("addresses").duplicates());
@@ -73,7 +73,7 @@ fn validate_features(features: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut previous: Option<&str> = None;
     for feature in features.items() {
-        errors.extend(feature.check(feature_name));
+        errors.extend(feature.check(check_feature_name));
         if previous == Some(feature.text()) {
             errors.push(feature.duplicate());
         } else if previous > Some(feature.text()) {
@@ -85,7 +85,7 @@ fn validate_features(features: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn feature_name(name: &str) -> Vec<String> {
+fn check_feature_name(name: &str) -> Vec<String> {
     let is_well_formed = name.starts_with(|first: char| first.is_ascii_uppercase())
         && name.split('/').all(|segment| {
             segment.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -139,6 +139,7 @@ mod tests {
         default(&mut old, None);
         assert_eq!(old["spec"]["podCIDRs"], json!(["10.244.1.0/24"]));
         assert!(errors(&old, None).is_empty());
+
         let mut new = json!({"metadata": {"name": "n1"}, "spec": {"podCIDRs": ["10.244.2.0/24"]}});
         default(&mut new, Some(&old));
         assert_eq!(
@@ -166,7 +167,7 @@ mod tests {
 
     #[test]
     fn declared_features_are_sorted_names() {
-        for (features, end) in [
+        for (features, suffix) in [
             (json!(["A", "B/c1"]), ""),
             (json!(["B", "A"]), "list must be sorted alphabetically"),
             (json!(["A", "A"]), "Duplicate value: \"A\""),
@@ -176,7 +177,7 @@ mod tests {
             let node = json!({"metadata": {"name": "n1"}, "status": {"declaredFeatures": features}});
             let found = errors(&node, None).join("; ");
             assert!(
-                found.ends_with(end) && found.is_empty() == end.is_empty(),
+                found.ends_with(suffix) && found.is_empty() == suffix.is_empty(),
                 "{found}"
             );
         }

@@ -8,7 +8,7 @@ use super::workloads::{validate_at_most_100_percent, validate_int_or_percent};
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 const COUNTS: [&str; 4] = [
     "disruptionsAllowed",
@@ -37,12 +37,12 @@ const COLUMNS: [Column; 5] = [
     column(
         "Min Available",
         "The minimum number of pods that must be available.",
-        |budget, _| share(&budget["spec"]["minAvailable"]),
+        |budget, _| format_threshold(&budget["spec"]["minAvailable"]),
     ),
     column(
         "Max Unavailable",
         "The maximum number of pods that may be unavailable.",
-        |budget, _| share(&budget["spec"]["maxUnavailable"]),
+        |budget, _| format_threshold(&budget["spec"]["maxUnavailable"]),
     ),
     integer(column(
         "Allowed Disruptions",
@@ -52,17 +52,17 @@ const COLUMNS: [Column; 5] = [
     AGE,
 ];
 
-fn share(share: &Value) -> Value {
-    match share {
+fn format_threshold(threshold: &Value) -> Value {
+    match threshold {
         Value::Number(number) => json!(number.to_string()),
-        Value::String(_) => share.clone(),
+        Value::String(_) => threshold.clone(),
         _ => json!("N/A"),
     }
 }
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    object_in(new, "spec");
-    let status = object_in(new, "status");
+    ensure_object(new, "spec");
+    let status = ensure_object(new, "status");
     for count in COUNTS {
         set_default(status, count, 0);
     }
@@ -70,20 +70,20 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
-    let shares = ["minAvailable", "maxUnavailable"].map(|name| spec.get(name));
+    let thresholds = ["minAvailable", "maxUnavailable"].map(|name| spec.get(name));
     let mut errors = Vec::new();
-    if shares.iter().all(Field::is_set) {
+    if thresholds.iter().all(Field::is_set) {
         errors.push(spec.invalid("minAvailable and maxUnavailable cannot be both set"));
     }
 
-    for share in shares.iter().filter(|share| share.is_set()) {
-        errors.extend(validate_int_or_percent(share));
-        errors.extend(validate_at_most_100_percent(share));
+    for threshold in thresholds.iter().filter(|threshold| threshold.is_set()) {
+        errors.extend(validate_int_or_percent(threshold));
+        errors.extend(validate_at_most_100_percent(threshold));
     }
 
     errors.extend(spec.get("selector").check_label_selector());
     let policy = spec.get("unhealthyPodEvictionPolicy");
-    errors.extend(policy.check_supported(&["AlwaysAllow", "IfHealthyBudget"]));
+    errors.extend(policy.check_optional_one_of(&["AlwaysAllow", "IfHealthyBudget"]));
 
     let status = Field::of(new, "status");
     errors.extend(conditions::validate(&status.get("conditions")));

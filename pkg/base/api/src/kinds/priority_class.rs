@@ -69,16 +69,16 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
 
     if name.text().starts_with("system-") {
-        if let Some(why) = system_class_error(name.text(), new) {
+        if let Some(reason) = system_class_error(name.text(), new) {
             errors.push(name.forbidden(&format!(
-                "priority class names with 'system-' prefix are reserved for system use only. error: {why}"
+                "priority class names with 'system-' prefix are reserved for system use only. error: {reason}"
             )));
         }
     } else if value.number() > VALUE_MAX {
         let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
         errors.push(value.forbidden(&detail));
     }
-    errors.extend(policy.check_supported(&["PreemptLowerPriority", "Never"]));
+    errors.extend(policy.check_optional_one_of(&["PreemptLowerPriority", "Never"]));
 
     if let Some(old) = old {
         if *value.value != old["value"] {

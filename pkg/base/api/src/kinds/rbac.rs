@@ -6,7 +6,7 @@ use crate::columns::{AGE, CREATED_AT, NAME, column, wide};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, object_in, objects, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, objects, set_default};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -158,7 +158,7 @@ fn validate_cluster_role(role: &Value) -> Vec<FieldError> {
 }
 
 fn default_binding(new: &mut Value) {
-    set_default(object_in(new, "roleRef"), "apiGroup", GROUP);
+    set_default(ensure_object(new, "roleRef"), "apiGroup", GROUP);
     for subject in objects(new.get_mut("subjects")) {
         if subject
             .get("kind")
@@ -179,10 +179,10 @@ fn validate_binding(new: &Value, old: Option<&Value>, scope: Scope) -> Vec<Field
     let role = Field::of(new, "roleRef");
     let mut errors: Vec<FieldError> = role
         .get("apiGroup")
-        .check_supported(&[GROUP])
+        .check_optional_one_of(&[GROUP])
         .into_iter()
         .collect();
-    errors.extend(role.get("kind").check_supported(roles));
+    errors.extend(role.get("kind").check_optional_one_of(roles));
     errors.extend(role.get("name").check_required(names::path_segment));
 
     for subject in Field::of(new, "subjects").items() {
@@ -217,8 +217,8 @@ fn validate_subject(subject: &Field<'_>, scope: Scope) -> Vec<FieldError> {
                 errors.push(namespace.required(""));
             }
         }
-        "User" | "Group" => errors.extend(group.check_supported(&[GROUP])),
-        _ => errors.extend(kind.check_supported(&["ServiceAccount", "User", "Group"])),
+        "User" | "Group" => errors.extend(group.check_optional_one_of(&[GROUP])),
+        _ => errors.extend(kind.check_optional_one_of(&["ServiceAccount", "User", "Group"])),
     }
 
     errors

@@ -8,7 +8,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, check_text, object_in};
+use crate::rules::{Field, Fields, check_text, ensure_object};
 use crate::types::nano_quantity;
 
 const SCOPES: [&str; 7] = [
@@ -22,7 +22,7 @@ const SCOPES: [&str; 7] = [
 ];
 const CONFLICTS: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 /// The standard quota resources that count objects.
-const COUNTED: [&str; 10] = [
+const COUNT_RESOURCES: [&str; 10] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",
@@ -35,7 +35,7 @@ const COUNTED: [&str; 10] = [
     "resourceclaims",
 ];
 /// The standard quota resources that sum quantities.
-const SUMMED: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "storage"];
+const QUANTITY_RESOURCES: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "storage"];
 
 pub(crate) const KIND: Kind = Kind {
     kind: "ResourceQuota",
@@ -45,8 +45,8 @@ pub(crate) const KIND: Kind = Kind {
     status: true,
     columns: &COLUMNS,
     default: |new, _| {
-        object_in(new, "spec");
-        object_in(new, "status");
+        ensure_object(new, "spec");
+        ensure_object(new, "status");
     },
     validate,
     ..Kind::BASE
@@ -123,7 +123,9 @@ pub(super) fn is_standard(name: &str) -> bool {
     let resource = ["requests.", "limits."]
         .iter()
         .find_map(|part| name.strip_prefix(part));
-    SUMMED.contains(&resource.unwrap_or(name)) || name.contains("hugepages-") || COUNTED.contains(&name)
+    QUANTITY_RESOURCES.contains(&resource.unwrap_or(name))
+        || name.contains("hugepages-")
+        || COUNT_RESOURCES.contains(&name)
 }
 
 fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError> {
@@ -145,7 +147,7 @@ fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError
             amount,
             "must be greater than or equal to 0",
         ));
-    } else if COUNTED.contains(&name) && nano % 1_000_000_000 != 0 {
+    } else if COUNT_RESOURCES.contains(&name) && nano % 1_000_000_000 != 0 {
         errors.push(FieldError::invalid(path, amount, "must be an integer"));
     }
 

@@ -67,9 +67,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 mod tests {
     use super::*;
 
+    fn class(handler: &str) -> Value {
+        json!({"metadata": {"name": "sandboxed"}, "handler": handler})
+    }
+
     #[test]
     fn a_class_has_a_handler_that_cannot_change() {
-        let class = |handler: &str| json!({"metadata": {"name": "sandboxed"}, "handler": handler});
         assert_eq!(KIND.messages(&class("runsc"), None), [""; 0]);
         assert!(KIND.messages(&class("Run SC"), None)[0].starts_with("handler: Invalid value: \"Run SC\": "));
         assert_eq!(

@@ -4,12 +4,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
-use super::config_map::{SIZE_MAX, immutable_data};
+use super::config_map::{SIZE_MAX, validate_immutable_data};
 use crate::columns::{AGE, NAME, column};
 use crate::field::{FieldError, FieldPath};
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, check_text, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, check_text, ensure_object, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "Secret",
@@ -44,7 +44,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     set_default(fields, "type", "Opaque");
 
     if let Some(Value::Object(plain)) = fields.remove("stringData") {
-        let data = object_in(new, "data");
+        let data = ensure_object(new, "data");
         for (key, value) in plain {
             let bytes = STANDARD.encode(value.as_str().unwrap_or_default());
             data.insert(key, bytes.into());
@@ -69,7 +69,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(FieldError::required(data.key(key), ""));
     }
     errors.extend(validate_docker_config(new));
-    if lacks_account(new) && !old.is_some_and(lacks_account) {
+    if is_missing_service_account(new) && !old.is_some_and(is_missing_service_account) {
         let annotations = FieldPath::new("metadata").child("annotations");
         errors.push(FieldError::required(
             annotations.key(ANNOTATION_SERVICE_ACCOUNT),
@@ -79,14 +79,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
     if let Some(old) = old {
         errors.extend(Field::of(new, "type").check_unchanged(&old["type"]));
-        errors.extend(immutable_data(new, old, &["data"]));
+        errors.extend(validate_immutable_data(new, old, &["data"]));
     }
 
     errors
 }
 
 /// Whether the Secret is a ServiceAccount token that does not specify its ServiceAccount.
-fn lacks_account(secret: &Value) -> bool {
+fn is_missing_service_account(secret: &Value) -> bool {
     let account = &secret["metadata"]["annotations"][ANNOTATION_SERVICE_ACCOUNT];
     secret.text("type") == "kubernetes.io/service-account-token" && account.as_str().is_none_or(str::is_empty)
 }
@@ -144,6 +144,7 @@ mod tests {
             "metadata": {"name": "a", "namespace": "default"}, "stringData": {"b": "x"}, "data": {"a": "eA=="},
         });
         default(&mut new, None);
+
         assert_eq!(
             (&new["data"], &new["type"]),
             (&json!({"a": "eA==", "b": "eA=="}), &json!("Opaque"))
@@ -162,6 +163,7 @@ mod tests {
             .iter()
             .map(ToString::to_string)
             .collect();
+
         assert_eq!(
             errors,
             ["metadata.annotations[kubernetes.io/service-account.name]: Required value"]
@@ -171,17 +173,25 @@ mod tests {
             [],
             "stored by an earlier release"
         );
+
         secret["metadata"]["annotations"] = json!({ANNOTATION_SERVICE_ACCOUNT: "default"});
         assert_eq!(KIND.validate(&secret, None), []);
     }
 
+    fn secret_of_type(type_: &str) -> Value {
+        json!({"metadata": {"name": "a", "namespace": "default"}, "type": type_})
+    }
+
     #[test]
     fn types_require_keys_and_cannot_change() {
-        let object = |type_: &str| json!({"metadata": {"name": "a", "namespace": "default"}, "type": type_});
-        let found = KIND.validate(&object("kubernetes.io/tls"), Some(&object("Opaque")));
-        let words: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let found = KIND.validate(
+            &secret_of_type("kubernetes.io/tls"),
+            Some(&secret_of_type("Opaque")),
+        );
+        let messages: Vec<String> = found.iter().map(ToString::to_string).collect();
+
         assert_eq!(
-            words,
+            messages,
             [
                 "data[tls.crt]: Required value",
                 "data[tls.key]: Required value",

@@ -30,12 +30,12 @@ const COLUMNS: [Column; 3] = [
         "CIDRs",
         "CIDRs defines the IP blocks in CIDR notation (e.g. \"192.168.0.0/24\" or \"2001:db8::/64\") from which to assign \
          service cluster IPs. Max of two CIDRs is allowed, one of each IP family. This field is immutable.",
-        |cidr, _| json!(texts(&cidr["spec"]).join(",")),
+        |cidr, _| json!(cidrs_of(&cidr["spec"]).join(",")),
     ),
     AGE,
 ];
 
-fn texts(spec: &Value) -> Vec<&str> {
+fn cidrs_of(spec: &Value) -> Vec<&str> {
     spec.list("cidrs").iter().filter_map(Value::as_str).collect()
 }
 
@@ -45,8 +45,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return validate_networks(&cidrs);
     };
 
-    let new = texts(&new["spec"]);
-    let old = texts(&old["spec"]);
+    let new = cidrs_of(&new["spec"]);
+    let old = cidrs_of(&old["spec"]);
     let is_extended = old.len() == 1 && new.len() == 2;
     if new.len() != old.len() && !is_extended {
         return vec![FieldError::invalid(cidrs.path, new, IMMUTABLE)];
@@ -110,14 +110,15 @@ mod tests {
 
     #[test]
     fn a_family_has_one_network() {
-        for right in [
+        for valid in [
             &["10.1.0.0/24"][..],
             &["fd00::/112", "10.1.0.0/24"],
             &["fd00::/64"],
         ] {
-            assert_eq!(errors(right, None), [""; 0]);
+            assert_eq!(errors(valid, None), [""; 0]);
         }
-        for (wrong, expected) in [
+
+        for (invalid, expected) in [
             (&[][..], "spec.cidrs: Required value: at least one CIDR required"),
             (
                 &["10.1.0.0/24", "10.2.0.0/24"],
@@ -147,7 +148,7 @@ mod tests {
                 "spec.cidrs[0]: Invalid value: \"FD00::/112\": must be in canonical form (\"fd00::/112\")",
             ),
         ] {
-            assert_eq!(errors(wrong, None), [expected]);
+            assert_eq!(errors(invalid, None), [expected]);
         }
     }
 

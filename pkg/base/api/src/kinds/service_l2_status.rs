@@ -22,13 +22,13 @@ const COLUMNS: [Column; 4] = [
     column(
         "Allocated Node",
         "The node that announces the Service.",
-        |it, _| it["status"]["node"].clone(),
+        |object, _| object["status"]["node"].clone(),
     ),
-    column("Service Name", "The Service that is announced.", |it, _| {
-        it["status"]["serviceName"].clone()
+    column("Service Name", "The Service that is announced.", |object, _| {
+        object["status"]["serviceName"].clone()
     }),
-    column("Service Namespace", "Its namespace.", |it, _| {
-        it["status"]["serviceNamespace"].clone()
+    column("Service Namespace", "Its namespace.", |object, _| {
+        object["status"]["serviceNamespace"].clone()
     }),
 ];
 
@@ -55,16 +55,18 @@ mod tests {
 
     use super::*;
 
+    fn status(node: &str) -> Value {
+        json!({
+            "metadata": {"name": "l2-abcde", "namespace": "metallb-system"},
+            "status": {"node": node, "serviceName": "web", "serviceNamespace": "default"},
+        })
+    }
+
     #[test]
     fn the_object_of_an_event_never_changes() {
-        let status = |node: &str| {
-            json!({
-                "metadata": {"name": "l2-abcde", "namespace": "metallb-system"},
-                "status": {"node": node, "serviceName": "web", "serviceNamespace": "default"},
-            })
-        };
         assert_eq!(KIND.validate(&status("n1"), None), []);
         assert_eq!(KIND.validate(&status("n1"), Some(&status("n1"))), []);
+
         let empty = json!({"metadata": {"name": "l2-abcde", "namespace": "metallb-system"}});
         assert_eq!(KIND.validate(&status("n1"), Some(&empty)), []);
         assert_eq!(

@@ -46,17 +46,29 @@ impl Check {
 }
 
 pub fn check(kind: &Kind, object: &Value) -> Check {
+    match SchemaNode::root(kind) {
+        Some(root) => check_against(root, object),
+        None => Check::default(),
+    }
+}
+
+/// The error of decoding `metadata` on its own, as Kubernetes does for embedded resources. Its path is relative to
+/// the metadata.
+pub fn metadata_type_error(kind: &Kind, metadata: &Value) -> Option<String> {
+    let schema = SchemaNode::root(kind)?.property("metadata")?;
+    check_against(schema, metadata).type_error
+}
+
+fn check_against(schema: SchemaNode, value: &Value) -> Check {
     let mut checker = SchemaChecker {
         struct_name: "",
         path: Vec::new(),
         is_in_union: false,
-        found: Check::default(),
+        result: Check::default(),
     };
 
-    if let Some(root) = SchemaNode::root(kind) {
-        checker.value(object, root);
-    }
-    checker.found
+    checker.check_value(value, schema);
+    checker.result
 }
 
 /// Emulates decoding into a Go type: removes unknown fields and nulls, replaces nulls in lists and maps by
@@ -157,22 +169,22 @@ fn is_rfc_3339(text: &str) -> bool {
         None => rest,
     };
 
-    has_shape(civil, "0000-00-00T00:00:00")
+    matches_layout(civil, "0000-00-00T00:00:00")
         && !civil.ends_with("60")
         && ["Z", "+00:00", "-00:00"]
             .iter()
-            .any(|shape| has_shape(zone, shape))
+            .any(|layout| matches_layout(zone, layout))
         && text
             .parse::<jiff::Timestamp>()
             .is_ok_and(|time| time.as_second() >= YEAR_ZERO_SECONDS)
 }
 
-/// Whether `text` equals `shape`, in which `0` matches any digit.
-pub(super) fn has_shape(text: &str, shape: &str) -> bool {
-    text.len() == shape.len()
+/// Whether `text` equals `layout`, in which `0` matches any digit.
+pub(super) fn matches_layout(text: &str, layout: &str) -> bool {
+    text.len() == layout.len()
         && text
             .bytes()
-            .zip(shape.bytes())
+            .zip(layout.bytes())
             .all(|(actual, expected)| actual == expected || (expected == b'0' && actual.is_ascii_digit()))
 }
 
@@ -189,21 +201,21 @@ struct SchemaChecker<'a> {
     path: Vec<Step<'a>>,
     /// Unions have their own decoders, which report no unknown fields and no inner path.
     is_in_union: bool,
-    found: Check,
+    result: Check,
 }
 
 impl<'a> SchemaChecker<'a> {
-    fn value(&mut self, value: &'a Value, schema: SchemaNode) {
+    fn check_value(&mut self, value: &'a Value, schema: SchemaNode) {
         match (schema.type_(), value) {
             (_, Value::Null)
             | (Type::String | Type::IntOrString, Value::String(_))
             | (Type::Number, Value::Number(_))
             | (Type::Boolean, Value::Bool(_)) => {}
-            (Type::Any, value) => self.union(value, schema),
+            (Type::Any, value) => self.check_union(value, schema),
             (Type::Object, Value::Object(fields)) if self.is_in_union => {
                 for (name, value) in fields {
                     if let Some(child) = schema.property(name) {
-                        self.value(value, child);
+                        self.check_value(value, child);
                     }
                 }
             }
@@ -211,8 +223,8 @@ impl<'a> SchemaChecker<'a> {
                 let previous = std::mem::replace(&mut self.struct_name, schema.struct_name());
                 for (name, value) in fields {
                     match schema.property(name) {
-                        Some(child) => self.step(Step::Field(name), value, child),
-                        None => self.unknown(name),
+                        Some(child) => self.check_child(Step::Field(name), value, child),
+                        None => self.report_unknown_field(name),
                     }
                 }
                 self.struct_name = previous;
@@ -220,61 +232,63 @@ impl<'a> SchemaChecker<'a> {
             (Type::Map, Value::Object(entries)) => {
                 if let Some(child) = schema.additional_properties() {
                     for (name, value) in entries {
-                        self.step(Step::Key(name), value, child);
+                        self.check_child(Step::Key(name), value, child);
                     }
                 }
             }
             (Type::List, Value::Array(items)) => {
                 if let Some(child) = schema.items() {
                     for (index, value) in items.iter().enumerate() {
-                        self.step(Step::Index(index), value, child);
+                        self.check_child(Step::Index(index), value, child);
                     }
                 }
             }
-            (Type::Bytes, Value::String(text)) => self.base64(text),
-            (Type::Time, Value::String(text)) => self.time(text),
+            (Type::Bytes, Value::String(text)) => self.check_base64(text),
+            (Type::Time, Value::String(text)) => self.check_time(text),
             (Type::Quantity, value) => {
                 if let Err(error) = quantity(value) {
-                    self.fail(error.to_string());
+                    self.report_error(error.to_string());
                 }
             }
             (Type::Int32 | Type::IntOrString, Value::Number(n))
                 if n.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => {}
             (Type::Int64, Value::Number(n)) if n.is_i64() => {}
-            (_, value) => self.mismatch(value, schema),
+            (_, value) => self.report_mismatch(value, schema),
         }
     }
 
-    fn union(&mut self, value: &'a Value, schema: SchemaNode) {
+    fn check_union(&mut self, value: &'a Value, schema: SchemaNode) {
         let Some((union, member)) = Union::of(schema) else {
             return;
         };
 
         let previous = std::mem::replace(&mut self.is_in_union, true);
         match (union, value) {
-            (_, Value::Object(_)) => self.value(value, member),
-            (Union::OrArray, Value::Array(items)) => items.iter().for_each(|item| self.value(item, member)),
+            (_, Value::Object(_)) => self.check_value(value, member),
+            (Union::OrArray, Value::Array(items)) => {
+                items.iter().for_each(|item| self.check_value(item, member))
+            }
             (Union::OrStringArray, Value::Array(_)) => {
                 // `required` is a list of strings too.
                 if let Some(names) = member.property("required") {
-                    self.value(value, names);
+                    self.check_value(value, names);
                 }
             }
             (Union::OrBool, value) if !value.is_boolean() => {
-                self.fail("boolean or JSON schema expected".to_string());
+                self.report_error("boolean or JSON schema expected".to_string());
             }
             _ => {}
         }
         self.is_in_union = previous;
     }
 
-    fn step(&mut self, step: Step<'a>, value: &'a Value, schema: SchemaNode) {
+    fn check_child(&mut self, step: Step<'a>, value: &'a Value, schema: SchemaNode) {
         self.path.push(step);
-        self.value(value, schema);
+        self.check_value(value, schema);
         self.path.pop();
     }
 
-    fn unknown(&mut self, name: &str) {
+    fn report_unknown_field(&mut self, name: &str) {
         let mut path = String::new();
         for step in &self.path {
             match step {
@@ -287,7 +301,7 @@ impl<'a> SchemaChecker<'a> {
         }
         _ = write!(path, ".{name}");
 
-        self.found.unknown.push(path.trim_start_matches('.').to_string());
+        self.result.unknown.push(path.trim_start_matches('.').to_string());
     }
 
     /// The path in Go's type errors, which contains neither keys nor indexes.
@@ -301,8 +315,8 @@ impl<'a> SchemaChecker<'a> {
         names.join(".")
     }
 
-    fn mismatch(&mut self, value: &Value, schema: SchemaNode) {
-        let given = match value {
+    fn report_mismatch(&mut self, value: &Value, schema: SchemaNode) {
+        let actual = match value {
             Value::Null => "null".to_string(),
             Value::Bool(_) => "bool".to_string(),
             Value::Number(n) if matches!(schema.type_(), Type::Int32 | Type::Int64 | Type::IntOrString) => {
@@ -320,34 +334,35 @@ impl<'a> SchemaChecker<'a> {
             _ => format!("Go struct field {}.{}", self.struct_name, self.field_path()),
         };
 
-        self.fail(format!(
-            "json: cannot unmarshal {given} into {into} of type {}",
+        self.report_error(format!(
+            "json: cannot unmarshal {actual} into {into} of type {}",
             schema.go_type()
         ));
     }
 
-    fn base64(&mut self, text: &str) {
-        let at = match STANDARD.decode(text) {
+    fn check_base64(&mut self, text: &str) {
+        let offset = match STANDARD.decode(text) {
             Ok(_) => return,
-            Err(base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _)) => {
-                at
-            }
+            Err(
+                base64::DecodeError::InvalidByte(offset, _)
+                | base64::DecodeError::InvalidLastSymbol(offset, _),
+            ) => offset,
             Err(_) => text.len(),
         };
-        self.fail(format!("illegal base64 data at input byte {at}"));
+        self.report_error(format!("illegal base64 data at input byte {offset}"));
     }
 
-    fn time(&mut self, text: &str) {
+    fn check_time(&mut self, text: &str) {
         if !is_rfc_3339(text) {
             let layout = "2006-01-02T15:04:05Z07:00";
-            self.fail(format!(
+            self.report_error(format!(
                 "parsing time \"{text}\" as \"{layout}\": cannot parse \"{text}\" as \"2006\""
             ));
         }
     }
 
-    fn fail(&mut self, message: String) {
-        self.found.type_error.get_or_insert(message);
+    fn report_error(&mut self, message: String) {
+        self.result.type_error.get_or_insert(message);
     }
 }
 
@@ -358,16 +373,17 @@ mod tests {
     use super::*;
     use crate::registry::by_kind;
 
-    fn checked(kind: &str, object: &Value) -> Check {
+    fn check_core(kind: &str, object: &Value) -> Check {
         check(by_kind("v1", kind).unwrap(), object)
     }
 
     #[test]
     fn unknown_fields_are_reported_by_path() {
-        let found = checked(
+        let found = check_core(
             "Service",
             &json!({"spec": {"foo": 1, "ports": [{"port": 80}, {"port": 81, "prot": "TCP"}]}, "x": {}}),
         );
+
         assert_eq!(found.unknown, ["spec.foo", "spec.ports[1].prot", "x"]);
         assert_eq!(
             found
@@ -381,7 +397,7 @@ mod tests {
 
     #[test]
     fn type_errors_read_like_in_go() {
-        for (kind, object, words) in [
+        for (kind, object, expected) in [
             (
                 "Service",
                 json!({"spec": {"ports": [{"port": "80"}]}}),
@@ -419,7 +435,22 @@ mod tests {
                 "illegal base64 data at input byte 0",
             ),
         ] {
-            assert_eq!(checked(kind, &object).type_error.unwrap(), words);
+            assert_eq!(check_core(kind, &object).type_error.unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn type_errors_of_metadata_have_relative_paths() {
+        let kind = by_kind("v1", "ConfigMap").unwrap();
+        for (metadata, expected) in [
+            (json!(5), "Go value of type v1.ObjectMeta"),
+            (
+                json!({"labels": {"a": 5}}),
+                "Go struct field ObjectMeta.labels of type string",
+            ),
+        ] {
+            let error = metadata_type_error(kind, &metadata).unwrap();
+            assert_eq!(error, format!("json: cannot unmarshal number into {expected}"));
         }
     }
 
@@ -433,7 +464,8 @@ mod tests {
             }]},
             "status": {"startTime": "2026-11-21T02:00:00Z"},
         });
-        assert_eq!(checked("Pod", &object), Check::default());
+
+        assert_eq!(check_core("Pod", &object), Check::default());
     }
 
     #[test]
@@ -445,6 +477,7 @@ mod tests {
             "spec": {"foo": 1, "ports": [{"port": 80, "x": 1, "name": null}]},
         });
         prune(by_kind("v1", "Service").unwrap(), &mut object);
+
         assert_eq!(
             object,
             json!({
@@ -465,6 +498,7 @@ mod tests {
             by_kind("networking.k8s.io/v1", "NetworkPolicy").unwrap(),
             &mut policy,
         );
+
         assert_eq!(
             policy,
             json!({
@@ -472,9 +506,11 @@ mod tests {
                 "spec": {"podSelector": {"matchLabels": {"role": ""}}, "ingress": [{"from": [{}]}]},
             })
         );
+
         let mut node = json!({"status": {"capacity": {"cpu": null}}});
         prune(by_kind("v1", "Node").unwrap(), &mut node);
         assert_eq!(node, json!({"status": {"capacity": {"cpu": "0"}}}));
+
         let mut secret = json!({"data": {"a": null}, "stringData": {"b": null}});
         prune(by_kind("v1", "Secret").unwrap(), &mut secret);
         assert_eq!(secret, json!({"data": {"a": ""}, "stringData": {"b": ""}}));

@@ -5,7 +5,7 @@
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::check::{has_shape, zero};
+use super::check::{matches_layout, zero};
 use super::model::{SchemaNode, Type};
 use crate::kind::Kind;
 
@@ -47,7 +47,7 @@ const NEVER_OMITTED: [(&str, &[&str]); 15] = [
 
 /// Structs that are left unchanged. Controllers hash the JSON of templates, so a new field would replace all
 /// pods. Schemas are large, and have nothing to complete.
-const UNTOUCHED: [&str; 5] = [
+const SKIPPED_STRUCTS: [&str; 5] = [
     "JSONSchemaProps",
     "JobTemplateSpec",
     "ObjectMeta",
@@ -70,8 +70,8 @@ pub fn complete(kind: &Kind, object: &mut Value) -> bool {
         has_changed: false,
     };
 
-    completion.add(fields, root, ["spec", "status"]);
-    completion.object(fields, root, false);
+    completion.add_missing(fields, root, ["spec", "status"]);
+    completion.complete_object(fields, root, false);
     completion.has_changed
 }
 
@@ -82,31 +82,31 @@ struct Completion {
 }
 
 impl Completion {
-    fn value(&mut self, value: &mut Value, schema: SchemaNode, is_status: bool) {
+    fn complete_value(&mut self, value: &mut Value, schema: SchemaNode, is_status: bool) {
         match (value, schema.type_()) {
-            (Value::Object(fields), Type::Object) if !UNTOUCHED.contains(&schema.struct_name()) => {
-                self.object(fields, schema, is_status);
+            (Value::Object(fields), Type::Object) if !SKIPPED_STRUCTS.contains(&schema.struct_name()) => {
+                self.complete_object(fields, schema, is_status);
             }
             (Value::Array(items), Type::List) => {
                 let Some(schema) = schema.items() else { return };
                 for item in items {
-                    self.value(item, schema, is_status);
+                    self.complete_value(item, schema, is_status);
                 }
             }
-            (Value::String(text), Type::Time) => self.time(text, schema),
+            (Value::String(text), Type::Time) => self.normalize_time(text, schema),
             _ => {}
         }
     }
 
-    fn object(&mut self, fields: &mut Map<String, Value>, schema: SchemaNode, is_status: bool) {
+    fn complete_object(&mut self, fields: &mut Map<String, Value>, schema: SchemaNode, is_status: bool) {
         if let Some((_, names)) = NEVER_OMITTED
             .iter()
             .find(|(name, _)| *name == schema.struct_name())
         {
-            self.add(fields, schema, names.iter().copied());
+            self.add_missing(fields, schema, names.iter().copied());
         }
         if is_status {
-            self.add(fields, schema, schema.required());
+            self.add_missing(fields, schema, schema.required());
         }
 
         for (name, value) in fields {
@@ -114,12 +114,12 @@ impl Completion {
                 continue;
             }
             if let Some(child) = schema.property(name) {
-                self.value(value, child, is_status || name == "status");
+                self.complete_value(value, child, is_status || name == "status");
             }
         }
     }
 
-    fn add<'a>(
+    fn add_missing<'a>(
         &mut self,
         fields: &mut Map<String, Value>,
         schema: SchemaNode,
@@ -145,7 +145,7 @@ impl Completion {
     }
 
     /// Go cannot decode a `MicroTime` that does not have exactly six decimals.
-    fn time(&mut self, text: &mut String, schema: SchemaNode) {
+    fn normalize_time(&mut self, text: &mut String, schema: SchemaNode) {
         let is_micro = schema.struct_name() == "MicroTime";
         if !is_micro && is_in_utc_seconds(text) {
             return;
@@ -180,7 +180,7 @@ fn may_change(value: &Value) -> bool {
 /// Whether `text` is in UTC with whole seconds, so that it is either canonical or invalid and needs no conversion.
 /// Leap seconds do need one: they are parsed as second 59.
 fn is_in_utc_seconds(text: &str) -> bool {
-    has_shape(text, "0000-00-00T00:00:00Z") && !text.ends_with("60Z")
+    matches_layout(text, "0000-00-00T00:00:00Z") && !text.ends_with("60Z")
 }
 
 #[cfg(test)]

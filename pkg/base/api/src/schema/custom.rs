@@ -51,6 +51,7 @@ mod tests {
             assert_eq!(schema["properties"]["metadata"], json!({"type": "object"}));
             assert_eq!(schema["properties"]["spec"]["type"], "object");
         }
+
         assert_eq!(custom_schema(by_kind("v1", "Service").unwrap()), None);
     }
 }

@@ -5,10 +5,10 @@ use crate::kind::Kind;
 
 /// `Service in version "v1" cannot be handled as a Service: …`, with the errors of [`Check`](super::Check) or
 /// of the parser.
-pub fn encode_error(kind: &Kind, why: &str) -> ApiError {
+pub fn encode_error(kind: &Kind, detail: &str) -> ApiError {
     let Kind { kind, version, .. } = kind;
     ApiError::bad_request(format!(
-        "{kind} in version \"{version}\" cannot be handled as a {kind}: {why}"
+        "{kind} in version \"{version}\" cannot be handled as a {kind}: {detail}"
     ))
 }
 
@@ -23,6 +23,7 @@ mod tests {
             by_kind("v1", "Service").unwrap(),
             "strict decoding error: unknown field \"x\"",
         );
+
         assert_eq!(
             error.to_string(),
             "Service in version \"v1\" cannot be handled as a Service: strict decoding error: unknown field \"x\""

@@ -9,11 +9,11 @@ use serde_json::{Number, Value};
 use super::model::{SchemaNode, Type};
 
 /// Integers up to this magnitude are exact in a `float64`.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// For each Go struct, the pointers and the fields without `omitempty`. All other fields of these structs are
 /// omitted if they are `false`, 0 or empty.
-const KEPT: [(&str, &[&str]); 6] = [
+const NEVER_OMITTED: [(&str, &[&str]); 6] = [
     ("CustomResourceColumnDefinition", &["jsonPath", "name", "type"]),
     ("CustomResourceDefinitionNames", &["kind", "plural"]),
     ("CustomResourceDefinitionSpec", &["group", "scope", "versions"]),
@@ -66,7 +66,10 @@ impl Union {
 
 /// Whether Go omits a field of a struct, given its value.
 pub(super) fn omits(schema: SchemaNode, field: &str, value: &Value) -> bool {
-    let Some((_, kept)) = KEPT.iter().find(|(name, _)| *name == schema.struct_name()) else {
+    let Some((_, never_omitted)) = NEVER_OMITTED
+        .iter()
+        .find(|(name, _)| *name == schema.struct_name())
+    else {
         return false;
     };
 
@@ -78,7 +81,7 @@ pub(super) fn omits(schema: SchemaNode, field: &str, value: &Value) -> bool {
         (Some(Type::Map), Value::Object(entries)) => entries.is_empty(),
         _ => false,
     };
-    is_empty && !kept.contains(&field)
+    is_empty && !never_omitted.contains(&field)
 }
 
 /// A number after a round trip through a `float64`, which Go prints without a fraction if it has none.
@@ -88,7 +91,7 @@ pub(super) fn as_float64(number: &Number) -> Number {
             clippy::cast_possible_truncation,
             reason = "the number is an integer within the range"
         )]
-        Some(float) if float.fract() == 0.0 && float.abs() <= EXACT_MAX => (float as i64).into(),
+        Some(float) if float.fract() == 0.0 && float.abs() <= EXACT_INTEGER_MAX => (float as i64).into(),
         float => float.and_then(Number::from_f64).unwrap_or_else(|| number.clone()),
     }
 }

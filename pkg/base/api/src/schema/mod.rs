@@ -13,7 +13,7 @@ mod model;
 mod openapi;
 mod structural;
 
-pub use check::{Check, check, prune};
+pub use check::{Check, check, metadata_type_error, prune};
 pub use complete::complete;
 pub use custom::custom_schema;
 pub use decode::encode_error;
@@ -78,14 +78,14 @@ static SOURCES: [Source; 25] = [
     source!("metallb.io", "v1beta1", "metallb.io.v1beta1"),
     source!("metallb.io", "v1beta2", "metallb.io.v1beta2"),
     GATEWAY,
-    GATEWAY.older("v1beta1"),
-    GATEWAY.older("v1alpha2"),
+    GATEWAY.older_version("v1beta1"),
+    GATEWAY.older_version("v1alpha2"),
     source!("authentication.k8s.io", "v1", "authentication.k8s.io.v1"),
     source!("authorization.k8s.io", "v1", "authorization.k8s.io.v1"),
 ];
 
 impl Source {
-    const fn older(self, version: &'static str) -> Self {
+    const fn older_version(self, version: &'static str) -> Self {
         Self {
             version,
             derived_from: Some(self.version),
@@ -146,6 +146,7 @@ mod tests {
             );
             assert_eq!(root.property("status").is_some(), kind.status, "{}", kind.kind);
         }
+
         for gv in group_versions() {
             assert!(
                 SOURCES
@@ -154,6 +155,7 @@ mod tests {
                 "{gv:?}"
             );
         }
+
         // Two more groups have reviews only.
         assert_eq!(SOURCES.len(), group_versions().len() + 2);
     }
@@ -163,13 +165,14 @@ mod tests {
     fn schemas_are_as_generated() {
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("openapi");
         let sums = std::fs::read_to_string(folder.join("SHA256SUMS")).unwrap();
-        let written = SOURCES.iter().filter(|source| source.derived_from.is_none());
-        assert_eq!(sums.lines().count(), written.count());
+        let generated = SOURCES.iter().filter(|source| source.derived_from.is_none());
+        assert_eq!(sums.lines().count(), generated.count());
+
         for line in sums.lines() {
             let (sum, name) = line.split_once("  ").unwrap();
             let text = std::fs::read(folder.join(name)).unwrap();
-            let is: String = Sha256::digest(&text).iter().map(|b| format!("{b:02x}")).collect();
-            assert_eq!(is, sum, "{name}: run pkg/base/api/openapi/regenerate");
+            let actual: String = Sha256::digest(&text).iter().map(|b| format!("{b:02x}")).collect();
+            assert_eq!(actual, sum, "{name}: run pkg/base/api/openapi/regenerate");
         }
     }
 }

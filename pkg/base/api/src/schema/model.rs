@@ -77,12 +77,12 @@ impl SchemaNode {
 
     pub fn property(self, name: &str) -> Option<Self> {
         let node = self.node()?;
-        let wanted = fingerprint(name);
+        let expected = fingerprint(name);
         let (_, (_, slot)) = node
             .fingerprints
             .iter()
             .zip(&node.properties)
-            .find(|(fingerprint, (own, _))| **fingerprint == wanted && **own == *name)?;
+            .find(|(fingerprint, (candidate, _))| **fingerprint == expected && **candidate == *name)?;
         Some(Self { slot, ..self })
     }
 
@@ -227,27 +227,27 @@ fn model() -> &'static Model {
 }
 
 #[expect(clippy::expect_used, reason = "the input is part of the binary")]
-fn parse(definitions: &[u8]) -> BTreeMap<String, Raw> {
+fn parse(definitions: &[u8]) -> BTreeMap<String, RawSchema> {
     serde_json::from_slice(definitions).expect("invariant: own schemas parse")
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Raw {
+struct RawSchema {
     #[serde(rename = "$ref")]
     reference: Option<String>,
     #[serde(rename = "allOf")]
-    all_of: Vec<Raw>,
+    all_of: Vec<RawSchema>,
     #[serde(rename = "oneOf")]
-    one_of: Vec<Raw>,
+    one_of: Vec<RawSchema>,
     #[serde(rename = "type")]
     type_: Option<String>,
     format: Option<String>,
-    properties: BTreeMap<String, Raw>,
+    properties: BTreeMap<String, RawSchema>,
     required: Vec<String>,
-    items: Option<Box<Raw>>,
+    items: Option<Box<RawSchema>>,
     #[serde(rename = "additionalProperties")]
-    additional: Option<Box<Raw>>,
+    additional: Option<Box<RawSchema>>,
     #[serde(rename = "x-kubernetes-patch-merge-key")]
     merge_key: Option<Box<str>>,
     #[serde(rename = "x-kubernetes-patch-strategy")]
@@ -281,8 +281,8 @@ struct Builder {
 }
 
 impl Builder {
-    fn define(&mut self, name: &str, raw: Raw) {
-        let index = self.named(name);
+    fn define(&mut self, name: &str, raw: RawSchema) {
+        let index = self.index_of(name);
         for gvk in &raw.kinds {
             let roots = self.kinds.entry(gvk.kind.clone()).or_default();
             roots.retain(|root| root.group != gvk.group || root.version != gvk.version);
@@ -310,7 +310,7 @@ impl Builder {
             .strip_prefix(SCHEMA_PROPS)
             .is_some_and(|rest| rest.starts_with("Or"))
         {
-            let node = self.named(SCHEMA_PROPS);
+            let node = self.index_of(SCHEMA_PROPS);
             self.nodes[index].inner = Some(SchemaUse {
                 node,
                 ..SchemaUse::default()
@@ -331,14 +331,14 @@ impl Builder {
         }
     }
 
-    fn named(&mut self, name: &str) -> usize {
+    fn index_of(&mut self, name: &str) -> usize {
         *self
             .named
             .entry(name.to_string())
             .or_insert_with(|| reserve(&mut self.nodes))
     }
 
-    fn node(&mut self, raw: Raw) -> Node {
+    fn node(&mut self, raw: RawSchema) -> Node {
         let type_ = raw.type_();
         let fingerprints = raw.properties.keys().map(|name| fingerprint(name)).collect();
         let properties = raw
@@ -363,7 +363,7 @@ impl Builder {
         }
     }
 
-    fn slot(&mut self, mut raw: Raw) -> SchemaUse {
+    fn slot(&mut self, mut raw: RawSchema) -> SchemaUse {
         let reference = raw
             .reference
             .take()
@@ -379,7 +379,7 @@ impl Builder {
         };
 
         slot.node = match reference.as_deref().and_then(|r| r.rsplit('/').next()) {
-            Some(name) => self.named(name),
+            Some(name) => self.index_of(name),
             None => {
                 let node = self.node(raw);
                 *self
@@ -398,7 +398,7 @@ fn reserve(nodes: &mut Vec<Node>) -> usize {
     nodes.len() - 1
 }
 
-impl Raw {
+impl RawSchema {
     fn type_(&self) -> Type {
         match (self.type_.as_deref(), self.format.as_deref()) {
             (_, Some("int-or-string")) => Type::IntOrString,
@@ -423,7 +423,7 @@ mod tests {
     use super::*;
     use crate::registry::by_kind;
 
-    fn at(kind: &str, path: &str) -> SchemaNode {
+    fn schema_at(kind: &str, path: &str) -> SchemaNode {
         let root = SchemaNode::root(by_kind("v1", kind).unwrap()).unwrap();
         path.split('.')
             .filter(|p| !p.is_empty())
@@ -439,16 +439,17 @@ mod tests {
 
     #[test]
     fn lists_have_merge_properties() {
-        let ports = at("Service", "spec.ports");
+        let ports = schema_at("Service", "spec.ports");
         assert_eq!((ports.merge_key(), ports.merges()), (Some("port"), true));
         assert_eq!(ports.list_map_keys(), ["port", "protocol"]);
         assert_eq!((ports.type_(), ports.list_type()), (Type::List, Some("map")));
-        let volumes: Vec<&str> = at("Pod", "spec.volumes").patch_strategies().collect();
+
+        let volumes: Vec<&str> = schema_at("Pod", "spec.volumes").patch_strategies().collect();
         assert_eq!(volumes, ["merge", "retainKeys"]);
-        assert_eq!(at("Pod", "spec.containers").merge_key(), Some("name"));
-        assert!(!at("Service", "spec.loadBalancerSourceRanges").merges());
-        assert!(at("Service", "spec.selector").atomic_map());
-        assert!(at("Pod", "metadata.finalizers").merges());
+        assert_eq!(schema_at("Pod", "spec.containers").merge_key(), Some("name"));
+        assert!(!schema_at("Service", "spec.loadBalancerSourceRanges").merges());
+        assert!(schema_at("Service", "spec.selector").atomic_map());
+        assert!(schema_at("Pod", "metadata.finalizers").merges());
     }
 
     #[test]
@@ -472,7 +473,7 @@ mod tests {
             ("Pod", "spec.hostNetwork", Type::Boolean, "bool"),
             ("Pod", "metadata.generation", Type::Int64, "int64"),
         ] {
-            let node = at(kind, path);
+            let node = schema_at(kind, path);
             assert_eq!((node.type_(), node.go_type().as_str()), (type_, go), "{path}");
         }
     }
@@ -482,18 +483,20 @@ mod tests {
         let model = model();
         for node in &model.nodes {
             assert_eq!(node.fingerprints.len(), node.properties.len());
-            for ((name, _), own) in node.properties.iter().zip(&node.fingerprints) {
-                assert_eq!(fingerprint(name), *own, "{name}");
+
+            for ((name, _), candidate) in node.properties.iter().zip(&node.fingerprints) {
+                assert_eq!(fingerprint(name), *candidate, "{name}");
             }
         }
 
-        let spec = at("Pod", "spec");
+        let spec = schema_at("Pod", "spec");
         for (name, child) in spec.properties() {
             assert!(
                 std::ptr::eq(spec.property(name).unwrap().slot, child.slot),
                 "{name}"
             );
         }
+
         assert_eq!(fingerprint("hostXYZ"), fingerprint("hostPID"));
         assert!(spec.property("hostXYZ").is_none());
         assert!(spec.property("").is_none());

@@ -137,8 +137,8 @@ pub fn field_value<'a>(object: &'a Value, path: &str) -> Cow<'a, str> {
 }
 
 fn check_field(field: &str, kind: &Kind) -> Result<(), FieldSelectorError> {
-    let of_metadata = field == "metadata.name" || (field == "metadata.namespace" && kind.namespaced);
-    if of_metadata || kind.selectable_fields.contains(&field) {
+    let is_metadata_field = field == "metadata.name" || (field == "metadata.namespace" && kind.namespaced);
+    if is_metadata_field || kind.selectable_fields.contains(&field) {
         Ok(())
     } else if kind.selectable_fields.is_empty() && !kind.is_custom() {
         // The message of DefaultMetaV1FieldSelectorConversion, for kinds without a conversion of their own.
@@ -153,13 +153,13 @@ fn split_terms(text: &str) -> Vec<&str> {
     let mut start = 0;
     let mut escaped = false;
 
-    for (at, byte) in text.bytes().enumerate() {
+    for (offset, byte) in text.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' => escaped = true,
             b',' => {
-                terms.extend(text.get(start..at));
-                start = at + 1;
+                terms.extend(text.get(start..offset));
+                start = offset + 1;
             }
             _ => {}
         }
@@ -237,22 +237,24 @@ mod tests {
     #[test]
     fn fields_select() {
         let pod = json!({"metadata": {"name": "web-1", "namespace": "default"}, "spec": {"nodeName": "n2"}});
-        for yes in [
+        for matching in [
             "",
             "metadata.name=web-1",
             "spec.nodeName==n2,metadata.namespace!=kube-system",
             "status.phase=",
         ] {
-            assert!(parse("Pod", yes).unwrap().matches(&pod), "{yes}");
+            assert!(parse("Pod", matching).unwrap().matches(&pod), "{matching}");
         }
-        for no in [
+
+        for mismatching in [
             "metadata.name=web",
             "spec.nodeName!=n2",
             "status.phase=Running",
             "status.podIP!=",
         ] {
-            assert!(!parse("Pod", no).unwrap().matches(&pod), "{no}");
+            assert!(!parse("Pod", mismatching).unwrap().matches(&pod), "{mismatching}");
         }
+
         assert!(parse("Pod", "spec.hostNetwork=false").unwrap().matches(&pod));
         assert_eq!(
             parse("Pod", "metadata.name=web-1")
@@ -269,12 +271,13 @@ mod tests {
             "type": "Warning", "source": {"component": "svcnet"},
         });
         let text = "involvedObject.name=nginx,involvedObject.namespace=default,involvedObject.kind=Service,source=svcnet";
+
         assert!(parse("Event", text).unwrap().matches(&event));
     }
 
     #[test]
     fn errors_are_those_of_kube_apiserver() {
-        for (kind, text, words) in [
+        for (kind, text, expected) in [
             ("Pod", "spec.foo=1", "field label not supported: spec.foo"),
             (
                 "Namespace",
@@ -292,7 +295,7 @@ mod tests {
                 "invalid selector: 'status.phase'; can't understand 'status.phase'",
             ),
         ] {
-            assert_eq!(parse(kind, text).unwrap_err().to_string(), words);
+            assert_eq!(parse(kind, text).unwrap_err().to_string(), expected);
         }
     }
 

@@ -16,10 +16,10 @@ pub fn time_zone(name: &str) -> Option<TimeZone> {
     TimeZone::get(name)
         .ok()
         .filter(|zone| zone.iana_name() == Some(name))
-        .or_else(|| bundled(name))
+        .or_else(|| find_bundled(name))
 }
 
-fn bundled(name: &str) -> Option<TimeZone> {
+fn find_bundled(name: &str) -> Option<TimeZone> {
     let mut zones = BufReader::new(GzDecoder::new(BUNDLED));
     let mut line = String::new();
     let mut data = Vec::new();
@@ -41,20 +41,24 @@ fn bundled(name: &str) -> Option<TimeZone> {
 mod tests {
     use super::*;
 
+    fn offset_hours(name: &str, time: &str) -> Option<i32> {
+        let zone = find_bundled(name)?;
+        Some(zone.to_offset(time.parse().unwrap()).seconds() / 3600)
+    }
+
     #[test]
     fn zones_are_known_without_the_database_of_the_host() {
-        let offset_hours = |name: &str, time: &str| {
-            let zone = bundled(name)?;
-            Some(zone.to_offset(time.parse().unwrap()).seconds() / 3600)
-        };
-        let (winter, summer) = ("2040-01-01T00:00:00Z", "2040-07-01T00:00:00Z");
+        let winter = "2040-01-01T00:00:00Z";
+        let summer = "2040-07-01T00:00:00Z";
 
         assert_eq!(offset_hours("Europe/Berlin", winter), Some(1));
         assert_eq!(offset_hours("Europe/Berlin", summer), Some(2));
         assert_eq!(offset_hours("US/Eastern", summer), Some(-4));
+
         for name in ["UTC", "Etc/UTC", "Zulu"] {
             assert_eq!(offset_hours(name, summer), Some(0), "{name}");
         }
+
         for name in ["", "europe/berlin", "Europe", "Mars/Olympus", "../UTC"] {
             assert_eq!(time_zone(name), None, "{name}");
         }

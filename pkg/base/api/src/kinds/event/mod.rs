@@ -142,9 +142,12 @@ mod tests {
 
     use super::*;
 
+    fn event(namespace: &str, involved: Value) -> Value {
+        json!({"metadata": {"name": "a.1", "namespace": namespace}, "involvedObject": {"namespace": involved}})
+    }
+
     #[test]
     fn an_event_is_in_the_namespace_of_its_object() {
-        let event = |own: &str, involved: Value| json!({"metadata": {"name": "a.1", "namespace": own}, "involvedObject": {"namespace": involved}});
         assert!(KIND.validate(&event("a", json!("a")), None).is_empty());
         assert!(KIND.validate(&event("default", Value::Null), None).is_empty());
         assert_eq!(
@@ -160,7 +163,9 @@ mod tests {
             "eventTime": "2026-01-01T00:00:00.000000Z", "reportingComponent": "example.com/c",
             "reportingInstance": "c-1", "action": "Start", "reason": "Started",
         });
+
         assert_eq!(KIND.validate(&event, None), []);
+
         event["action"] = "".into();
         event["message"] = "x".repeat(1025).into();
         let errors: Vec<String> = KIND.messages(&event, None);

@@ -62,9 +62,9 @@ const IMMUTABLE: [&str; 13] = [
 
 /// Converts an Event of this group to the core group's form.
 pub(crate) fn to_core(event: Value) -> Value {
-    let mut event = renamed(event, Group::Core);
-    let is_filled_in = first_seen(&event).is_some_and(|time| event["eventTime"] == time);
-    if is_filled_in {
+    let mut event = rename_fields(event, Group::Core);
+    let is_synthesized = first_seen(&event).is_some_and(|time| event["eventTime"] == time);
+    if is_synthesized {
         event["eventTime"] = Value::Null;
     }
     event
@@ -81,15 +81,17 @@ pub(crate) fn from_core(mut event: Value) -> Value {
     {
         event["eventTime"] = time.into();
     }
-    renamed(event, Group::Events)
+    rename_fields(event, Group::Events)
 }
 
 /// The time of the first occurrence, for an older recorder's Event in the core group's form. `None` for
 /// Events of newer recorders, which must set `eventTime` and these fields.
 fn first_seen(event: &Value) -> Option<String> {
-    let newer = ["reportingComponent", "reportingInstance", "action"];
+    let recorder_fields = ["reportingComponent", "reportingInstance", "action"];
     let times = [event.text("firstTimestamp"), event.text("lastTimestamp")];
-    if newer.iter().all(|name| !event.text(name).is_empty()) && times.iter().all(|time| time.is_empty()) {
+    if recorder_fields.iter().all(|name| !event.text(name).is_empty())
+        && times.iter().all(|time| time.is_empty())
+    {
         return None;
     }
 
@@ -124,7 +126,7 @@ impl Group {
 }
 
 /// Converts the field names and the `apiVersion` of an Event to the `target` group.
-fn renamed(event: Value, target: Group) -> Value {
+fn rename_fields(event: Value, target: Group) -> Value {
     let Value::Object(fields) = event else {
         return event;
     };
@@ -134,7 +136,7 @@ fn renamed(event: Value, target: Group) -> Value {
             return (name, target.api_version().into());
         }
         match target.field_name(&name) {
-            Some(renamed) => (renamed.to_string(), value),
+            Some(translated) => (translated.to_string(), value),
             None => (name, value),
         }
     });
@@ -207,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    fn core() -> Value {
+    fn core_event() -> Value {
         json!({
             "apiVersion": "v1", "kind": "Event", "metadata": {"name": "a.1", "namespace": "x"},
             "involvedObject": {"kind": "Pod", "name": "a", "namespace": "x"}, "related": {"kind": "Node"},
@@ -221,9 +223,9 @@ mod tests {
 
     #[test]
     fn every_field_is_converted_both_ways() {
-        let here = from_core(core());
+        let converted = from_core(core_event());
         assert_eq!(
-            here,
+            converted,
             json!({
                 "apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": "a.1", "namespace": "x"},
                 "regarding": {"kind": "Pod", "name": "a", "namespace": "x"}, "related": {"kind": "Node"},
@@ -236,7 +238,7 @@ mod tests {
                 "reportingController": "example.com/c", "reportingInstance": "c-1",
             })
         );
-        assert_eq!(to_core(here), core());
+        assert_eq!(to_core(converted), core_event());
     }
 
     #[test]
@@ -246,15 +248,19 @@ mod tests {
             "eventTime": "2026-01-01T00:00:00.000000Z", "firstTimestamp": null,
             "reportingComponent": "example.com/c", "reportingInstance": "c-1", "action": "Start",
         });
+
         assert_eq!(to_core(from_core(event.clone())), event);
+    }
+
+    fn errors(event: &Value) -> Vec<String> {
+        KIND.messages(event, None)
     }
 
     #[test]
     fn new_events_need_what_the_group_requires() {
-        let errors = |event: &Value| -> Vec<String> { KIND.messages(event, None) };
         let unset = "Invalid value: \"\": needs to be unset";
         assert_eq!(
-            errors(&core()),
+            errors(&core_event()),
             [
                 "eventTime: Required value".to_string(),
                 format!("firstTimestamp: {unset}"),
@@ -263,12 +269,14 @@ mod tests {
                 format!("source: {unset}"),
             ]
         );
-        let good = json!({"eventTime": "2026-01-01T00:00:00.000000Z", "type": "Normal", "source": {}});
-        assert_eq!(errors(&good), [""; 0]);
-        let mut short = good.clone();
-        short["series"] = json!({"count": 1});
+
+        let valid = json!({"eventTime": "2026-01-01T00:00:00.000000Z", "type": "Normal", "source": {}});
+        assert_eq!(errors(&valid), [""; 0]);
+
+        let mut short_series = valid.clone();
+        short_series["series"] = json!({"count": 1});
         assert_eq!(
-            errors(&short),
+            errors(&short_series),
             [
                 "series.count: Invalid value: \"\": should be at least 2",
                 "series.lastObservedTime: Required value"
@@ -278,9 +286,12 @@ mod tests {
 
     #[test]
     fn an_update_changes_the_series_alone() {
-        let (old, mut new) = (core(), core());
+        let old = core_event();
+        let mut new = core_event();
+
         new["series"]["count"] = 4.into();
         assert_eq!(validate(&new, Some(&old)), []);
+
         new["message"] = "other".into();
         assert_eq!(
             validate(&new, Some(&old))[0].to_string(),

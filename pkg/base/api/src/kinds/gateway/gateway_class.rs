@@ -92,9 +92,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 mod tests {
     use super::*;
 
+    fn class(name: &str) -> Value {
+        json!({"metadata": {"name": "c"}, "spec": {"controllerName": name}})
+    }
+
     #[test]
     fn the_controller_is_a_domain_with_a_path_and_stays() {
-        let class = |name: &str| json!({"metadata": {"name": "c"}, "spec": {"controllerName": name}});
         assert!(KIND.messages(&class("svcnet.io/gateway"), None).is_empty());
         assert_eq!(
             KIND.messages(&class(""), None),

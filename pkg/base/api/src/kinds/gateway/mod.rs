@@ -147,12 +147,12 @@ const ROUTE_COLUMNS: [Column; 3] = [
 ];
 
 /// The status of a condition, for a column.
-fn condition_status(status: &Value, condition: &str) -> Value {
+fn condition_status(status: &Value, type_: &str) -> Value {
     status
         .list("conditions")
         .iter()
-        .find(|found| found["type"] == condition)
-        .map_or(Value::Null, |found| found["status"].clone())
+        .find(|condition| condition["type"] == type_)
+        .map_or(Value::Null, |condition| condition["status"].clone())
 }
 
 fn source(kind: &str) -> Option<Value> {

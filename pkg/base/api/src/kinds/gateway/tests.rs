@@ -7,12 +7,12 @@ use crate::registry::stored_kinds;
 
 const NONE: [&str; 0] = [];
 
-fn stored(spec: Value) -> Value {
+fn object_with_spec(spec: Value) -> Value {
     json!({"metadata": {"name": "a", "namespace": "d"}, "spec": spec})
 }
 
-fn defaulted(kind: &Kind, spec: Value) -> Value {
-    let mut object = stored(spec);
+fn defaulted_object(kind: &Kind, spec: Value) -> Value {
+    let mut object = object_with_spec(spec);
     (kind.default)(&mut object, None);
     object
 }
@@ -28,18 +28,18 @@ fn write(kind: &Kind, mut new: Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn errors(kind: &Kind, spec: Value) -> Vec<String> {
-    write(kind, stored(spec), None)
+    write(kind, object_with_spec(spec), None)
 }
 
 #[track_caller]
-fn assert_errors(found: &[String], wanted: &[&str]) {
+fn assert_errors(found: &[String], expected: &[&str]) {
     let is_each_found = found
         .iter()
-        .zip(wanted)
-        .all(|(found, wanted)| found.contains(wanted));
+        .zip(expected)
+        .all(|(found, expected)| found.contains(expected));
     assert!(
-        found.len() == wanted.len() && is_each_found,
-        "{found:?}, not {wanted:?}"
+        found.len() == expected.len() && is_each_found,
+        "{found:?}, not {expected:?}"
     );
 }
 
@@ -67,6 +67,7 @@ fn schemas_are_valid_and_have_the_fields_of_the_openapi_documents() {
         let mut errors = svcnet_schema::check(&source, None, &path, kind.status, &regexes, STANDALONE);
         // The estimate assumes the largest request for a list without `maxItems`.
         errors.retain(|error| !error.detail.contains("cost"));
+
         assert_eq!(errors, []);
 
         let published = crate::schema::structural_schema(kind).unwrap();
@@ -91,13 +92,14 @@ fn assert_same_fields(schema: &Value, published: &Value, path: &str) {
     }
 }
 
+fn frontend_errors(frontend: Value) -> String {
+    let mut spec = gateway(json!([http_listener("http", 80)]));
+    spec["tls"] = json!({"frontend": frontend});
+    errors(&GATEWAY, spec).join("\n")
+}
+
 #[test]
 fn certificates_of_clients_need_an_authority_and_one_entry_for_a_port() {
-    let frontend_errors = |frontend: Value| {
-        let mut spec = gateway(json!([http_listener("http", 80)]));
-        spec["tls"] = json!({"frontend": frontend});
-        errors(&GATEWAY, spec).join("\n")
-    };
     let valid =
         json!({"validation": {"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]}});
     let port = json!({"port": 443, "tls": valid});
@@ -110,31 +112,33 @@ fn certificates_of_clients_need_an_authority_and_one_entry_for_a_port() {
     assert!(frontend_errors(json!({"default": valid, "perPort": [port, port]})).contains("must be unique"));
 }
 
+fn tls_listeners(protocol: &str, tls: Value) -> Value {
+    json!([{"name": "tls", "port": 443, "protocol": protocol, "tls": tls}])
+}
+
 #[test]
 fn listeners_follow_the_rules_of_the_custom_resource_definition() {
-    let tls =
-        |protocol: &str, tls: Value| json!([{"name": "tls", "port": 443, "protocol": protocol, "tls": tls}]);
     let http = http_listener("http", 80);
     let secret = json!({"certificateRefs": [{"name": "s"}]});
 
     let cases: [(Value, &[&str]); 10] = [
         (json!([http]), &[]),
-        (tls("HTTPS", secret.clone()), &[]),
-        (tls("TLS", json!({"mode": "Passthrough"})), &[]),
+        (tls_listeners("HTTPS", secret.clone()), &[]),
+        (tls_listeners("TLS", json!({"mode": "Passthrough"})), &[]),
         (
             json!([]),
             &["spec.listeners: Invalid value: 0: spec.listeners in body should have at least 1 items"],
         ),
         (
-            tls("HTTP", secret),
+            tls_listeners("HTTP", secret),
             &["spec.listeners: Invalid value: \"array\": tls must not"],
         ),
         (
-            tls("HTTPS", json!({"mode": "Passthrough"})),
+            tls_listeners("HTTPS", json!({"mode": "Passthrough"})),
             &["spec.listeners: Invalid value: \"array\": tls mode"],
         ),
         (
-            tls("HTTPS", json!({})),
+            tls_listeners("HTTPS", json!({})),
             &["spec.listeners[0].tls: Invalid value: \"object\": "],
         ),
         (
@@ -153,8 +157,9 @@ fn listeners_follow_the_rules_of_the_custom_resource_definition() {
             &["spec.listeners: Invalid value: \"array\": Combination of port"],
         ),
     ];
-    for (listeners, wanted) in cases {
-        assert_errors(&errors(&GATEWAY, gateway(listeners)), wanted);
+
+    for (listeners, expected) in cases {
+        assert_errors(&errors(&GATEWAY, gateway(listeners)), expected);
     }
 }
 
@@ -182,10 +187,11 @@ fn a_set_has_a_parent_and_listeners() {
 
 #[test]
 fn defaults_are_those_of_the_custom_resource_definition() {
-    let route = defaulted(
+    let route = defaulted_object(
         &HTTP_ROUTE,
         route(json!({"backendRefs": [{"name": "a", "port": 80}]})),
     );
+
     assert_eq!(
         route["spec"]["rules"][0],
         json!({
@@ -202,7 +208,7 @@ fn contradictions_are_refused() {
     let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}});
     let rewrite = json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}});
 
-    for (rule, wanted) in [
+    for (rule, expected) in [
         (
             json!({"backendRefs": [{"name": "a"}]}),
             "Must have port for Service reference",
@@ -249,17 +255,18 @@ fn contradictions_are_refused() {
             "replacePrefixMatch, exactly one PathPrefix match",
         ),
     ] {
-        assert_errors(&errors(&HTTP_ROUTE, route(rule)), &[wanted]);
+        assert_errors(&errors(&HTTP_ROUTE, route(rule)), &[expected]);
     }
+}
+
+fn grpc_route(method: Value) -> Value {
+    route(json!({"matches": [{"method": method}], "backendRefs": [{"name": "a", "port": 80}]}))
 }
 
 #[test]
 fn a_match_names_a_service_or_a_method() {
-    let spec = |method: Value| {
-        route(json!({"matches": [{"method": method}], "backendRefs": [{"name": "a", "port": 80}]}))
-    };
-    assert_eq!(errors(&GRPC_ROUTE, spec(json!({"service": "a.B"}))), NONE);
-    assert_eq!(errors(&GRPC_ROUTE, spec(json!({}))).len(), 1);
+    assert_eq!(errors(&GRPC_ROUTE, grpc_route(json!({"service": "a.B"}))), NONE);
+    assert_eq!(errors(&GRPC_ROUTE, grpc_route(json!({}))).len(), 1);
 }
 
 #[test]
@@ -279,15 +286,16 @@ fn a_route_has_one_rule_with_a_backend() {
     }
 }
 
+fn policy_errors(validation: Value) -> Vec<String> {
+    let targets = json!([{"group": "", "kind": "Service", "name": "a"}]);
+    errors(
+        &BACKEND_TLS_POLICY,
+        json!({"targetRefs": targets, "validation": validation}),
+    )
+}
+
 #[test]
 fn a_policy_names_one_kind_of_authorities() {
-    let policy_errors = |validation: Value| {
-        let targets = json!([{"group": "", "kind": "Service", "name": "a"}]);
-        errors(
-            &BACKEND_TLS_POLICY,
-            json!({"targetRefs": targets, "validation": validation}),
-        )
-    };
     let authorities = json!([{"group": "", "kind": "ConfigMap", "name": "ca"}]);
 
     assert_eq!(
@@ -310,7 +318,7 @@ fn the_timeout_of_a_backend_may_exceed_that_of_the_request() {
 
 #[test]
 fn a_status_is_defaulted_and_validated_once_it_is_written() {
-    let old = defaulted(&GATEWAY, gateway(json!([http_listener("http", 80)])));
+    let old = defaulted_object(&GATEWAY, gateway(json!([http_listener("http", 80)])));
     assert_eq!(old.get("status"), None);
 
     let addresses: Value = (1..=100)
@@ -319,6 +327,7 @@ fn a_status_is_defaulted_and_validated_once_it_is_written() {
     let mut new = old.clone();
     new["status"] = json!({"addresses": addresses});
     (GATEWAY.default)(&mut new, Some(&old));
+
     assert_eq!(new["status"]["addresses"][0]["type"], "IPAddress");
     assert_eq!(GATEWAY.messages(&new, Some(&old)), NONE);
 
@@ -339,7 +348,7 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated() {
         json!({"matches": [{"path": {"value": "/a b"}}], "filters": [{"type": "RequestMirror", "requestMirror": mirror}]}),
         json!({"filters": [{"type": "ExtensionRef", "extensionRef": {"name": "a"}}]}),
     ] {
-        let old = stored(route(rule));
+        let old = object_with_spec(route(rule));
         assert_ne!(write(&HTTP_ROUTE, old.clone(), None), NONE);
 
         let mut new = old.clone();
@@ -357,7 +366,7 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated() {
     // Rules cannot be evaluated without these fields.
     for old in [
         json!({"metadata": {"name": "a", "namespace": "d"}}),
-        stored(gateway(json!([{"name": "a", "protocol": "TLS"}]))),
+        object_with_spec(gateway(json!([{"name": "a", "protocol": "TLS"}]))),
     ] {
         let mut new = old.clone();
         new["metadata"]["labels"] = json!({"a": "b"});

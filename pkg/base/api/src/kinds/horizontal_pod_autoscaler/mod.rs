@@ -8,7 +8,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 /// The types of metrics, and the fields with their sources.
 const SOURCES: [(&str, &str); 5] = [
@@ -19,7 +19,7 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 /// The maximum number of metrics shown.
-const SHOWN_MAX: usize = 2;
+const PRINTED_METRICS_MAX: usize = 2;
 
 pub(crate) const KIND: Kind = Kind {
     group: "autoscaling",
@@ -41,20 +41,20 @@ const COLUMNS: [Column; 7] = [
     column(
         "Reference",
         "scaleTargetRef points to the target resource to scale.",
-        |scaler, _| {
-            let target = &scaler["spec"]["scaleTargetRef"];
+        |autoscaler, _| {
+            let target = &autoscaler["spec"]["scaleTargetRef"];
             json!(format!("{}/{}", target.text("kind"), target.text("name")))
         },
     ),
     column(
         "Targets",
         "metrics contains the specifications for which to use to calculate the desired replica count.",
-        |scaler, _| json!(targets(scaler)),
+        |autoscaler, _| json!(targets(autoscaler)),
     ),
     column(
         "MinPods",
         "minReplicas is the lower limit for the number of replicas.",
-        |scaler, _| match &scaler["spec"]["minReplicas"] {
+        |autoscaler, _| match &autoscaler["spec"]["minReplicas"] {
             Value::Number(number) => json!(number.to_string()),
             _ => json!("<unset>"),
         },
@@ -62,33 +62,33 @@ const COLUMNS: [Column; 7] = [
     column(
         "MaxPods",
         "maxReplicas is the upper limit for the number of replicas.",
-        |scaler, _| json!(scaler["spec"].number("maxReplicas")),
+        |autoscaler, _| json!(autoscaler["spec"].number("maxReplicas")),
     ),
     column(
         "Replicas",
         "currentReplicas is current number of replicas of pods managed by this autoscaler.",
-        |scaler, _| json!(scaler["status"].number("currentReplicas")),
+        |autoscaler, _| json!(autoscaler["status"].number("currentReplicas")),
     ),
     AGE,
 ];
 
 /// The current value and the target of each metric, as in `cpu: <unknown>/80%`.
-fn targets(scaler: &Value) -> String {
-    let metrics = scaler["spec"].list("metrics");
+fn targets(autoscaler: &Value) -> String {
+    let metrics = autoscaler["spec"].list("metrics");
     if metrics.is_empty() {
         return "<none>".to_string();
     }
 
-    let statuses = scaler["status"].list("currentMetrics");
+    let statuses = autoscaler["status"].list("currentMetrics");
     let shown = metrics
         .iter()
-        .take(SHOWN_MAX)
+        .take(PRINTED_METRICS_MAX)
         .enumerate()
         .map(|(index, metric)| format_metric(metric, statuses.get(index).unwrap_or(&Value::Null)))
         .collect::<Vec<_>>()
         .join(", ");
 
-    match metrics.len().saturating_sub(SHOWN_MAX) {
+    match metrics.len().saturating_sub(PRINTED_METRICS_MAX) {
         0 => shown,
         more => format!("{shown} + {more} more..."),
     }
@@ -120,14 +120,14 @@ fn format_amount(amount: &Value) -> String {
 }
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     set_default(spec, "minReplicas", 1);
     if new["spec"].list("metrics").is_empty() {
         let target = json!({"type": "Utilization", "averageUtilization": 80});
         new["spec"]["metrics"] = json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
     }
 
-    set_default(object_in(new, "status"), "desiredReplicas", 0);
+    set_default(ensure_object(new, "status"), "desiredReplicas", 0);
 }
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
@@ -166,7 +166,7 @@ fn validate_metric(metric: &Field<'_>) -> Vec<FieldError> {
     let types = SOURCES.map(|(type_, _)| type_);
     let type_ = metric.get("type");
     let Some((_, field)) = SOURCES.iter().find(|(known, _)| type_.text() == *known) else {
-        return type_.check_known(&types).into_iter().collect();
+        return type_.check_required_one_of(&types).into_iter().collect();
     };
 
     let source = metric.get(field);

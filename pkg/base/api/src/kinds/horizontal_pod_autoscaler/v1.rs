@@ -123,33 +123,33 @@ struct FieldMapping {
     v1_name: String,
 }
 
-fn to_stored(mut scaler: Value) -> Value {
-    metrics_to_v2(&mut scaler, Amount::Target);
-    metrics_to_v2(&mut scaler, Amount::Current);
+fn to_stored(mut autoscaler: Value) -> Value {
+    metrics_to_v2(&mut autoscaler, Amount::Target);
+    metrics_to_v2(&mut autoscaler, Amount::Current);
 
-    let behavior = take_annotation(&mut scaler, BEHAVIOR);
+    let behavior = take_annotation(&mut autoscaler, BEHAVIOR);
     if !behavior.is_null() {
-        scaler["spec"]["behavior"] = behavior;
+        autoscaler["spec"]["behavior"] = behavior;
     }
 
-    let conditions = take_annotation(&mut scaler, CONDITIONS);
+    let conditions = take_annotation(&mut autoscaler, CONDITIONS);
     if !conditions.is_null() {
-        scaler["status"]["conditions"] = conditions;
+        autoscaler["status"]["conditions"] = conditions;
     }
 
-    scaler
+    autoscaler
 }
 
-fn metrics_to_v2(scaler: &mut Value, amount: Amount) {
+fn metrics_to_v2(autoscaler: &mut Value, amount: Amount) {
     let layout = amount.layout();
-    let mut metrics: Vec<Value> = take_annotation(scaler, layout.v1_annotation)
+    let mut metrics: Vec<Value> = take_annotation(autoscaler, layout.v1_annotation)
         .as_array()
         .into_iter()
         .flatten()
         .map(|metric| to_v2(metric, amount))
         .collect();
 
-    let utilization = take_field(scaler, layout.part, layout.v1_cpu).unwrap_or_default();
+    let utilization = take_field(autoscaler, layout.part, layout.v1_cpu).unwrap_or_default();
     if !utilization.is_null() {
         let mut value = json!({"averageUtilization": utilization});
         if amount == Amount::Target {
@@ -159,32 +159,32 @@ fn metrics_to_v2(scaler: &mut Value, amount: Amount) {
     }
 
     if !metrics.is_empty() {
-        scaler[layout.part][layout.v2_list] = metrics.into();
+        autoscaler[layout.part][layout.v2_list] = metrics.into();
     }
 }
 
-fn to_served(mut scaler: Value) -> Value {
-    metrics_to_v1(&mut scaler, Amount::Target);
-    metrics_to_v1(&mut scaler, Amount::Current);
+fn to_served(mut autoscaler: Value) -> Value {
+    metrics_to_v1(&mut autoscaler, Amount::Target);
+    metrics_to_v1(&mut autoscaler, Amount::Current);
 
-    if let Some(behavior) = take_field(&mut scaler, "spec", "behavior") {
-        set_annotation(&mut scaler, BEHAVIOR, &behavior);
+    if let Some(behavior) = take_field(&mut autoscaler, "spec", "behavior") {
+        set_annotation(&mut autoscaler, BEHAVIOR, &behavior);
     }
-    if let Some(conditions) = take_field(&mut scaler, "status", "conditions") {
-        set_annotation(&mut scaler, CONDITIONS, &conditions);
+    if let Some(conditions) = take_field(&mut autoscaler, "status", "conditions") {
+        set_annotation(&mut autoscaler, CONDITIONS, &conditions);
     }
 
     // `currentReplicas` is optional in v2, but required in v1.
-    if let Some(Value::Object(status)) = scaler.get_mut("status") {
+    if let Some(Value::Object(status)) = autoscaler.get_mut("status") {
         status.entry("currentReplicas").or_insert(0.into());
     }
 
-    scaler
+    autoscaler
 }
 
-fn metrics_to_v1(scaler: &mut Value, amount: Amount) {
+fn metrics_to_v1(autoscaler: &mut Value, amount: Amount) {
     let layout = amount.layout();
-    let Some(Value::Array(mut metrics)) = take_field(scaler, layout.part, layout.v2_list) else {
+    let Some(Value::Array(mut metrics)) = take_field(autoscaler, layout.part, layout.v2_list) else {
         return;
     };
 
@@ -193,21 +193,21 @@ fn metrics_to_v1(scaler: &mut Value, amount: Amount) {
     });
     if let Some(index) = cpu_index {
         let cpu = metrics.remove(index);
-        scaler[layout.part][layout.v1_cpu] = utilization(&cpu, amount).clone();
+        autoscaler[layout.part][layout.v1_cpu] = utilization(&cpu, amount).clone();
     }
 
     if !metrics.is_empty() {
         let converted: Value = metrics.iter().map(|metric| to_v1(metric, amount)).collect();
-        set_annotation(scaler, layout.v1_annotation, &converted);
+        set_annotation(autoscaler, layout.v1_annotation, &converted);
     }
 }
 
-fn set_annotation(scaler: &mut Value, name: &str, value: &Value) {
-    scaler["metadata"]["annotations"][name] = value.to_string().into();
+fn set_annotation(autoscaler: &mut Value, name: &str, value: &Value) {
+    autoscaler["metadata"]["annotations"][name] = value.to_string().into();
 }
 
-fn take_field(scaler: &mut Value, part: &str, field: &str) -> Option<Value> {
-    take(scaler.get_mut(part)?, field)
+fn take_field(autoscaler: &mut Value, part: &str, field: &str) -> Option<Value> {
+    take(autoscaler.get_mut(part)?, field)
 }
 
 fn take(object: &mut Value, field: &str) -> Option<Value> {
@@ -215,8 +215,8 @@ fn take(object: &mut Value, field: &str) -> Option<Value> {
 }
 
 /// Removes an annotation and parses it as JSON. Null if it is missing or malformed.
-fn take_annotation(scaler: &mut Value, name: &str) -> Value {
-    let text = scaler
+fn take_annotation(autoscaler: &mut Value, name: &str) -> Value {
+    let text = autoscaler
         .pointer_mut("/metadata/annotations")
         .and_then(|annotations| take(annotations, name))
         .unwrap_or_default();
@@ -292,12 +292,13 @@ mod tests {
 
     #[test]
     fn the_cpu_target_has_a_field_of_its_own() {
-        let older = json!({"spec": {"maxReplicas": 3, CPU_TARGET: 70}});
-        let newer = to_stored(older.clone());
+        let v1 = json!({"spec": {"maxReplicas": 3, CPU_TARGET: 70}});
+        let v2 = to_stored(v1.clone());
         let target = json!({"type": "Utilization", "averageUtilization": 70});
         let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
-        assert_eq!(newer, json!({"spec": {"maxReplicas": 3, "metrics": [metric]}}));
-        assert_eq!(to_served(newer), older);
+
+        assert_eq!(v2, json!({"spec": {"maxReplicas": 3, "metrics": [metric]}}));
+        assert_eq!(to_served(v2), v1);
     }
 
     #[test]
@@ -316,18 +317,20 @@ mod tests {
             {"type": "Object", "object": {
                 "describedObject": {"kind": "Service", "name": "web"}, "metric": {"name": "hits"}, "target": {"type": "Value", "value": "9"}}},
         ]);
-        let newer = json!({
+        let v2 = json!({
             "metadata": {"annotations": {"own": "1"}},
             "spec": {"maxReplicas": 3, "metrics": metrics, "behavior": {"scaleDown": {"selectPolicy": "Disabled"}}},
             "status": {"currentReplicas": 1, "conditions": [{"type": "AbleToScale", "status": "True"}]},
         });
-        let older = to_served(newer.clone());
-        assert_eq!(older["spec"], json!({"maxReplicas": 3}));
+        let v1 = to_served(v2.clone());
+
+        assert_eq!(v1["spec"], json!({"maxReplicas": 3}));
+
         let first = r#"{"resource":{"name":"memory","targetAverageValue":"1Gi"},"type":"Resource"}"#;
         assert!(
-            older["metadata"]["annotations"].text(METRICS).contains(first),
-            "{older}"
+            v1["metadata"]["annotations"].text(METRICS).contains(first),
+            "{v1}"
         );
-        assert_eq!(to_stored(older), newer);
+        assert_eq!(to_stored(v1), v2);
     }
 }

@@ -4,10 +4,10 @@
 use serde_json::{Map, Value, json};
 
 use super::{app_armor, disabled, generations, resources, volumes};
-use crate::rules::{Fields, object_in, objects, set_default};
+use crate::rules::{Fields, ensure_object, objects, set_default};
 
 pub(super) fn default(new: &mut Value, old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     default_spec(spec);
     set_default(spec, "enableServiceLinks", true);
 
@@ -29,7 +29,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     // Adding requests to a stored pod would look like a resize to the kubelet.
     if old.is_none_or(|old| resources::missing_pod_requests(&old["spec"]).is_empty()) {
         for (name, amount) in resources::missing_pod_requests(&new["spec"]) {
-            object_in(&mut new["spec"]["resources"], "requests").insert(name, amount.to_string().into());
+            ensure_object(&mut new["spec"]["resources"], "requests").insert(name, amount.to_string().into());
         }
     }
 
@@ -41,7 +41,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 
     let class = resources::qos_class(&new["spec"]);
-    let status = object_in(new, "status");
+    let status = ensure_object(new, "status");
     set_default(status, "phase", "Pending");
     disabled::drop_from_status(status);
 
@@ -164,27 +164,37 @@ fn is_latest(image: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn pod_with_ports(host_network: bool) -> Value {
+        let ports = json!([{"containerPort": 80}, {"containerPort": 53, "hostPort": 53}]);
+        json!({"spec": {"hostNetwork": host_network, "containers": [{"name": "c", "ports": ports}]}})
+    }
+
+    fn host_ports(pod: &Value) -> Vec<i64> {
+        let ports = pod["spec"]["containers"][0].list("ports");
+        ports.iter().map(|port| port.number("hostPort")).collect()
+    }
+
     #[test]
     fn ports_in_the_host_network_are_host_ports() {
-        let pod = |host_network: bool| {
-            let ports = json!([{"containerPort": 80}, {"containerPort": 53, "hostPort": 53}]);
-            json!({"spec": {"hostNetwork": host_network, "containers": [{"name": "c", "ports": ports}]}})
-        };
-        let ports = |pod: &Value| -> Vec<i64> {
-            let ports = pod["spec"]["containers"][0].list("ports");
-            ports.iter().map(|port| port.number("hostPort")).collect()
-        };
-        let (mut host, mut other, mut stored) = (pod(true), pod(false), pod(true));
+        let mut host = pod_with_ports(true);
+        let mut other = pod_with_ports(false);
         default(&mut host, None);
         default(&mut other, None);
-        assert_eq!((ports(&host), ports(&other)), (vec![80, 53], vec![0, 53]));
+
+        assert_eq!(
+            (host_ports(&host), host_ports(&other)),
+            (vec![80, 53], vec![0, 53])
+        );
+
         // A pod stored without them keeps its ports, which cannot change.
-        default(&mut stored, Some(&pod(true)));
-        assert_eq!(ports(&stored), [0, 53]);
+        let mut stored = pod_with_ports(true);
+        default(&mut stored, Some(&pod_with_ports(true)));
+        assert_eq!(host_ports(&stored), [0, 53]);
+
         // Sending the original again changes nothing.
-        let mut again = pod(true);
-        default(&mut again, Some(&host));
-        assert_eq!(ports(&again), [80, 53]);
+        let mut reapplied = pod_with_ports(true);
+        default(&mut reapplied, Some(&host));
+        assert_eq!(host_ports(&reapplied), [80, 53]);
     }
 
     #[test]
@@ -221,20 +231,21 @@ mod tests {
 
     #[test]
     fn pod_level_requests_default_to_those_of_the_containers_or_the_limits() {
-        let given = json!({"spec": {
+        let submitted = json!({"spec": {
             "resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
             "containers": [{"resources": {"requests": {"cpu": "500m"}}}, {"resources": {"limits": {"cpu": "1"}}}],
         }});
-        let mut new = given.clone();
+        let mut new = submitted.clone();
         default(&mut new, None);
+
         assert_eq!(
             new["spec"]["resources"]["requests"],
             json!({"cpu": "1500m", "memory": "1Gi"})
         );
 
-        let mut stored_without = given.clone();
-        default(&mut stored_without, Some(&given));
-        assert_eq!(stored_without["spec"]["resources"], given["spec"]["resources"]);
+        let mut updated = submitted.clone();
+        default(&mut updated, Some(&submitted));
+        assert_eq!(updated["spec"]["resources"], submitted["spec"]["resources"]);
     }
 
     #[test]
@@ -248,7 +259,10 @@ mod tests {
         default(&mut new, Some(&old));
 
         let conditions = new["status"].list("conditions").iter();
-        let generations: Vec<i64> = conditions.map(|each| each.number("observedGeneration")).collect();
+        let generations: Vec<i64> = conditions
+            .map(|condition| condition.number("observedGeneration"))
+            .collect();
+
         assert_eq!(generations, [1, 3, 0]);
         assert_eq!(new["status"]["observedGeneration"], 2);
     }

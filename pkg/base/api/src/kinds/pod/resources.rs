@@ -112,8 +112,8 @@ mod tests {
 
     #[test]
     fn classes_are_those_of_kubernetes() {
-        let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
-        let less = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
+        let limits_only = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        let lower_request = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
         assert_eq!(
             class(&[json!({}), json!({"requests": {"cpu": "0"}})]),
             "BestEffort"
@@ -122,9 +122,9 @@ mod tests {
             class(&[json!({"requests": {"example.com/x": "1"}})]),
             "BestEffort"
         );
-        assert_eq!(class(&[full.clone(), full.clone()]), "Guaranteed");
-        assert_eq!(class(&[full.clone(), less]), "Burstable");
-        assert_eq!(class(&[full, json!({})]), "Burstable");
+        assert_eq!(class(&[limits_only.clone(), limits_only.clone()]), "Guaranteed");
+        assert_eq!(class(&[limits_only.clone(), lower_request]), "Burstable");
+        assert_eq!(class(&[limits_only, json!({})]), "Burstable");
         assert_eq!(class(&[json!({"limits": {"cpu": "1"}})]), "Burstable");
 
         let limits = json!({"cpu": "1", "memory": "1Ki"});

@@ -10,12 +10,12 @@ pub(crate) use super::validate::{
 };
 use crate::field::FieldError;
 use crate::metadata;
-use crate::rules::{Checks as _, Field, is_unset, object_in};
+use crate::rules::{Checks as _, Field, ensure_object, is_unset};
 
 pub(crate) fn default(owner: &mut Value) {
-    object_in(owner, "template");
-    object_in(&mut owner["template"], "metadata");
-    let spec = object_in(&mut owner["template"], "spec");
+    ensure_object(owner, "template");
+    ensure_object(&mut owner["template"], "metadata");
+    let spec = ensure_object(&mut owner["template"], "spec");
     default_spec(spec);
 
     let account = spec.get("serviceAccountName");
@@ -44,8 +44,8 @@ mod tests {
 
     #[test]
     fn a_service_account_has_two_names() {
-        for given in ["serviceAccountName", "serviceAccount"] {
-            let mut owner = json!({"template": {"spec": {given: "a"}}});
+        for field in ["serviceAccountName", "serviceAccount"] {
+            let mut owner = json!({"template": {"spec": {field: "a"}}});
             default(&mut owner);
             let spec = &owner["template"]["spec"];
             assert_eq!([&spec["serviceAccountName"], &spec["serviceAccount"]], ["a", "a"]);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::quota::charged;
+use crate::quota::charged_resources;
 use crate::rules::Fields;
 use crate::types::{Total, Usage};
 
@@ -17,7 +17,7 @@ pub(super) fn usage(pod: &Value) -> Usage {
 
     usage.insert("pods".to_string(), Total::count(1));
     for part in ["requests", "limits"] {
-        for (name, amount) in charged(pod, part) {
+        for (name, amount) in charged_resources(pod, part) {
             if part == "requests" && (UNPREFIXED.contains(&name.as_str()) || name.starts_with("hugepages-")) {
                 usage.insert(name.clone(), amount);
             }

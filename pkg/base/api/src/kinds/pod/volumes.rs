@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn volumes_have_what_kubelets_need() {
-        for (volume, expected) in [
+        for (mut volume, mut expected) in [
             (json!({}), json!({"emptyDir": {}})),
             (
                 json!({"configMap": {"name": "c"}}),
@@ -93,11 +93,10 @@ mod tests {
                 ]}}),
             ),
         ] {
-            let (mut given, mut expected) = (volume, expected);
-            given["name"] = "v".into();
+            volume["name"] = "v".into();
             expected["name"] = "v".into();
-            default(given.as_object_mut().unwrap());
-            assert_eq!(given, expected);
+            default(volume.as_object_mut().unwrap());
+            assert_eq!(volume, expected);
         }
     }
 }

@@ -7,29 +7,29 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value, json};
 
 use super::{
-    allocates_node_ports, externally_accessible, needs_cluster_ip, needs_health_check, needs_node_port,
+    allocates_node_ports, is_externally_accessible, needs_cluster_ip, needs_health_check, needs_node_port,
 };
-use crate::rules::{Fields, is_unset, object_in, objects, set_default};
+use crate::rules::{Fields, ensure_object, is_unset, objects, set_default};
 
 /// The default timeout of session affinity: 3 hours.
 const AFFINITY_TIMEOUT_S: u32 = 10_800;
 
 pub(super) fn default(new: &mut Value, old: Option<&Value>) {
-    object_in(new, "spec");
+    ensure_object(new, "spec");
     let spec = &mut new["spec"];
     drop_zero_values(spec);
     set_defaults(spec);
 
     let old_spec = old.map(|old| &old["spec"]);
     if let Some(old) = old_spec {
-        keep_allocated(spec, old);
+        patch_allocated_values(spec, old);
     }
-    align_cluster_ips(spec, old_spec);
+    normalize_cluster_ips(spec, old_spec);
     if let Some(old) = old_spec {
-        remove_unused(spec, old);
+        drop_type_dependent_fields(spec, old);
     }
 
-    object_in(new, "status");
+    ensure_object(new, "status");
     let load_balancer = new["spec"].text("type") == "LoadBalancer";
     let was_load_balancer = old.is_some_and(|old| old["spec"].text("type") == "LoadBalancer");
     if was_load_balancer && !load_balancer {
@@ -37,7 +37,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
         new["status"]["loadBalancer"] = json!({});
     }
 
-    let status = object_in(&mut new["status"], "loadBalancer");
+    let status = ensure_object(&mut new["status"], "loadBalancer");
     if load_balancer {
         for ingress in objects(status.get_mut("ingress")) {
             if !is_unset(ingress.get("ip")) {
@@ -80,7 +80,7 @@ fn set_defaults(spec: &mut Value) {
     set_default(fields, "sessionAffinity", "None");
     default_affinity(fields);
 
-    let accessible = externally_accessible(spec);
+    let accessible = is_externally_accessible(spec);
     let type_ = spec.text("type").to_string();
     let Value::Object(fields) = spec else { return };
 
@@ -120,7 +120,7 @@ fn default_affinity(fields: &mut Map<String, Value>) {
 }
 
 /// An update without the allocated values keeps them: clients often submit their original manifest again.
-fn keep_allocated(spec: &mut Value, old: &Value) {
+fn patch_allocated_values(spec: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && needs_cluster_ip(spec) {
         for field in ["clusterIP", "clusterIPs"] {
             if is_unset(spec.get(field)) && old.has(field) {
@@ -160,31 +160,31 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
 }
 
 /// `clusterIP` equals `clusterIPs[0]`. Old clients set only `clusterIP`.
-fn align_cluster_ips(spec: &mut Value, old: Option<&Value>) {
-    let single = spec.text("clusterIP").to_string();
+fn normalize_cluster_ips(spec: &mut Value, old: Option<&Value>) {
+    let cluster_ip = spec.text("clusterIP").to_string();
     let Some(old) = old else {
-        if !single.is_empty() && spec.list("clusterIPs").is_empty() {
-            spec["clusterIPs"] = json!([single]);
+        if !cluster_ip.is_empty() && spec.list("clusterIPs").is_empty() {
+            spec["clusterIPs"] = json!([cluster_ip]);
         }
         return;
     };
 
     let previous = old.text("clusterIP");
-    if spec.list("clusterIPs").is_empty() && !old.list("clusterIPs").is_empty() && previous == single {
+    if spec.list("clusterIPs").is_empty() && !old.list("clusterIPs").is_empty() && previous == cluster_ip {
         spec["clusterIPs"] = old["clusterIPs"].clone();
     }
-    if previous != single && spec.list("clusterIPs") == old.list("clusterIPs") {
-        if single.is_empty() {
+    if previous != cluster_ip && spec.list("clusterIPs") == old.list("clusterIPs") {
+        if cluster_ip.is_empty() {
             remove(spec, "clusterIPs");
         } else {
-            spec["clusterIPs"] = json!([single]);
+            spec["clusterIPs"] = json!([cluster_ip]);
         }
     }
 }
 
 /// Removes the fields that a new type no longer uses. A field that changes in the same update is intended,
 /// and stays for validation to reject.
-fn remove_unused(spec: &mut Value, old: &Value) {
+fn drop_type_dependent_fields(spec: &mut Value, old: &Value) {
     let mut unused = Vec::new();
     if needs_cluster_ip(old) && !needs_cluster_ip(spec) {
         if spec["clusterIP"] == old["clusterIP"] && spec["clusterIPs"] == old["clusterIPs"] {
@@ -198,7 +198,7 @@ fn remove_unused(spec: &mut Value, old: &Value) {
     if old.text("type") == "LoadBalancer" && spec.text("type") != "LoadBalancer" {
         unused.extend(["allocateLoadBalancerNodePorts", "loadBalancerClass"]);
     }
-    if externally_accessible(old) && !externally_accessible(spec) {
+    if is_externally_accessible(old) && !is_externally_accessible(spec) {
         unused.push("externalTrafficPolicy");
     }
 

@@ -19,30 +19,30 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     }
 
     let mut errors = Vec::new();
-    let single = spec.value.text("clusterIP");
+    let cluster_ip = spec.value.text("clusterIP");
     let ips = spec.get("clusterIPs");
     let list = spec.value.list("clusterIPs");
-    match (single, list.first()) {
+    match (cluster_ip, list.first()) {
         ("", None) => {}
         ("", Some(_)) => errors.push(ips.invalid("must be empty when `clusterIP` is not specified")),
         (_, None) => errors.push(ips.required("")),
-        (single, Some(first)) if single != first => {
+        (cluster_ip, Some(first)) if cluster_ip != first => {
             errors.push(ips.invalid("first value must match `clusterIP`"));
         }
         _ => {}
     }
 
     let families = spec.get("ipFamilies");
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for family in families.items() {
-        errors.extend(family.check_supported(&["IPv4", "IPv6"]));
-        if !known.insert(family.text()) {
+        errors.extend(family.check_optional_one_of(&["IPv4", "IPv6"]));
+        if !seen.insert(family.text()) {
             errors.push(family.duplicate());
         }
     }
 
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    errors.extend(spec.get("ipFamilyPolicy").check_supported(&policies));
+    errors.extend(spec.get("ipFamilyPolicy").check_optional_one_of(&policies));
 
     let malformed = validate_addresses(&ips);
     let is_malformed = !malformed.is_empty();

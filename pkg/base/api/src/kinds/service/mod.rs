@@ -74,7 +74,7 @@ fn needs_node_port(spec: &Value) -> bool {
 }
 
 /// `ExternallyAccessible`
-fn externally_accessible(spec: &Value) -> bool {
+fn is_externally_accessible(spec: &Value) -> bool {
     needs_node_port(spec) || (spec.text("type") == "ClusterIP" && !spec.list("externalIPs").is_empty())
 }
 

@@ -29,6 +29,7 @@ fn a_minimal_service_gets_defaults() {
         json!({"selector": {"app": "nginx"}, "ports": [{"port": 80}]}),
         None,
     );
+
     assert_eq!(errors, [""; 0]);
     assert_eq!(
         new["spec"],
@@ -46,21 +47,27 @@ fn types_have_their_own_defaults() {
         json!({"type": "LoadBalancer", "ports": port(), "sessionAffinity": "ClientIP"}),
         None,
     );
+
     assert_eq!(errors, [""; 0]);
+
     let spec = &new["spec"];
     assert_eq!(spec["externalTrafficPolicy"], "Cluster");
     assert_eq!(spec["allocateLoadBalancerNodePorts"], true);
     assert_eq!(spec["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"], 10800);
+
     let (new, _) = write(
         json!({"type": "ExternalName", "externalName": "www.example.com."}),
         None,
     );
+
     assert_eq!(
         new["spec"],
         json!({"type": "ExternalName", "externalName": "www.example.com.", "sessionAffinity": "None"})
     );
+
     let (new, _) = write(json!({"ports": port(), "externalIPs": ["192.0.2.1"]}), None);
     assert_eq!(new["spec"]["externalTrafficPolicy"], "Cluster");
+
     let (new, errors) = write(json!({"clusterIP": "None"}), None);
     assert_eq!(
         (new["spec"]["clusterIPs"].clone(), errors),
@@ -124,16 +131,18 @@ fn invalid_services_are_rejected() {
     }
 }
 
+fn spec_with_affinity(seconds: i64) -> Value {
+    json!({"ports": port(), "sessionAffinity": "ClientIP",
+           "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}})
+}
+
 #[test]
 fn invalid_policies_and_ranges_are_rejected() {
-    let affinity = |seconds: i64| {
-        json!({"ports": port(), "sessionAffinity": "ClientIP",
-               "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}})
-    };
-    assert_eq!(errors(affinity(86_400)), [""; 0]);
+    assert_eq!(errors(spec_with_affinity(86_400)), [""; 0]);
+
     for (spec, expected) in [
         (
-            affinity(86_401),
+            spec_with_affinity(86_401),
             "spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: 86401: must be greater than 0 and \
              less than 86400",
         ),
@@ -215,7 +224,7 @@ fn addresses_and_families_must_fit() {
     }
 }
 
-fn stored(spec: Value) -> Value {
+fn create(spec: Value) -> Value {
     let (new, errors) = write(spec, None);
     assert_eq!(errors, [""; 0]);
     new
@@ -223,25 +232,28 @@ fn stored(spec: Value) -> Value {
 
 #[test]
 fn the_cluster_ip_is_immutable_but_optional() {
-    let old = stored(json!({"ports": port(), "clusterIP": "10.96.0.5"}));
+    let old = create(json!({"ports": port(), "clusterIP": "10.96.0.5"}));
     let (new, errors) = write(json!({"ports": port(), "clusterIP": ""}), Some(&old));
     assert_eq!((new["spec"].clone(), errors), (old["spec"].clone(), Vec::new()));
+
     // kubectl apply changes one field of the stored object.
     let mut spec = old["spec"].clone();
     spec["clusterIP"] = json!("10.96.0.6");
     let expected = "spec.clusterIPs[0]: Invalid value: []string{\"10.96.0.6\"}: may not change once set";
+
     assert_eq!(write(spec, Some(&old)).1, [expected]);
 }
 
 #[test]
 fn a_new_type_removes_unused_fields() {
-    let old = stored(json!({
+    let old = create(json!({
         "type": "LoadBalancer", "clusterIP": "10.96.0.5", "loadBalancerClass": "a.b/c",
         "ports": [{"port": 80, "nodePort": 30001}], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
     }));
     let mut spec = old["spec"].clone();
     spec["type"] = json!("ClusterIP");
     let (new, errors) = write(spec.clone(), Some(&old));
+
     assert_eq!(errors, [""; 0]);
     assert_eq!(
         new["spec"],
@@ -251,27 +263,31 @@ fn a_new_type_removes_unused_fields() {
             "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
         })
     );
+
     spec["type"] = json!("ExternalName");
     spec["externalName"] = json!("a.b");
     let (new, errors) = write(spec.clone(), Some(&old));
     assert_eq!(errors, [""; 0]);
     assert!(new["spec"].get("clusterIP").is_none() && new["spec"].get("ipFamilies").is_none());
+
     let mut unknown = spec.clone();
     unknown["internalTrafficPolicy"] = json!("x");
     assert_eq!(
         write(unknown, Some(&old)).1,
         ["spec.internalTrafficPolicy: Unsupported value: \"x\": supported values: \"Cluster\", \"Local\""]
     );
+
     // A new node port is intended, and an error.
     spec["type"] = json!("ClusterIP");
     spec["ports"][0]["nodePort"] = json!(30002);
     let expected = "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'";
+
     assert_eq!(write(spec, Some(&old)).1, [expected]);
 }
 
 #[test]
 fn node_ports_stay_with_their_names() {
-    let old = stored(json!({
+    let old = create(json!({
         "type": "NodePort",
         "ports": [{"name": "a", "port": 80, "nodePort": 30001}, {"name": "b", "port": 81, "nodePort": 30002}],
     }));
@@ -285,13 +301,14 @@ fn node_ports_stay_with_their_names() {
         .iter()
         .map(|p| p["nodePort"].clone())
         .collect();
+
     assert_eq!(ports, [json!(30002), Value::Null, json!(30001)]);
 }
 
 #[test]
 fn releasing_an_address_requires_single_stack() {
     let dual = json!(["10.96.0.5", "fd00::5"]);
-    let old = stored(json!({
+    let old = create(json!({
         "ports": port(), "clusterIP": "10.96.0.5", "clusterIPs": dual, "ipFamilies": ["IPv4", "IPv6"],
         "ipFamilyPolicy": "RequireDualStack",
     }));
@@ -299,6 +316,7 @@ fn releasing_an_address_requires_single_stack() {
     spec["clusterIPs"] = json!(["10.96.0.5"]);
     spec["ipFamilies"] = json!(["IPv4"]);
     let errors = write(spec.clone(), Some(&old)).1;
+
     assert_eq!(
         errors,
         [
@@ -308,6 +326,7 @@ fn releasing_an_address_requires_single_stack() {
              the secondary ipFamily",
         ]
     );
+
     spec["ipFamilyPolicy"] = json!("SingleStack");
     assert_eq!(write(spec, Some(&old)).1, [""; 0]);
 }
@@ -316,31 +335,35 @@ fn releasing_an_address_requires_single_stack() {
 fn a_former_load_balancer_has_no_address_in_its_status() {
     let (mut old, _) = write(json!({"type": "LoadBalancer", "ports": [{"port": 80}]}), None);
     old["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ipMode": "VIP"}]}});
-    let change = |type_: &str| {
+    let status_after_change = |type_: &str| {
         let mut new = old.clone();
         new["spec"]["type"] = json!(type_);
         (KIND.default)(&mut new, Some(&old));
         new["status"].clone()
     };
-    assert_eq!(change("LoadBalancer"), old["status"]);
+
+    assert_eq!(status_after_change("LoadBalancer"), old["status"]);
+
     for type_ in ["ClusterIP", "NodePort"] {
-        assert_eq!(change(type_), json!({"loadBalancer": {}}), "{type_}");
+        assert_eq!(status_after_change(type_), json!({"loadBalancer": {}}), "{type_}");
     }
 }
 
 prop_compose! {
     fn any_spec()(
         type_ in prop::option::of(prop::sample::select(vec!["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"])),
-        ports in prop::collection::btree_set(1u16.., 1..4),
+        numbers in prop::collection::btree_set(1u16.., 1..4),
         affinity in prop::option::of(prop::sample::select(vec!["None", "ClientIP"])),
         named_target: bool,
         external_ip: bool,
     ) -> Value {
-        let port = |(i, n): (usize, u16)| {
-            let target = if named_target { json!("http") } else { Value::Null };
-            json!({"name": format!("p{i}"), "port": if n == 10_250 { 1 } else { n }, "targetPort": target})
-        };
-        let ports: Vec<Value> = ports.into_iter().enumerate().map(port).collect();
+        let target = if named_target { json!("http") } else { Value::Null };
+        let mut ports = Vec::new();
+        for (index, number) in numbers.into_iter().enumerate() {
+            let number = if number == 10_250 { 1 } else { number };
+            ports.push(json!({"name": format!("p{index}"), "port": number, "targetPort": target}));
+        }
+
         let external_ips = if external_ip { json!(["192.0.2.1"]) } else { Value::Null };
         let mut spec = json!({"type": type_, "ports": ports, "sessionAffinity": affinity, "externalIPs": external_ips});
         if type_ == Some("ExternalName") {
@@ -355,9 +378,11 @@ proptest! {
     fn defaults_are_valid_and_idempotent(spec in any_spec()) {
         let (once, errors) = write(spec, None);
         prop_assert_eq!(errors, Vec::<String>::new());
+
         let mut twice = once.clone();
         (KIND.default)(&mut twice, None);
         prop_assert_eq!(&twice, &once);
+
         // Writing back what was read changes nothing.
         (KIND.default)(&mut twice, Some(&once));
         prop_assert_eq!(&twice, &once);
@@ -371,22 +396,25 @@ proptest! {
         if to == 3 {
             spec["externalName"] = json!("a.b");
         }
+
         prop_assert_eq!(write(spec, Some(&old)).1, Vec::<String>::new());
     }
 }
 
+fn service_with_hints(hints: &str) -> Value {
+    let mut service = service(json!({"type": "ClusterIP", "ports": port()}));
+    service["metadata"]["annotations"] = json!({
+        "service.kubernetes.io/topology-mode": "Auto", "service.kubernetes.io/topology-aware-hints": hints,
+    });
+    (KIND.default)(&mut service, None);
+    service
+}
+
 #[test]
 fn two_names_of_the_topology_setting_must_agree() {
-    let annotated = |hints: &str| {
-        let mut service = service(json!({"type": "ClusterIP", "ports": port()}));
-        service["metadata"]["annotations"] = json!({
-            "service.kubernetes.io/topology-mode": "Auto", "service.kubernetes.io/topology-aware-hints": hints,
-        });
-        (KIND.default)(&mut service, None);
-        service
-    };
-    assert_eq!(KIND.messages(&annotated("Auto"), None), [""; 0]);
-    let old = annotated("Disabled");
+    assert_eq!(KIND.messages(&service_with_hints("Auto"), None), [""; 0]);
+
+    let old = service_with_hints("Disabled");
     assert_eq!(
         KIND.messages(&old, None),
         [
@@ -401,23 +429,34 @@ fn two_names_of_the_topology_setting_must_agree() {
     );
 }
 
+fn ports_with_node_port(node_port: Option<u16>) -> Value {
+    json!([{"port": 80, "nodePort": node_port}])
+}
+
+fn node_port_after_update(type_: &str, allocates: Option<bool>, old: &Value) -> Value {
+    let spec = json!({"type": type_, "allocateLoadBalancerNodePorts": allocates, "ports": ports_with_node_port(None)});
+    write(spec, Some(old)).0["spec"]["ports"][0]["nodePort"].clone()
+}
+
 #[test]
 fn a_load_balancer_can_release_its_node_ports() {
-    let ports = |node_port: Option<u16>| json!([{"port": 80, "nodePort": node_port}]);
-    let old = stored(json!({"type": "LoadBalancer", "ports": ports(Some(30001))}));
-    let node_port = |type_: &str, allocates: Option<bool>, old: &Value| {
-        let spec = json!({"type": type_, "allocateLoadBalancerNodePorts": allocates, "ports": ports(None)});
-        write(spec, Some(old)).0["spec"]["ports"][0]["nodePort"].clone()
-    };
-    assert_eq!(node_port("LoadBalancer", Some(false), &old), Value::Null);
-    assert_eq!(node_port("LoadBalancer", None, &old), 30001);
-    assert_eq!(node_port("NodePort", None, &old), 30001);
-    let manual = stored(json!({
-        "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports(Some(30001)),
-    }));
-    assert_eq!(node_port("LoadBalancer", Some(false), &manual), Value::Null);
+    let old = create(json!({"type": "LoadBalancer", "ports": ports_with_node_port(Some(30001))}));
     assert_eq!(
-        node_port("NodePort", None, &manual),
+        node_port_after_update("LoadBalancer", Some(false), &old),
+        Value::Null
+    );
+    assert_eq!(node_port_after_update("LoadBalancer", None, &old), 30001);
+    assert_eq!(node_port_after_update("NodePort", None, &old), 30001);
+
+    let manual = create(json!({
+        "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports_with_node_port(Some(30001)),
+    }));
+    assert_eq!(
+        node_port_after_update("LoadBalancer", Some(false), &manual),
+        Value::Null
+    );
+    assert_eq!(
+        node_port_after_update("NodePort", None, &manual),
         Value::Null,
         "the allocator chooses one"
     );

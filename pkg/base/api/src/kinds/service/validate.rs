@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{externally_accessible, families, is_headless, needs_health_check};
+use super::{families, is_externally_accessible, is_headless, needs_health_check};
 use crate::field::{FieldError, FieldPath, Problem};
 use crate::meta;
 use crate::names;
@@ -37,14 +37,16 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_ports(&ports));
     errors.extend(spec.get("selector").check_labels());
     errors.extend(validate_affinity(&spec));
+
     errors.extend(families::validate(&spec));
     errors.extend(
         spec.get("externalIPs")
             .items()
-            .flat_map(|ip| ip.check_any_endpoint_address()),
+            .flat_map(|ip| ip.check_legacy_endpoint_address()),
     );
-    errors.extend(type_.check_known(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]));
+    errors.extend(type_.check_required_one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]));
     errors.extend(validate_conflicting_ports(&ports, type_.text()));
+
     errors.extend(validate_source_ranges(new, &spec));
     errors.extend(validate_load_balancer(&spec));
     errors.extend(validate_traffic_policies(&spec));
@@ -80,8 +82,8 @@ fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     }
 
     let port = spec.get("healthCheckNodePort");
-    let stays_needed = needs_health_check(old) && needs_health_check(spec.value);
-    if stays_needed && old.number("healthCheckNodePort") != port.number() {
+    let keeps_health_check = needs_health_check(old) && needs_health_check(spec.value);
+    if keeps_health_check && old.number("healthCheckNodePort") != port.number() {
         errors.push(port.forbidden("field is immutable"));
     }
 
@@ -122,19 +124,19 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
 
 fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
-    let several = ports.items().count() > 1;
+    let mut seen = HashSet::new();
+    let has_multiple_ports = ports.items().count() > 1;
     for port in ports.items() {
         let name = port.get("name");
-        if several || !name.is_empty() {
+        if has_multiple_ports || !name.is_empty() {
             errors.extend(name.check_required(names::dns_label));
         }
-        if !name.is_empty() && !known.insert(name.text()) {
+        if !name.is_empty() && !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
 
         errors.extend(port.get("port").check_port());
-        errors.extend(port.get("protocol").check_known(&PROTOCOLS));
+        errors.extend(port.get("protocol").check_required_one_of(&PROTOCOLS));
 
         let target = port.get("targetPort");
         if target.value.is_string() {
@@ -194,7 +196,7 @@ fn validate_affinity(spec: &Field<'_>) -> Option<FieldError> {
                 None => Some(seconds.required("when session affinity type is ClientIP")),
             }
         }
-        _ => affinity.check_known(&["ClientIP", "None"]),
+        _ => affinity.check_required_one_of(&["ClientIP", "None"]),
     }
 }
 
@@ -259,8 +261,8 @@ fn validate_traffic_policies(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let policies = ["Cluster", "Local"];
     let external = spec.get("externalTrafficPolicy");
-    if externally_accessible(spec.value) {
-        errors.extend(external.check_known(&policies));
+    if is_externally_accessible(spec.value) {
+        errors.extend(external.check_required_one_of(&policies));
     } else if !external.is_empty() {
         errors.push(external.invalid("may only be set for externally-accessible services"));
     }
@@ -280,11 +282,11 @@ fn validate_traffic_policies(spec: &Field<'_>) -> Vec<FieldError> {
     let internal = spec.get("internalTrafficPolicy");
     let has_cluster_ip = matches!(spec.value.text("type"), "ClusterIP" | "NodePort" | "LoadBalancer");
     if has_cluster_ip || !internal.is_empty() {
-        errors.extend(internal.check_known(&policies));
+        errors.extend(internal.check_required_one_of(&policies));
     }
 
     let known = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    errors.extend(spec.get("trafficDistribution").check_supported(&known));
+    errors.extend(spec.get("trafficDistribution").check_optional_one_of(&known));
 
     errors
 }

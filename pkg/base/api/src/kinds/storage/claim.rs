@@ -167,12 +167,13 @@ pub(crate) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
 mod tests {
     use super::*;
 
+    fn claim(class: Option<&str>) -> Value {
+        let requests = json!({"requests": {"storage": "1Gi"}});
+        json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": requests, "storageClassName": class}})
+    }
+
     #[test]
     fn only_a_missing_class_can_be_filled_in() {
-        let claim = |class: Option<&str>| {
-            let requests = json!({"requests": {"storage": "1Gi"}});
-            json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": requests, "storageClassName": class}})
-        };
         for (old, new, is_valid) in [
             (None, Some("fast"), true),
             (Some(""), Some(""), true),

@@ -77,9 +77,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(FieldError::invalid(parameters.path.clone(), "", detail));
     }
 
-    errors.extend(Field::of(new, "reclaimPolicy").check_supported(&["Delete", "Retain"]));
+    errors.extend(Field::of(new, "reclaimPolicy").check_optional_one_of(&["Delete", "Retain"]));
     let mode = Field::of(new, "volumeBindingMode");
-    errors.extend(mode.check_supported(&["Immediate", "WaitForFirstConsumer"]));
+    errors.extend(mode.check_optional_one_of(&["Immediate", "WaitForFirstConsumer"]));
 
     for topology in Field::of(new, "allowedTopologies").items() {
         for expression in topology.get("matchLabelExpressions").items() {

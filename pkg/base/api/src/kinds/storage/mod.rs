@@ -71,7 +71,10 @@ fn validate_mode_and_class(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = spec
         .get("storageClassName")
         .check_optional(crate::names::dns_subdomain);
-    errors.extend(spec.get("volumeMode").check_supported(&["Block", "Filesystem"]));
+    errors.extend(
+        spec.get("volumeMode")
+            .check_optional_one_of(&["Block", "Filesystem"]),
+    );
     errors
 }
 

@@ -10,7 +10,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "PersistentVolume",
@@ -82,7 +82,7 @@ pub(super) fn phase(object: &Value) -> &str {
 }
 
 /// The fields of a spec that are not volume sources.
-const OTHER_FIELDS: [&str; 9] = [
+const NON_SOURCE_FIELDS: [&str; 9] = [
     "accessModes",
     "capacity",
     "claimRef",
@@ -95,14 +95,14 @@ const OTHER_FIELDS: [&str; 9] = [
 ];
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     set_default(spec, "persistentVolumeReclaimPolicy", "Retain");
     set_default(spec, "volumeMode", "Filesystem");
 
     if let Some(Value::Object(path)) = spec.get_mut("hostPath") {
         set_default(path, "type", "");
     }
-    set_default(object_in(new, "status"), "phase", "Pending");
+    set_default(ensure_object(new, "status"), "phase", "Pending");
 }
 
 /// The volume sources, such as `hostPath` and `nfs`.
@@ -111,7 +111,7 @@ fn sources<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
         .as_object()
         .into_iter()
         .flatten()
-        .filter(|(name, value)| !(value.is_null() || OTHER_FIELDS.contains(&name.as_str())))
+        .filter(|(name, value)| !(value.is_null() || NON_SOURCE_FIELDS.contains(&name.as_str())))
         .map(|(name, _)| spec.get(name))
         .collect()
 }
@@ -136,7 +136,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let policies = ["Delete", "Recycle", "Retain"];
     errors.extend(
         spec.get("persistentVolumeReclaimPolicy")
-            .check_supported(&policies),
+            .check_optional_one_of(&policies),
     );
     errors.extend(validate_affinity(&spec));
 
@@ -161,20 +161,20 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_capacity(capacity: &Field<'_>) -> Vec<FieldError> {
     let amounts = capacity.value.as_object();
-    let is_storage_alone =
+    let has_only_storage =
         amounts.is_some_and(|amounts| amounts.len() == 1 && amounts.contains_key("storage"));
     let mut errors = Vec::new();
     if amounts.is_none_or(serde_json::Map::is_empty) {
         errors.push(capacity.required(""));
     }
 
-    if is_storage_alone {
+    if has_only_storage {
         errors.extend(validate_size(capacity, &capacity.value["storage"]));
     } else {
-        let given = capacity.value.clone();
+        let value = capacity.value.clone();
         errors.push(FieldError::not_supported(
             capacity.path.clone(),
-            given,
+            value,
             &["storage"],
         ));
     }
@@ -184,11 +184,11 @@ fn validate_capacity(capacity: &Field<'_>) -> Vec<FieldError> {
 
 fn validate_sources(spec: &Field<'_>) -> Vec<FieldError> {
     let sources = sources(spec);
-    let Some((first, more)) = sources.split_first() else {
+    let Some((first, others)) = sources.split_first() else {
         return vec![spec.required("must specify a volume type")];
     };
 
-    let mut errors: Vec<FieldError> = more
+    let mut errors: Vec<FieldError> = others
         .iter()
         .map(|source| source.forbidden("may not specify more than 1 volume type"))
         .collect();

@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, age_since, column, integer, or_none};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 use crate::types::{CronSchedule, time_zone};
 
 /// Job names are 11 characters longer, and must fit into a label value.
@@ -69,20 +69,20 @@ const COLUMNS: [Column; 10] = [
 ];
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     set_default(spec, "concurrencyPolicy", "Allow");
     set_default(spec, "suspend", false);
     set_default(spec, "successfulJobsHistoryLimit", 3);
     set_default(spec, "failedJobsHistoryLimit", 1);
 
     let job = &mut new["spec"];
-    object_in(job, "jobTemplate");
-    object_in(&mut job["jobTemplate"], "metadata");
-    object_in(&mut job["jobTemplate"], "spec");
+    ensure_object(job, "jobTemplate");
+    ensure_object(&mut job["jobTemplate"], "metadata");
+    ensure_object(&mut job["jobTemplate"], "spec");
     template::default(&mut job["jobTemplate"]["spec"]);
     job_policies::default(&mut job["jobTemplate"]["spec"]);
 
-    object_in(new, "status");
+    ensure_object(new, "status");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -99,7 +99,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_time_zone(&spec.get("timeZone")));
     errors.extend(
         spec.get("concurrencyPolicy")
-            .check_known(&["Allow", "Forbid", "Replace"]),
+            .check_required_one_of(&["Allow", "Forbid", "Replace"]),
     );
 
     let counts = [

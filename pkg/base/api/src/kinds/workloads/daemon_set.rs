@@ -11,7 +11,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::read::pod_template::remove_unset;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 use crate::selector::LabelSelector;
 
 const STRATEGIES: [&str; 2] = ["RollingUpdate", "OnDelete"];
@@ -68,19 +68,19 @@ const COLUMNS: [Column; 11] = [
 ];
 
 fn default(new: &mut Value, old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     set_default(spec, "revisionHistoryLimit", 10);
 
-    let strategy = object_in(&mut new["spec"], "updateStrategy");
+    let strategy = ensure_object(&mut new["spec"], "updateStrategy");
     set_default(strategy, "type", "RollingUpdate");
     if strategy.get("type").is_some_and(|kind| kind == "RollingUpdate") {
-        let rolling = object_in(&mut new["spec"]["updateStrategy"], "rollingUpdate");
+        let rolling = ensure_object(&mut new["spec"]["updateStrategy"], "rollingUpdate");
         set_default(rolling, "maxUnavailable", 1);
         set_default(rolling, "maxSurge", 0);
     }
     template::default(&mut new["spec"]);
 
-    let status = object_in(new, "status");
+    let status = ensure_object(new, "status");
     for count in [
         "currentNumberScheduled",
         "numberMisscheduled",
@@ -105,7 +105,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
         }
     };
 
-    let annotations = object_in(&mut new["metadata"], "annotations");
+    let annotations = ensure_object(&mut new["metadata"], "annotations");
     annotations.insert(GENERATION.to_string(), generation.to_string().into());
 }
 
@@ -175,17 +175,24 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
 mod tests {
     use super::*;
 
+    fn daemon_set(template: Value, old: Option<&Value>) -> Value {
+        let mut set = json!({"metadata": {}, "spec": {"template": {"spec": template}}});
+        default(&mut set, old);
+        set
+    }
+
+    fn generation(set: &Value) -> Value {
+        set["metadata"]["annotations"][GENERATION].clone()
+    }
+
     #[test]
     fn the_generation_counts_templates_that_differ() {
-        let set = |template: Value, old: Option<&Value>| {
-            let mut set = json!({"metadata": {}, "spec": {"template": {"spec": template}}});
-            default(&mut set, old);
-            set
-        };
-        let generation = |set: &Value| set["metadata"]["annotations"][GENERATION].clone();
-        let first = set(json!({"hostNetwork": false}), None);
-        let same = set(json!({}), Some(&first));
+        let first = daemon_set(json!({"hostNetwork": false}), None);
+        let same = daemon_set(json!({}), Some(&first));
         assert_eq!([generation(&first), generation(&same)], ["1", "1"]);
-        assert_eq!(generation(&set(json!({"hostNetwork": true}), Some(&same))), "2");
+        assert_eq!(
+            generation(&daemon_set(json!({"hostNetwork": true}), Some(&same))),
+            "2"
+        );
     }
 }

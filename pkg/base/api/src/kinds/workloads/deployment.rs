@@ -11,7 +11,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 const STRATEGIES: [&str; 2] = ["Recreate", "RollingUpdate"];
 
@@ -48,21 +48,21 @@ const COLUMNS: [Column; 8] = [
 ];
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
     set_default(spec, "progressDeadlineSeconds", 600);
 
-    let strategy = object_in(&mut new["spec"], "strategy");
+    let strategy = ensure_object(&mut new["spec"], "strategy");
     set_default(strategy, "type", "RollingUpdate");
     if strategy.get("type").is_some_and(|kind| kind == "RollingUpdate") {
-        let rolling = object_in(&mut new["spec"]["strategy"], "rollingUpdate");
+        let rolling = ensure_object(&mut new["spec"]["strategy"], "rollingUpdate");
         set_default(rolling, "maxUnavailable", "25%");
         set_default(rolling, "maxSurge", "25%");
     }
 
     template::default(&mut new["spec"]);
-    object_in(new, "status");
+    ensure_object(new, "status");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {

@@ -9,7 +9,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 use crate::selector::LabelSelector;
 
 const LABEL_UID: &str = "batch.kubernetes.io/controller-uid";
@@ -27,11 +27,11 @@ pub(crate) const KIND: Kind = Kind {
     columns: &COLUMNS,
     default,
     validate,
-    filled_in: &FILLED_IN,
+    filled_in: &GENERATED_FIELDS,
     ..Kind::WORKLOAD
 };
 
-const FILLED_IN: [&[&str]; 11] = [
+const GENERATED_FIELDS: [&[&str]; 11] = [
     &["spec", "selector"],
     &["metadata", "labels"],
     &["metadata", "labels", LABEL_UID],
@@ -84,8 +84,8 @@ fn completions(job: &Value) -> String {
         job["spec"]["completions"].as_i64(),
         job["spec"].number("parallelism"),
     ) {
-        (Some(all), _) => format!("{succeeded}/{all}"),
-        (None, parallel) if parallel > 1 => format!("{succeeded}/1 of {parallel}"),
+        (Some(completions), _) => format!("{succeeded}/{completions}"),
+        (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         _ => format!("{succeeded}/1"),
     }
 }
@@ -104,7 +104,7 @@ fn duration(job: &Value, now: i64) -> String {
 fn default(new: &mut Value, old: Option<&Value>) {
     let has_labels = new["metadata"].entries("labels").next().is_some();
 
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     if !has_field(spec, "completions") && !has_field(spec, "parallelism") {
         spec.insert("completions".to_string(), 1.into());
     }
@@ -126,7 +126,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
 
     template::default(&mut new["spec"]);
     job_policies::default(&mut new["spec"]);
-    object_in(new, "status");
+    ensure_object(new, "status");
 
     if old.is_none() && !new["spec"].flag("manualSelector") {
         generate_selector(new);
@@ -135,7 +135,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
     if !has_labels {
         let labels = new["spec"]["template"]["metadata"]["labels"].clone();
         if labels.is_object() {
-            object_in(new, "metadata").insert("labels".to_string(), labels);
+            ensure_object(new, "metadata").insert("labels".to_string(), labels);
         }
     }
 }
@@ -149,7 +149,7 @@ fn generate_selector(job: &mut Value) {
     let uid = job["metadata"].text("uid").to_string();
     let name = job["metadata"].text("name").to_string();
 
-    let labels = object_in(&mut job["spec"]["template"]["metadata"], "labels");
+    let labels = ensure_object(&mut job["spec"]["template"]["metadata"], "labels");
     for (label, value) in [
         (LABEL_UID, &uid),
         (LEGACY_LABEL_UID, &uid),
@@ -159,7 +159,7 @@ fn generate_selector(job: &mut Value) {
         labels.entry(label).or_insert_with(|| value.as_str().into());
     }
 
-    let selector = object_in(&mut job["spec"], "selector");
+    let selector = ensure_object(&mut job["spec"], "selector");
     let labels = selector.entry("matchLabels").or_insert_with(|| json!({}));
     if let Value::Object(labels) = labels {
         labels.entry(LABEL_UID).or_insert_with(|| uid.into());
@@ -172,7 +172,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
 
     if !spec.value.flag("manualSelector") && selector.is_set() {
-        errors.extend(validate_generated(&spec, &new["metadata"]));
+        errors.extend(validate_generated_selector(&spec, &new["metadata"]));
     }
 
     errors.extend(job_spec::validate(&spec));
@@ -212,7 +212,7 @@ fn validate_hostnames(job: &Value) -> Option<FieldError> {
 }
 
 /// `ValidateGeneratedSelector`
-fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
+fn validate_generated_selector(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
     let selector = spec.get("selector");
     let labels = spec.get("template").get("metadata").get("labels");
     let mut errors = Vec::new();
@@ -293,7 +293,7 @@ fn validate_change(spec: &Field<'_>, old_job: &Value) -> Vec<FieldError> {
 /// The spec of a pod without its scheduling constraints and the resources of its containers.
 fn immutable_fields(spec: &Value) -> Value {
     let mut spec = spec.clone();
-    object_in(&mut spec, "affinity").remove("nodeAffinity");
+    ensure_object(&mut spec, "affinity").remove("nodeAffinity");
     for field in ["nodeSelector", "schedulingGates", "tolerations"] {
         spec[field] = Value::Null;
     }
@@ -317,11 +317,14 @@ mod tests {
             "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"}, "spec": {"completions": 3, "parallelism": 1},
             "status": {"startTime": "1970-01-01T00:00:10Z", "succeeded": 2},
         });
+
         assert_eq!((status(&job), completions(&job).as_str()), ("Running", "2/3"));
         assert_eq!(duration(&job, 15), "5s");
+
         job["status"]["completionTime"] = json!("1970-01-01T00:00:13Z");
         job["status"]["conditions"] = json!([{"type": "Complete", "status": "True"}]);
         assert_eq!((status(&job), duration(&job, 15).as_str()), ("Complete", "3s"));
+
         job["spec"] = json!({"parallelism": 4});
         assert_eq!(completions(&job), "2/1 of 4");
         assert_eq!(
@@ -334,6 +337,7 @@ mod tests {
     fn resources_and_placement_change_only_while_a_job_is_suspended_and_idle() {
         let started = "2026-01-01T00:00:00Z";
         let suspended = json!([{"type": "Suspended", "status": "True"}]);
+
         for (suspend, status, is_mutable) in [
             (true, json!({}), true),
             (true, json!({"startTime": started, "conditions": suspended}), true),
@@ -356,6 +360,7 @@ mod tests {
             let pod = &mut new["spec"]["template"]["spec"];
             pod["containers"][0]["resources"] = json!({"requests": {"cpu": "2"}});
             pod["nodeSelector"] = json!({"a": "b"});
+
             assert_eq!(KIND.messages(&new, Some(&old)).is_empty(), is_mutable, "{status}");
 
             new["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");

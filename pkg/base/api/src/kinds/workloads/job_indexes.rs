@@ -28,7 +28,7 @@ pub(super) fn parse(text: &str, completions: i64) -> Result<Vec<RangeInclusive<i
     for fragment in text.split(',') {
         let range = parse_range(fragment, completions)?;
         if let Some(previous) = ranges.last() {
-            ascending(*previous.end(), *range.start())?;
+            check_ascending(*previous.end(), *range.start())?;
         }
         ranges.push(range);
     }
@@ -62,7 +62,7 @@ fn parse_range(fragment: &str, completions: i64) -> Result<RangeInclusive<i64>, 
 
     let first = parse_index(first, completions)?;
     let last = parse_index(last, completions)?;
-    ascending(first, last)?;
+    check_ascending(first, last)?;
     Ok(first..=last)
 }
 
@@ -74,7 +74,7 @@ fn parse_index(text: &str, completions: i64) -> Result<i64, IndexError> {
     }
 }
 
-fn ascending(previous: i64, current: i64) -> Result<(), IndexError> {
+fn check_ascending(previous: i64, current: i64) -> Result<(), IndexError> {
     if previous >= current {
         return Err(IndexError::NotIncreasing { previous, current });
     }

@@ -70,12 +70,12 @@ pub(super) fn validate_failure_policy(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Like [`Field::check_known`], but the error about a missing value lists the valid ones.
+/// Like [`Field::check_required_one_of`], but the error about a missing value lists the valid ones.
 fn check_choice(field: &Field<'_>, known: &[&str]) -> Option<FieldError> {
     if field.is_empty() {
         return Some(field.required(&format!("valid values: [\"{}\"]", known.join("\" \""))));
     }
-    field.check_known(known)
+    field.check_required_one_of(known)
 }
 
 fn validate_exit_codes(codes: &Field<'_>, containers: &HashSet<&str>) -> Vec<FieldError> {
@@ -138,8 +138,8 @@ fn validate_success_rule(rule: &Field<'_>, completions: i64) -> Vec<FieldError> 
     }
     let ranges = match job_indexes::parse(indexes.text(), completions) {
         Ok(ranges) => ranges,
-        Err(why) => {
-            errors.push(indexes.invalid(format!("error parsing succeededIndexes: {why}")));
+        Err(error) => {
+            errors.push(indexes.invalid(format!("error parsing succeededIndexes: {error}")));
             Vec::new()
         }
     };
@@ -151,10 +151,10 @@ fn validate_success_rule(rule: &Field<'_>, completions: i64) -> Vec<FieldError> 
         )));
     }
 
-    let listed = job_indexes::count(&ranges);
-    if indexes.is_set() && count.is_set() && count.number() > listed {
+    let index_count = job_indexes::count(&ranges);
+    if indexes.is_set() && count.is_set() && count.number() > index_count {
         let meaning = "the number of indexes in the specified succeededIndexes field";
-        errors.push(count.invalid(format!("must be less than or equal to {listed} ({meaning})")));
+        errors.push(count.invalid(format!("must be less than or equal to {index_count} ({meaning})")));
     }
 
     errors

@@ -34,7 +34,10 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     } else {
         &["Failed", "TerminatingOrFailed"]
     };
-    errors.extend(spec.get("podReplacementPolicy").check_supported(replacements));
+    errors.extend(
+        spec.get("podReplacementPolicy")
+            .check_optional_one_of(replacements),
+    );
 
     let pod = spec.get("template");
     errors.extend(template::validate(&pod));
@@ -44,7 +47,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         "OnFailure" if has_failure_policy => {
             Some(restarts.invalid("only \"Never\" is supported when podFailurePolicy is specified"))
         }
-        _ => restarts.check_supported(&["OnFailure", "Never"]),
+        _ => restarts.check_optional_one_of(&["OnFailure", "Never"]),
     });
 
     errors
@@ -64,7 +67,7 @@ fn validate_manager(manager: &Field<'_>) -> Vec<FieldError> {
 
 fn validate_mode(spec: &Field<'_>) -> Vec<FieldError> {
     let mode = spec.get("completionMode");
-    let mut errors = Vec::from_iter(mode.check_supported(&["NonIndexed", "Indexed"]));
+    let mut errors = Vec::from_iter(mode.check_optional_one_of(&["NonIndexed", "Indexed"]));
 
     let per_index = spec.get("backoffLimitPerIndex");
     let failed = spec.get("maxFailedIndexes");
@@ -90,12 +93,12 @@ fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {
     let parallelism = spec.get("parallelism");
     let failed = spec.get("maxFailedIndexes");
 
-    let mut errors = Vec::from_iter(at_most(
+    let mut errors = Vec::from_iter(check_at_most(
         &parallelism,
         INDEXES_MAX,
         " when completion mode is Indexed",
     ));
-    errors.extend(at_most(&failed, INDEXES_MAX, ""));
+    errors.extend(check_at_most(&failed, INDEXES_MAX, ""));
     if !completions.is_set() {
         errors.push(completions.required("when completion mode is Indexed"));
         return errors;
@@ -110,9 +113,10 @@ fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {
                 "must be specified when completions is above {INDEXES_MAX}"
             )));
         }
-        let when = format!(" when completions are above {INDEXES_MAX} and used with backoff limit per index");
-        errors.extend(at_most(&parallelism, INDEXES_MAX_OF_LARGE_JOB, &when));
-        errors.extend(at_most(&failed, INDEXES_MAX_OF_LARGE_JOB, &when));
+        let condition =
+            format!(" when completions are above {INDEXES_MAX} and used with backoff limit per index");
+        errors.extend(check_at_most(&parallelism, INDEXES_MAX_OF_LARGE_JOB, &condition));
+        errors.extend(check_at_most(&failed, INDEXES_MAX_OF_LARGE_JOB, &condition));
     }
 
     let policy = spec.get("successPolicy");
@@ -126,10 +130,10 @@ fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `when` is appended to the message.
-fn at_most(field: &Field<'_>, max: i64, when: &str) -> Option<FieldError> {
+/// `condition` is appended to the message.
+fn check_at_most(field: &Field<'_>, max: i64, condition: &str) -> Option<FieldError> {
     if field.number() <= max {
         return None;
     }
-    Some(field.invalid(format!("must be less than or equal to {max}{when}")))
+    Some(field.invalid(format!("must be less than or equal to {max}{condition}")))
 }

@@ -83,8 +83,8 @@ fn validate_uncounted(uncounted: &Field<'_>) -> Vec<FieldError> {
 fn validate_conditions(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
     let complete = is_true(status, COMPLETE);
     let failed = is_true(status, FAILED);
-    let target = is_true(status, FAILURE_TARGET);
-    let met = is_true(status, CRITERIA_MET);
+    let failure_target = is_true(status, FAILURE_TARGET);
+    let criteria_met = is_true(status, CRITERIA_MET);
 
     let rules = [
         (
@@ -92,27 +92,27 @@ fn validate_conditions(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
             "cannot set Complete=True and Failed=true conditions",
         ),
         (
-            complete && target,
+            complete && failure_target,
             "cannot set Complete=True and FailureTarget=true conditions",
         ),
         (
-            failed && !target,
+            failed && !failure_target,
             "cannot set Failed=True condition without the FailureTarget=true condition",
         ),
         (
-            complete && !met,
+            complete && !criteria_met,
             "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
         ),
         (
-            met && failed,
+            criteria_met && failed,
             "cannot set SuccessCriteriaMet=True and Failed=true conditions",
         ),
         (
-            met && target,
+            criteria_met && failure_target,
             "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions",
         ),
         (
-            complete && !met && spec.has("successPolicy"),
+            complete && !criteria_met && spec.has("successPolicy"),
             "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True",
         ),
     ];
@@ -187,11 +187,11 @@ fn validate_indexes(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
 
     let completed_ranges = job_indexes::parse(completed.text(), completions);
     let failed_ranges = job_indexes::parse(failed.text(), completions);
-    if let Err(why) = &completed_ranges {
-        errors.push(completed.invalid(format!("error parsing completedIndexes: {why}")));
+    if let Err(error) = &completed_ranges {
+        errors.push(completed.invalid(format!("error parsing completedIndexes: {error}")));
     }
-    if is_per_index && let Err(why) = &failed_ranges {
-        errors.push(failed.invalid(format!("error parsing failedIndexes: {why}")));
+    if is_per_index && let Err(error) = &failed_ranges {
+        errors.push(failed.invalid(format!("error parsing failedIndexes: {error}")));
     }
     if let Ok(completed_ranges) = &completed_ranges
         && let Ok(failed_ranges) = &failed_ranges
@@ -238,8 +238,8 @@ fn validate_transition(spec: &Value, status: &Field<'_>, old: &Field<'_>) -> Vec
 
     let start = status.get("startTime");
     let is_resumed = is_true(old, "Suspended") && has_condition(status.value, "Suspended", "False");
-    let is_fixed = old.value.has("startTime") && !spec.flag("suspend") && !is_resumed;
-    if is_fixed && *start.value != old.value["startTime"] {
+    let is_immutable = old.value.has("startTime") && !spec.flag("suspend") && !is_resumed;
+    if is_immutable && *start.value != old.value["startTime"] {
         errors.push(start.invalid("field is immutable for unsuspended job once set"));
     }
 

@@ -1,5 +1,5 @@
 //! Kinds whose controllers create pods from a template. Defaults and messages are those of kube-apiserver
-//! (pkg/apis/apps, pkg/apis/batch); `answers.json` contains its recorded responses.
+//! (pkg/apis/apps, pkg/apis/batch); `../answers.json` contains its recorded responses.
 
 pub(crate) mod controller_revision;
 pub(crate) mod cron_job;
@@ -118,7 +118,7 @@ fn validate_template_labels(spec: &Field<'_>) -> Option<FieldError> {
 fn validate_template(template: &Field<'_>, kind: &str) -> Vec<FieldError> {
     let mut errors = template::validate(template);
     let spec = template.get("spec");
-    errors.extend(spec.get("restartPolicy").check_supported(&["Always"]));
+    errors.extend(spec.get("restartPolicy").check_optional_one_of(&["Always"]));
 
     let deadline = spec.get("activeDeadlineSeconds");
     if deadline.is_set() {
@@ -137,26 +137,26 @@ fn validate_not_negative(spec: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
 }
 
 /// A number of pods, or a percentage of them (`ValidatePositiveIntOrPercent`).
-pub(super) fn validate_int_or_percent(share: &Field<'_>) -> Vec<FieldError> {
-    if share.value.is_string() {
-        share.check(names::percentage)
+pub(super) fn validate_int_or_percent(amount: &Field<'_>) -> Vec<FieldError> {
+    if amount.value.is_string() {
+        amount.check(names::percentage)
     } else {
-        share.check_not_negative().into_iter().collect()
+        amount.check_not_negative().into_iter().collect()
     }
 }
 
 /// Rejects percentages above 100% (`IsNotMoreThan100Percent`).
-pub(super) fn validate_at_most_100_percent(share: &Field<'_>) -> Option<FieldError> {
-    if share.value.is_string() && int_or_percent_value(share.value) > 100 {
-        return Some(share.invalid("must not be greater than 100%"));
+pub(super) fn validate_at_most_100_percent(amount: &Field<'_>) -> Option<FieldError> {
+    if amount.value.is_string() && int_or_percent_value(amount.value) > 100 {
+        return Some(amount.invalid("must not be greater than 100%"));
     }
     None
 }
 
 /// The number in `3` or `"25%"`; 0 for invalid texts, as in Go.
-fn int_or_percent_value(share: &Value) -> i64 {
-    let percentage = share
+fn int_or_percent_value(amount: &Value) -> i64 {
+    let percentage = amount
         .as_str()
         .and_then(|text| text.strip_suffix('%')?.parse().ok());
-    share.as_i64().or(percentage).unwrap_or_default()
+    amount.as_i64().or(percentage).unwrap_or_default()
 }

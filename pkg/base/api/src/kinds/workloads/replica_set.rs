@@ -10,7 +10,7 @@ use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "ReplicaSet",
@@ -46,9 +46,9 @@ pub(super) const READY: Column = integer(column(
 ));
 
 pub(super) fn default(new: &mut Value, _old: Option<&Value>) {
-    set_default(object_in(new, "spec"), "replicas", 1);
+    set_default(ensure_object(new, "spec"), "replicas", 1);
     template::default(&mut new["spec"]);
-    set_default(object_in(new, "status"), "replicas", 0);
+    set_default(ensure_object(new, "status"), "replicas", 0);
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -78,6 +78,7 @@ mod tests {
             "spec": {"selector": {"matchLabels": labels}, "template": template},
         });
         default(&mut old, None);
+
         assert!(!KIND.validate(&old, None).is_empty());
 
         let mut new = old.clone();

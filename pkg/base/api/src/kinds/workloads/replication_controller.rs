@@ -7,7 +7,7 @@ use super::{CONTAINERS, IMAGES, validate_not_negative, validate_template};
 use crate::columns::{AGE, NAME, column, format_labels, wide};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Field, Fields, object_in};
+use crate::rules::{Field, Fields, ensure_object};
 
 pub(crate) const KIND: Kind = Kind {
     group: "",
@@ -44,7 +44,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
     super::replica_set::default(new, old);
     if !has_template {
         // `template` is required here, and defaults do not create it.
-        object_in(new, "spec").remove("template");
+        ensure_object(new, "spec").remove("template");
         return;
     }
 
@@ -57,7 +57,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
         new["spec"]["selector"] = labels.clone();
     }
     if new["metadata"].entries("labels").next().is_none() {
-        object_in(new, "metadata").insert("labels".to_string(), labels);
+        ensure_object(new, "metadata").insert("labels".to_string(), labels);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::kind::{Column, Kind, NameRule};
 use crate::kinds::pod::template;
 use crate::kinds::storage::claim;
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, is_unset, object_in, objects, set_default};
+use crate::rules::{Checks as _, Field, Fields, ensure_object, is_unset, objects, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "StatefulSet",
@@ -43,21 +43,21 @@ const MUTABLE: [&str; 7] = [
 ];
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    let spec = object_in(new, "spec");
+    let spec = ensure_object(new, "spec");
     set_default(spec, "podManagementPolicy", "OrderedReady");
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
 
-    let strategy = object_in(&mut new["spec"], "updateStrategy");
+    let strategy = ensure_object(&mut new["spec"], "updateStrategy");
     let has_no_type = is_unset(strategy.get("type"));
     set_default(strategy, "type", "RollingUpdate");
     let is_rolling = strategy.get("type").is_some_and(|kind| kind == "RollingUpdate");
     if has_no_type || (is_rolling && strategy.get("rollingUpdate").is_some_and(Value::is_object)) {
-        let rolling = object_in(&mut new["spec"]["updateStrategy"], "rollingUpdate");
+        let rolling = ensure_object(&mut new["spec"]["updateStrategy"], "rollingUpdate");
         set_default(rolling, "partition", 0);
     }
 
-    let retention = object_in(&mut new["spec"], "persistentVolumeClaimRetentionPolicy");
+    let retention = ensure_object(&mut new["spec"], "persistentVolumeClaimRetentionPolicy");
     set_default(retention, "whenDeleted", "Retain");
     set_default(retention, "whenScaled", "Retain");
 
@@ -68,7 +68,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
         claim::default_fields(claim);
     }
 
-    let status = object_in(new, "status");
+    let status = ensure_object(new, "status");
     set_default(status, "replicas", 0);
     set_default(status, "availableReplicas", 0);
 }
@@ -85,7 +85,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
     let retention = spec.get("persistentVolumeClaimRetentionPolicy");
     for name in ["whenDeleted", "whenScaled"] {
-        errors.extend(retention.get(name).check_supported(&["Retain", "Delete"]));
+        errors.extend(retention.get(name).check_optional_one_of(&["Retain", "Delete"]));
     }
 
     errors.extend(validate_not_negative(&spec, &["replicas", "minReadySeconds"]));
@@ -135,7 +135,7 @@ fn with_claims(spec: &Field<'_>) -> Value {
         .chain(claims)
         .collect();
     if !volumes.is_empty() {
-        object_in(&mut template, "spec").insert("volumes".to_string(), volumes.into());
+        ensure_object(&mut template, "spec").insert("volumes".to_string(), volumes.into());
     }
 
     template

@@ -85,7 +85,7 @@ fn convert(schema: &mut Value, format: Format) {
     for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
         match (keyword.as_str(), value) {
             ("properties", Value::Object(properties)) => {
-                properties.values_mut().for_each(|each| convert(each, format))
+                properties.values_mut().for_each(|item| convert(item, format))
             }
             ("items" | "additionalProperties", value) => convert(value, format),
             _ => {}
@@ -135,13 +135,13 @@ fn unfold_int_or_string(schema: &mut Value) {
         return;
     }
 
-    let either = json!([{"type": "integer"}, {"type": "string"}]);
+    let any_of = json!([{"type": "integer"}, {"type": "string"}]);
     if !schema.has("anyOf") {
-        if schema["allOf"][0]["anyOf"] != either {
-            schema["anyOf"] = either;
+        if schema["allOf"][0]["anyOf"] != any_of {
+            schema["anyOf"] = any_of;
         }
-    } else if schema["anyOf"] != either && schema["allOf"][0]["anyOf"] != either {
-        let mut all = vec![json!({"anyOf": either})];
+    } else if schema["anyOf"] != any_of && schema["allOf"][0]["anyOf"] != any_of {
+        let mut all = vec![json!({"anyOf": any_of})];
         all.extend_from_slice(schema.list("allOf"));
         schema["allOf"] = all.into();
     }
@@ -162,7 +162,7 @@ fn describe_embedded(schema: &mut Value, format: Format) {
 
     let mut required = schema.list("required").to_vec();
     for name in ["kind", "apiVersion"] {
-        if !required.iter().any(|each| each == name) {
+        if !required.iter().any(|item| item == name) {
             required.push(name.into());
         }
     }
@@ -181,7 +181,7 @@ fn list(kind: &Kind, format: Format) -> Value {
                 "type": "array",
                 "items": reference(&definition(kind), format),
             },
-            "metadata": described(&format!("{META}ListMeta"), &metadata, format),
+            "metadata": reference_with_description(&format!("{META}ListMeta"), &metadata, format),
         },
     });
 
@@ -203,7 +203,7 @@ fn type_properties() -> [(&'static str, Value); 2] {
 
 fn object_metadata(format: Format) -> Value {
     let description = format!("Standard object's metadata. {CONVENTIONS}#metadata");
-    described(&format!("{META}ObjectMeta"), &description, format)
+    reference_with_description(&format!("{META}ObjectMeta"), &description, format)
 }
 
 fn text(description: &str) -> Value {
@@ -220,7 +220,7 @@ fn reference(name: &str, format: Format) -> Value {
 }
 
 /// A reference with a description. OpenAPI v3 ignores the siblings of `$ref`, so it is wrapped in `allOf`.
-fn described(name: &str, description: &str, format: Format) -> Value {
+fn reference_with_description(name: &str, description: &str, format: Format) -> Value {
     let mut schema = reference(name, format);
     if format == Format::V3 {
         schema = json!({"allOf": [schema]});

@@ -31,7 +31,7 @@ fn schema() -> Published {
     Published::new(json!({"type": "object", "properties": {"spec": spec}}))
 }
 
-fn parsed(document: &Document) -> Value {
+fn parse(document: &Document) -> Value {
     serde_json::from_slice(&document.json()).unwrap()
 }
 
@@ -39,8 +39,9 @@ fn parsed(document: &Document) -> Value {
 fn version_3_has_the_schema_and_all_that_it_refers_to() {
     let document = custom_document(&[(&widgets(), schema())]);
     let text = String::from_utf8(document.json()).unwrap();
-    let document = parsed(&document);
+    let document = parse(&document);
     let schemas = &document["components"]["schemas"];
+
     for reference in text.split(paths::SCHEMAS).skip(1) {
         let name = reference.split('"').next().unwrap();
         assert!(schemas[name].is_object(), "{name}");
@@ -69,6 +70,7 @@ fn version_3_has_the_schema_and_all_that_it_refers_to() {
         .unwrap()
         .keys()
         .collect();
+
     assert_eq!(
         patches,
         [
@@ -86,8 +88,11 @@ fn version_2_omits_what_kubectl_would_reject_valid_objects_for() {
         plural: "opens",
         ..widgets()
     };
-    let anything = Published::new(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));
-    let document = parsed(&custom_v2_document(&[(&widgets(), schema()), (&open, anything)]));
+    let schemaless = Published::new(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));
+    let document = parse(&custom_v2_document(&[
+        (&widgets(), schema()),
+        (&open, schemaless),
+    ]));
 
     let mut spec = document["definitions"][NAME]["properties"]["spec"].clone();
     let embedded = spec["properties"].as_object_mut().unwrap().remove("e").unwrap();
@@ -116,7 +121,8 @@ fn a_custom_kind_joins_the_built_in_kinds_of_its_group_version() {
         version: "v1beta1",
         ..widgets()
     };
-    let document = parsed(&custom_document(&[(&kind, schema())]));
+    let document = parse(&custom_document(&[(&kind, schema())]));
+
     for name in ["io.metallb.v1beta1.Widget", "io.metallb.v1beta1.IPAddressPool"] {
         assert!(document["components"]["schemas"][name].is_object(), "{name}");
     }
@@ -124,12 +130,14 @@ fn a_custom_kind_joins_the_built_in_kinds_of_its_group_version() {
 
 #[test]
 fn the_protobuf_form_appends_custom_definitions() {
-    let (kind, published) = (widgets(), schema());
+    let kind = widgets();
+    let published = schema();
     let definitions = published.definitions(&kind, Format::V2);
     let expected: Vec<u8> = definitions
         .iter()
         .flat_map(|(name, schema)| v2::encode_definition(name, schema))
         .collect();
+
     assert!(
         custom_v2_protobuf(&[(&kind, published)])
             .json()

@@ -42,9 +42,9 @@ pub fn index() -> &'static [u8] {
 /// `/openapi/v3/PATH`, with a path like `api/v1` or `apis/discovery.k8s.io/v1`.
 pub fn document(path: &str) -> Option<&'static Document> {
     static DOCUMENTS: [OnceLock<Document>; SOURCES.len()] = [const { OnceLock::new() }; SOURCES.len()];
-    let at = SOURCES.iter().position(|s| s.group_version().path() == path)?;
-    let source = SOURCES.get(at)?;
-    Some(DOCUMENTS.get(at)?.get_or_init(|| source.document()))
+    let position = SOURCES.iter().position(|s| s.group_version().path() == path)?;
+    let source = SOURCES.get(position)?;
+    Some(DOCUMENTS.get(position)?.get_or_init(|| source.document()))
 }
 
 /// The media type of [`v2_protobuf`]. kubectl up to 1.27 requests it with an `@` instead of a dot, which
@@ -68,7 +68,7 @@ pub fn custom_document(kinds: &[(&Kind, Published)]) -> Document {
         "{{\"openapi\":\"3.0.0\",\"info\":{},\"paths\":{{",
         info()
     ));
-    each_path(&sources, kinds, &mut |path, item| writer.member(path, item));
+    for_each_path(&sources, kinds, &mut |path, item| writer.member(path, item));
 
     writer.section("},\"components\":{\"schemas\":{");
     let built_in = sources.iter().map(|source| source.parse());
@@ -102,12 +102,12 @@ pub fn custom_v2_document(kinds: &[(&Kind, Published)]) -> Document {
     let sources: Vec<&Source> = SOURCES.iter().collect();
     let mut writer = Writer::new();
     writer.section(&format!("{{\"swagger\":\"2.0\",\"info\":{},\"paths\":{{", info()));
-    each_path(&sources, kinds, &mut |path, item| {
+    for_each_path(&sources, kinds, &mut |path, item| {
         writer.member(path, &v2::path_item(item))
     });
 
     writer.section("},\"definitions\":{");
-    each_v2_definition(kinds, &mut |name, schema| writer.member(name, schema));
+    for_each_v2_definition(kinds, &mut |name, schema| writer.member(name, schema));
     writer.section("}}");
     writer.finish()
 }
@@ -117,13 +117,13 @@ pub fn custom_v2_protobuf(kinds: &[(&Kind, Published)]) -> Document {
     let sources: Vec<&Source> = SOURCES.iter().collect();
     let mut writer = Writer::new();
     writer.write(&v2::encode_header(&info()));
-    each_path(&sources, kinds, &mut |path, item| {
+    for_each_path(&sources, kinds, &mut |path, item| {
         if writer.insert_key(path) {
             writer.write(&v2::encode_path(path, &v2::path_item(item)));
         }
     });
 
-    each_v2_definition(kinds, &mut |name, schema| {
+    for_each_v2_definition(kinds, &mut |name, schema| {
         if writer.insert_key(name) {
             writer.write(&v2::encode_definition(name, schema));
         }
@@ -136,7 +136,7 @@ fn info() -> Value {
     json!({"title": "Kubernetes", "version": VERSION})
 }
 
-fn each_path(sources: &[&Source], kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, &Value)) {
+fn for_each_path(sources: &[&Source], kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, &Value)) {
     for source in sources {
         let mut paths = Map::new();
         paths::add(source.group_version(), &mut paths);
@@ -151,7 +151,7 @@ fn each_path(sources: &[&Source], kinds: &[(&Kind, Published)], visit: &mut dyn 
 }
 
 /// Built-in definitions come first, so that a custom kind with the same name cannot replace one.
-fn each_v2_definition(kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, &Value)) {
+fn for_each_v2_definition(kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, &Value)) {
     for (name, schema) in SOURCES.iter().flat_map(Source::parse) {
         visit(&name, &v2::schema(&schema));
     }
@@ -207,13 +207,16 @@ mod tests {
         let index: Value = serde_json::from_slice(index()).unwrap();
         let paths = index["paths"].as_object().unwrap();
         assert_eq!(paths.len(), SOURCES.len());
+
         for (path, entry) in paths {
             let document = document(path).unwrap();
             let url = entry["serverRelativeURL"].as_str().unwrap();
             assert_eq!(url, format!("/openapi/v3/{path}?hash={}", document.hash()));
+
             let text: Value = serde_json::from_slice(&document.json()).unwrap();
             assert_eq!(text["openapi"], "3.0.0");
         }
+
         assert!(document("apis/apps/v2").is_none());
     }
 
@@ -233,7 +236,9 @@ mod tests {
             };
             let item = &text["paths"][format!("/{root}/{namespace}{}/{{name}}", kind.plural)];
             let gvk = json!({"group": kind.group, "kind": kind.kind, "version": kind.version});
+
             assert_eq!(item["patch"]["x-kubernetes-group-version-kind"], gvk);
+
             for expected in ["fieldValidation", "dryRun"] {
                 let parameters = item["patch"]["parameters"].as_array().unwrap();
                 assert!(
@@ -243,6 +248,7 @@ mod tests {
                     "{expected}"
                 );
             }
+
             let schema = &text["components"]["schemas"][definition(kind)];
             assert_eq!(
                 schema["x-kubernetes-group-version-kind"],
@@ -258,9 +264,10 @@ mod tests {
     fn documents_have_no_empty_lists() {
         let paths = SOURCES.iter().map(|source| source.group_version().path());
         let documents = paths.map(|path| document(&path).unwrap());
+
         for document in documents.chain([v2_document()]) {
             let text = String::from_utf8(document.json()).unwrap();
-            let context = text.find("\":[]").map(|at| &text[at - 20..at]);
+            let context = text.find("\":[]").map(|position| &text[position - 20..position]);
             assert_eq!(context, None);
         }
     }
@@ -277,19 +284,20 @@ mod tests {
                 _ => {}
             }
         }
-        let each = SOURCES.iter().map(|source| {
+
+        let v3_documents = SOURCES.iter().map(|source| {
             let path = source.group_version().path();
             (document(&path).unwrap(), "/components/schemas")
         });
-        for (document, definitions) in each.chain([(v2_document(), "/definitions")]) {
+        for (document, definitions) in v3_documents.chain([(v2_document(), "/definitions")]) {
             let text: Value = serde_json::from_slice(&document.json()).unwrap();
             let mut found = Vec::new();
             references(&text, &mut found);
             assert!(!found.is_empty());
             for reference in found {
                 let name = reference.strip_prefix(&format!("#{definitions}/"));
-                let there = name.and_then(|name| text.pointer(definitions)?.get(name));
-                assert!(there.is_some(), "{reference} in {definitions}");
+                let target = name.and_then(|name| text.pointer(definitions)?.get(name));
+                assert!(target.is_some(), "{reference} in {definitions}");
             }
         }
     }

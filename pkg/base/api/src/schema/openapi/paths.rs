@@ -33,10 +33,10 @@ pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
     if version.group.is_empty() {
         let kind = &COMPONENT_STATUS;
         let collection = collection_path(kind, &root);
-        let one = json!({"get": operation(kind, Verb::Get)});
+        let item = json!({"get": operation(kind, Verb::Get)});
         paths.insert(
             format!("{collection}/{{name}}"),
-            with_parameters(one, object_parameters(kind)),
+            with_parameters(item, object_parameters(kind)),
         );
         paths.insert(collection, json!({"get": operation(kind, Verb::List)}));
     }
@@ -312,14 +312,14 @@ fn json_content(definition: &str) -> Value {
 
 /// Name of a kind's schema.
 pub(in crate::schema) fn definition(kind: &Kind) -> String {
-    qualified(kind, kind.kind)
+    qualified_name(kind, kind.kind)
 }
 
 pub(super) fn list_definition(kind: &Kind) -> String {
-    qualified(kind, &kind.list_kind())
+    qualified_name(kind, &kind.list_kind())
 }
 
-fn qualified(kind: &Kind, name: &str) -> String {
+fn qualified_name(kind: &Kind, name: &str) -> String {
     let reversed = kind.group.rsplit('.').collect::<Vec<_>>().join(".");
     let package = match kind.group {
         _ if kind.defined.is_some() => reversed.as_str(),

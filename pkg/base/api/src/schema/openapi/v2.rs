@@ -10,7 +10,7 @@ use super::paths::{SCHEMAS, with_parameters};
 use crate::rules::Fields;
 
 /// Fields that both versions share. Defaults are omitted, as in kube-apiserver.
-const KEPT: [&str; 4] = ["description", "format", "required", "type"];
+const COMMON_FIELDS: [&str; 4] = ["description", "format", "required", "type"];
 
 /// Converts a path from [`super::paths`].
 pub(super) fn path_item(item: &Value) -> Value {
@@ -72,7 +72,7 @@ fn parameter(parameter: &Value) -> Value {
 
 fn schemas(all: &Map<String, Value>) -> Map<String, Value> {
     all.iter()
-        .map(|(name, each)| (name.clone(), schema(each)))
+        .map(|(name, definition)| (name.clone(), schema(definition)))
         .collect()
 }
 
@@ -84,7 +84,7 @@ pub(super) fn schema(schema: &Value) -> Value {
         converted.insert("$ref".to_string(), format!("#/definitions/{name}").into());
     }
 
-    for name in KEPT.into_iter().filter(|name| schema.has(name)) {
+    for name in COMMON_FIELDS.into_iter().filter(|name| schema.has(name)) {
         converted.insert(name.to_string(), schema[name].clone());
     }
 
@@ -131,11 +131,11 @@ pub(super) fn encode_header(info: &Value) -> Vec<u8> {
 }
 
 pub(super) fn encode_path(path: &str, item: &Value) -> Vec<u8> {
-    wrapped(8, &wrapped(2, &named(path, &path_item_message(item)))).0
+    wrap(8, &wrap(2, &named_entry(path, &path_item_message(item)))).0
 }
 
 pub(super) fn encode_definition(name: &str, schema: &Value) -> Vec<u8> {
-    wrapped(9, &wrapped(1, &named(name, &schema_message(schema)))).0
+    wrap(9, &wrap(1, &named_entry(name, &schema_message(schema)))).0
 }
 
 fn path_item_message(item: &Value) -> Message {
@@ -162,10 +162,10 @@ fn operation_message(operation: &Value) -> Message {
         query.text(4, parameter.text("name"));
         query.text(6, parameter.text("type"));
         // ParametersItem, Parameter and NonBodyParameter, nested as oneofs.
-        message.message(8, &wrapped(1, &wrapped(2, &wrapped(3, &query))));
+        message.message(8, &wrap(1, &wrap(2, &wrap(3, &query))));
     }
 
-    extension_messages(&mut message, 13, operation);
+    encode_extensions(&mut message, 13, operation);
     message
 }
 
@@ -175,7 +175,7 @@ fn schema_message(schema: &Value) -> Message {
     message.text(2, schema.text("format"));
     message.text(3, schema.text("title"));
     message.text(4, schema.text("description"));
-    constraints(&mut message, schema);
+    encode_constraints(&mut message, schema);
 
     for name in schema.list("required") {
         message.text(19, name.as_str().unwrap_or_default());
@@ -187,7 +187,7 @@ fn schema_message(schema: &Value) -> Message {
         message.message(21, &inner);
     } else if schema.has("additionalProperties") {
         let inner = schema_message(&schema["additionalProperties"]);
-        message.message(21, &wrapped(1, &inner));
+        message.message(21, &wrap(1, &inner));
     }
 
     if schema.has("type") {
@@ -196,23 +196,23 @@ fn schema_message(schema: &Value) -> Message {
         message.message(22, &types);
     }
     if schema.has("items") {
-        message.message(23, &wrapped(1, &schema_message(&schema["items"])));
+        message.message(23, &wrap(1, &schema_message(&schema["items"])));
     }
 
     let mut properties = Message::default();
     for (name, property) in schema["properties"].as_object().into_iter().flatten() {
-        properties.message(1, &named(name, &schema_message(property)));
+        properties.message(1, &named_entry(name, &schema_message(property)));
     }
     if !properties.0.is_empty() {
         message.message(25, &properties);
     }
 
-    extension_messages(&mut message, 31, schema);
+    encode_extensions(&mut message, 31, schema);
     message
 }
 
 /// The keywords that only the schemas of custom kinds have.
-fn constraints(message: &mut Message, schema: &Value) {
+fn encode_constraints(message: &mut Message, schema: &Value) {
     for (field, name) in [(6, "multipleOf"), (7, "maximum"), (9, "minimum")] {
         if let Some(number) = schema[name].as_f64() {
             message.double(field, number);
@@ -247,22 +247,22 @@ fn constraints(message: &mut Message, schema: &Value) {
 }
 
 /// Encodes the `x-` extensions. Their values are YAML text, of which JSON is a subset.
-fn extension_messages(message: &mut Message, field: u32, value: &Value) {
+fn encode_extensions(message: &mut Message, field: u32, value: &Value) {
     for (name, value) in extensions(value) {
         let mut any = Message::default();
         any.text(2, &value.to_string());
-        message.message(field, &named(&name, &any));
+        message.message(field, &named_entry(&name, &any));
     }
 }
 
-fn named(name: &str, value: &Message) -> Message {
+fn named_entry(name: &str, value: &Message) -> Message {
     let mut message = Message::default();
     message.text(1, name);
     message.message(2, value);
     message
 }
 
-fn wrapped(field: u32, inner: &Message) -> Message {
+fn wrap(field: u32, inner: &Message) -> Message {
     let mut message = Message::default();
     message.message(field, inner);
     message
@@ -325,9 +325,12 @@ mod tests {
             0xfa, 0x01, 0x0a, 0x0a, 0x03, b'x', b'-', b'a', 0x12, 0x03, 0x12, 0x01,
             b'1', // 31: extension
         ];
+
         assert_eq!(encoded.0, expected);
+
         let reference = schema(&json!({"allOf": [{"$ref": "#/components/schemas/a"}], "default": {}}));
         assert_eq!(schema_message(&reference).0, b"\x0a\x0f#/definitions/a");
+
         let mut long = Message::default();
         long.text(1, &"a".repeat(300));
         assert_eq!(long.0[..3], [0x0a, 0xac, 0x02]);
@@ -337,13 +340,15 @@ mod tests {
     fn version_3_converts_to_version_2() {
         let port = json!({"oneOf": [{"type": "integer"}, {"type": "string"}], "format": "int-or-string"});
         let list = json!({"type": "array", "items": {"$ref": "#/components/schemas/p"}, "default": []});
-        let whole = json!({"type": "object", "required": ["port"], "properties": {"port": port, "list": list}, "x-a": [1]});
+        let object = json!({"type": "object", "required": ["port"], "properties": {"port": port, "list": list}, "x-a": [1]});
         let list = json!({"type": "array", "items": {"$ref": "#/definitions/p"}});
         let port = json!({"type": "string", "format": "int-or-string"});
+
         assert_eq!(
-            schema(&whole),
+            schema(&object),
             json!({"type": "object", "required": ["port"], "properties": {"port": port, "list": list}, "x-a": [1]})
         );
+
         let content = json!({"application/json": {"schema": {"$ref": "#/components/schemas/a"}}});
         let query =
             json!({"name": "dryRun", "in": "query", "description": "d", "schema": {"type": "string"}});
@@ -352,6 +357,7 @@ mod tests {
             "responses": {"201": {"description": "Created", "content": content}}, "x-kubernetes-action": "post",
         });
         let reference = json!({"$ref": "#/definitions/a"});
+
         assert_eq!(
             path_item(&json!({"post": post, "parameters": [query]})),
             json!({

@@ -23,11 +23,11 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         errors.push(main.required(""));
     }
 
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for container in [&init, &main].into_iter().flat_map(Field::items) {
         let name = container.get("name");
         errors.extend(name.check_required(names::dns_label));
-        if !name.is_empty() && !known.insert(name.text()) {
+        if !name.is_empty() && !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
         errors.extend(validate_container(&container, &volumes));
@@ -62,16 +62,18 @@ pub(super) fn validate_container(container: &Field<'_>, volumes: &HashSet<&str>)
     errors.extend(
         container
             .get("terminationMessagePolicy")
-            .check_supported(&["File", "FallbackToLogsOnError"]),
+            .check_optional_one_of(&["File", "FallbackToLogsOnError"]),
     );
+
     errors.extend(validate_ports(&container.get("ports")));
     errors.extend(environment::validate(container));
     errors.extend(volumes::validate_mounts(container, volumes));
     errors.extend(
         container
             .get("imagePullPolicy")
-            .check_supported(&volumes::PULL_POLICIES),
+            .check_optional_one_of(&volumes::PULL_POLICIES),
     );
+
     errors.extend(validate_resources(&container.get("resources")));
     errors.extend(security::validate_container(&container.get("securityContext")));
     errors
@@ -79,11 +81,11 @@ pub(super) fn validate_container(container: &Field<'_>, volumes: &HashSet<&str>)
 
 fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for port in ports.items() {
         let name = port.get("name");
         errors.extend(name.check_optional(names::port_name));
-        if !name.is_empty() && !known.insert(name.text()) {
+        if !name.is_empty() && !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
 
@@ -98,7 +100,7 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
         if host_port.number() != 0 {
             errors.extend(host_port.check_port());
         }
-        errors.extend(port.get("protocol").check_known(&PROTOCOLS));
+        errors.extend(port.get("protocol").check_required_one_of(&PROTOCOLS));
     }
 
     errors
@@ -110,7 +112,7 @@ fn validate_host_ports(spec: &Field<'_>) -> Vec<FieldError> {
     let has_host_network = spec.value.flag("hostNetwork");
 
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     let ports = containers
         .items()
         .flat_map(|container| container.get("ports").items().collect::<Vec<_>>());
@@ -127,7 +129,7 @@ fn validate_host_ports(spec: &Field<'_>) -> Vec<FieldError> {
         let protocol = port.value.text("protocol");
         let ip = port.value.text("hostIP");
         let text = format!("{protocol}/{ip}/{}", host_port.number());
-        if !known.insert(text.clone()) {
+        if !seen.insert(text.clone()) {
             errors.push(FieldError::duplicate(host_port.path, text));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::volumes::no_backsteps;
+use super::volumes::check_no_backsteps;
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
@@ -38,15 +38,15 @@ const SOURCES: [&str; 5] = [
 pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for variable in container.get("env").items() {
-        errors.extend(variable.get("name").check_required(variable_name));
+        errors.extend(variable.get("name").check_required(check_variable_name));
         errors.extend(validate_source(
             &variable.get("valueFrom"),
             variable.value.text("value"),
         ));
     }
 
-    let all = container.get("envFrom");
-    for source in all.items() {
+    let sources = container.get("envFrom");
+    for source in sources.items() {
         let mut count = 0;
         for field in ["configMapRef", "secretRef"] {
             let reference = source.get(field);
@@ -66,7 +66,7 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
             1 => continue,
             _ => "may not have more than one field specified at a time",
         };
-        errors.push(FieldError::invalid(all.path.clone(), "", detail));
+        errors.push(FieldError::invalid(sources.path.clone(), "", detail));
     }
 
     errors
@@ -103,7 +103,7 @@ pub(super) fn validate_files(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn variable_name(name: &str) -> Vec<String> {
+fn check_variable_name(name: &str) -> Vec<String> {
     if name.chars().all(|c| (' '..='~').contains(&c) && c != '=') {
         return Vec::new();
     }
@@ -140,7 +140,7 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
         .iter()
         .any(|prefix| resource.text().starts_with(prefix));
     if source.value.has("resourceFieldRef") && !is_huge_pages {
-        errors.extend(resource.check_known(&RESOURCES));
+        errors.extend(resource.check_required_one_of(&RESOURCES));
     }
 
     for name in ["configMapKeyRef", "secretKeyRef"] {
@@ -152,9 +152,9 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
 
     let file = source.get("fileKeyRef");
     if file.is_set() {
-        errors.extend(file.get("key").check_required(variable_name));
+        errors.extend(file.get("key").check_required(check_variable_name));
         errors.extend(file.get("volumeName").check_required(names::dns_label));
-        errors.extend(file.get("path").check_required(no_backsteps));
+        errors.extend(file.get("path").check_required(check_no_backsteps));
     }
 
     let detail = match SOURCES.iter().filter(|name| source.value.has(name)).count() {

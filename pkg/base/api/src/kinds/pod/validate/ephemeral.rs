@@ -11,7 +11,7 @@ use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
 
 /// Fields that would have no effect, or would change the pod's scheduling requirements.
-const NOT_ALLOWED: [&str; 8] = [
+const FORBIDDEN_FIELDS: [&str; 8] = [
     "lifecycle",
     "livenessProbe",
     "ports",
@@ -41,7 +41,7 @@ pub(super) fn validate(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
         let name = container.text("name");
         let change = match current.get(name) {
             None => "removed",
-            Some(now) if *now != container => "changed",
+            Some(updated) if *updated != container => "changed",
             Some(_) => continue,
         };
         errors.push(list.forbidden(&format!(
@@ -50,8 +50,8 @@ pub(super) fn validate(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     }
 
     let targets: HashSet<&str> = container_names(spec, "containers").collect();
-    let mut known = targets.clone();
-    known.extend(container_names(spec, "initContainers"));
+    let mut seen = targets.clone();
+    seen.extend(container_names(spec, "initContainers"));
     let volumes = volumes::names(spec);
 
     for container in list.items() {
@@ -62,11 +62,11 @@ pub(super) fn validate(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
 
         let name = container.get("name");
         errors.extend(name.check_required(names::dns_label));
-        if !name.is_empty() && !known.insert(name.text()) {
+        if !name.is_empty() && !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
 
-        for name in NOT_ALLOWED {
+        for name in FORBIDDEN_FIELDS {
             let field = container.get(name);
             if !field.is_empty() && !field.value.as_object().is_some_and(Map::is_empty) {
                 errors.push(field.forbidden("cannot be set for an Ephemeral Container"));
@@ -89,8 +89,8 @@ fn container_names<'a>(spec: &Field<'a>, list: &str) -> impl Iterator<Item = &'a
 mod tests {
     use serde_json::json;
 
-    use super::super::super::KIND;
     use super::*;
+    use crate::kinds::pod::KIND;
 
     fn pod(ephemeral: Value) -> Value {
         let mut pod = json!({
@@ -102,20 +102,25 @@ mod tests {
         pod
     }
 
+    fn update_errors(new: Value, old: Value) -> Vec<String> {
+        KIND.messages(&pod(new), Some(&pod(old)))
+    }
+
     #[test]
     fn containers_for_debugging_are_added_and_stay() {
         let one =
             json!({"name": "debugger-a", "image": "busybox", "stdin": true, "targetContainerName": "web"});
         let other = json!({"name": "debugger-b", "image": "busybox"});
-        let errors = |new: Value, old: Value| KIND.messages(&pod(new), Some(&pod(old)));
-        assert!(errors(json!([one]), Value::Null).is_empty());
-        assert!(errors(json!([one, other]), json!([one])).is_empty());
-        let removed = errors(json!([other]), json!([one]));
+        assert!(update_errors(json!([one]), Value::Null).is_empty());
+        assert!(update_errors(json!([one, other]), json!([one])).is_empty());
+
+        let removed = update_errors(json!([other]), json!([one]));
         assert!(
             removed[0].contains("\"debugger-a\" may not be removed"),
             "{removed:?}"
         );
-        for (container, why) in [
+
+        for (container, expected) in [
             (json!({"name": "web", "image": "i"}), "Duplicate value"),
             (json!({"name": "d"}), "image: Required value"),
             (
@@ -127,8 +132,8 @@ mod tests {
                 "cannot be set",
             ),
         ] {
-            let found = errors(json!([container]), Value::Null);
-            assert!(found.len() == 1 && found[0].contains(why), "{found:?}");
+            let found = update_errors(json!([container]), Value::Null);
+            assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         }
     }
 }

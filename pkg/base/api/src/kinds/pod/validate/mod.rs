@@ -90,8 +90,9 @@ pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     errors.extend(pod_resources::validate(spec));
     errors.extend(
         spec.get("restartPolicy")
-            .check_known(&["Always", "Never", "OnFailure"]),
+            .check_required_one_of(&["Always", "Never", "OnFailure"]),
     );
+
     errors.extend(spec.get("nodeSelector").check_labels());
     errors.extend(security::validate_pod(spec));
     errors.extend(os::validate(spec));
@@ -101,6 +102,7 @@ pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
         &spec.get("overhead"),
         spec.get("overhead").value,
     ));
+
     errors.extend(network::validate(spec));
     errors.extend(
         spec.get("serviceAccountName")
@@ -218,14 +220,16 @@ mod tests {
             pod["status"],
             json!({"phase": "Pending", "qosClass": "BestEffort"})
         );
+
         let container = &pod["spec"]["containers"][0];
         assert_eq!(
             (&container["imagePullPolicy"], &container["ports"][0]["protocol"]),
             (&json!("Always"), &json!("TCP"))
         );
-        let mut again = pod.clone();
-        (KIND.default)(&mut again, Some(&pod));
-        assert_eq!(again, pod);
+
+        let mut reapplied = pod.clone();
+        (KIND.default)(&mut reapplied, Some(&pod));
+        assert_eq!(reapplied, pod);
     }
 
     #[test]
@@ -238,7 +242,9 @@ mod tests {
         let mut labelled = old.clone();
         labelled["metadata"]["labels"] = json!({"a": "b"});
         (KIND.default)(&mut labelled, Some(&old));
+
         assert_eq!(errors(&labelled, Some(&old)), [""; 0]);
+
         labelled["spec"]["volumes"][0]["configMap"]["name"] = json!("other");
         assert_eq!(errors(&labelled, Some(&old)).len(), 1);
     }
@@ -275,12 +281,13 @@ mod tests {
         }
     }
 
-    /// `refusals.json` has what kube-apiserver 1.34.3 answered to pods of one container, most of which cannot
-    /// run. Rows with `since` have the messages of that version's source.
+    /// `refusals.json` has the responses of kube-apiserver 1.34.3 to pods of one container, most of which are
+    /// invalid. Rows with `since` have the messages of that version's source.
     #[test]
     fn pods_are_refused_as_in_kubernetes() {
         let rows: Vec<Value> = serde_json::from_str(include_str!("refusals.json")).unwrap();
-        let mut differing = Vec::new();
+        let mut differences = Vec::new();
+
         for row in rows {
             let expected = row.list("errors").iter().filter_map(Value::as_str);
             let mut expected: Vec<String> = expected.map(str::to_string).collect();
@@ -288,12 +295,14 @@ mod tests {
             let mut found = errors(&new, None);
             expected.sort();
             found.sort();
+
             if found != expected {
-                differing.push(format!(
+                differences.push(format!(
                     "{}\n  expected {expected:#?}\n  found {found:#?}",
                     row["spec"]
                 ));
             }
+
             let mut labelled = new.clone();
             labelled["metadata"]["labels"] = json!({"a": "b"});
             labelled["spec"]["containers"][0]["image"] = json!("other");
@@ -303,7 +312,7 @@ mod tests {
                 "stored by an earlier version: {new}"
             );
         }
-        assert!(differing.is_empty(), "{}", differing.join("\n"));
+        assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
 
     #[test]
@@ -312,7 +321,9 @@ mod tests {
         let mut new = old.clone();
         new["spec"]["containers"][0]["image"] = json!("i:2");
         new["spec"]["nodeName"] = json!("n1");
+
         assert_eq!(errors(&new, Some(&old)), [""; 0]);
+
         let mut moved = new.clone();
         moved["spec"]["nodeName"] = json!("n2");
         let found = errors(&moved, Some(&new));
@@ -323,18 +334,18 @@ mod tests {
     }
 
     /// A pod with one container and an `emptyDir`.
-    fn pod_with(of_container: &Value, of_spec: &Value) -> Value {
+    fn pod_with(container_fields: &Value, spec_fields: &Value) -> Value {
         let mut spec = json!({"containers": [{"name": "a", "image": "i"}], "volumes": [{"name": "v"}]});
-        for (name, value) in of_container.as_object().unwrap() {
+        for (name, value) in container_fields.as_object().unwrap() {
             spec["containers"][0][name] = value.clone();
         }
-        for (name, value) in of_spec.as_object().unwrap() {
+        for (name, value) in spec_fields.as_object().unwrap() {
             spec[name] = value.clone();
         }
         pod(spec)
     }
 
-    fn assert_answers(rows: &[(Value, Value, &str)]) {
+    fn assert_errors(rows: &[(Value, Value, &str)]) {
         for (container, spec, expected) in rows {
             let found = errors(&pod_with(container, spec), None).join("; ");
             assert!(
@@ -344,12 +355,15 @@ mod tests {
         }
     }
 
+    fn container_with_rules(rules: Value) -> Value {
+        json!({"restartPolicy": "Never", "restartPolicyRules": rules})
+    }
+
     #[test]
     fn restart_rules_are_validated() {
         let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
-        let with = |rules: Value| json!({"restartPolicy": "Never", "restartPolicyRules": rules});
         let rows = [
-            (with(json!([rule])), ""),
+            (container_with_rules(json!([rule])), ""),
             (
                 json!({"restartPolicy": "Once"}),
                 "supported values: \"Always\", \"Never\", \"OnFailure\"",
@@ -359,49 +373,60 @@ mod tests {
                 "must specify restartPolicy when restart rules are used",
             ),
             (
-                with(json!(vec![&rule; 21])),
+                container_with_rules(json!(vec![&rule; 21])),
                 "Too many: 21: must have at most 20 items",
             ),
             (
-                with(json!([{"action": "Restart"}])),
+                container_with_rules(json!([{"action": "Restart"}])),
                 "[0].exitCodes: Required value: must be specified",
             ),
             (
-                with(json!([{"exitCodes": {"operator": "In"}}])),
+                container_with_rules(json!([{"exitCodes": {"operator": "In"}}])),
                 "\"Restart\", \"RestartAllContainers\"",
             ),
             (
-                with(json!([{"action": "Restart", "exitCodes": {}}])),
+                container_with_rules(json!([{"action": "Restart", "exitCodes": {}}])),
                 "supported values: \"In\", \"NotIn\"",
             ),
         ];
-        assert_answers(&rows.map(|(container, expected)| (container, json!({}), expected)));
+
+        assert_errors(&rows.map(|(container, expected)| (container, json!({}), expected)));
+    }
+
+    fn env_from_file(volume: &str, path: &str) -> Value {
+        json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": volume, "path": path, "key": "A"}}}]})
     }
 
     #[test]
     fn environment_files_are_in_an_empty_dir() {
-        let from = |volume: &str, path: &str| json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": volume, "path": path, "key": "A"}}}]});
         let host = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc"}}]});
-        assert_answers(&[
-            (from("v", "a.env"), json!({}), ""),
-            (from("v", "../a.env"), json!({}), "must not contain '..'"),
-            (from("v", ""), json!({}), "fileKeyRef.path: Required value"),
+        assert_errors(&[
+            (env_from_file("v", "a.env"), json!({}), ""),
+            (env_from_file("v", "../a.env"), json!({}), "must not contain '..'"),
             (
-                from("w", "a.env"),
+                env_from_file("v", ""),
+                json!({}),
+                "fileKeyRef.path: Required value",
+            ),
+            (
+                env_from_file("w", "a.env"),
                 json!({}),
                 "fileKeyRef.volumeName: Not found: \"w\"",
             ),
             (
-                from("v", "a.env"),
+                env_from_file("v", "a.env"),
                 host,
                 "referenced volume must be of type emptyDir",
             ),
         ]);
     }
 
+    fn image_volume(source: Value) -> Value {
+        json!({"volumes": [{"name": "v", "image": source}]})
+    }
+
     #[test]
     fn hostname_overrides_and_image_volumes_are_validated() {
-        let image = |source: Value| json!({"volumes": [{"name": "v", "image": source}]});
         let rows = [
             (json!({"hostnameOverride": "a.example"}), ""),
             (
@@ -416,33 +441,37 @@ mod tests {
                 json!({"hostnameOverride": "a", "setHostnameAsFQDN": true}),
                 "when setHostnameAsFQDN is true",
             ),
-            (image(json!({"reference": "data"})), ""),
+            (image_volume(json!({"reference": "data"})), ""),
             (
-                image(json!({})),
+                image_volume(json!({})),
                 "spec.volumes[0].image.reference: Required value",
             ),
             (
-                image(json!({"reference": "data", "pullPolicy": "Often"})),
+                image_volume(json!({"reference": "data", "pullPolicy": "Often"})),
                 "\"IfNotPresent\", \"Never\"",
             ),
         ];
-        assert_answers(&rows.map(|(spec, expected)| (json!({}), spec, expected)));
+
+        assert_errors(&rows.map(|(spec, expected)| (json!({}), spec, expected)));
+    }
+
+    fn cpu_resources(part: &str, amount: &str) -> Value {
+        json!({"resources": {part: {"cpu": amount}}})
     }
 
     #[test]
     fn containers_fit_into_pod_level_resources() {
-        let cpu = |part: &str, amount: &str| json!({"resources": {part: {"cpu": amount}}});
         let storage = json!({"resources": {"requests": {"ephemeral-storage": "1"}}});
-        assert_answers(&[
-            (cpu("requests", "1"), cpu("limits", "2"), ""),
+        assert_errors(&[
+            (cpu_resources("requests", "1"), cpu_resources("limits", "2"), ""),
             (
-                cpu("requests", "2"),
-                cpu("requests", "1"),
+                cpu_resources("requests", "2"),
+                cpu_resources("requests", "1"),
                 "aggregate container requests of 2",
             ),
             (
-                cpu("limits", "3"),
-                cpu("limits", "2"),
+                cpu_resources("limits", "3"),
+                cpu_resources("limits", "2"),
                 "must be less than or equal to pod limits of 2",
             ),
             (

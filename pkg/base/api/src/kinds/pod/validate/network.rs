@@ -12,7 +12,11 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let policies = ["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
-    let mut errors: Vec<FieldError> = spec.get("dnsPolicy").check_known(&policies).into_iter().collect();
+    let mut errors: Vec<FieldError> = spec
+        .get("dnsPolicy")
+        .check_required_one_of(&policies)
+        .into_iter()
+        .collect();
     errors.extend(validate_dns_config(spec));
     errors.extend(spec.get("hostname").check_optional(names::dns_label));
     errors.extend(spec.get("subdomain").check_optional(names::dns_label));

@@ -61,13 +61,13 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
 }
 
 /// Fields of the security contexts of the pod and of all its containers.
-fn context_fields<'a>(spec: &Field<'a>, of_pod: &[&str], of_containers: &[&str]) -> Vec<Field<'a>> {
+fn context_fields<'a>(spec: &Field<'a>, pod_fields: &[&str], container_fields: &[&str]) -> Vec<Field<'a>> {
     let context = spec.get("securityContext");
-    let mut fields: Vec<Field<'a>> = of_pod.iter().map(|name| context.get(name)).collect();
+    let mut fields: Vec<Field<'a>> = pod_fields.iter().map(|name| context.get(name)).collect();
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in spec.get(list).items() {
             let context = container.get("securityContext");
-            fields.extend(of_containers.iter().map(|name| context.get(name)));
+            fields.extend(container_fields.iter().map(|name| context.get(name)));
         }
     }
 

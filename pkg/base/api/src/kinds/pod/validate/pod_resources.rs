@@ -2,7 +2,7 @@
 
 use super::containers::validate_resources;
 use crate::field::FieldError;
-use crate::quota::{listed, peak};
+use crate::quota::{listed, peak_resources};
 use crate::rules::{Field, Fields};
 use crate::types::is_pod_level;
 
@@ -44,12 +44,12 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
 fn validate_containers_fit(spec: &Field<'_>, resources: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for part in ["requests", "limits"] {
-        let needed = peak(spec.value, &|container| listed(&container["resources"], part));
+        let aggregate = peak_resources(spec.value, &|container| listed(&container["resources"], part));
         for (name, amount) in listed(resources.value, part) {
             // The limits of containers may add up to more, except for huge pages.
             let is_summed = part == "requests" || name.starts_with("hugepages-");
             if is_summed
-                && let Some(sum) = needed.get(&name)
+                && let Some(sum) = aggregate.get(&name)
                 && sum.exceeds(amount)
             {
                 let detail = format!("must be greater than or equal to aggregate container {part} of {sum}");

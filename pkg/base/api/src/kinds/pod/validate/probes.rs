@@ -96,11 +96,11 @@ pub(super) fn validate_init(container: &Field<'_>) -> Vec<FieldError> {
 }
 
 fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
-    let mut set = kinds
+    let mut handlers = kinds
         .iter()
         .map(|kind| (*kind, owner.get(kind)))
         .filter(|(_, action)| action.is_set());
-    let Some((kind, action)) = set.next() else {
+    let Some((kind, action)) = handlers.next() else {
         return vec![owner.required("must specify a handler type")];
     };
 
@@ -115,7 +115,7 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
         }
         "httpGet" => {
             let mut errors = validate_port(&action.get("port"));
-            errors.extend(action.get("scheme").check_supported(&["HTTP", "HTTPS"]));
+            errors.extend(action.get("scheme").check_optional_one_of(&["HTTP", "HTTPS"]));
             errors.extend(validate_header_names(&action.get("httpHeaders")));
             errors
         }
@@ -123,7 +123,7 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
         _ => Vec::new(),
     };
 
-    errors.extend(set.map(|(_, action)| action.forbidden("may not specify more than 1 handler type")));
+    errors.extend(handlers.map(|(_, action)| action.forbidden("may not specify more than 1 handler type")));
     errors
 }
 

@@ -19,11 +19,11 @@ const PARTS: [&str; 2] = ["requests", "limits"];
 pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Vec<FieldError> {
     let policies = container.get("resizePolicy");
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for policy in policies.items() {
         let resource = policy.get("resourceName").text();
         let restart = policy.get("restartPolicy").text();
-        if !known.insert(resource) {
+        if !seen.insert(resource) {
             errors.push(FieldError::duplicate(policy.path.clone(), resource));
         }
 
@@ -107,7 +107,7 @@ pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> 
     if is_rest_changed
         || containers
             .iter()
-            .any(|(new, old)| differs(new.value, old, &RESIZABLE))
+            .any(|(new, old)| resources_differ(new.value, old, &RESIZABLE))
     {
         errors.push(spec.forbidden("only cpu and memory resources are mutable"));
     }
@@ -131,7 +131,7 @@ fn validate_pod_level(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     }
 
     let mut errors = validate_not_removed(&resources, &old["resources"], "pod-level resource");
-    if differs(spec.value, old, &RESIZABLE) {
+    if resources_differ(spec.value, old, &RESIZABLE) {
         errors.push(spec.forbidden("only cpu and memory resources are mutable at pod-level"));
     }
 
@@ -140,7 +140,7 @@ fn validate_pod_level(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
 
 fn validate_init_container(new: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if differs(new.value, old, &RESIZABLE) {
+    if resources_differ(new.value, old, &RESIZABLE) {
         errors
             .push(new.forbidden("only cpu and memory resources for init or sidecar containers are mutable"));
     }
@@ -150,7 +150,7 @@ fn validate_init_container(new: &Field<'_>, old: &Value) -> Vec<FieldError> {
         .list("resizePolicy")
         .iter()
         .any(|policy| policy["restartPolicy"] == "RestartContainer");
-    if restarts && !is_sidecar(old) && differs(new.value, old, &[]) {
+    if restarts && !is_sidecar(old) && resources_differ(new.value, old, &[]) {
         let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
         errors.push(new.forbidden(detail));
     }
@@ -207,7 +207,7 @@ fn validate_not_removed(resources: &Field<'_>, old: &Value, noun: &str) -> Vec<F
 }
 
 /// Whether the resize policy or the resources of a container or pod differ, apart from the `mutable` ones.
-fn differs(new: &Value, old: &Value, mutable: &[&str]) -> bool {
+fn resources_differ(new: &Value, old: &Value, mutable: &[&str]) -> bool {
     new.list("resizePolicy") != old.list("resizePolicy")
         || new["resources"].list("claims") != old["resources"].list("claims")
         || PARTS

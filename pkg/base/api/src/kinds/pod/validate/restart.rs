@@ -13,7 +13,7 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
     let policy = container.get("restartPolicy");
     let rules = container.get("restartPolicyRules");
     let mut errors = Vec::new();
-    errors.extend(policy.check_supported(&POLICIES));
+    errors.extend(policy.check_optional_one_of(&POLICIES));
     if !policy.is_set() && !rules.is_empty() {
         errors.push(policy.required("must specify restartPolicy when restart rules are used"));
     }

@@ -29,7 +29,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         }
 
         let action = spread.get("whenUnsatisfiable");
-        errors.extend(action.check_known(&["DoNotSchedule", "ScheduleAnyway"]));
+        errors.extend(action.check_required_one_of(&["DoNotSchedule", "ScheduleAnyway"]));
     }
 
     let tolerations = spec.get("tolerations");
@@ -109,11 +109,11 @@ pub(crate) fn validate_toleration(toleration: &Field<'_>) -> Vec<FieldError> {
             errors.push(FieldError::invalid(operator.path.clone(), value.text(), detail));
         }
         "Exists" => {}
-        _ => errors.extend(operator.check_known(&["Equal", "Exists"])),
+        _ => errors.extend(operator.check_required_one_of(&["Equal", "Exists"])),
     }
 
     if !effect.is_empty() {
-        errors.extend(effect.check_known(&["NoSchedule", "PreferNoSchedule", "NoExecute"]));
+        errors.extend(effect.check_required_one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]));
     }
 
     errors

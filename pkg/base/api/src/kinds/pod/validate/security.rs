@@ -35,12 +35,12 @@ pub(super) fn validate_pod(spec: &Field<'_>) -> Vec<FieldError> {
     errors.extend(
         context
             .get("fsGroupChangePolicy")
-            .check_supported(&["Always", "OnRootMismatch"]),
+            .check_optional_one_of(&["Always", "OnRootMismatch"]),
     );
     errors.extend(
         context
             .get("supplementalGroupsPolicy")
-            .check_supported(&["Merge", "Strict"]),
+            .check_optional_one_of(&["Merge", "Strict"]),
     );
 
     if spec.value.flag("shareProcessNamespace") && spec.value.flag("hostPID") {
@@ -56,11 +56,11 @@ pub(super) fn validate_pod(spec: &Field<'_>) -> Vec<FieldError> {
 
 fn validate_sysctls(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for sysctl in spec.get("securityContext").get("sysctls").items() {
         let name = sysctl.get("name");
         let malformed = name.check_required(names::sysctl);
-        let is_duplicate = !known.insert(name.text());
+        let is_duplicate = !seen.insert(name.text());
         if is_duplicate && malformed.is_empty() {
             errors.push(name.duplicate());
         }
@@ -113,7 +113,11 @@ pub(super) fn validate_app_armor_change(new: &Value, old: &Value) -> Vec<FieldEr
 
 pub(super) fn validate_container(context: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_ids(context, &["runAsUser", "runAsGroup"]);
-    errors.extend(context.get("procMount").check_supported(&["Default", "Unmasked"]));
+    errors.extend(
+        context
+            .get("procMount")
+            .check_optional_one_of(&["Default", "Unmasked"]),
+    );
     errors.extend(validate_seccomp(&context.get("seccompProfile")));
 
     if context.value["allowPrivilegeEscalation"] == false {
@@ -155,7 +159,7 @@ fn validate_seccomp(profile: &Field<'_>) -> Vec<FieldError> {
 
     let type_ = profile.get("type");
     let mut errors: Vec<FieldError> = type_
-        .check_known(&["Localhost", "RuntimeDefault", "Unconfined"])
+        .check_required_one_of(&["Localhost", "RuntimeDefault", "Unconfined"])
         .into_iter()
         .collect();
 

@@ -36,12 +36,12 @@ const TOKEN_LIFETIME_MIN: i64 = 600;
 
 pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for volume in volumes.items() {
         errors.extend(validate_source(&volume));
         let name = volume.get("name");
         errors.extend(name.check_required(names::dns_label));
-        if !name.is_empty() && !known.insert(name.text()) {
+        if !name.is_empty() && !seen.insert(name.text()) {
             errors.push(name.duplicate());
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn validate_image_references(volumes: &Field<'_>) -> Vec<FieldError> 
         .items()
         .map(|volume| volume.get("image"))
         .filter(Field::is_set)
-        .flat_map(|image| required(&image, "reference"))
+        .flat_map(|image| require_field(&image, "reference"))
         .collect()
 }
 
@@ -107,10 +107,10 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
             }
         }
         "hostPath" => validate_host_path(&source),
-        "image" => Vec::from_iter(source.get("pullPolicy").check_supported(&PULL_POLICIES)),
-        "secret" => [required(&source, "secretName"), validate_files(&source)].concat(),
-        "configMap" => [required(&source, "name"), validate_files(&source)].concat(),
-        "persistentVolumeClaim" => required(&source, "claimName"),
+        "image" => Vec::from_iter(source.get("pullPolicy").check_optional_one_of(&PULL_POLICIES)),
+        "secret" => [require_field(&source, "secretName"), validate_files(&source)].concat(),
+        "configMap" => [require_field(&source, "name"), validate_files(&source)].concat(),
+        "persistentVolumeClaim" => require_field(&source, "claimName"),
         "downwardAPI" => validate_files(&source),
         "projected" => source
             .get("sources")
@@ -124,7 +124,7 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn required(source: &Field<'_>, name: &str) -> Vec<FieldError> {
+fn require_field(source: &Field<'_>, name: &str) -> Vec<FieldError> {
     let field = source.get(name);
     if field.is_empty() {
         vec![field.required("")]
@@ -137,9 +137,9 @@ pub(crate) fn validate_host_path(source: &Field<'_>) -> Vec<FieldError> {
     let path = source.get("path");
     let mut errors = match path.text() {
         "" => vec![path.required("")],
-        _ => path.check(no_backsteps),
+        _ => path.check(check_no_backsteps),
     };
-    errors.extend(source.get("type").check_supported(&HOST_PATH_TYPES));
+    errors.extend(source.get("type").check_optional_one_of(&HOST_PATH_TYPES));
     errors
 }
 
@@ -153,7 +153,7 @@ fn validate_files(source: &Field<'_>) -> Vec<FieldError> {
         if path.is_empty() {
             errors.push(path.required(""));
         }
-        errors.extend(path.check_optional(descending_path));
+        errors.extend(path.check_optional(check_descending_path));
         errors.extend(validate_mode(&item.get("mode")));
     }
 
@@ -179,7 +179,7 @@ fn validate_projected(source: &Field<'_>) -> Vec<FieldError> {
         errors.push(lifetime.invalid("may not specify a duration less than 10 minutes"));
     }
     if token.is_set() {
-        errors.extend(required(&token, "path"));
+        errors.extend(require_field(&token, "path"));
     }
 
     errors
@@ -192,7 +192,7 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
 
     let mut errors = Vec::new();
     for (list, path) in [(&mounts, "mountPath"), (&devices, "devicePath")] {
-        let mut known = HashSet::new();
+        let mut seen = HashSet::new();
         for mount in list.items() {
             let name = mount.get("name");
             let path = mount.get(path);
@@ -205,7 +205,7 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
             if path.is_empty() {
                 errors.push(path.required(""));
             }
-            if !known.insert(path.text()) {
+            if !seen.insert(path.text()) {
                 errors.push(path.invalid("must be unique"));
             }
         }
@@ -221,28 +221,28 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
                 errors.extend(
                     mount
                         .get_below(&mounts.path, name)
-                        .check_optional(descending_path),
+                        .check_optional(check_descending_path),
                 );
             }
         }
 
         let propagation = mount.get_below(&mounts.path, "mountPropagation");
-        errors.extend(propagation.check_supported(&["Bidirectional", "HostToContainer", "None"]));
+        errors.extend(propagation.check_optional_one_of(&["Bidirectional", "HostToContainer", "None"]));
     }
 
     errors
 }
 
 /// A path within a volume (`validateLocalDescendingPath`).
-fn descending_path(path: &str) -> Vec<String> {
-    let mut problems = no_backsteps(path);
+fn check_descending_path(path: &str) -> Vec<String> {
+    let mut problems = check_no_backsteps(path);
     if path.starts_with('/') {
         problems.insert(0, "must be a relative path".to_string());
     }
     problems
 }
 
-pub(super) fn no_backsteps(path: &str) -> Vec<String> {
+pub(super) fn check_no_backsteps(path: &str) -> Vec<String> {
     if path.split('/').any(|part| part == "..") {
         vec!["must not contain '..'".to_string()]
     } else {
