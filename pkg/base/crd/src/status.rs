@@ -5,7 +5,7 @@ use svcnet_api::Fields;
 
 use crate::definition::approval::Approval;
 use crate::definition::conversion::ca_bundle_error;
-use crate::definition::{Definition, Names, condition_holds};
+use crate::definition::{Definition, Names, is_condition_true};
 
 /// The complete status that a definition should have. `others_of_group` are the other definitions of its group,
 /// whose accepted names are unavailable. `now` is an RFC 3339 timestamp, for conditions whose status changes.
@@ -25,12 +25,12 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
             Approval::Missing => "MissingAnnotation",
             Approval::Invalid => "InvalidAnnotation",
         };
-        let holds = approval == Approval::Approved;
-        conditions.set("KubernetesAPIApprovalPolicyConformant", holds, reason, &message);
+        let is_true = approval == Approval::Approved;
+        conditions.set("KubernetesAPIApprovalPolicyConformant", is_true, reason, &message);
     }
 
     let mut accepted = Names::of(&definition["status"]["acceptedNames"]);
-    let conflict = accept(
+    let conflict = accept_names(
         &Names::of(&definition["spec"]["names"]),
         &mut accepted,
         others_of_group,
@@ -42,7 +42,7 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
     }
 
     // An established definition stays established, under the names that were accepted earlier.
-    if !conditions.holds("Established") {
+    if !conditions.is_true("Established") {
         if conflict.is_some() {
             conditions.set("Established", false, "NotAccepted", "not all names are accepted");
         } else if ca_bundle_error(&definition["spec"]).is_some() {
@@ -63,7 +63,7 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
         if has_finalizer {
             let message = "CustomResource deletion is in progress";
             conditions.set("Terminating", true, "InstanceDeletionInProgress", message);
-        } else if conditions.holds("Established") {
+        } else if conditions.is_true("Established") {
             let message = "removed all instances";
             conditions.set("Terminating", false, "InstanceDeletionCompleted", message);
         } else {
@@ -88,7 +88,7 @@ struct NameConflict {
 }
 
 /// Accepts the requested names that are free, and returns the last conflict.
-fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Option<NameConflict> {
+fn accept_names(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Option<NameConflict> {
     let mut conflict = None;
 
     for (reason, requested, accepted) in [
@@ -98,7 +98,7 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
         if requested != accepted && is_resource_taken(requested, others) {
             conflict = Some(NameConflict {
                 reason,
-                message: in_use(requested),
+                message: in_use_message(requested),
             });
         } else {
             accepted.clone_from(requested);
@@ -109,9 +109,9 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
     for name in &requested.short_names {
         if !accepted.short_names.contains(name)
             && is_resource_taken(name, others)
-            && !problems.contains(&in_use(name))
+            && !problems.contains(&in_use_message(name))
         {
-            problems.push(in_use(name));
+            problems.push(in_use_message(name));
         }
     }
 
@@ -135,7 +135,7 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
         if requested != accepted && is_kind_taken(requested, others) {
             conflict = Some(NameConflict {
                 reason,
-                message: in_use(requested),
+                message: in_use_message(requested),
             });
         } else {
             accepted.clone_from(requested);
@@ -159,7 +159,7 @@ fn is_kind_taken(name: &str, others: &[&Definition]) -> bool {
         .any(|other| other.accepted.kind == name || other.accepted.list_kind == name)
 }
 
-fn in_use(name: &str) -> String {
+fn in_use_message(name: &str) -> String {
     format!("\"{name}\" is already in use")
 }
 
@@ -169,12 +169,12 @@ struct Conditions<'a> {
 }
 
 impl Conditions<'_> {
-    fn holds(&self, type_: &str) -> bool {
-        condition_holds(&self.all, type_)
+    fn is_true(&self, type_: &str) -> bool {
+        is_condition_true(&self.all, type_)
     }
 
-    fn set(&mut self, type_: &str, holds: bool, reason: &str, message: &str) {
-        let status = if holds { "True" } else { "False" };
+    fn set(&mut self, type_: &str, is_true: bool, reason: &str, message: &str) {
+        let status = if is_true { "True" } else { "False" };
         let mut condition = json!({
             "type": type_, "status": status, "reason": reason, "message": message, "lastTransitionTime": self.now,
         });
@@ -194,17 +194,19 @@ impl Conditions<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::definition::tests::{established, parsed, widgets};
+    use crate::definition::tests::{established_widgets, parse, widgets};
+
+    fn reason_and_status(condition: &Value) -> String {
+        format!("{} {}", condition.text("reason"), condition.text("status"))
+    }
 
     fn reasons(status: &Value) -> Vec<String> {
-        let describe =
-            |condition: &Value| format!("{} {}", condition.text("reason"), condition.text("status"));
-        status.list("conditions").iter().map(describe).collect()
+        status.list("conditions").iter().map(reason_and_status).collect()
     }
 
     #[test]
     fn free_names_are_accepted_and_the_status_converges() {
-        let definition = established();
+        let definition = established_widgets();
         assert_eq!(
             reasons(&definition["status"]),
             ["NoConflicts True", "InitialNamesAccepted True"]
@@ -218,7 +220,8 @@ mod tests {
         let mut second = widgets();
         second["spec"]["names"] =
             json!({"plural": "others", "singular": "other", "kind": "Widget", "listKind": "L"});
-        second["status"] = desired(&second, &[&parsed(&established())], "first");
+        second["status"] = desired(&second, &[&parse(&established_widgets())], "first");
+
         assert_eq!(
             reasons(&second["status"]),
             ["KindConflict False", "NotAccepted False"]
@@ -239,9 +242,9 @@ mod tests {
 
     #[test]
     fn an_established_definition_keeps_its_names_in_a_conflict() {
-        let mut other = parsed(&established());
+        let mut other = parse(&established_widgets());
         other.accepted.short_names = vec!["a".to_string(), "b".to_string()];
-        let mut definition = established();
+        let mut definition = established_widgets();
         definition["spec"]["names"]["shortNames"] = json!(["a", "b", "c"]);
 
         let status = desired(&definition, &[&other], "later");
@@ -261,6 +264,7 @@ mod tests {
             "annotations": {"api-approved.kubernetes.io": "https://example.com/1"},
             "deletionTimestamp": "now", "finalizers": [CLEANUP_FINALIZER],
         });
+
         assert_eq!(
             reasons(&desired(&definition, &[], "now")),
             [

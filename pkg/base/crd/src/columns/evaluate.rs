@@ -11,9 +11,9 @@ const VISITS_MAX: usize = 100_000;
 /// Comparing this many bytes of a string counts as one visit.
 const BYTES_PER_VISIT: usize = 256;
 
-pub(super) fn first<'a>(path: &'a Path, object: &'a Value) -> Option<&'a Value> {
+pub(super) fn first_match<'a>(path: &'a Path, object: &'a Value) -> Option<&'a Value> {
     let mut evaluation = Evaluation { visits: 0 };
-    evaluation.path(path, &[object])?.first().copied()
+    evaluation.evaluate_path(path, &[object])?.first().copied()
 }
 
 struct Evaluation {
@@ -21,7 +21,7 @@ struct Evaluation {
 }
 
 impl Evaluation {
-    fn visit(&mut self, count: usize) -> Option<()> {
+    fn count_visits(&mut self, count: usize) -> Option<()> {
         self.visits = self.visits.saturating_add(count);
         if self.visits > VISITS_MAX {
             return None;
@@ -29,17 +29,17 @@ impl Evaluation {
         Some(())
     }
 
-    fn path<'a>(&mut self, path: &'a Path, input: &[&'a Value]) -> Option<Vec<&'a Value>> {
+    fn evaluate_path<'a>(&mut self, path: &'a Path, input: &[&'a Value]) -> Option<Vec<&'a Value>> {
         let mut values = input.to_vec();
         for step in &path.0 {
-            self.visit(values.len() + 1)?;
-            values = self.step(step, &values)?;
+            self.count_visits(values.len() + 1)?;
+            values = self.evaluate_step(step, &values)?;
         }
 
         Some(values)
     }
 
-    fn step<'a>(&mut self, step: &'a Step, input: &[&'a Value]) -> Option<Vec<&'a Value>> {
+    fn evaluate_step<'a>(&mut self, step: &'a Step, input: &[&'a Value]) -> Option<Vec<&'a Value>> {
         let mut output = Vec::new();
         match step {
             Step::Field(name) => output.extend(input.iter().filter_map(|&value| value.get(name))),
@@ -48,7 +48,7 @@ impl Evaluation {
             Step::Identifier => return None,
             Step::Union(branches) => {
                 for branch in branches {
-                    output.extend(self.path(branch, input)?);
+                    output.extend(self.evaluate_path(branch, input)?);
                 }
             }
             Step::Wildcard => {
@@ -56,16 +56,7 @@ impl Evaluation {
                     output.extend(self.children(value)?);
                 }
             }
-            Step::Descendants => {
-                let mut pending: Vec<&Value> = input.iter().rev().copied().collect();
-                while let Some(value) = pending.pop() {
-                    let children = self.children(value)?;
-                    if !children.is_empty() || value.as_str().is_some_and(|text| !text.is_empty()) {
-                        output.push(value);
-                    }
-                    pending.extend(children.into_iter().rev());
-                }
-            }
+            Step::Descendants => output = self.descendants(input)?,
             Step::Index(index) => {
                 for value in input.iter().filter(|value| !value.is_null()) {
                     let items = value.as_array()?;
@@ -80,6 +71,7 @@ impl Evaluation {
                         Some(end) => position(*end, items)?,
                         None => items.len(),
                     };
+
                     // client-go skips the remaining lists after an empty range.
                     if start == end {
                         break;
@@ -87,7 +79,7 @@ impl Evaluation {
 
                     let stride = usize::try_from(*stride).ok().filter(|stride| *stride > 0)?;
                     let items = items.get(start..end)?;
-                    self.visit(items.len())?;
+                    self.count_visits(items.len())?;
                     output.extend(items.iter().step_by(stride));
                 }
             }
@@ -105,6 +97,23 @@ impl Evaluation {
         Some(output)
     }
 
+    /// The input values and their descendants, depth first. Like client-go, it skips those without children,
+    /// except for non-empty strings.
+    fn descendants<'a>(&mut self, input: &[&'a Value]) -> Option<Vec<&'a Value>> {
+        let mut output = Vec::new();
+        let mut pending: Vec<&Value> = input.iter().rev().copied().collect();
+
+        while let Some(value) = pending.pop() {
+            let children = self.children(value)?;
+            if !children.is_empty() || value.as_str().is_some_and(|text| !text.is_empty()) {
+                output.push(value);
+            }
+            pending.extend(children.into_iter().rev());
+        }
+
+        Some(output)
+    }
+
     fn children<'a>(&mut self, value: &'a Value) -> Option<Vec<&'a Value>> {
         let children: Vec<&Value> = match value {
             Value::Array(items) => items.iter().collect(),
@@ -112,33 +121,36 @@ impl Evaluation {
             _ => Vec::new(),
         };
 
-        self.visit(children.len())?;
+        self.count_visits(children.len())?;
         Some(children)
     }
 
     fn matches(&mut self, filter: &Step, item: &Value) -> Option<bool> {
-        self.visit(1)?;
+        self.count_visits(1)?;
         let (left, operator, right) = match filter {
             Step::Compare(left, operator, right) => (left, operator, right),
             // client-go returns the input of a failed step, and counts that as a match.
             Step::Exists(path) => {
-                return Some(self.path(path, &[item]).is_none_or(|found| !found.is_empty()));
+                return Some(
+                    self.evaluate_path(path, &[item])
+                        .is_none_or(|found| !found.is_empty()),
+                );
             }
             _ => return None,
         };
 
-        let left = match self.path(left, &[item])?[..] {
+        let left = match self.evaluate_path(left, &[item])?[..] {
             [] => return Some(false),
             [one] => one,
             _ => return None,
         };
-        let right = match self.path(right, &[item])?[..] {
+        let right = match self.evaluate_path(right, &[item])?[..] {
             [] => return Some(false),
             [one] => one,
             _ => return None,
         };
 
-        self.visit(left.as_str().map_or(0, str::len) / BYTES_PER_VISIT)?;
+        self.count_visits(left.as_str().map_or(0, str::len) / BYTES_PER_VISIT)?;
         compare(left, (*operator)?, right)
     }
 }

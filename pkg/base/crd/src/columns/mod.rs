@@ -66,14 +66,14 @@ impl Column {
                 https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata"
                 .to_string(),
             priority: 0,
-            path: Arc::new(Path::of_fields(&["metadata", "creationTimestamp"])),
+            path: Arc::new(Path::from_fields(&["metadata", "creationTimestamp"])),
         }
     }
 
     /// The first value that the path selects, or null if there is none of the column's type. `now` is in
     /// seconds since the epoch.
     pub fn cell(&self, object: &Value, now: i64) -> Value {
-        let Some(value) = evaluate::first(&self.path, object) else {
+        let Some(value) = evaluate::first_match(&self.path, object) else {
             return Value::Null;
         };
 
@@ -101,8 +101,8 @@ fn age(time: &str, now: i64) -> String {
         bytes.get(10) == Some(&b'T') && bytes.get(16) == Some(&b':') && !time.ends_with(['z', ']']);
 
     match time.parse::<jiff::Timestamp>() {
-        Ok(then) if is_rfc_3339 && then.as_second() == ZERO_TIME => "<unknown>".to_string(),
-        Ok(then) if is_rfc_3339 => human_duration(now.saturating_sub(then.as_second())),
+        Ok(timestamp) if is_rfc_3339 && timestamp.as_second() == ZERO_TIME => "<unknown>".to_string(),
+        Ok(timestamp) if is_rfc_3339 => human_duration(now.saturating_sub(timestamp.as_second())),
         _ => "<invalid>".to_string(),
     }
 }

@@ -53,7 +53,7 @@ impl Path {
         Self::parse_nested(text, 0)
     }
 
-    pub(super) fn of_fields(names: &[&str]) -> Self {
+    pub(super) fn from_fields(names: &[&str]) -> Self {
         Self(names.iter().map(|name| Step::Field(name.to_string())).collect())
     }
 

@@ -19,6 +19,7 @@ fn paths_select_their_first_match() {
             {"type": "Ready (1)", "status": "True", "n": 2, "on": true, "deep": {"leaf": "found"}},
         ],
     });
+
     for (path, expected) in [
         (r".labels.a\.b/c", json!("label")),
         (r".labels['a\.b/c']", json!("label")),

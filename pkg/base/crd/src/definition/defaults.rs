@@ -104,7 +104,7 @@ fn default_version(version: &mut Value) {
     }
 
     if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
-        subschemas::change_all(schema, |schema| {
+        subschemas::for_each_mut(schema, |schema| {
             omit_empty(schema, &NEVER_OMITTED);
             for rule in items(schema, "x-kubernetes-validations") {
                 omit_empty(rule, &["rule", "reason", "optionalOldSelf"]);

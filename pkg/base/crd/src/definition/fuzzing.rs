@@ -15,6 +15,7 @@ pub fn definition(data: &[u8]) {
     let Ok(mut object) = serde_json::from_str::<Value>(object) else {
         return;
     };
+
     if let Some(column) = Column::parse(&json!({"type": "string", "jsonPath": path})) {
         column.cell(&object, 0);
     }
@@ -24,6 +25,7 @@ pub fn definition(data: &[u8]) {
     if !validate(&object, None).is_empty() {
         return;
     }
+
     object["status"] = status::desired(&object, &[], "first");
     assert_eq!(status::desired(&object, &[], "second"), object["status"]);
 
@@ -32,6 +34,7 @@ pub fn definition(data: &[u8]) {
     let Ok(parsed) = Definition::parse(stored.as_bytes()) else {
         return;
     };
+
     for version in &parsed.versions {
         openapi::publish(schema_of(stored.as_bytes(), &version.name).expect("each version has a schema"));
         for column in &version.columns {

@@ -14,7 +14,7 @@ mod validation;
 mod versions;
 
 pub use defaults::default;
-pub(crate) use parsed::condition_holds;
+pub(crate) use parsed::is_condition_true;
 pub use parsed::{Definition, Names, Scale, Version, schema_of};
 pub use validation::{validate, warnings};
 

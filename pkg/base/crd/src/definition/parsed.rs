@@ -139,7 +139,7 @@ pub fn schema_of(stored: &[u8], version: &str) -> Result<Value, String> {
         .map_err(|error| decode_error(&error))?
         .spec
         .versions;
-    let Some(index) = versions.iter().position(|each| each.name == version) else {
+    let Some(index) = versions.iter().position(|candidate| candidate.name == version) else {
         return Err(format!("the definition has no version {version}"));
     };
 
@@ -167,10 +167,10 @@ fn decode_error(error: &serde_json::Error) -> String {
 }
 
 pub(super) fn is_established(status: &Value) -> bool {
-    condition_holds(status.list("conditions"), "Established")
+    is_condition_true(status.list("conditions"), "Established")
 }
 
-pub(crate) fn condition_holds(conditions: &[Value], type_: &str) -> bool {
+pub(crate) fn is_condition_true(conditions: &[Value], type_: &str) -> bool {
     conditions
         .iter()
         .find(|condition| condition["type"] == type_)

@@ -47,7 +47,7 @@ impl<'de> Visitor<'de> for Pick<'_> {
         let mut found = Value::Null;
         while let Some(key) = map.next_key::<String>()? {
             match self.0 {
-                [Segment::Key(wanted), rest @ ..] if *wanted == key => {
+                [Segment::Key(expected), rest @ ..] if *expected == key => {
                     found = map.next_value_seed(Pick(rest))?;
                 }
                 _ => {
@@ -63,7 +63,7 @@ impl<'de> Visitor<'de> for Pick<'_> {
         let mut found = None;
         for index in 0.. {
             match self.0 {
-                [Segment::Index(wanted), rest @ ..] if *wanted == index => {
+                [Segment::Index(expected), rest @ ..] if *expected == index => {
                     found = items.next_element_seed(Pick(rest))?;
                 }
                 _ => {

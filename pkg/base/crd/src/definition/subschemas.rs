@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Keywords whose value is a schema or a list of schemas.
-const DIRECT: [&str; 7] = [
+const SCHEMA_KEYWORDS: [&str; 7] = [
     "items",
     "allOf",
     "anyOf",
@@ -13,7 +13,7 @@ const DIRECT: [&str; 7] = [
     "additionalItems",
 ];
 /// Keywords whose value is a map of schemas.
-const NAMED: [&str; 4] = ["properties", "patternProperties", "definitions", "dependencies"];
+const SCHEMA_MAP_KEYWORDS: [&str; 4] = ["properties", "patternProperties", "definitions", "dependencies"];
 
 /// A schema and all schemas in it, parents first.
 pub(super) fn all(schema: &Value) -> impl Iterator<Item = &Value> {
@@ -22,13 +22,13 @@ pub(super) fn all(schema: &Value) -> impl Iterator<Item = &Value> {
         let schema = pending.pop()?;
         for (keyword, value) in schema.as_object().into_iter().flatten().rev() {
             match value {
-                Value::Object(named) if NAMED.contains(&keyword.as_str()) => {
+                Value::Object(named) if SCHEMA_MAP_KEYWORDS.contains(&keyword.as_str()) => {
                     pending.extend(named.values().rev())
                 }
-                Value::Array(items) if DIRECT.contains(&keyword.as_str()) => {
+                Value::Array(items) if SCHEMA_KEYWORDS.contains(&keyword.as_str()) => {
                     pending.extend(items.iter().rev())
                 }
-                Value::Object(_) if DIRECT.contains(&keyword.as_str()) => pending.push(value),
+                Value::Object(_) if SCHEMA_KEYWORDS.contains(&keyword.as_str()) => pending.push(value),
                 _ => {}
             }
         }
@@ -37,17 +37,17 @@ pub(super) fn all(schema: &Value) -> impl Iterator<Item = &Value> {
     })
 }
 
-/// Calls `change` with a schema and all schemas in it, parents first.
-pub(super) fn change_all(schema: &mut Value, change: fn(&mut Value)) {
+/// Calls `visit` with a schema and all schemas in it, parents first.
+pub(super) fn for_each_mut(schema: &mut Value, visit: fn(&mut Value)) {
     let mut pending = vec![schema];
     while let Some(schema) = pending.pop() {
-        change(schema);
+        visit(schema);
         for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
-            if NAMED.contains(&keyword.as_str()) {
+            if SCHEMA_MAP_KEYWORDS.contains(&keyword.as_str()) {
                 if let Value::Object(named) = value {
                     pending.extend(named.values_mut());
                 }
-            } else if DIRECT.contains(&keyword.as_str()) {
+            } else if SCHEMA_KEYWORDS.contains(&keyword.as_str()) {
                 match value {
                     Value::Array(items) => pending.extend(items),
                     value => pending.push(value),

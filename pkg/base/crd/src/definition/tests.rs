@@ -22,13 +22,13 @@ pub(crate) fn widgets() -> Value {
     definition
 }
 
-pub(crate) fn established() -> Value {
+pub(crate) fn established_widgets() -> Value {
     let mut definition = widgets();
     definition["status"] = status::desired(&definition, &[], "2030-01-01T00:00:00Z");
     definition
 }
 
-pub(crate) fn parsed(definition: &Value) -> Definition {
+pub(crate) fn parse(definition: &Value) -> Definition {
     Definition::parse(definition.to_string().as_bytes()).unwrap()
 }
 
@@ -37,9 +37,12 @@ fn errors(mut new: Value, old: Option<&Value>) -> Vec<String> {
     validate(&new, old).iter().map(ToString::to_string).collect()
 }
 
+fn error_path(error: &str) -> String {
+    error.split(':').next().unwrap().to_string()
+}
+
 fn paths(new: Value, old: Option<&Value>) -> Vec<String> {
-    let path = |error: &String| error.split(':').next().unwrap().to_string();
-    errors(new, old).iter().map(path).collect()
+    errors(new, old).iter().map(|error| error_path(error)).collect()
 }
 
 #[test]
@@ -54,6 +57,7 @@ fn defaults_complete_the_names_and_drop_empty_values() {
     *definition.pointer_mut(schema).unwrap() =
         json!({"required": [], "properties": {"a": {"nullable": false, "default": false, "minimum": 0}}});
     default(&mut definition, None);
+
     assert_eq!(
         definition.pointer(schema),
         Some(&json!({"properties": {"a": {"default": false, "minimum": 0}}}))
@@ -62,18 +66,20 @@ fn defaults_complete_the_names_and_drop_empty_values() {
 
 #[test]
 fn the_parsed_form_has_everything_but_the_schemas() {
-    let mut definition = established();
+    let mut definition = established_widgets();
     definition["spec"]["versions"][1]["schema"]["openAPIV3Schema"] = json!({"type": "object"});
     definition["spec"]["versions"][0]["selectableFields"] = json!([{"jsonPath": ".spec.color"}]);
     definition["spec"]["versions"][0]["additionalPrinterColumns"] = json!([{"name": "A", "jsonPath": ".a"}, {"name": "B", "jsonPath": ".b["}, {"name": "C", "jsonPath": ".c"}]);
 
-    let parsed = parsed(&definition);
+    let parsed = parse(&definition);
     assert!(parsed.is_established && parsed.namespaced && parsed.accepted == parsed.names);
+
     let [v1, beta] = &parsed.versions[..] else {
         panic!("{parsed:?}")
     };
     assert_eq!(v1.selectable_fields, ["spec.color"]);
     assert_eq!((v1.columns.len(), beta.columns[0].name.as_str()), (1, "Age"));
+
     let warning = "example.com/v1beta1 Widget is deprecated; use example.com/v1 Widget";
     assert_eq!(beta.deprecation.as_deref(), Some(warning));
 
@@ -95,6 +101,7 @@ fn errors_in_equal_parts_are_reported_once() {
         version["additionalPrinterColumns"] = json!([{"name": "A", "type": "string", "jsonPath": "a"}]);
         version["selectableFields"] = json!([{"jsonPath": ".spec"}]);
     }
+
     definition["spec"]["versions"][1]["subresources"] = json!({"scale": {"specReplicasPath": ".spec.a"}});
 
     assert_eq!(
@@ -112,7 +119,7 @@ fn errors_in_equal_parts_are_reported_once() {
 fn scope_and_kind_are_immutable_once_established() {
     for (old, expected) in [
         (widgets(), &[][..]),
-        (established(), &["spec.scope", "spec.names.kind"]),
+        (established_widgets(), &["spec.scope", "spec.names.kind"]),
     ] {
         let mut new = old.clone();
         new["spec"]["scope"] = json!("Cluster");
@@ -121,26 +128,28 @@ fn scope_and_kind_are_immutable_once_established() {
     }
 }
 
+fn errors_without_v1(old: &Value) -> Vec<String> {
+    let mut new = old.clone();
+    new["spec"]["versions"].as_array_mut().unwrap().remove(0);
+    paths(new, Some(old))
+}
+
 #[test]
 fn a_stored_version_stays_until_a_status_update_removes_it() {
-    let first = established();
+    let first = established_widgets();
     let mut second = first.clone();
     second["spec"]["versions"][0]["storage"] = json!(false);
     second["spec"]["versions"][1]["storage"] = json!(true);
     default(&mut second, Some(&first));
+
     assert_eq!(second["status"]["storedVersions"], json!(["v1", "v1beta1"]));
 
-    let without_v1 = |old: &Value| {
-        let mut new = old.clone();
-        new["spec"]["versions"].as_array_mut().unwrap().remove(0);
-        paths(new, Some(old))
-    };
-    assert_eq!(without_v1(&second), ["status.storedVersions[0]"]);
+    assert_eq!(errors_without_v1(&second), ["status.storedVersions[0]"]);
 
     let mut migrated = second.clone();
     migrated["status"]["storedVersions"] = json!(["v1beta1"]);
     assert_eq!(errors(migrated.clone(), Some(&second)), [""; 0]);
-    assert_eq!(without_v1(&migrated), [""; 0]);
+    assert_eq!(errors_without_v1(&migrated), [""; 0]);
 }
 
 #[test]
@@ -150,6 +159,7 @@ fn a_storage_version_with_a_repeated_name_is_not_stored() {
     versions[0]["storage"] = json!(false);
     versions[1]["storage"] = json!(true);
     versions[1]["name"] = json!("v1");
+
     assert_eq!(
         paths(definition, None),
         ["spec.versions", "status.storedVersions"]
@@ -158,12 +168,13 @@ fn a_storage_version_with_a_repeated_name_is_not_stored() {
 
 #[test]
 fn a_placeholder_ca_bundle_is_rejected_only_in_an_established_definition() {
-    let old = established();
+    let old = established_widgets();
     let mut new = old.clone();
     new["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
         "conversionReviewVersions": ["v1"],
         "clientConfig": {"caBundle": "Cg==", "service": {"name": "a", "namespace": "b", "path": "/convert"}},
     }});
+
     assert_eq!(errors(new.clone(), None), [""; 0]);
     assert_eq!(
         paths(new, Some(&old)),
@@ -177,6 +188,7 @@ fn a_missing_service_name_has_the_path_that_kubernetes_reports() {
     new["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
         "conversionReviewVersions": ["v1"], "clientConfig": {"service": {"namespace": "b"}},
     }});
+
     assert_eq!(
         paths(new, None),
         ["spec.conversion.webhookClientConfig.service.namespace"]
@@ -213,6 +225,7 @@ fn only_new_unrecognized_formats_are_reported() {
     });
     let mut found = warnings(&definition, None);
     found.sort_unstable();
+
     assert_eq!(
         found,
         ["unrecognized format \"colour\"", "unrecognized format \"uint8\""]

@@ -302,17 +302,17 @@ fn validate_scale(scale: &Value, path: &FieldPath, errors: &mut Vec<FieldError>)
     );
     if !scale.text("labelSelectorPath").is_empty() {
         let prefixes = [".spec.", ".status."];
-        let place = "either .spec or .status";
-        validate_scale_path(scale, "labelSelectorPath", &prefixes, place, path, errors);
+        let location = "either .spec or .status";
+        validate_scale_path(scale, "labelSelectorPath", &prefixes, location, path, errors);
     }
 }
 
-/// `place` describes the allowed `prefixes` in the error.
+/// `location` describes the allowed `prefixes` in the error.
 fn validate_scale_path(
     scale: &Value,
     field: &str,
     prefixes: &[&str],
-    place: &str,
+    location: &str,
     parent: &FieldPath,
     errors: &mut Vec<FieldError>,
 ) {
@@ -322,7 +322,7 @@ fn validate_scale_path(
     if let Some(error) = json_path_error(text, &path) {
         errors.push(error);
     } else if !prefixes.iter().any(|prefix| text.starts_with(prefix)) {
-        let detail = format!("should be a json path under {place}");
+        let detail = format!("should be a json path under {location}");
         errors.push(FieldError::invalid(path, text, detail));
     } else if text.matches('.').count() > SCALE_DEPTH_MAX {
         let detail = format!("must have at most {SCALE_DEPTH_MAX} segments");

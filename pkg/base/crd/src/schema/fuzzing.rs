@@ -17,9 +17,9 @@ pub fn custom_schema(data: &[u8]) {
 
     let mut object = input[1].clone();
     schema.prune(&mut object);
-    let mut again = object.clone();
-    let unknown = schema.prune(&mut again);
-    assert_eq!(again, object, "pruning is idempotent");
+    let mut repeated = object.clone();
+    let unknown = schema.prune(&mut repeated);
+    assert_eq!(repeated, object, "pruning is idempotent");
     // Malformed metadata is left as it is.
     assert!(
         unknown.iter().all(|path| path.contains("metadata")),
@@ -28,10 +28,11 @@ pub fn custom_schema(data: &[u8]) {
 
     schema.default(&mut object);
     if is_valid && object.to_string().len() < 1 << 20 {
-        let mut again = object.clone();
-        schema.default(&mut again);
-        assert_eq!(again, object, "defaulting is idempotent");
+        let mut repeated = object.clone();
+        schema.default(&mut repeated);
+        assert_eq!(repeated, object, "defaulting is idempotent");
     }
+
     for part in [Part::Object, Part::Status] {
         assert!(schema.validate(&object, input.get(2), part).len() <= svcnet_schema::ERRORS_MAX);
     }

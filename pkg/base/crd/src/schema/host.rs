@@ -2,21 +2,21 @@
 
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
-use svcnet_api::schema::{check, prune};
+use svcnet_api::schema::{check, metadata_type_error, prune};
 use svcnet_api::types::time_zone;
 use svcnet_api::{Kind, registry};
 use svcnet_schema::Host;
 
-pub(crate) const HOST: &dyn Host = &BuiltIn;
+pub(crate) const HOST: &dyn Host = &ApiHost;
 
-struct BuiltIn;
+struct ApiHost;
 
 /// A built-in kind through which to access the schema of ObjectMeta, which is the same for all of them.
 fn metadata_kind() -> Option<&'static Kind> {
     registry::by_kind("v1", "ConfigMap")
 }
 
-impl Host for BuiltIn {
+impl Host for ApiHost {
     fn coerce_metadata(&self, metadata: &mut Value) -> Vec<String> {
         let Some(kind) = metadata_kind() else {
             return Vec::new();
@@ -28,8 +28,8 @@ impl Host for BuiltIn {
             metadata.take()
         };
 
-        let found = check(kind, &object);
-        if found.type_error.is_none() {
+        let result = check(kind, &object);
+        if result.type_error.is_none() {
             prune(kind, &mut object);
             if let Some(fields) = object["metadata"].as_object_mut() {
                 fields.retain(|name, value| match value {
@@ -42,15 +42,11 @@ impl Host for BuiltIn {
         }
 
         *metadata = object["metadata"].take();
-        found.unknown
+        result.unknown
     }
 
     fn metadata_error(&self, metadata: &Value) -> Option<String> {
-        let error = check(metadata_kind()?, &json!({"metadata": metadata})).type_error?;
-
-        // Kubernetes decodes the metadata by itself, not as a field.
-        let error = error.replacen(".metadata.", ".", 1);
-        Some(error.replacen("struct field ConfigMap.metadata", "value", 1))
+        metadata_type_error(metadata_kind()?, metadata)
     }
 
     fn time_zones(&self) -> fn(&str) -> Option<TimeZone> {

@@ -1,4 +1,4 @@
-//! The tables have the answers of kube-apiserver 1.34.3, with the errors sorted. Rows with `since` follow
+//! The tables have the responses of kube-apiserver 1.34.3, with the errors sorted. Rows with `since` follow
 //! the source of that version.
 
 use serde_json::{Value, json};
@@ -23,58 +23,68 @@ fn with_spec(spec: &Value) -> Value {
     json!({"type": "object", "properties": {"spec": spec}})
 }
 
-fn texts(errors: &[FieldError]) -> Vec<String> {
-    let text = |error: &FieldError| {
-        format!(
-            "{} {error}",
-            error.to_cause().text("reason").replace("FieldValue", "")
-        )
-    };
-    let mut texts: Vec<String> = errors.iter().map(text).collect();
-    texts.sort_unstable();
-    texts
+fn format_error(error: &FieldError) -> String {
+    format!(
+        "{} {error}",
+        error.to_cause().text("reason").replace("FieldValue", "")
+    )
 }
 
-fn check_texts(schema: &Value, old: Option<&Value>, has_status: bool) -> Vec<String> {
-    texts(&check(schema, old, &FieldPath::new("root"), has_status))
+fn messages(errors: &[FieldError]) -> Vec<String> {
+    let mut messages: Vec<String> = errors.iter().map(format_error).collect();
+    messages.sort_unstable();
+    messages
+}
+
+fn check_messages(schema: &Value, old: Option<&Value>, has_status: bool) -> Vec<String> {
+    messages(&check(schema, old, &FieldPath::new("root"), has_status))
 }
 
 #[test]
 fn schemas_are_checked_like_in_kubernetes() {
     let mut differences = Vec::new();
     for row in rows(DEFINITIONS) {
-        let errors = json!(check_texts(&row["schema"], None, false));
+        let errors = json!(check_messages(&row["schema"], None, false));
         if errors != row["errors"] {
             differences.push(format!("{row}\n  got {errors}"));
         }
     }
+
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+fn decode(schema: &Schema, spec: &Value) -> (Value, Vec<String>) {
+    let mut object = json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});
+    let unknown = schema.prune(&mut object);
+    schema.default(&mut object);
+    (object, unknown)
 }
 
 #[test]
 fn resources_are_pruned_defaulted_and_validated_like_in_kubernetes() {
     let mut schema = Schema::compile(&json!({})).unwrap();
     let mut differences = Vec::new();
+
     for row in rows(RESOURCES) {
         if let Some(spec) = row.get("schema") {
-            assert_eq!(check_texts(&with_spec(spec), None, false), [""; 0]);
+            assert_eq!(check_messages(&with_spec(spec), None, false), [""; 0]);
+
             schema = Schema::compile(&with_spec(spec)).unwrap();
             continue;
         }
-        let read = |spec: &Value| {
-            let mut object =
-                json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});
-            let unknown = schema.prune(&mut object);
-            schema.default(&mut object);
-            (object, unknown)
-        };
-        let (new, unknown) = read(&row["new"]);
-        let old = row.get("old").map(|old| read(old).0);
+
+        let (new, unknown) = decode(&schema, &row["new"]);
+        let old = row.get("old").map(|old| decode(&schema, old).0);
         let (errors, mut warnings) = schema.validate_with_warnings(&new, old.as_ref(), Part::Object);
         warnings.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
         warnings.sort_unstable();
 
-        let (errors, stored) = (texts(&errors), errors.is_empty().then_some(&new["spec"]));
+        let stored = if errors.is_empty() {
+            Some(&new["spec"])
+        } else {
+            None
+        };
+        let errors = messages(&errors);
         if row.list("errors") != errors || row.list("warnings") != warnings || row.get("stored") != stored {
             differences.push(format!("{row}\n  got {errors:?} {warnings:?} {new}"));
         }
@@ -110,7 +120,7 @@ fn a_status_update_validates_only_the_values_of_the_status() {
     let new = json!({"spec": {"count": -1}, "status": {"count": -1}});
 
     assert_eq!(
-        texts(&schema.validate(&new, Some(&json!({})), Part::Status)),
+        messages(&schema.validate(&new, Some(&json!({})), Part::Status)),
         ["Invalid status.count: Invalid value: -1: count in body should be greater than or equal to 0"]
     );
     assert_eq!(schema.validate(&new, Some(&new), Part::Status), []);
@@ -119,14 +129,14 @@ fn a_status_update_validates_only_the_values_of_the_status() {
 #[test]
 fn the_status_subresource_restricts_the_root() {
     let schema = json!({"type": "object", "minProperties": 1});
-    assert_eq!(check_texts(&schema, None, false), [""; 0]);
-    assert!(check_texts(&schema, None, true)[0].ends_with("if the status subresource is enabled"));
+    assert_eq!(check_messages(&schema, None, false), [""; 0]);
+    assert!(check_messages(&schema, None, true)[0].ends_with("if the status subresource is enabled"));
 }
 
 #[test]
 fn an_empty_rule_is_not_evaluated_for_a_default() {
     let schema = with_spec(&json!({"type": "boolean", "default": true, RULES: [{"rule": ""}]}));
-    let errors = check_texts(&schema, None, false);
+    let errors = check_messages(&schema, None, false);
     assert!(
         errors.len() == 1 && errors[0].ends_with("rule is not specified"),
         "{errors:?}"
@@ -137,8 +147,8 @@ fn an_empty_rule_is_not_evaluated_for_a_default() {
 fn an_unchanged_schema_may_keep_an_expensive_rule() {
     let text = json!({"type": "string", RULES: [{"rule": "self.contains('a')"}]});
     let schema = with_spec(&json!({"type": "array", "maxItems": 100, "items": text}));
-    assert!(check_texts(&schema, None, false)[0].contains("estimated rule cost exceeds budget"));
-    assert_eq!(check_texts(&schema, Some(&schema), false), [""; 0]);
+    assert!(check_messages(&schema, None, false)[0].contains("estimated rule cost exceeds budget"));
+    assert_eq!(check_messages(&schema, Some(&schema), false), [""; 0]);
 }
 
 #[test]
@@ -146,6 +156,7 @@ fn rules_stop_at_their_cost_limits() {
     let rule = "self.all(a, self.all(b, a == b))";
     let list = json!({"type": "array", "items": {"type": "integer"}, RULES: [{"rule": rule}]});
     let schema = Schema::compile(&with_spec(&json!({"type": "array", "items": list}))).unwrap();
+
     for (spec, expected) in [
         (
             json!(vec![vec![0; 1000]; 2]),
@@ -153,7 +164,7 @@ fn rules_stop_at_their_cost_limits() {
         ),
         (json!(vec![vec![0; 300]; 100]), "running out of cost budget"),
     ] {
-        let errors = texts(&schema.validate(&json!({"spec": spec}), None, Part::Object));
+        let errors = messages(&schema.validate(&json!({"spec": spec}), None, Part::Object));
         assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
     }
 }
@@ -162,52 +173,60 @@ fn rules_stop_at_their_cost_limits() {
 fn oversized_schemas_are_refused() {
     let deep = (0..60).fold(json!({"type": "string"}), |inner, _| with_spec(&inner));
     let wide = json!({"type": "object", "allOf": vec![json!({}); 100_000]});
+
     for (schema, expected) in [
         (deep, "must not be nested more than 56 levels deep"),
         (wide, "must not contain more than 100000 schemas"),
     ] {
         assert_eq!(
-            check_texts(&schema, None, false),
+            check_messages(&schema, None, false),
             [format!("Forbidden root: Forbidden: {expected}")]
         );
         assert_eq!(Schema::compile(&schema).unwrap_err(), expected);
     }
 }
 
+/// Counts as 50 kB.
+fn large_regex(number: usize) -> String {
+    format!("[a-z]{{1,1000}}[0-9]{{1,1000}}{number}")
+}
+
+fn large_patterns(count: usize) -> Value {
+    (0..count)
+        .map(|number| json!({"pattern": large_regex(number)}))
+        .collect()
+}
+
+fn large_rules(count: usize) -> Value {
+    (0..count)
+        .map(|number| json!({"rule": format!("self.matches('{}')", large_regex(number))}))
+        .collect()
+}
+
+fn check_with_small_budget(keyword: &str, list: Value) -> Vec<String> {
+    // As if other versions had left 10 MiB, which keeps the test quick.
+    let regexes = RegexBudget::default();
+    regexes.charge(246 << 20);
+    let schema = with_spec(&json!({"type": "string", "maxLength": 9, keyword: list}));
+    messages(&svcnet_schema::check(
+        &schema,
+        None,
+        &FieldPath::new("root"),
+        false,
+        &regexes,
+        HOST,
+    ))
+}
+
 #[test]
 fn regular_expressions_cannot_take_unbounded_memory() {
-    // Each counts as 50 kB.
-    let regex = |number: usize| format!("[a-z]{{1,1000}}[0-9]{{1,1000}}{number}");
-    let patterns = |count| -> Value {
-        (0..count)
-            .map(|number| json!({"pattern": regex(number)}))
-            .collect()
-    };
-    let rules = |count| -> Value {
-        let rule = |number| json!({"rule": format!("self.matches('{}')", regex(number))});
-        (0..count).map(rule).collect()
-    };
-
     for (keyword, few, many) in [
-        ("allOf", patterns(3), patterns(5000)),
-        (RULES, rules(3), rules(5000)),
+        ("allOf", large_patterns(3), large_patterns(5000)),
+        (RULES, large_rules(3), large_rules(5000)),
     ] {
-        let errors = |list| {
-            // As if other versions had left 10 MiB, which keeps the test quick.
-            let regexes = RegexBudget::default();
-            regexes.charge(246 << 20);
-            let schema = with_spec(&json!({"type": "string", "maxLength": 9, keyword: list}));
-            texts(&svcnet_schema::check(
-                &schema,
-                None,
-                &FieldPath::new("root"),
-                false,
-                &regexes,
-                HOST,
-            ))
-        };
-        assert_eq!(errors(few), [""; 0]);
-        let errors = errors(many);
+        assert_eq!(check_with_small_budget(keyword, few), [""; 0]);
+
+        let errors = check_with_small_budget(keyword, many);
         assert!(
             errors.len() == 1 && errors[0].contains("at most 256 MiB"),
             "{errors:?}"
@@ -241,7 +260,8 @@ fn errors_do_not_repeat_large_values() {
     let errors = schema.validate(&json!({"spec": text}), None, Part::Object);
     assert_eq!(errors.len(), 5);
     assert!(errors[2].is_type_invalid());
-    for error in texts(&errors) {
+
+    for error in messages(&errors) {
         assert!(error.len() < 40_000, "{error:.100}");
     }
 }
@@ -251,7 +271,8 @@ fn alternatives_cannot_multiply_the_work_without_bound() {
     let item = json!({"type": "string", "allOf": vec![json!({"minLength": 1}); 20_000]});
     let schema = Schema::compile(&with_spec(&json!({"type": "array", "items": item}))).unwrap();
     let object = json!({"spec": vec!["x".repeat(1600); 1000]});
-    let errors = texts(&schema.validate(&object, None, Part::Object));
+    let errors = messages(&schema.validate(&object, None, Part::Object));
+
     assert!(
         errors.len() == 1 && errors[0].contains("more than 20000000 steps"),
         "{errors:?}"
