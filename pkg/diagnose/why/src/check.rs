@@ -154,7 +154,7 @@ impl Check {
         }
     }
 
-    pub(crate) fn no(stage: Stage, reason: &Reason) -> Self {
+    pub(crate) fn failed(stage: Stage, reason: &Reason) -> Self {
         let check = Self {
             mark: Mark::No,
             fault: Some(FaultKey::of(reason)),
@@ -178,7 +178,7 @@ impl Check {
         Self::unchecked(stage, Reason::not_checked(why))
     }
 
-    pub(crate) fn not_tried(why: &str) -> Self {
+    pub(crate) fn probe_skipped(why: &str) -> Self {
         Self::not_checked(Stage::Probe, format!("skipped: {why}"))
     }
 

@@ -156,7 +156,7 @@ impl Cluster {
             .iter()
             .filter(move |event| {
                 let object = &event.involved_object;
-                is_of_kind(object, kind)
+                has_kind(object, kind)
                     && object.name.as_deref() == Some(name)
                     && object.namespace.as_deref() == Some(namespace)
             })
@@ -168,7 +168,7 @@ impl Cluster {
     }
 
     /// The object that a user created to run a pod, such as the Deployment of its ReplicaSet.
-    pub(crate) fn creator(&self, pod: &Pod) -> Option<Controller> {
+    pub(crate) fn root_owner(&self, pod: &Pod) -> Option<Controller> {
         self.owners(namespace_of(&pod.metadata), Controller::qualified(&pod.metadata))
             .pop()
     }
@@ -257,7 +257,7 @@ impl Cluster {
             return Some(format!("its Ready condition is {}: {why}", ready.status));
         }
 
-        self.lease_stale(name)
+        self.lease_expiry_reason(name)
     }
 
     /// Why other nodes cannot reach a node, according to its condition.
@@ -288,7 +288,7 @@ impl Cluster {
 
     /// The pod CIDR of a node, if it has no free addresses.
     pub(crate) fn exhausted_pod_cidr(&self, name: &str) -> Option<PodCidr> {
-        let taken: HashSet<IpAddr> = self
+        let allocated: HashSet<IpAddr> = self
             .pods
             .iter()
             .filter(|pod| pod::node_name(pod) == Some(name))
@@ -297,10 +297,10 @@ impl Cluster {
 
         node::pod_cidrs(self.node(name)?)
             .into_iter()
-            .find(|network| is_used_up(*network, |address| taken.contains(&address)))
+            .find(|network| is_used_up(*network, |address| allocated.contains(&address)))
     }
 
-    fn lease_stale(&self, name: &str) -> Option<String> {
+    fn lease_expiry_reason(&self, name: &str) -> Option<String> {
         let lease = self
             .leases
             .iter()
@@ -348,7 +348,7 @@ pub fn is_replaced(service: &Service) -> bool {
 }
 
 /// Whether a reference points to the qualified kind. Without an API version, only the kind is compared.
-fn is_of_kind(object: &ObjectReference, qualified: &str) -> bool {
+fn has_kind(object: &ObjectReference, qualified: &str) -> bool {
     let kind = object.kind.as_deref().unwrap_or_default();
     match object.api_version.as_deref() {
         None | Some("") => kind == bare_kind(qualified),

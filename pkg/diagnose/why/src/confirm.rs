@@ -24,7 +24,7 @@ use crate::observations::{AgentState, DnsAnswer, FrontendState, Observations, Pr
 use crate::reason::{Reason, ReasonKind, count, list, reason};
 use crate::report::Report;
 use crate::trace::{ConnectionPath, DnsExpected, Origin, Plan, PlanFacts, Trace, TraceResult};
-use client::reply_lost;
+use client::asymmetric_reply;
 #[cfg(feature = "ingress")]
 pub(crate) use round_trips::round_trip_checks;
 
@@ -51,31 +51,31 @@ pub(crate) fn assess(
         evidence,
     };
 
-    let mut is_proven = false;
+    let mut is_verified_by_probe = false;
     let outcome = match (&trace.end, observed) {
-        (TraceResult::Stop(reason), _) => Outcome::NotReached(evaluator.stopped(reason.clone())),
+        (TraceResult::Stop(reason), _) => Outcome::NotReached(evaluator.confirm_failure(reason.clone())),
         (TraceResult::Leads(to), observed) => {
             let outcome = evaluator.external_target(to);
             if let Some(ProbeResult::Impossible(why)) = observed.and_then(|observed| observed.probe.as_ref())
             {
-                evaluator.checks.push(Check::not_tried(why));
+                evaluator.checks.push(Check::probe_skipped(why));
             }
             outcome
         }
         (TraceResult::Path(connection), None) => {
             let why = "this host's kernel was not checked";
             evaluator.checks.push(Check::not_checked(Stage::Kernel, why));
-            reaches(connection, Vec::new())
+            outcome_for(connection, Vec::new())
         }
         (TraceResult::Path(connection), Some(observed)) => {
-            let outcome = match evaluator.dns(trace.dns.as_ref(), origin, observed) {
+            let outcome = match evaluator.check_dns(trace.dns.as_ref(), origin, observed) {
                 Err(reason) => Outcome::NotReached(reason),
-                Ok(()) => evaluator.announced_connection(connection, origin, observed),
+                Ok(()) => evaluator.check_announced_connection(connection, origin, observed),
             };
-            evaluator.cached_connections();
+            evaluator.list_cached_connections();
             // A probe connects to an address, so it says nothing about the name.
             let is_resolved = trace.dns.is_none() || observed.dns.is_some();
-            is_proven = observed.is_connected() && is_resolved && connection.endpoints.len() == 1;
+            is_verified_by_probe = observed.is_connected() && is_resolved && connection.endpoints.len() == 1;
             outcome
         }
     };
@@ -85,12 +85,12 @@ pub(crate) fn assess(
         to: trace.to,
         checks: evaluator.checks,
         outcome,
-        is_proven,
-        sentences: None,
+        is_verified_by_probe,
+        url_steps: None,
     }
 }
 
-fn reaches(connection: &ConnectionPath, mut broken: Vec<BrokenEndpoint>) -> Outcome {
+fn outcome_for(connection: &ConnectionPath, mut broken: Vec<BrokenEndpoint>) -> Outcome {
     let endpoints: Vec<Endpoint> = connection
         .endpoints
         .iter()
@@ -127,7 +127,7 @@ struct Evaluator<'a> {
 
 impl Evaluator<'_> {
     /// Adds the DNS server's response to the name step.
-    fn dns(
+    fn check_dns(
         &mut self,
         expected: Option<&DnsExpected>,
         origin: Option<&Origin>,
@@ -149,7 +149,7 @@ impl Evaluator<'_> {
             return Ok(());
         }
 
-        let Some(answer) = &observed.dns else {
+        let Some(response) = &observed.dns else {
             if self.evidence.is_some() {
                 let why = observed
                     .unasked
@@ -165,7 +165,7 @@ impl Evaluator<'_> {
             return Ok(());
         };
 
-        let reason = match answer {
+        let reason = match response {
             DnsAnswer::Answered(addresses) if *addresses == expected.addresses => None,
             DnsAnswer::Answered(addresses) => {
                 let name = &expected.name;
@@ -186,7 +186,7 @@ impl Evaluator<'_> {
                     "the DNS server {server} of {node} is not responding: {why}"
                 );
                 let hint = format!("svcnet status --node {node} shows whether the dns role is ready");
-                Some(self.unanswered_query(reason.hint(hint)))
+                Some(self.explain_dns_timeout(reason.hint(hint)))
             }
         };
 
@@ -204,25 +204,25 @@ impl Evaluator<'_> {
             }
             (Some(reason), _) => {
                 self.checks.truncate(at + 1);
-                self.checks.push(Check::no(Stage::Name, &reason));
+                self.checks.push(Check::failed(Stage::Name, &reason));
                 Err(reason)
             }
             (None, None) => Ok(()),
         }
     }
 
-    fn connection(
+    fn check_connection(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
         observed: &Observations,
     ) -> Outcome {
         if let Some(reason) = Self::client_fault(origin, observed) {
-            self.checks.push(Check::no(Stage::Source, &reason));
+            self.checks.push(Check::failed(Stage::Source, &reason));
             return Outcome::NotReached(reason);
         }
         if let Some(why) = observed.unasked.get(self.node) {
-            return self.without_kernel(connection, origin, observed, why);
+            return self.check_without_kernel(connection, origin, observed, why);
         }
 
         if connection
@@ -231,7 +231,7 @@ impl Evaluator<'_> {
             .is_some_and(|node| *node != observed.node)
         {
             let why = format!("only that of {} was read", observed.node);
-            return self.without_kernel(connection, origin, observed, &why);
+            return self.check_without_kernel(connection, origin, observed, &why);
         }
 
         if connection.node.is_none() && self.facts.announced.is_none() {
@@ -245,38 +245,42 @@ impl Evaluator<'_> {
             ));
         }
 
-        if let Err(reason) = self.frontend(connection, observed) {
-            self.checks.push(Check::no(Stage::Kernel, &reason));
+        if let Err(reason) = self.check_frontend(connection, observed) {
+            self.checks.push(Check::failed(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
 
-        if let Some(reason) = reply_lost(connection, origin, observed)
+        if let Some(reason) = asymmetric_reply(connection, origin, observed)
             && !self.is_simulated(connection)
         {
-            self.checks.push(Check::no(Stage::Route, &reason));
+            self.checks.push(Check::failed(Stage::Route, &reason));
             return Outcome::NotReached(reason);
         }
 
-        let pinned = match self.affinity(connection, origin, observed) {
+        let pinned = match self.check_affinity(connection, origin, observed) {
             Ok(pinned) => pinned,
             Err(reason) => {
-                self.checks.push(Check::no(Stage::Affinity, &reason));
+                self.checks.push(Check::failed(Stage::Affinity, &reason));
                 return Outcome::NotReached(reason);
             }
         };
 
         let outcome = match pinned {
             Some(index) => {
-                let outcome = self.endpoints(&connection.only(index), origin, &observed.only(index));
-                client::blame_affinity(outcome, connection, index, origin, observed)
+                let outcome = self.check_endpoints(
+                    &connection.with_single_endpoint(index),
+                    origin,
+                    &observed.with_single_endpoint(index),
+                );
+                client::attribute_to_affinity(outcome, connection, index, origin, observed)
             }
-            None => self.endpoints(connection, origin, observed),
+            None => self.check_endpoints(connection, origin, observed),
         };
         self.with_stale_connections(outcome, connection, observed)
     }
 
     /// The outcome if the kernel of the forwarding node is unknown.
-    fn without_kernel(
+    fn check_without_kernel(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
@@ -290,46 +294,46 @@ impl Evaluator<'_> {
             let reason = reason!(NodeDown, {node, why}, "the node {node} is down: {why}").hint(format!(
                 "check the svcnet agent and the network connection of {node}"
             ));
-            self.checks.push(Check::no(Stage::Kernel, &reason));
+            self.checks.push(Check::failed(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
 
         let text = format!("the kernel of {node} was not checked: {why}");
         let mut reason = Reason::not_checked(text);
         if let Some(evidence) = self.evidence
-            && let Some(silent) = evidence.to.values().find_map(RoundTrip::silent_agent)
+            && let Some(agent_failure) = evidence.to.values().find_map(RoundTrip::unreachable_agent)
         {
-            reason.adopt_cause(silent);
+            reason.inherit_cause(agent_failure);
         }
 
         self.checks.push(Check::unchecked(Stage::Kernel, reason));
 
         let mut broken = self.endpoint_faults(connection, observed);
-        self.round_trips(connection, observed, &mut broken);
-        self.closed_ports(connection, observed, &mut broken);
+        self.check_round_trips(connection, observed, &mut broken);
+        self.check_closed_ports(connection, observed, &mut broken);
         if broken.len() == connection.endpoints.len() && self.evidence.is_some() {
-            return reaches(connection, broken);
+            return outcome_for(connection, broken);
         }
 
         self.describe_source(connection, origin, None);
-        match self.probe(connection, observed, &broken) {
+        match self.check_probe(connection, observed, &broken) {
             Some(reason) if broken.len() < connection.endpoints.len() => Outcome::NotReached(reason),
-            _ => reaches(connection, broken),
+            _ => outcome_for(connection, broken),
         }
     }
 
     /// The outcome of a new connection that the kernel translates to one of the endpoints.
-    fn endpoints(
+    fn check_endpoints(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
         observed: &Observations,
     ) -> Outcome {
         let mut broken = self.endpoint_faults(connection, observed);
-        self.routes(connection, observed, &mut broken);
-        self.round_trips(connection, observed, &mut broken);
+        self.check_routes(connection, observed, &mut broken);
+        self.check_round_trips(connection, observed, &mut broken);
         if self.evidence.is_none() {
-            self.unqueried_nodes(observed);
+            self.list_unqueried_nodes(observed);
         }
 
         // The result of a real connection takes precedence over the agent's last probe.
@@ -338,33 +342,33 @@ impl Evaluator<'_> {
                 || self.is_simulated(connection)
                 || (!broken.is_empty() && self.evidence.is_some());
             if !has_better_evidence && let Some(reason) = self.service_fault(connection, origin, observed) {
-                self.checks.push(Check::no(Stage::Pings, &reason));
+                self.checks.push(Check::failed(Stage::Pings, &reason));
                 return Outcome::NotReached(reason);
             }
-            self.silent_nodes(connection, observed, &mut broken);
+            self.check_node_probes(connection, observed, &mut broken);
         }
 
-        self.closed_ports(connection, observed, &mut broken);
+        self.check_closed_ports(connection, observed, &mut broken);
         if broken.len() == connection.endpoints.len() {
-            return reaches(connection, broken);
+            return outcome_for(connection, broken);
         }
 
         self.describe_source(connection, origin, Some(observed));
-        self.connections(observed);
-        let Some(failure) = self.probe(connection, observed, &broken) else {
-            return reaches(connection, broken);
+        self.list_connections(observed);
+        let Some(failure) = self.check_probe(connection, observed, &broken) else {
+            return outcome_for(connection, broken);
         };
 
         // A cause found by the agent's probes is more specific than a timeout.
         let is_unexplained =
             matches!(observed.probe, Some(ProbeResult::Failed(_))) && observed.obstacle.is_none();
         match broken.first() {
-            Some(first) if is_unexplained => Outcome::NotReached(first.reason.clone().certain()),
+            Some(first) if is_unexplained => Outcome::NotReached(first.reason.clone().mark_confirmed()),
             _ => Outcome::NotReached(failure),
         }
     }
 
-    fn frontend(&mut self, connection: &ConnectionPath, observed: &Observations) -> Result<(), Reason> {
+    fn check_frontend(&mut self, connection: &ConnectionPath, observed: &Observations) -> Result<(), Reason> {
         if let AgentState::Runs { not_ready, .. } = &observed.agent
             && !self.is_simulated(connection)
         {
@@ -380,15 +384,15 @@ impl Evaluator<'_> {
 
         match &observed.frontend {
             None => Ok(()),
-            Some(FrontendState::Held(how)) => {
+            Some(FrontendState::Held(details)) => {
                 let endpoints = frontend.endpoints().count();
                 let mut text = format!(
                     "{} has the frontend and {}",
                     observed.node,
                     count(endpoints, "endpoint")
                 );
-                if let Some(how) = how {
-                    text += &format!(": {how}");
+                if let Some(details) = details {
+                    text += &format!(": {details}");
                 }
                 if let Some(why) = observed.agent.silence() {
                     text +=
@@ -414,7 +418,7 @@ impl Evaluator<'_> {
             }
             Some(FrontendState::Outdated(endpoints)) => {
                 // The proxy's former endpoints may still work.
-                Err(outdated(&observed.node, frontend, endpoints.as_deref()).suspected())
+                Err(outdated_proxy(&observed.node, frontend, endpoints.as_deref()).mark_suspected())
             }
             Some(FrontendState::Missing(what)) => {
                 let text = format!("the kernel of {} lacks {what}", observed.node);
@@ -432,13 +436,13 @@ impl Evaluator<'_> {
                 let text =
                     format!("the kernel rules for {frontend} on {node} are out of date ({missing} missing)");
                 let details = json!({"node": node, "frontend": frontend, "operations": operations});
-                Err(not_programmed(ReasonKind::FrontendMissing, text, details, observed).suspected())
+                Err(not_programmed(ReasonKind::FrontendMissing, text, details, observed).mark_suspected())
             }
         }
     }
 
     /// Evaluates the probe. `broken` holds the endpoints that are known to be unreachable.
-    fn probe(
+    fn check_probe(
         &mut self,
         connection: &ConnectionPath,
         observed: &Observations,
@@ -460,7 +464,7 @@ impl Evaluator<'_> {
                 return None;
             }
             ProbeResult::Impossible(why) => {
-                self.checks.push(Check::not_tried(why));
+                self.checks.push(Check::probe_skipped(why));
                 return None;
             }
             ProbeResult::Refused => "connection refused",
@@ -486,7 +490,7 @@ impl Evaluator<'_> {
             }
         };
 
-        let check = Check::no(Stage::Probe, &reason);
+        let check = Check::failed(Stage::Probe, &reason);
         let text = why.to_string();
         self.checks.push(Check { text, ..check });
         Some(reason)
@@ -494,7 +498,7 @@ impl Evaluator<'_> {
 }
 
 /// Reports a proxy that lags behind the API. `endpoints` is `None` if the proxy lacks the frontend.
-fn outdated(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -> Reason {
+fn outdated_proxy(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -> Reason {
     let frontend = frontend.key.to_string();
     let state = match endpoints {
         Some(endpoints) => format!("its endpoints for {frontend} are {}", list(endpoints)),
@@ -515,10 +519,10 @@ fn not_programmed(
     details: serde_json::Value,
     observed: &Observations,
 ) -> Reason {
-    let silence = observed.agent.silence();
-    let mut reason = Reason::new(kind, text, details).with_detail("agent", json!(silence));
+    let agent_error = observed.agent.silence();
+    let mut reason = Reason::new(kind, text, details).with_detail("agent", json!(agent_error));
 
-    match silence {
+    match agent_error {
         Some(why) => {
             reason.text += &format!(", and svcnet is not running there ({why})");
             reason.hint(format!("start svcnet agent on {}", observed.node))

@@ -45,7 +45,7 @@ pub(crate) fn no_endpoints(
         return reason.into();
     }
 
-    let matching = matching(cluster, service);
+    let matching = selected_pods(cluster, service);
     if matching.iter().all(|pod| is_terminating_or_finished(pod))
         && let Some(diagnosis) = missing_pods(cluster, service, &selector, matching.is_empty())
     {
@@ -82,7 +82,7 @@ pub(crate) fn no_endpoints(
             .into_iter()
             .partition(|pod| is_terminating_or_finished(pod));
         let pods = if active.is_empty() { &terminated } else { &active };
-        return none_ready(cluster, service, pods);
+        return diagnose_unready_pods(cluster, service, pods);
     }
 
     if let Some(reason) = port.and_then(|port| wrong_target_port(&service_key, port, &ready)) {
@@ -97,11 +97,11 @@ pub(crate) fn no_endpoints(
     }
 
     let pods: Vec<String> = ready.iter().map(|pod| key_of(&pod.metadata)).collect();
-    let are = if pods.len() == 1 { "is" } else { "are" };
+    let verb = if pods.len() == 1 { "is" } else { "are" };
     reason!(
         ControllerBehind,
         {service: service_key, pods},
-        "has no endpoints although {} {are} ready: the controller has not created them",
+        "has no endpoints although {} {verb} ready: the controller has not created them",
         list(&pods)
     )
     .hint("check that svcnet server (or svcnet controller) is running, and read its log")
@@ -114,10 +114,10 @@ fn is_terminating_or_finished(pod: &Pod) -> bool {
 
 /// Why none of these pods accepts connections. The pods of a Deployment usually share a cause, which is
 /// reported once.
-fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Diagnosis {
+fn diagnose_unready_pods(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Diagnosis {
     let mut causes: Vec<Diagnosis> = Vec::new();
     for pod in pods {
-        let subject = match cluster.creator(pod) {
+        let subject = match cluster.root_owner(pod) {
             Some(creator) => format!("its {} {}", display_kind(&creator.kind), creator.name),
             None => format!("its pod {}", name_of(&pod.metadata)),
         };
@@ -166,14 +166,14 @@ fn manual_endpoints(
         return None;
     }
 
-    let wanted = port.map_or("", |port| port.name);
+    let expected = port.map_or("", |port| port.name);
     let protocol = port.map_or(Protocol::Tcp, |port| port.protocol);
     let mut serving = non_empty.clone();
     serving.retain(|slice| {
-        endpoint_slice::ports(slice).any(|(name, other, _)| name == wanted && other == protocol)
+        endpoint_slice::ports(slice).any(|(name, other, _)| name == expected && other == protocol)
     });
     if serving.is_empty() {
-        return Some(unmatched_port_name(&service_key, wanted, protocol, &non_empty));
+        return Some(unmatched_port_name(&service_key, expected, protocol, &non_empty));
     }
 
     let family = if v6 { Family::V6 } else { Family::V4 };
@@ -195,7 +195,12 @@ fn manual_endpoints(
     Some(reason!(NoReadyPod, {service: service_key, pods}, "has no ready endpoint: {}", list(&pods)))
 }
 
-fn unmatched_port_name(service: &str, wanted: &str, protocol: Protocol, slices: &[&EndpointSlice]) -> Reason {
+fn unmatched_port_name(
+    service: &str,
+    expected: &str,
+    protocol: Protocol,
+    slices: &[&EndpointSlice],
+) -> Reason {
     let mut ports: Vec<String> = slices
         .iter()
         .flat_map(|slice| endpoint_slice::ports(slice))
@@ -205,17 +210,17 @@ fn unmatched_port_name(service: &str, wanted: &str, protocol: Protocol, slices: 
     ports.dedup();
 
     let protocol = protocol.as_str();
-    let (description, hint) = if wanted.is_empty() {
+    let (description, hint) = if expected.is_empty() {
         let hint = "remove the port name in the EndpointSlice or Endpoints".to_string();
         (format!("{protocol} port without a name"), hint)
     } else {
-        let hint = format!("name the port {wanted} in the EndpointSlice or Endpoints as well");
-        (format!("{protocol} port {wanted:?}"), hint)
+        let hint = format!("name the port {expected} in the EndpointSlice or Endpoints as well");
+        (format!("{protocol} port {expected:?}"), hint)
     };
 
     reason!(
         EndpointPortName,
-        {service, port: wanted, protocol, ports},
+        {service, port: expected, protocol, ports},
         "has no endpoints for its {description}: ports are matched by name, and its EndpointSlices have {}",
         list(&ports)
     )
@@ -233,7 +238,7 @@ fn port_text(name: &str, protocol: Protocol, number: u16) -> String {
 
 /// The matching pods that cannot be used.
 pub(crate) fn pod_problems(cluster: &Cluster, service: &Service) -> Vec<PodProblem> {
-    matching(cluster, service)
+    selected_pods(cluster, service)
         .into_iter()
         .filter_map(|pod| {
             Some(PodProblem {
@@ -259,7 +264,7 @@ fn selector(service: &Service) -> BTreeMap<String, String> {
     service::selector(service).cloned().unwrap_or_default()
 }
 
-fn matching<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
+fn selected_pods<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
     let labels = selector(service);
     if labels.is_empty() {
         return Vec::new();
@@ -276,13 +281,13 @@ fn matching<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
 }
 
 /// Pods with almost the right labels: a similar value, or the right labels in another namespace.
-fn near_matches(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, String>) -> Vec<String> {
+fn near_matches(cluster: &Cluster, service: &Service, selector: &BTreeMap<String, String>) -> Vec<String> {
     let namespace = namespace_of(&service.metadata);
     let mut near: Vec<(usize, String)> = Vec::new();
     for pod in &cluster.pods {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         if namespace_of(&pod.metadata) != namespace {
-            if LabelSelector::from_labels(wanted).matches_labels(Some(&labels)) {
+            if LabelSelector::from_labels(selector).matches_labels(Some(&labels)) {
                 let text = format!("{} has them, in another namespace", key_of(&pod.metadata));
                 near.push((0, text));
             }
@@ -290,7 +295,7 @@ fn near_matches(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, 
         }
 
         for (label, value) in &labels {
-            let Some(expected) = wanted.get(label) else {
+            let Some(expected) = selector.get(label) else {
                 continue;
             };
             let distance = strsim::levenshtein(expected, value);

@@ -64,7 +64,7 @@ impl RoundTrip {
     }
 
     /// Why an agent on the path could not be queried, if it should be running.
-    pub(crate) fn silent_agent(&self) -> Option<&Reason> {
+    pub(crate) fn unreachable_agent(&self) -> Option<&Reason> {
         self.end
             .as_ref()
             .map(|end| &end.reason)

@@ -219,19 +219,19 @@ fn write_reached(
     broken: &[BrokenEndpoint],
 ) -> fmt::Result {
     /// The maximum number of endpoints to list individually.
-    const NAMED_MAX: usize = 4;
+    const LISTED_MAX: usize = 4;
 
     let total = endpoints.len() + broken.len();
     let named: Vec<String> = endpoints
         .iter()
-        .take(NAMED_MAX)
+        .take(LISTED_MAX)
         .map(ToString::to_string)
         .collect();
 
     f.write_str("reaches ")?;
     f.write_str(&named.join(" or "))?;
-    if endpoints.len() > NAMED_MAX {
-        write!(f, " or {} others", endpoints.len() - NAMED_MAX)?;
+    if endpoints.len() > LISTED_MAX {
+        write!(f, " or {} others", endpoints.len() - LISTED_MAX)?;
     }
     if total > 1 {
         write!(f, " (one of {total})")?;

@@ -49,7 +49,7 @@ use svcnet_runtime::{Status, reported};
 pub use crate::compat::gather::*;
 pub use agents::{ObservationSources, answer};
 pub use api::{Lists, Objects, Settings, cluster, objects};
-pub use dns::ask as query_dns;
+pub use dns::resolve as query_dns;
 pub use fetch::{FETCH, Fetch};
 pub use host_addresses::{ADDRESSES, API_ADDRESS, own_addresses};
 pub use node_query::NodeQuery;
@@ -176,7 +176,7 @@ pub fn explain(
     let trace = trace(cluster, source, target);
     let observed = here.map(|here| {
         let TraceResult::Path(connection) = &trace.end else {
-            return not_tried(&here.node, probe);
+            return unprobed_observations(&here.node, probe);
         };
         let observer = Observer {
             here,
@@ -190,7 +190,7 @@ pub fn explain(
 }
 
 /// The observations for a connection that reaches no endpoint.
-fn not_tried(node: &str, probe: bool) -> Observations {
+fn unprobed_observations(node: &str, probe: bool) -> Observations {
     let mut observed = Observations::on(node, AgentState::Silent(String::new()));
     if probe {
         let why = "only connections to endpoints can be probed".to_string();

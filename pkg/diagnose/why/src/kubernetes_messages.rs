@@ -144,7 +144,7 @@ pub(crate) fn is_pull_failure(message: &str) -> bool {
 }
 
 /// Whether a reason is one of those in `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
-pub(crate) fn is_about_image(why: &str) -> bool {
+pub(crate) fn is_image_error(why: &str) -> bool {
     why.contains("Image") || why == "RegistryUnavailable"
 }
 

@@ -47,12 +47,12 @@ pub(crate) fn missing_pods(
     match matching {
         Some(workload) => {
             let workload = scaled_owner(cluster, workload).unwrap_or(workload);
-            match no_pods_of(cluster, service, selector, workload) {
+            match diagnose_workload(cluster, service, selector, workload) {
                 None if has_no_pods => Some(no_pods_yet(service, selector, workload).into()),
                 diagnosis => diagnosis,
             }
         }
-        None if has_no_pods => other_labels(service, selector, &workloads),
+        None if has_no_pods => label_mismatch(service, selector, &workloads),
         None => None,
     }
 }
@@ -91,7 +91,7 @@ fn scaled_owner<'a>(cluster: &'a Cluster, workload: &Workload) -> Option<&'a Wor
         .filter(|owner| owner.idle == Some(NoPodsReason::ScaledToZero))
 }
 
-fn no_pods_of(
+fn diagnose_workload(
     cluster: &Cluster,
     service: &Service,
     selector: &Labels,
@@ -147,7 +147,7 @@ fn rejected_pods(
     workload: &Workload,
 ) -> Option<Diagnosis> {
     let namespace = &workload.namespace;
-    let (message, advice, command) = match refusal(cluster, workload)? {
+    let (message, advice, command) = match pod_rejection(cluster, workload)? {
         PodRejection::Quota(message) => {
             let command = format!("kubectl -n {namespace} describe quota");
             (message, "raise the quota, or delete other pods", command)
@@ -202,7 +202,7 @@ fn no_endpoints(
 }
 
 /// The API server's message when it rejected the last pod.
-fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<PodRejection<'a>> {
+fn pod_rejection<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<PodRejection<'a>> {
     let from_event = cluster
         .events(workload.kind, &workload.namespace, &workload.name)
         .find(|(reason, _)| *reason == "FailedCreate")
@@ -211,14 +211,14 @@ fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<PodReject
         .refusal
         .as_deref()
         .or(from_event)
-        .or_else(|| refusal_of_owned(cluster, workload))?;
+        .or_else(|| owned_workload_rejection(cluster, workload))?;
 
     Some(PodRejection::parse(message))
 }
 
 /// The rejection that a workload of `owner` reports. Unlike a Deployment, a custom owner may not copy the
 /// failure of its ReplicaSet.
-fn refusal_of_owned<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a str> {
+fn owned_workload_rejection<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a str> {
     cluster.workloads.iter().find_map(|workload| {
         let controller = workload.controller.as_ref()?;
         let is_owned = workload.namespace == owner.namespace
@@ -233,14 +233,14 @@ fn refusal_of_owned<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a st
 }
 
 /// The workload that a Service is probably meant to select, if its pods have other labels.
-fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -> Option<Diagnosis> {
-    let meant = workloads
+fn label_mismatch(service: &Service, selector: &Labels, workloads: &[&Workload]) -> Option<Diagnosis> {
+    let closest = workloads
         .iter()
         .filter(|workload| similarity(service, selector, workload) > Similarity::default())
         .max_by_key(|workload| similarity(service, selector, workload))?;
     let near: Vec<String> = selector
         .iter()
-        .filter_map(|(label, value)| match meant.labels.get(label) {
+        .filter_map(|(label, value)| match closest.labels.get(label) {
             Some(own) if own == value => None,
             Some(own) => Some(format!("{label}={own}")),
             None => Some(format!("no label {label}")),
@@ -249,20 +249,20 @@ fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -
 
     let service_key = key_of(&service.metadata);
     let labels = labels_text(selector);
-    let workload = meant.resource();
+    let workload = closest.resource();
     let reason = reason!(
         NoPodMatches,
         {service: service_key, selector: labels, near, cause: Cause::OtherLabels, workload},
         "has no endpoints: it selects pods with {labels}, but the pods of the {} {} have {}",
-        display_kind(meant.kind),
-        meant.name,
+        display_kind(closest.kind),
+        closest.name,
         near.join(" and ")
     );
 
-    let corrected = if meant.selector.is_empty() {
-        &meant.labels
+    let corrected = if closest.selector.is_empty() {
+        &closest.labels
     } else {
-        &meant.selector
+        &closest.selector
     };
 
     Some(reason.command(format!(

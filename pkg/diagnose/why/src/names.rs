@@ -20,7 +20,7 @@ pub(crate) struct ServiceName {
 }
 
 /// Parses `web.shop`, `web.shop.svc`, or a full name. `None` without a dot.
-pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<ServiceName>, Reason> {
+pub(crate) fn parse_dns_name(text: &str, domain: &str) -> Result<Option<ServiceName>, Reason> {
     let lower = text.trim_end_matches('.').to_lowercase();
     if !lower.contains('.') {
         return Ok(None);
@@ -52,20 +52,20 @@ pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<ServiceName>, Re
             endpoint: Some((*endpoint).to_string()),
         })),
         [service, namespace, ..] => {
-            let meant = format!("{service}.{namespace}.svc.{domain}");
-            Err(not_in_zone(text, domain, Some(meant)))
+            let suggestion = format!("{service}.{namespace}.svc.{domain}");
+            Err(not_in_zone(text, domain, Some(suggestion)))
         }
         _ => Err(not_in_zone(text, domain, None)),
     }
 }
 
-fn not_in_zone(name: &str, domain: &str, meant: Option<String>) -> Reason {
+fn not_in_zone(name: &str, domain: &str, suggestion: Option<String>) -> Reason {
     let mut reason = reason!(
         NotInZone,
-        {name, domain, meant},
+        {name, domain, meant: suggestion},
         "{name} is not a name in this cluster: cluster names end in svc.{domain}"
     );
-    reason.hint = meant.map(|meant| format!("did you mean {meant}?"));
+    reason.hint = suggestion.map(|suggestion| format!("did you mean {suggestion}?"));
     reason
 }
 
@@ -79,16 +79,16 @@ fn with_svc(rest: &str, domain: &str) -> Option<String> {
 }
 
 /// Services with similar names, in this or another namespace.
-pub(crate) fn services_like(cluster: &Cluster, namespace: &str, name: &str) -> Vec<String> {
+pub(crate) fn similar_services(cluster: &Cluster, namespace: &str, name: &str) -> Vec<String> {
     let candidates = cluster
         .services
         .iter()
         .map(|service| candidate(&service.metadata, namespace, name));
-    nearest(name, candidates)
+    best_suggestions(name, candidates)
 }
 
 /// Pods and nodes with similar names.
-pub(crate) fn sources_like(cluster: &Cluster, namespace: &str, name: &str) -> Vec<String> {
+pub(crate) fn similar_sources(cluster: &Cluster, namespace: &str, name: &str) -> Vec<String> {
     let pods = cluster
         .pods
         .iter()
@@ -101,7 +101,7 @@ pub(crate) fn sources_like(cluster: &Cluster, namespace: &str, name: &str) -> Ve
             text: node_name.to_string(),
         }
     });
-    nearest(name, pods.chain(nodes))
+    best_suggestions(name, pods.chain(nodes))
 }
 
 /// A name to suggest. The best one sorts first.
@@ -128,14 +128,15 @@ fn candidate(object: &ObjectMeta, namespace: &str, name: &str) -> Suggestion {
     }
 }
 
-fn nearest(name: &str, candidates: impl Iterator<Item = Suggestion>) -> Vec<String> {
+fn best_suggestions(name: &str, candidates: impl Iterator<Item = Suggestion>) -> Vec<String> {
     let limit = 1 + name.chars().count() / 3;
-    let mut near: Vec<_> = candidates
+    let mut suggestions: Vec<_> = candidates
         .filter(|candidate| candidate.distance <= limit)
         .collect();
-    near.compact_sort();
+    suggestions.compact_sort();
 
-    near.into_iter()
+    suggestions
+        .into_iter()
         .take(SUGGESTIONS_MAX)
         .map(|suggestion| suggestion.text)
         .collect()
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<Option<ServiceName>, Reason> {
-        of_dns(text, "cluster.local")
+        parse_dns_name(text, "cluster.local")
     }
 
     #[test]
@@ -171,7 +172,7 @@ mod tests {
         assert_eq!(parsed("web"), Ok(None));
     }
 
-    fn meant(text: &str) -> Option<String> {
+    fn suggestion_for(text: &str) -> Option<String> {
         match parsed(text) {
             Err(reason) if reason.kind == "NotInZone" => reason.details["meant"].as_str().map(str::to_string),
             other => panic!("{other:?}"),
@@ -181,14 +182,14 @@ mod tests {
     #[test]
     fn a_wrong_name_gets_a_suggestion() {
         assert_eq!(
-            meant("web.shop.cluster.local").as_deref(),
+            suggestion_for("web.shop.cluster.local").as_deref(),
             Some("web.shop.svc.cluster.local")
         );
 
         assert_eq!(
-            meant("web.shop.svc.cluster.locl").as_deref(),
+            suggestion_for("web.shop.svc.cluster.locl").as_deref(),
             Some("web.shop.svc.cluster.local")
         );
-        assert_eq!(meant("a..b"), None);
+        assert_eq!(suggestion_for("a..b"), None);
     }
 }

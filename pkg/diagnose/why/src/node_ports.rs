@@ -58,7 +58,7 @@ impl Withheld {
         run_dir: &Path,
     ) -> anyhow::Result<Self> {
         let mut withheld = Self {
-            waiting: waiting(ledger, query.port),
+            waiting: pending_claims(ledger, query.port),
             ..Self::default()
         };
         let Some(port) = query.port else {
@@ -102,7 +102,7 @@ pub(crate) fn is_ingress(holder: &Holder) -> bool {
     )
 }
 
-fn waiting(ledger: &Ledger, port: Option<Port>) -> Vec<Waiting> {
+fn pending_claims(ledger: &Ledger, port: Option<Port>) -> Vec<Waiting> {
     let mut waiting = Vec::new();
     for entry in ledger.entries() {
         let Some(refusal) = &entry.refusal else {

@@ -92,7 +92,7 @@ impl Observations {
     }
 
     /// A copy that has the path to only one endpoint.
-    pub(crate) fn only(&self, index: usize) -> Self {
+    pub(crate) fn with_single_endpoint(&self, index: usize) -> Self {
         Self {
             paths: self.paths.get(index).cloned().into_iter().collect(),
             ..self.clone()
@@ -261,7 +261,7 @@ pub struct ReplyRoute {
 impl ReplyRoute {
     /// Reports replies that leave through another link than requests arrive on. `missing` is what that link
     /// needs.
-    pub(crate) fn asymmetry(&self, node: &str, client: IpAddr, to: IpAddr, missing: &str) -> Reason {
+    pub(crate) fn asymmetry_reason(&self, node: &str, client: IpAddr, to: IpAddr, missing: &str) -> Reason {
         let arrives = &self.arrives_on;
         let leaves = &self.leaves_through;
         let how = match self.gateway {

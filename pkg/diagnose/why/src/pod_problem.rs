@@ -7,7 +7,7 @@ use svcnet_model::types::{ObjectKey, Pod};
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::kubernetes_messages::{
-    ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, is_about_image, is_failure,
+    ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, is_failure, is_image_error,
     is_pull_failure, missing_object, pull_error, start_error,
 };
 use crate::reason::{Diagnosis, Reason, reason};
@@ -63,13 +63,13 @@ impl<'a> PodCheck<'a> {
             return Some(reason!(Deleted, {pod: self.key()}, "{subject} is being deleted").into());
         }
         if pod::has_finished(pod) {
-            return Some(self.finished().into());
+            return Some(self.termination_reason().into());
         }
         if pod::is_ready(pod) && !pod::addresses(pod).is_empty() {
             return None;
         }
         let Some(node) = pod::node_name(pod) else {
-            return Some(self.unscheduled());
+            return Some(self.diagnose_scheduling());
         };
 
         if let Some(why) = self.cluster.node_down(node) {
@@ -82,13 +82,13 @@ impl<'a> PodCheck<'a> {
         }
 
         let diagnosis = pod::containers(pod)
-            .find_map(|container| self.stopped(container))
-            .or_else(|| self.not_started(node).map(Diagnosis::from))
-            .unwrap_or_else(|| self.not_ready());
+            .find_map(|container| self.diagnose_container(container))
+            .or_else(|| self.creation_problem(node).map(Diagnosis::from))
+            .unwrap_or_else(|| self.diagnose_readiness());
         Some(diagnosis)
     }
 
-    fn finished(&self) -> Reason {
+    fn termination_reason(&self) -> Reason {
         let subject = self.subject;
         let phase = pod::phase(self.pod);
         let code = pod::containers(self.pod)
@@ -96,20 +96,20 @@ impl<'a> PodCheck<'a> {
             .map(|termination| termination.state.exit_code)
             .find(|code| *code != 0);
 
-        let how = code.map_or_else(String::new, |code| format!(" with exit code {code}"));
-        reason!(Finished, {pod: self.key(), phase, exitCode: code}, "{subject} has exited{how}")
+        let exit_detail = code.map_or_else(String::new, |code| format!(" with exit code {code}"));
+        reason!(Finished, {pod: self.key(), phase, exitCode: code}, "{subject} has exited{exit_detail}")
             .hint("a Service needs pods that keep running, such as those of a Deployment")
     }
 
     /// Why no node runs the pod.
-    fn unscheduled(&self) -> Diagnosis {
+    fn diagnose_scheduling(&self) -> Diagnosis {
         let subject = self.subject;
         let full_message = pod::condition(self.pod, "PodScheduled")
             .and_then(|condition| condition.message.as_deref())
             .unwrap_or_default();
         let failure = SchedulingFailure::parse(full_message);
         if failure.concerns_claim
-            && let Some(reason) = self.claim()
+            && let Some(reason) = self.claim_problem()
         {
             return reason.into();
         }
@@ -141,13 +141,13 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why a pod cannot have its volumes.
-    fn claim(&self) -> Option<Reason> {
+    fn claim_problem(&self) -> Option<Reason> {
         let claims = self.cluster.claims.as_ref()?;
         let subject = self.subject;
 
         for claim in pod::claims(self.pod) {
             let Some(phase) = claims.get(&ObjectKey::new(self.namespace(), claim)) else {
-                return Some(self.lacks("PersistentVolumeClaim", claim));
+                return Some(self.missing_object_reason("PersistentVolumeClaim", claim));
             };
 
             let (event_reason, why) = self
@@ -175,7 +175,7 @@ impl<'a> PodCheck<'a> {
         None
     }
 
-    fn lacks(&self, kind: &str, missing: &str) -> Reason {
+    fn missing_object_reason(&self, kind: &str, missing: &str) -> Reason {
         let subject = self.subject;
         let namespace = self.namespace();
 
@@ -190,22 +190,22 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why a container is not running.
-    fn stopped(&self, container: &ContainerStatus) -> Option<Diagnosis> {
+    fn diagnose_container(&self, container: &ContainerStatus) -> Option<Diagnosis> {
         let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
         let why = waiting.and_then(|waiting| waiting.reason.as_deref());
         match why {
             Some("ContainerCreating" | "PodInitializing") => None,
-            Some(why) if is_about_image(why) => Some(self.image(container, waiting?)),
+            Some(why) if is_image_error(why) => Some(self.diagnose_image_pull(container, waiting?)),
             Some(why) if why != "CrashLoopBackOff" => Some(
-                self.cannot_start(waiting?.message.as_deref().unwrap_or(why))
+                self.start_failure(waiting?.message.as_deref().unwrap_or(why))
                     .into(),
             ),
-            Some(_) => Some(self.exits(container)),
+            Some(_) => Some(self.diagnose_crash_loop(container)),
             None => {
                 // A running container and a completed init container are not problems.
                 let termination = last_termination(container)?;
                 if termination.is_current && termination.state.exit_code != 0 {
-                    Some(self.exits(container))
+                    Some(self.diagnose_crash_loop(container))
                 } else {
                     None
                 }
@@ -213,7 +213,7 @@ impl<'a> PodCheck<'a> {
         }
     }
 
-    fn image(&self, container: &ContainerStatus, waiting: &Waiting) -> Diagnosis {
+    fn diagnose_image_pull(&self, container: &ContainerStatus, waiting: &Waiting) -> Diagnosis {
         let subject = self.subject;
         let namespace = self.namespace();
         let image = container.image.as_deref().unwrap_or("of its container");
@@ -227,7 +227,7 @@ impl<'a> PodCheck<'a> {
         let why = pull_error(full_message);
 
         let node = pod::node_name(self.pod).unwrap_or("its node");
-        let correction = match self.cluster.creator(self.pod) {
+        let correction = match self.cluster.root_owner(self.pod) {
             // `kubectl set image` only knows the built-in kinds.
             Some(creator) if !is_built_in(&creator.kind) => format!("edit {}", creator.resource()),
             Some(creator) => format!("set image {} {}=IMAGE", creator.resource(), container.name),
@@ -259,7 +259,7 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Explains a container that exited and is restarted after a back-off.
-    fn exits(&self, container: &ContainerStatus) -> Diagnosis {
+    fn diagnose_crash_loop(&self, container: &ContainerStatus) -> Diagnosis {
         let subject = self.subject;
         let container_name = &container.name;
         let Some(Termination {
@@ -268,7 +268,7 @@ impl<'a> PodCheck<'a> {
         }) = last_termination(container)
         else {
             return self
-                .cannot_start("its containers exit soon after each start")
+                .start_failure("its containers exit soon after each start")
                 .into();
         };
 
@@ -289,7 +289,7 @@ impl<'a> PodCheck<'a> {
             .hint("raise resources.limits.memory")
             .into(),
             Some("StartError" | "ContainerCannotRun") => self
-                .cannot_start(terminated.message.as_deref().unwrap_or("its command fails"))
+                .start_failure(terminated.message.as_deref().unwrap_or("its command fails"))
                 .into(),
             _ => {
                 let advice = match code {
@@ -306,9 +306,9 @@ impl<'a> PodCheck<'a> {
         }
     }
 
-    fn cannot_start(&self, full_message: &str) -> Reason {
+    fn start_failure(&self, full_message: &str) -> Reason {
         if let Some((kind, missing)) = missing_object(full_message) {
-            return self.lacks(kind, missing);
+            return self.missing_object_reason(kind, missing);
         }
         let subject = self.subject;
         let why = start_error(full_message);
@@ -316,7 +316,7 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why a kubelet has not created the containers of a pod.
-    fn not_started(&self, node: &str) -> Option<Reason> {
+    fn creation_problem(&self, node: &str) -> Option<Reason> {
         let subject = self.subject;
         let is_new = pod::containers(self.pod).all(|container| {
             let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
@@ -341,15 +341,15 @@ impl<'a> PodCheck<'a> {
         }
 
         if let Some((kind, name)) = self.events().find_map(|(_, message)| missing_object(message)) {
-            return Some(self.lacks(kind, name));
+            return Some(self.missing_object_reason(kind, name));
         }
-        if let Some(reason) = self.claim() {
+        if let Some(reason) = self.claim_problem() {
             return Some(reason);
         }
 
         let failure = self.events().find(|(reason, _)| is_failure(reason));
         if let Some((_, message)) = failure {
-            return Some(self.cannot_start(message));
+            return Some(self.start_failure(message));
         }
 
         let why = if self.cluster.node(node).is_some_and(node::has_kubelet) {
@@ -366,7 +366,7 @@ impl<'a> PodCheck<'a> {
     }
 
     /// Why a running pod is not ready.
-    fn not_ready(&self) -> Diagnosis {
+    fn diagnose_readiness(&self) -> Diagnosis {
         let subject = self.subject;
         let failed = self
             .events()

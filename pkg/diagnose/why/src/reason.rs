@@ -97,7 +97,7 @@ impl Reason {
     }
 
     /// Takes the kind and the remedy of a more specific cause.
-    pub(crate) fn adopt_cause(&mut self, cause: &Self) {
+    pub(crate) fn inherit_cause(&mut self, cause: &Self) {
         self.kind = cause.kind;
         self.hint.clone_from(&cause.hint);
     }
@@ -125,15 +125,15 @@ impl Reason {
     }
 
     /// Marks a fault that is likely, but that the evidence does not prove.
-    pub(crate) fn suspected(self) -> Self {
+    pub(crate) fn mark_suspected(self) -> Self {
         self.with_detail(SUSPECTED, json!(true))
     }
 
-    pub(crate) fn suspected_if(self, is_suspected: bool) -> Self {
-        if is_suspected { self.suspected() } else { self }
+    pub(crate) fn mark_suspected_if(self, is_suspected: bool) -> Self {
+        if is_suspected { self.mark_suspected() } else { self }
     }
 
-    pub(crate) fn certain(mut self) -> Self {
+    pub(crate) fn mark_confirmed(mut self) -> Self {
         if let Some(details) = self.details.as_object_mut() {
             details.remove(SUSPECTED);
         }
@@ -148,8 +148,8 @@ impl Reason {
         Self::new(ReasonKind::NotChecked, why, json!({}))
     }
 
-    /// Prepends the subject to a text that continues it.
-    pub(crate) fn about(mut self, subject: &str) -> Self {
+    /// Prepends a subject to the text, which must be a predicate.
+    pub(crate) fn with_subject(mut self, subject: &str) -> Self {
         self.text = format!("{subject} {}", self.text);
         self
     }
@@ -162,8 +162,8 @@ impl Reason {
         }
     }
 
-    pub(crate) fn unknown_address(address: IpAddr, of_services: bool, of_pods: bool) -> Self {
-        let (owner, hint) = if of_services {
+    pub(crate) fn unknown_address(address: IpAddr, in_service_cidr: bool, in_pod_cidr: bool) -> Self {
+        let (owner, hint) = if in_service_cidr {
             (
                 "Service",
                 "kubectl get svc -A -o wide: the Service may have been recreated with another address",
@@ -175,7 +175,7 @@ impl Reason {
             )
         };
 
-        let details = json!({"address": address, "ofServices": of_services, "ofPods": of_pods});
+        let details = json!({"address": address, "ofServices": in_service_cidr, "ofPods": in_pod_cidr});
         Self::new(
             ReasonKind::UnknownAddress,
             format!("no {owner} has the address {address}"),
@@ -217,7 +217,7 @@ impl Reason {
 pub(crate) const OVERLAY_HINT: &str = "the overlay manages this route: see svcnet status and the agent's log";
 /// The hint for a step that only a real connection can check.
 pub(crate) const PROBE_HINT: &str = "--probe tries a real connection";
-/// The field of [`Reason::details`] that marks a suspicion.
+/// The field of [`Reason::details`] that marks an unconfirmed fault.
 const SUSPECTED: &str = "suspected";
 
 impl fmt::Display for Reason {
@@ -267,12 +267,12 @@ pub(crate) fn labels_text(labels: &BTreeMap<String, String>) -> String {
         .join(",")
 }
 
-/// Returns `did you mean …?`, or `otherwise` if there are no suggestions.
-pub(crate) fn suggest(near: &[String], otherwise: &str) -> String {
-    if near.is_empty() {
-        otherwise.to_string()
+/// Returns `did you mean …?`, or `fallback` if there are no suggestions.
+pub(crate) fn suggest(suggestions: &[String], fallback: &str) -> String {
+    if suggestions.is_empty() {
+        fallback.to_string()
     } else {
-        format!("did you mean {}?", list(near))
+        format!("did you mean {}?", list(suggestions))
     }
 }
 

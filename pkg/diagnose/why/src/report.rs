@@ -28,19 +28,19 @@ pub struct Report {
     pub from: String,
     pub to: String,
     pub checks: Vec<Check>,
-    /// The result of the checks. Unchecked steps do not affect it, and its reasons may be suspicions.
+    /// The result of the checks. Unchecked steps do not affect it, and its reasons may be unconfirmed.
     pub outcome: Outcome,
     /// Whether a real connection has covered the only path, and with it the unchecked steps.
-    pub(crate) is_proven: bool,
+    pub(crate) is_verified_by_probe: bool,
     /// For a URL, the ingress's own explanation of the request.
-    pub(crate) sentences: Option<Vec<String>>,
+    pub(crate) url_steps: Option<Vec<String>>,
 }
 
 impl Report {
     pub fn verdict(&self) -> Verdict {
         if self.faults().any(|fault| !fault.is_suspected()) {
             Verdict::Fails
-        } else if self.has_fault() || self.unverified().next().is_some() {
+        } else if self.has_fault() || self.unchecked_reasons().next().is_some() {
             Verdict::Unverified
         } else {
             Verdict::Works
@@ -52,7 +52,7 @@ impl Report {
         !self.outcome.is_well()
     }
 
-    /// The first certain fault, or else the first suspected one, or else the first reason for an unchecked
+    /// The first confirmed fault, or else the first suspected one, or else the first reason for an unchecked
     /// step.
     pub fn cause(&self) -> Option<&Reason> {
         let stale = match &self.outcome {
@@ -60,7 +60,7 @@ impl Report {
             _ => None,
         };
         let fault = self.faults().min_by_key(|fault| fault.is_suspected());
-        fault.or(stale).or_else(|| self.unverified().next())
+        fault.or(stale).or_else(|| self.unchecked_reasons().next())
     }
 
     /// The report without its evidence and verdict.
@@ -77,7 +77,7 @@ impl Report {
         self.checks.iter().map(|check| check.text.clone()).collect()
     }
 
-    /// Makes a fault the outcome. A suspicion does not replace a certain fault.
+    /// Makes a fault the outcome. A suspected fault does not replace a confirmed one.
     pub(crate) fn set_fault(&mut self, fault: Reason) {
         if !fault.is_suspected() || self.verdict() != Verdict::Fails {
             self.outcome = Outcome::NotReached(fault);
@@ -95,8 +95,8 @@ impl Report {
     }
 
     /// The reasons for the unchecked steps, unless a real connection has covered them.
-    fn unverified(&self) -> impl Iterator<Item = &Reason> {
-        let checks = if self.is_proven {
+    fn unchecked_reasons(&self) -> impl Iterator<Item = &Reason> {
+        let checks = if self.is_verified_by_probe {
             &[]
         } else {
             self.checks.as_slice()
@@ -121,7 +121,7 @@ impl Report {
         let check = not_passed
             .iter()
             .find(|check| check.fault == Some(key) || check.doubt.as_ref() == Some(cause))
-            // Later evidence may have turned the fault into a suspicion.
+            // Later evidence may have downgraded the fault to suspected.
             .or_else(|| {
                 not_passed
                     .iter()
@@ -132,9 +132,9 @@ impl Report {
         Some(check.stage)
     }
 
-    fn headline(&self) -> String {
+    fn verdict_summary(&self) -> String {
         let stage = self.stage().map_or("", Stage::name);
-        let some = if self.is_partial() {
+        let scope = if self.is_partial() {
             " for some endpoints"
         } else {
             ""
@@ -142,9 +142,9 @@ impl Report {
 
         match self.verdict() {
             Verdict::Works => "works".to_string(),
-            Verdict::Fails => format!("fails{some} at the step {stage}"),
+            Verdict::Fails => format!("fails{scope} at the step {stage}"),
             Verdict::Unverified if self.has_fault() => {
-                format!("unverified, may fail{some} at the step {stage}")
+                format!("unverified, may fail{scope} at the step {stage}")
             }
             Verdict::Unverified => format!("unverified, the step {stage} could not be checked"),
         }
@@ -172,7 +172,7 @@ impl fmt::Display for Report {
             )?;
         }
 
-        writeln!(f, "\nverdict: {}", printable(&self.headline()))?;
+        writeln!(f, "\nverdict: {}", printable(&self.verdict_summary()))?;
         match (&self.outcome, self.verdict(), self.cause()) {
             (Outcome::NotReached(reason), Verdict::Unverified, _) => {
                 writeln!(f, "suspected: {}", printable(&reason.to_string()))?;
@@ -197,12 +197,14 @@ impl Serialize for Report {
             return Err(S::Error::custom("an explanation is not an object"));
         };
 
-        let unverified = self.unverified().map(|reason| json!(ReasonJson::of(reason)));
+        let unverified = self
+            .unchecked_reasons()
+            .map(|reason| json!(ReasonJson::of(reason)));
         fields.insert("verdict".into(), json!(self.verdict()));
         fields.insert("checks".into(), json!(self.checks));
         fields.insert("unverified".into(), unverified.collect());
 
-        let mut summary = self.headline();
+        let mut summary = self.verdict_summary();
         if let Some(cause) = self.cause() {
             fields.insert("cause".into(), json!(cause.kind));
             summary += &format!(": {cause}");
@@ -214,10 +216,10 @@ impl Serialize for Report {
         }
 
         // Programs that read the result for a URL expect its steps to be sentences.
-        if let Some(sentences) = &self.sentences {
+        if let Some(url_steps) = &self.url_steps {
             let arrives = !matches!(self.outcome, Outcome::NotReached(_));
             fields.insert("arrives".into(), json!(arrives));
-            fields.insert("steps".into(), json!(sentences));
+            fields.insert("steps".into(), json!(url_steps));
         } else {
             fields.insert("steps".into(), json!(self.checks));
         }

@@ -111,7 +111,7 @@ pub struct ConnectionPath {
 
 impl ConnectionPath {
     /// A copy for a client that is pinned to one endpoint.
-    pub(crate) fn only(&self, index: usize) -> Self {
+    pub(crate) fn with_single_endpoint(&self, index: usize) -> Self {
         Self {
             endpoints: self.endpoints.get(index).cloned().into_iter().collect(),
             dead: Vec::new(),
@@ -186,7 +186,7 @@ pub fn trace(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Trace
         .trace
 }
 
-/// Plans the path for a comparison with the nodes. A fault in the API is then only a suspicion: a node
+/// Plans the path for a comparison with the nodes. A fault in the API is then only suspected: a node
 /// without an agent still forwards, and a pod that is not ready may still accept connections.
 pub(crate) fn plan(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
     Tracer::new(cluster, FaultHandling::Suspect).plan(source, target)
@@ -223,9 +223,9 @@ pub(crate) struct Plan {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PlanFacts {
     /// Why endpoints are expected to fail.
-    pub(crate) suspicions: Vec<(SocketAddr, Reason)>,
+    pub(crate) suspected_faults: Vec<(SocketAddr, Reason)>,
     /// The client's packet, as far as the trace has determined it.
-    pub(crate) attempt: Option<Attempt>,
+    pub(crate) attempt: Option<ConnectionAttempt>,
     /// `namespace/name` of the Service.
     pub(crate) service: Option<String>,
     /// Whether the target is an address of a node, which serves the Service as its LoadBalancer.
@@ -242,7 +242,7 @@ pub(crate) struct PlanFacts {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Attempt {
+pub(crate) struct ConnectionAttempt {
     pub(crate) to: SocketAddr,
     pub(crate) protocol: Protocol,
     /// The node on which it arrives from outside.
@@ -263,14 +263,14 @@ impl Plan {
 }
 
 /// The step at which the path ends, and why.
-type Stopped = (Stage, Reason);
+type TraceError = (Stage, Reason);
 
 /// How a fault of an endpoint in the API affects the path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FaultHandling {
     /// The endpoint is removed from the path.
     Remove,
-    /// The endpoint stays on the path, and the fault is recorded as a suspicion.
+    /// The endpoint stays on the path, and the fault is recorded as suspected.
     Suspect,
 }
 
@@ -302,12 +302,12 @@ impl<'a> Tracer<'a> {
             Err(reason) => (Err(reason), source.to_string()),
         };
         let end = match &origin {
-            Ok(origin) => self.target(origin, target),
+            Ok(origin) => self.trace_target(origin, target),
             Err(reason) => Err((Stage::Source, reason.clone())),
         };
 
         let end = end.unwrap_or_else(|(stage, reason)| {
-            self.checks.push(Check::no(stage, &reason).inferred());
+            self.checks.push(Check::failed(stage, &reason).inferred());
             TraceResult::Stop(reason)
         });
 
@@ -335,8 +335,8 @@ impl<'a> Tracer<'a> {
         self.checks.push(Check::ok(stage, text).inferred());
     }
 
-    fn attempt(&mut self, to: SocketAddr, protocol: Option<Protocol>, node: Option<&str>) {
-        self.facts.attempt = Some(Attempt {
+    fn record_attempt(&mut self, to: SocketAddr, protocol: Option<Protocol>, node: Option<&str>) {
+        self.facts.attempt = Some(ConnectionAttempt {
             to,
             protocol: protocol.unwrap_or(Protocol::Tcp),
             node: node.map(str::to_string),
@@ -344,11 +344,11 @@ impl<'a> Tracer<'a> {
     }
 
     /// Records a fault of an endpoint, and returns it if it removes the endpoint from the path.
-    fn suspect(&mut self, at: SocketAddr, reason: Reason) -> Option<Reason> {
+    fn record_fault(&mut self, at: SocketAddr, reason: Reason) -> Option<Reason> {
         if !self.is_lenient() {
             return Some(reason);
         }
-        self.facts.suspicions.push((at, reason));
+        self.facts.suspected_faults.push((at, reason));
         None
     }
 

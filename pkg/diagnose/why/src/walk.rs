@@ -8,7 +8,7 @@
 //!
 //! A hop ([`HopQuery`]) ends where the packet is delivered, is dropped, or leaves the node. The command then
 //! continues on the next node (`gather::simulator`). Agents are stateless: the state that a request creates
-//! for its reply is carried in [`Memory`].
+//! for its reply is carried in [`NamespaceState`].
 //!
 //! Not simulated: tc and XDP programs, IPsec policies, IPVS, and legacy iptables, whose presence is reported
 //! as unchecked.
@@ -38,7 +38,7 @@ use svcnet_netlink::netns::NetNs;
 
 pub(crate) use self::host::unspecified;
 use self::host::{Exit, Host};
-pub(crate) use self::loss::{Detour, ExpectedRoute, Loss, OverlayFault, Site};
+pub(crate) use self::loss::{DropLocation, ExpectedRoute, Loss, OverlayFault, RouteOverride};
 pub(crate) use self::vxlan::VxlanPeer;
 pub use crate::compat::walk::*;
 
@@ -79,11 +79,12 @@ impl fmt::Display for Packet {
 /// A request to simulate one hop: a node's part of a packet's path.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HopQuery {
-    pub(crate) start: Start,
+    pub(crate) start: HopStart,
     pub(crate) packet: Packet,
     pub(crate) options: Options,
     /// The state of each namespace, keyed by the pod's address, or by the empty string for the node.
-    pub(crate) memory: BTreeMap<String, Memory>,
+    #[serde(rename = "memory")]
+    pub(crate) state: BTreeMap<String, NamespaceState>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -104,7 +105,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Start {
+pub(crate) enum HopStart {
     /// A socket of the pod with this address sends the packet.
     Pod(IpAddr),
     /// A socket of the node sends it.
@@ -128,8 +129,8 @@ pub(crate) struct Arrival {
 
 /// The state that simulated packets have created in a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Memory {
-    connections: Vec<hooks::Tracked>,
+pub(crate) struct NamespaceState {
+    connections: Vec<hooks::ConntrackEntry>,
     /// The changes to sets, oldest first.
     elements: Vec<SetChange>,
 }
@@ -160,14 +161,16 @@ impl From<SetChange> for (String, Vec<u8>, bool) {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HopResult {
-    pub(crate) end: End,
-    pub(crate) notes: Notes,
-    pub(crate) memory: BTreeMap<String, Memory>,
+    pub(crate) end: HopEnd,
+    #[serde(rename = "notes")]
+    pub(crate) details: HopDetails,
+    #[serde(rename = "memory")]
+    pub(crate) state: BTreeMap<String, NamespaceState>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Notes {
+pub(crate) struct HopDetails {
     /// The packet as its socket sent it.
     pub(crate) sent: Option<Packet>,
     pub(crate) arrived_on: Option<String>,
@@ -178,19 +181,21 @@ pub(crate) struct Notes {
     /// Rules that may drop the packet. The walk assumes that they do not.
     #[serde(rename = "doubts")]
     pub(crate) unchecked: Vec<String>,
-    pub(crate) detours: Vec<Detour>,
+    #[serde(rename = "detours")]
+    pub(crate) route_overrides: Vec<RouteOverride>,
     /// The tables of other programs that the packet has passed.
     pub(crate) foreign_tables: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum End {
+pub(crate) enum HopEnd {
     /// Delivered to a socket of the pod with this address, or of the node.
     Delivered {
         pod: Option<IpAddr>,
         packet: Packet,
     },
-    Left(Departure),
+    #[serde(rename = "Left")]
+    Transmitted(Departure),
     /// Dropped in the pod with this name, or on the node.
     Lost {
         pod: Option<String>,
@@ -209,13 +214,13 @@ pub(crate) struct Departure {
     pub(crate) mac: Option<Mac>,
     /// Whether the destination is in a network of the link.
     pub(crate) is_on_link: bool,
-    /// Whether the link has no neighbours, as that of a VPN.
+    /// Whether the link has no neighbours, like a VPN link.
     pub(crate) is_tunnel: bool,
 }
 
 /// Where the packet is, between two namespaces.
 enum Position<'a> {
-    Node(Start),
+    Node(HopStart),
     /// It arrives on the node's end of a pod's veth pair.
     FromPod(u32),
     /// A socket of the pod sends it.
@@ -228,29 +233,29 @@ impl HopQuery {
     /// Walks through the network namespace of the calling thread, and through the pods that `data_dir` has
     /// leases for. Blocks for up to a few seconds if a neighbour does not answer.
     pub fn walk(mut self, data_dir: &Path) -> HopResult {
-        let mut notes = Notes::default();
-        let end = self.follow(&svcnet_cni::ipam::leases_of(data_dir), &mut notes);
-        self.into_result(end, notes)
+        let mut details = HopDetails::default();
+        let end = self.traverse(&svcnet_cni::ipam::leases_of(data_dir), &mut details);
+        self.into_result(end, details)
     }
 
     /// Walks through a host outside the cluster.
     pub(crate) fn walk_in(mut self, netns: &NetNs) -> HopResult {
-        let mut notes = Notes::default();
+        let mut details = HopDetails::default();
         let end = netns
-            .run(|| self.follow(&[], &mut notes))
+            .run(|| self.traverse(&[], &mut details))
             .unwrap_or_else(|error| Err(error.into()));
-        self.into_result(end, notes)
+        self.into_result(end, details)
     }
 
-    fn into_result(self, end: anyhow::Result<End>, notes: Notes) -> HopResult {
+    fn into_result(self, end: anyhow::Result<HopEnd>, details: HopDetails) -> HopResult {
         HopResult {
-            end: end.unwrap_or_else(|error| End::Unknown(format!("{error:#}"))),
-            notes,
-            memory: self.memory,
+            end: end.unwrap_or_else(|error| HopEnd::Unknown(format!("{error:#}"))),
+            details,
+            state: self.state,
         }
     }
 
-    fn follow(&mut self, leases: &[Lease], notes: &mut Notes) -> anyhow::Result<End> {
+    fn traverse(&mut self, leases: &[Lease], details: &mut HopDetails) -> anyhow::Result<HopEnd> {
         let mut packet = self.packet;
         ensure!(
             packet.from.is_ipv6() == packet.to.is_ipv6(),
@@ -258,7 +263,7 @@ impl HopQuery {
         );
 
         let mut position = match &self.start {
-            Start::Pod(address) => {
+            HopStart::Pod(address) => {
                 let lease = lease_of(leases, *address)
                     .with_context(|| format!("svcnet has not set up the network of the pod {address}"))?;
                 Position::InPod(lease)
@@ -271,14 +276,14 @@ impl HopQuery {
                 Position::InPod(lease) | Position::ToPod(lease) => Some(lease),
                 _ => None,
             };
-            let exit = self.pass(&position, packet, leases, notes)?;
+            let exit = self.traverse_namespace(&position, packet, leases, details)?;
             let pod = lease.and_then(|lease| lease.addresses.first().copied());
 
             let (departure, peer) = match exit {
-                Exit::Socket(packet) => return Ok(End::Delivered { pod, packet }),
+                Exit::Socket(packet) => return Ok(HopEnd::Delivered { pod, packet }),
                 Exit::Lost(loss) => {
                     let pod = lease.map(pod_name);
-                    return Ok(End::Lost { pod, loss });
+                    return Ok(HopEnd::Lost { pod, loss });
                 }
                 Exit::Link { departure, peer } => (departure, peer),
             };
@@ -297,44 +302,44 @@ impl HopQuery {
                     let next = departure.gateway.unwrap_or(packet.to.ip());
                     match lease_of(leases, next) {
                         Some(lease) if departure.link == BRIDGE_NAME => Position::ToPod(lease),
-                        _ => return Ok(End::Left(departure)),
+                        _ => return Ok(HopEnd::Transmitted(departure)),
                     }
                 }
             };
         }
 
         let loss = Loss::Loop { packet };
-        Ok(End::Lost { pod: None, loss })
+        Ok(HopEnd::Lost { pod: None, loss })
     }
 
     /// Passes the packet through one namespace.
-    fn pass(
+    fn traverse_namespace(
         &mut self,
         position: &Position<'_>,
         packet: Packet,
         leases: &[Lease],
-        notes: &mut Notes,
+        details: &mut HopDetails,
     ) -> anyhow::Result<Exit> {
         let options = &self.options;
         let (Position::InPod(lease) | Position::ToPod(lease)) = position else {
-            let memory = self.memory.entry(String::new()).or_default();
+            let state = self.state.entry(String::new()).or_default();
             let pods = leases
                 .iter()
                 .flat_map(|lease| &lease.addresses)
                 .copied()
                 .collect();
-            let mut host = Host::open(options, memory, notes, Some(pods))?;
+            let mut host = Host::open(options, state, details, Some(pods))?;
             return match position {
-                Position::Node(Start::Wire(arrival)) => host.receive_from_wire(packet, arrival),
+                Position::Node(HopStart::Wire(arrival)) => host.receive_from_wire(packet, arrival),
                 Position::FromPod(port) => host.receive_from_pod(packet, *port),
                 _ => host.send(packet),
             };
         };
 
         let key = lease.addresses.first().map(ToString::to_string);
-        let memory = self.memory.entry(key.unwrap_or_default()).or_default();
+        let state = self.state.entry(key.unwrap_or_default()).or_default();
         NetNs::open_path(&lease.netns)?.run(|| {
-            let mut host = Host::open(options, memory, notes, None)?;
+            let mut host = Host::open(options, state, details, None)?;
             if matches!(position, Position::InPod(_)) {
                 host.send(packet)
             } else {

@@ -1,4 +1,4 @@
-//! Complete texts: each test has a cluster, a question, observations, and the expected answer.
+//! Complete texts: each test has a cluster, a query, observations, and the expected output.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod client;
@@ -11,7 +11,7 @@ use svcnet_proxy::Mode;
 use svcnet_readiness::{Fault, ProbeTarget};
 use svcnet_why::Outcome;
 use svcnet_why::observations::{FrontendState, LinkState, PodFault, ProbeResult, Route};
-use world::{World, hop, mac, wanted};
+use world::{World, expected_link, hop, mac};
 
 #[test]
 fn a_pod_reaches_a_service() {
@@ -78,7 +78,7 @@ hint: almost: web1 has app=ngnix
 }
 
 /// The last lines: the reason and the hint.
-fn end(text: &str) -> &str {
+fn failure_text(text: &str) -> &str {
     text.split_once("\nnot reached: ").map_or(text, |(_, end)| end)
 }
 
@@ -89,7 +89,7 @@ fn a_pod_is_not_ready() {
         .service("web", "")
         .pod("web1", "n2", "10.244.1.2", "app: nginx", not_ready);
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the Service default/web has no ready endpoint: its pod web1 is not ready: nobody listens on 8080/tcp\n\
          hint: kubectl -n default describe pod web1\n"
     );
@@ -103,7 +103,7 @@ fn no_container_has_the_named_target_port() {
             .target_port("htpp")
             .pod("web1", "n2", "10.244.1.2", "app: nginx", "");
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the Service default/web has no endpoints: its targetPort \"htpp\" is not a container port of its pods, whose ports \
          are http (8080)\n\
          hint: give the container port this name, or set targetPort to one of the container's ports\n"
@@ -114,14 +114,14 @@ fn no_container_has_the_named_target_port() {
 fn a_service_without_selector_or_endpoints() {
     let world = World::new().service_without_selector("db");
     assert_eq!(
-        end(&world.why("visitor", "db:80")),
+        failure_text(&world.why("visitor", "db:80")),
         "the Service default/db has no endpoints: it has no selector, and no EndpointSlice belongs to it\n\
          hint: set spec.selector, or create an EndpointSlice or Endpoints for it\n"
     );
 }
 
 /// The reason and the hint for a Service whose only EndpointSlice has this port.
-fn with_written_port(port: &str) -> String {
+fn failure_with_slice_port(port: &str) -> String {
     let mut world = World::new().service_without_selector("db");
     let slice = format!(
         "{{metadata: {{name: by-hand, namespace: default, labels: {{kubernetes.io/service-name: db}}}}, \
@@ -130,20 +130,20 @@ fn with_written_port(port: &str) -> String {
     let slice: serde_json::Value = serde_saphyr::from_str(&slice).unwrap();
     let slice = serde_json::from_value(slice).unwrap();
     world.cluster.slices.push(std::sync::Arc::new(slice));
-    end(&world.why("visitor", "db:80")).to_string()
+    failure_text(&world.why("visitor", "db:80")).to_string()
 }
 
 #[test]
 fn ports_of_written_endpoints_are_matched_by_name() {
     assert_eq!(
-        with_written_port("{name: mongodb, port: 27017}"),
+        failure_with_slice_port("{name: mongodb, port: 27017}"),
         "the Service default/db has no endpoints for its TCP port without a name: ports are matched by \
          name, and its EndpointSlices have mongodb (27017/TCP)\n\
          hint: remove the port name in the EndpointSlice or Endpoints\n"
     );
 
     assert_eq!(
-        with_written_port("{port: 27017}"),
+        failure_with_slice_port("{port: 27017}"),
         "the Service default/db has no ready endpoint: 10.244.0.2 (its EndpointSlice marks it as not ready)\n"
     );
 }
@@ -154,7 +154,7 @@ fn the_controller_is_behind() {
         .service("web", "")
         .pod("web1", "n2", "10.244.1.2", "app: nginx", "");
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the Service default/web has no endpoints although default/web1 is ready: the controller has not created them\n\
          hint: check that svcnet server (or svcnet controller) is running, and read its log\n"
     );
@@ -166,7 +166,7 @@ fn policy_local_and_endpoints_elsewhere() {
         .service("web", "type: NodePort, externalTrafficPolicy: Local,")
         .pods();
     assert_eq!(
-        end(&world.why("outside", "n1:30080")),
+        failure_text(&world.why("outside", "n1:30080")),
         "dropped on n1: externalTrafficPolicy of the Service default/web is Local, and its endpoints are on n2, n3\n\
          hint: connect to n2, n3, run a pod on n1, or set externalTrafficPolicy to Cluster\n"
     );
@@ -174,7 +174,7 @@ fn policy_local_and_endpoints_elsewhere() {
     let inside = World::new()
         .service("web", "internalTrafficPolicy: Local,")
         .pods();
-    assert!(end(&inside.why("n1", "web:80")).starts_with("dropped on n1: internalTrafficPolicy of"));
+    assert!(failure_text(&inside.why("n1", "web:80")).starts_with("dropped on n1: internalTrafficPolicy of"));
 }
 
 #[test]
@@ -183,15 +183,15 @@ fn a_source_range_excludes_clients() {
         .load_balancer("web", "loadBalancerSourceRanges: [192.0.2.0/24],", "172.30.0.200")
         .pods();
     assert_eq!(
-        end(&world.why("172.30.0.100", "172.30.0.200:80")),
+        failure_text(&world.why("172.30.0.100", "172.30.0.200:80")),
         "the Service default/web allows only clients in 192.0.2.0/24, not 172.30.0.100\n\
          hint: add 172.30.0.100 to spec.loadBalancerSourceRanges\n"
     );
 
-    let let_in = world.why("192.0.2.9", "172.30.0.200:80");
+    let allowed = world.why("192.0.2.9", "172.30.0.200:80");
     assert!(
-        let_in.contains("allowed by loadBalancerSourceRanges 192.0.2.0/24"),
-        "{let_in}"
+        allowed.contains("allowed by loadBalancerSourceRanges 192.0.2.0/24"),
+        "{allowed}"
     );
 }
 
@@ -228,7 +228,7 @@ fn a_headless_service_is_its_pods() {
     );
 
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the Service default/web has no port 80; it has 8080/tcp (the pods' own port, without translation)\n"
     );
 }
@@ -237,19 +237,19 @@ fn a_headless_service_is_its_pods() {
 fn unknown_names() {
     let world = World::new().service("web", "").pods();
     assert_eq!(
-        end(&world.why("visitor", "wbe:80")),
+        failure_text(&world.why("visitor", "wbe:80")),
         "there is no Service \"wbe\" in the namespace default, and no node or pod with that name\n\
          hint: did you mean web?\n"
     );
 
     assert_eq!(
-        end(&world.why("visitor", "web.default.cluster.local:80")),
+        failure_text(&world.why("visitor", "web.default.cluster.local:80")),
         "web.default.cluster.local is not a name in this cluster: cluster names end in svc.cluster.local\n\
          hint: did you mean web.default.svc.cluster.local?\n"
     );
 
     assert_eq!(
-        end(&world.why("vistor", "web:80")),
+        failure_text(&world.why("vistor", "web:80")),
         "there is no pod or node \"vistor\"\nhint: did you mean visitor?\n"
     );
 
@@ -260,31 +260,32 @@ fn unknown_names() {
     );
 
     assert_eq!(
-        end(&world.why("visitor", "wbe.default:80")),
+        failure_text(&world.why("visitor", "wbe.default:80")),
         "there is no Service \"wbe\" in the namespace default, and no node or pod with that name\n\
          hint: did you mean web?\n"
     );
 
     assert_eq!(
-        end(&world.why("visitor", "web:81")),
+        failure_text(&world.why("visitor", "web:81")),
         "the Service default/web has no port 81; it has 80/tcp (http)\n"
     );
 
     assert_eq!(
-        end(&world.why("visitor", "10.96.9.9:80")),
+        failure_text(&world.why("visitor", "10.96.9.9:80")),
         "no Service has the address 10.96.9.9\n\
          hint: kubectl get svc -A -o wide: the Service may have been recreated with another address\n"
     );
     assert!(
-        end(&world.why("visitor", "n1:9100")).contains("port 9100 of the host n1, which is not a node port")
+        failure_text(&world.why("visitor", "n1:9100"))
+            .contains("port 9100 of the host n1, which is not a node port")
     );
     assert_eq!(
-        end(&world.why("outside", "n1:31000")),
+        failure_text(&world.why("outside", "n1:31000")),
         "no Service has the node port 31000\nhint: node ports in use: none\n"
     );
 
     assert_eq!(
-        end(&world.why("outside", "web:80")),
+        failure_text(&world.why("outside", "web:80")),
         "10.96.0.80 of the Service default/web is reachable only from inside the cluster\n\
          hint: clients outside the cluster need a Service of type NodePort or LoadBalancer\n"
     );
@@ -300,7 +301,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
     let service = std::sync::Arc::make_mut(&mut world.cluster.services[0]);
     service.status = serde_json::from_value(status).unwrap();
     assert_eq!(
-        end(&world.why("outside", "web:80")),
+        failure_text(&world.why("outside", "web:80")),
         "the Service default/web has no LoadBalancer address yet: no available IPs\n\
          hint: kubectl describe svc shows the allocator's Events\n"
     );
@@ -313,7 +314,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
     world.cluster.unannounced = [("default/web".to_string(), why)].into();
     for target in ["web:80", "172.30.0.240:80"] {
         assert_eq!(
-            end(&world.why("outside", target)),
+            failure_text(&world.why("outside", target)),
             "no node announces 172.30.0.240 of the Service default/web: \
              no L2Advertisement or BGPAdvertisement selects its pool\n\
              hint: an L2Advertisement or a BGPAdvertisement must select it: \
@@ -346,27 +347,30 @@ fn the_node_of_the_endpoints_is_dead() {
 #[test]
 fn the_kernel_lacks_the_frontend() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.frontend = Some(FrontendState::Missing("the nftables tables of svcnet".into()));
+    world.observed.frontend = Some(FrontendState::Missing("the nftables tables of svcnet".into()));
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the kernel of n3 lacks the nftables tables of svcnet\n\
          hint: the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows all differences\n"
     );
 
-    world.seen.frontend = Some(FrontendState::Missing("the link kube-ipvs0".into()));
-    assert!(end(&world.why("visitor", "web:80")).starts_with("the kernel of n3 lacks the link kube-ipvs0\n"));
+    world.observed.frontend = Some(FrontendState::Missing("the link kube-ipvs0".into()));
+    assert!(
+        failure_text(&world.why("visitor", "web:80"))
+            .starts_with("the kernel of n3 lacks the link kube-ipvs0\n")
+    );
 
-    world.seen.frontend = Some(FrontendState::Impossible(
+    world.observed.frontend = Some(FrontendState::Impossible(
         Mode::Userspace,
         "it relays none".into(),
     ));
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the proxy on n3 runs in mode userspace, which does not serve 10.96.0.80:80 tcp: it relays none\n\
          hint: use nftables mode (--proxy-mode)\n"
     );
 
-    world.seen.frontend = Some(FrontendState::Held(Some(
+    world.observed.frontend = Some(FrontendState::Held(Some(
         "IPVS sends it by rr to 10.244.1.2:80 (weight 1)".into(),
     )));
     assert!(
@@ -375,10 +379,10 @@ fn the_kernel_lacks_the_frontend() {
             .contains("n3 has the frontend and 2 endpoints: IPVS sends it by rr to 10.244.1.2:80 (weight 1)")
     );
 
-    world.seen.frontend = Some(FrontendState::Differs(vec!["+ services".into()]));
-    world.silence();
+    world.observed.frontend = Some(FrontendState::Differs(vec!["+ services".into()]));
+    world.stop_agent();
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the kernel rules for 10.96.0.80:80 tcp on n3 are out of date (1 operation missing), and svcnet is not running there \
          (connection refused)\n\
          hint: start svcnet agent on n3\n"
@@ -386,7 +390,7 @@ fn the_kernel_lacks_the_frontend() {
 }
 
 /// Why web1 is not reached after a change.
-fn broken(change: &dyn Fn(&mut World)) -> String {
+fn failure_after(change: &dyn Fn(&mut World)) -> String {
     let mut world = World::new().service("web", "").pods();
     change(&mut world);
     let text = world.why("visitor", "web:80");
@@ -397,41 +401,43 @@ fn broken(change: &dyn Fn(&mut World)) -> String {
 #[test]
 fn the_way_to_the_node_is_broken() {
     assert_eq!(
-        broken(&|w| w.seen.paths[0].route = Route::NoRoute),
+        failure_after(&|world| world.observed.paths[0].route = Route::NoRoute),
         "n3 has no route to 10.244.1.2 (expected one through svcnet.1)\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
 
     assert_eq!(
-        broken(&|w| w.seen.paths[0].wanted = Some(wanted("svcnet.1", false))),
+        failure_after(&|world| world.observed.paths[0].wanted = Some(expected_link("svcnet.1", false))),
         "the link svcnet.1 of n3 is down\nhint: ip link set svcnet.1 up\n"
     );
 
     assert_eq!(
-        broken(&|w| w.seen.paths[0].wanted.as_mut().unwrap().link = None),
+        failure_after(&|world| world.observed.paths[0].wanted.as_mut().unwrap().link = None),
         "the link svcnet.1 does not exist on n3\nhint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
 
     assert_eq!(
-        broken(&|w| w.hop().resolution = None),
+        failure_after(&|world| world.hop().resolution = None),
         "svcnet.1 has no neighbour entry for 10.244.1.0, and the kernel does not resolve addresses on this link\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
 
     assert_eq!(
-        broken(&|w| w.hop().tunnel.as_mut().unwrap().destination = None),
+        failure_after(&|world| world.hop().tunnel.as_mut().unwrap().destination = None),
         "svcnet.1 has no forwarding entry for 0a:00:00:00:01:00 of the node n2\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
 
     assert_eq!(
-        broken(&|w| w.hop().tunnel.as_mut().unwrap().destination = Some([172, 30, 0, 99].into())),
+        failure_after(
+            &|world| world.hop().tunnel.as_mut().unwrap().destination = Some([172, 30, 0, 99].into())
+        ),
         "packets for n2 are sent to 172.30.0.99, but its address is 172.30.0.12\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
     );
 
     assert_eq!(
-        broken(&|w| {
+        failure_after(&|world| {
             let failed = hop(
                 None,
                 "172.30.0.12",
@@ -439,22 +445,22 @@ fn the_way_to_the_node_is_broken() {
                 "172.30.0.13",
                 Some(Resolution::Failed),
             );
-            w.hop().tunnel.as_mut().unwrap().below = Route::Along(Box::new(failed));
+            world.hop().tunnel.as_mut().unwrap().below = Route::Along(Box::new(failed));
         }),
         "the node n2 is not responding: no host has 172.30.0.12 on eth0\n\
          hint: check that the node n2 is up and connected\n"
     );
 
     assert_eq!(
-        broken(&|w| {
-            let astray = hop(
+        failure_after(&|world| {
+            let misrouted = hop(
                 Some("172.30.0.1"),
                 "10.244.1.2",
                 "eth0",
                 "172.30.0.13",
                 Some(mac(1)),
             );
-            w.seen.paths[0].route = Route::Along(Box::new(astray));
+            world.observed.paths[0].route = Route::Along(Box::new(misrouted));
         }),
         "the route of n3 to 10.244.1.2 uses the wrong interface: 10.244.1.2 via 172.30.0.1 dev eth0, not svcnet.1\n\
          hint: the overlay manages this route: see svcnet status and the agent's log\n"
@@ -464,7 +470,7 @@ fn the_way_to_the_node_is_broken() {
 #[test]
 fn a_link_without_a_carrier_is_a_cause_of_its_own() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.paths[0].wanted.as_mut().unwrap().link = Some(LinkState {
+    world.observed.paths[0].wanted.as_mut().unwrap().link = Some(LinkState {
         name: "svcnet.1".into(),
         up: true,
         carrier: false,
@@ -480,14 +486,14 @@ fn a_link_without_a_carrier_is_a_cause_of_its_own() {
 #[test]
 fn a_probe_overrides_the_analysis() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.probe = Some(ProbeResult::Refused);
+    world.observed.probe = Some(ProbeResult::Refused);
     assert!(
-        end(&world.why("visitor", "web:80")).starts_with(
+        failure_text(&world.why("visitor", "web:80")).starts_with(
             "all checks passed, but a connection to 10.96.0.80:80 failed: connection refused\nhint: check that the process"
         )
     );
 
-    world.seen.probe = Some(ProbeResult::Connected {
+    world.observed.probe = Some(ProbeResult::Connected {
         took_us: 420,
         endpoint: Some("10.244.2.2:8080".parse().unwrap()),
     });
@@ -511,14 +517,14 @@ fn fault(subject: ProbeTarget) -> Fault {
 fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
     let mut world = World::new().service("web", "").pods();
     let address = "10.96.0.1:443".parse().unwrap();
-    world.seen.faults = vec![fault(ProbeTarget::Service { address })];
+    world.observed.faults = vec![fault(ProbeTarget::Service { address })];
     let text = world.why("visitor", "web:80");
     assert_eq!(
-        end(&text),
+        failure_text(&text),
         "pods on n3 cannot reach Services (10.96.0.1:443): no answer\n"
     );
 
-    world.seen.probe = Some(ProbeResult::Connected {
+    world.observed.probe = Some(ProbeResult::Connected {
         took_us: 420,
         endpoint: None,
     });
@@ -528,19 +534,19 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
             .contains("\nreaches web1 on n2 or web2 on n3")
     );
 
-    // The endpoints on another silent node are excluded, too.
-    world.seen.faults = vec![fault(ProbeTarget::Peer { node: "n2".into() })];
-    world.seen.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
-    assert!(end(&world.why("visitor", "web:80")).starts_with("n2 does not answer pings"));
+    // The endpoints on another unresponsive node are excluded, too.
+    world.observed.faults = vec![fault(ProbeTarget::Peer { node: "n2".into() })];
+    world.observed.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
+    assert!(failure_text(&world.why("visitor", "web:80")).starts_with("n2 does not answer pings"));
 
     // Only the other endpoint can have refused it.
-    world.seen.probe = Some(ProbeResult::Refused);
+    world.observed.probe = Some(ProbeResult::Refused);
     assert!(
-        end(&world.why("visitor", "web:80"))
+        failure_text(&world.why("visitor", "web:80"))
             .starts_with("a connection to 10.96.0.80:80 failed: connection refused\n")
     );
 
-    world.seen.probe = None;
+    world.observed.probe = None;
     let text = world.why("visitor", "web:80");
     assert!(
         text.ends_with("\nreaches web2 on n3 (one of 2)\nbut not web1 on n2: n2 does not answer pings from the pod network: \
@@ -552,8 +558,8 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
 #[test]
 fn the_rule_that_drops_a_connection_is_named() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
-    world.seen.obstacle = Some(svcnet_firewall::Obstacle {
+    world.observed.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
+    world.observed.obstacle = Some(svcnet_firewall::Obstacle {
         family: "ip".into(),
         table: "filter".into(),
         chain: "FORWARD".into(),
@@ -564,7 +570,7 @@ fn the_rule_that_drops_a_connection_is_named() {
     });
 
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "on n3, packets for 10.96.0.80:80 are dropped by ip filter FORWARD: policy drop; remedy: iptables -I FORWARD -j ACCEPT\n"
     );
 }
@@ -572,8 +578,8 @@ fn the_rule_that_drops_a_connection_is_named() {
 #[test]
 fn from_another_node_it_names_what_it_cannot_check() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.node = "n1".into();
-    world.seen.probe = Some(ProbeResult::Impossible(
+    world.observed.node = "n1".into();
+    world.observed.probe = Some(ProbeResult::Impossible(
         "the client is on n3, and this is n1".into(),
     ));
     let text = world.why("visitor", "web:80");
@@ -596,17 +602,17 @@ fn from_another_node_it_names_what_it_cannot_check() {
 #[test]
 fn a_proxy_lags_behind_the_api() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.frontend = Some(FrontendState::Outdated(Some(vec![
+    world.observed.frontend = Some(FrontendState::Outdated(Some(vec![
         "10.244.1.9:8080".parse().unwrap(),
     ])));
     let cause =
         "the proxy of n3 lags behind the API: its endpoints for 10.96.0.80:80 tcp are 10.244.1.9:8080\n";
-    assert!(end(&world.why("visitor", "web:80")).starts_with(cause));
+    assert!(failure_text(&world.why("visitor", "web:80")).starts_with(cause));
 }
 
-/// Whether all is well after a probe has connected to this endpoint.
-fn reached(world: &mut World, endpoint: &str) -> bool {
-    world.seen.probe = Some(ProbeResult::Connected {
+/// Whether the outcome has no fault after a probe has connected to this endpoint.
+fn is_healthy_after_probe(world: &mut World, endpoint: &str) -> bool {
+    world.observed.probe = Some(ProbeResult::Connected {
         took_us: 420,
         endpoint: endpoint.parse().ok(),
     });
@@ -617,22 +623,22 @@ fn reached(world: &mut World, endpoint: &str) -> bool {
 fn a_connection_that_works_disproves_a_fault_in_a_pod() {
     let mut world = World::new().service("web", "").pods();
     let at = "127.0.0.1:8080".parse().unwrap();
-    world.seen.pod_faults = vec![("default/web1".into(), PodFault::LoopbackOnly { at })];
-    assert!(!reached(&mut world, "10.244.2.2:8080"));
-    assert!(reached(&mut world, "10.244.1.2:8080"));
+    world.observed.pod_faults = vec![("default/web1".into(), PodFault::LoopbackOnly { at })];
+    assert!(!is_healthy_after_probe(&mut world, "10.244.2.2:8080"));
+    assert!(is_healthy_after_probe(&mut world, "10.244.1.2:8080"));
 }
 
 #[test]
 fn nodes_that_do_not_answer_are_named() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.unasked.insert("n2".into(), "no answer".into());
+    world.observed.unasked.insert("n2".into(), "no answer".into());
     let text = world.why("visitor", "web:80");
     assert!(
         text.contains("--  endpoint  the pods on n2 were not checked: no answer\n"),
         "{text}"
     );
 
-    world.seen.unasked.insert("n3".into(), "no right".into());
+    world.observed.unasked.insert("n3".into(), "no right".into());
     let text = world.why("visitor", "web:80");
     assert!(
         text.contains("--  kernel    the kernel of n3 was not checked: no right\n"),
@@ -643,9 +649,9 @@ fn nodes_that_do_not_answer_are_named() {
 #[test]
 fn the_dns_server_disagrees() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.dns = Some(svcnet_why::observations::DnsAnswer::Answered(Vec::new()));
+    world.observed.dns = Some(svcnet_why::observations::DnsAnswer::Answered(Vec::new()));
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "the DNS server of n3 resolves web.default.svc.cluster.local to none, but the API has 10.96.0.80\n\
          hint: the DNS role lags behind: see svcnet status and the agent's log\n"
     );
@@ -658,10 +664,8 @@ fn json_has_the_same_reason() {
     let Outcome::NotReached(reason) = &explanation.outcome else {
         panic!("{explanation:?}");
     };
-    assert_eq!(
-        (reason.kind, &reason.details["selector"]),
-        ("NoPodMatches", &"app=nginx".into())
-    );
+    assert_eq!(reason.kind, "NoPodMatches");
+    assert_eq!(reason.details["selector"], "app=nginx");
 
     let json = serde_json::to_value(&explanation).unwrap();
     assert_eq!(json["reached"], false);

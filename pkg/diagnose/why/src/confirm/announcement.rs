@@ -23,14 +23,14 @@ impl<'a> Evaluator<'a> {
         Some((self.facts.announced?, self.evidence?.announcers.as_ref()?))
     }
 
-    pub(super) fn announced_connection(
+    pub(super) fn check_announced_connection(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
         observed: &Observations,
     ) -> Outcome {
         let Some((address, announcers)) = self.announcers() else {
-            return self.connection(connection, origin, observed);
+            return self.check_connection(connection, origin, observed);
         };
 
         let at = self
@@ -38,23 +38,27 @@ impl<'a> Evaluator<'a> {
             .iter()
             .rposition(|check| check.stage == Stage::Frontend)
             .map_or(self.checks.len(), |frontend| frontend + 1);
-        if let Some(reason) = self.unannounced() {
+        if let Some(reason) = self.announcement_failure() {
             self.checks.truncate(at);
-            self.checks.push(Check::no(Stage::Announce, &reason));
+            self.checks.push(Check::failed(Stage::Announce, &reason));
             return Outcome::NotReached(reason);
         }
 
         // The node and the other device race to reply to clients.
-        let conflict = address_in_use(address, announcers).map(Reason::suspected);
+        let conflict = address_in_use(address, announcers).map(Reason::mark_suspected);
         let unrouted = outside_networks(address, announcers);
         let check = match (&conflict, &unrouted) {
-            (Some(conflict), _) => Check::no(Stage::Announce, conflict),
+            (Some(conflict), _) => Check::failed(Stage::Announce, conflict),
             (None, Some(unrouted)) => Check::unchecked(Stage::Announce, unrouted.clone()),
             (None, None) => announcement_check(address, announcers),
         };
         self.checks.insert(at, check);
 
-        match (self.connection(connection, origin, observed), conflict, unrouted) {
+        match (
+            self.check_connection(connection, origin, observed),
+            conflict,
+            unrouted,
+        ) {
             (Outcome::NotReached(reason), _, Some(unrouted)) if reason.destination() == Some(address) => {
                 Outcome::NotReached(Reason {
                     text: format!("{reason}: {unrouted}"),
@@ -68,7 +72,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Why no node announces the address, if svcnet is responsible for it.
-    pub(super) fn unannounced(&self) -> Option<Reason> {
+    pub(super) fn announcement_failure(&self) -> Option<Reason> {
         let (address, announcers) = self.announcers()?;
         if announcers.holders(address).next().is_some() || !bgp_routes(address, announcers).is_empty() {
             return None;
@@ -80,7 +84,7 @@ impl<'a> Evaluator<'a> {
         let service = self.facts.service.as_deref().unwrap_or_default();
         let last = self.cluster.announcers.get(service);
         if let Some(why) = last.and_then(|node| self.cluster.node_down(node)) {
-            return Some(announcer_down(service, address, last.cloned(), &why).suspected());
+            return Some(announcer_down(service, address, last.cloned(), &why).mark_suspected());
         }
 
         let causes: Vec<(&String, &Cause)> = states(address, announcers)
@@ -96,7 +100,7 @@ impl<'a> Evaluator<'a> {
                 return None;
             }
             let subject = format!("none of the queried nodes announces {address}, and");
-            return Some(reason.clone().about(&subject).suspected());
+            return Some(reason.clone().with_subject(&subject).mark_suspected());
         }
 
         let why = causes
@@ -112,7 +116,7 @@ impl<'a> Evaluator<'a> {
             "no node announces {address} of the Service {service} ({why})"
         )
         .hint("svcnet status; kubectl get events --field-selector involvedObject.kind=Service -A");
-        Some(reason.suspected_if(is_transient))
+        Some(reason.mark_suspected_if(is_transient))
     }
 }
 

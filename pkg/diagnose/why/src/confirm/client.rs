@@ -22,7 +22,7 @@ const CONNECTIONS_MAX: usize = 3;
 
 impl Evaluator<'_> {
     /// The index of the only endpoint for new connections of this client, if session affinity determines one.
-    pub(super) fn affinity(
+    pub(super) fn check_affinity(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
@@ -80,7 +80,7 @@ impl Evaluator<'_> {
         };
 
         for reason in self.stale_connections(connection, observed) {
-            self.checks.push(Check::no(Stage::Now, &reason));
+            self.checks.push(Check::failed(Stage::Now, &reason));
             stale.push(reason);
         }
 
@@ -92,7 +92,7 @@ impl Evaluator<'_> {
     }
 
     /// Notes the client's connections that bypass the rules.
-    pub(super) fn cached_connections(&mut self) {
+    pub(super) fn list_cached_connections(&mut self) {
         let node = self.node;
         let cached = match self.evidence.and_then(|evidence| evidence.cached.as_ref()) {
             Some(Ok(cached)) => cached,
@@ -258,7 +258,7 @@ impl Evaluator<'_> {
         self.checks.push(Check::ok(Stage::Seen, text).inferred());
     }
 
-    pub(super) fn connections(&mut self, observed: &Observations) {
+    pub(super) fn list_connections(&mut self, observed: &Observations) {
         if observed.connections.is_empty() {
             return;
         }
@@ -284,7 +284,7 @@ impl Evaluator<'_> {
 
 /// Explains a failure that session affinity causes: the client is pinned to the endpoint with this index,
 /// although the Service has others.
-pub(super) fn blame_affinity(
+pub(super) fn attribute_to_affinity(
     outcome: Outcome,
     connection: &ConnectionPath,
     index: usize,
@@ -310,7 +310,7 @@ pub(super) fn blame_affinity(
         "session affinity keeps {client} on {endpoint}: {why}"
     );
     reason.hint.clone_from(&why.hint);
-    Outcome::NotReached(reason.suspected_if(why.is_suspected()))
+    Outcome::NotReached(reason.mark_suspected_if(why.is_suspected()))
 }
 
 /// The client's address, for messages.
@@ -330,7 +330,7 @@ fn open_connections_text(first: SocketAddr, total: usize) -> String {
 
 /// Detects asymmetric routing to a client on another network: replies leave through a different link than
 /// requests arrive on, and routers and firewalls on that path do not know the connection.
-pub(super) fn reply_lost(
+pub(super) fn asymmetric_reply(
     connection: &ConnectionPath,
     origin: Option<&Origin>,
     observed: &Observations,
@@ -340,7 +340,7 @@ pub(super) fn reply_lost(
     if reply.gateway.is_none() || reply.arrives_on == reply.leaves_through {
         return None;
     }
-    Some(reply.asymmetry(
+    Some(reply.asymmetry_reason(
         &observed.node,
         client,
         connection.to.ip(),

@@ -29,12 +29,12 @@ impl Evaluator<'_> {
                 ProbeTarget::Peer { .. } => false,
             })
         })?;
-        Some(pod_network(fault))
+        Some(pod_network_reason(fault))
     }
 
     /// Adds endpoints on nodes that do not respond to the agent's probes, except the one that a connection
     /// has just reached.
-    pub(super) fn silent_nodes(
+    pub(super) fn check_node_probes(
         &mut self,
         connection: &ConnectionPath,
         observed: &Observations,
@@ -63,8 +63,8 @@ impl Evaluator<'_> {
                 continue;
             }
 
-            let reason = pod_network(fault);
-            self.checks.push(Check::no(Stage::Pings, &reason));
+            let reason = pod_network_reason(fault);
+            self.checks.push(Check::failed(Stage::Pings, &reason));
             broken.push(BrokenEndpoint {
                 endpoint: endpoint.clone(),
                 reason,
@@ -73,7 +73,7 @@ impl Evaluator<'_> {
     }
 
     /// Adds endpoints where no process listens, except for the one that a connection has just reached.
-    pub(super) fn closed_ports(
+    pub(super) fn check_closed_ports(
         &mut self,
         connection: &ConnectionPath,
         observed: &Observations,
@@ -87,7 +87,7 @@ impl Evaluator<'_> {
                 continue;
             }
             let reason = port_closed(endpoint, connection, open);
-            self.checks.push(Check::no(Stage::Endpoint, &reason));
+            self.checks.push(Check::failed(Stage::Endpoint, &reason));
             broken.push(BrokenEndpoint {
                 endpoint: endpoint.clone(),
                 reason,
@@ -105,8 +105,8 @@ fn affects_node_of(fault: &Fault, endpoint: &Endpoint) -> bool {
 
 /// Converts a fault that the agent's probes found. The reason is only suspected, because the probes use other
 /// addresses and protocols, and run every ten seconds.
-fn pod_network(fault: &Fault) -> Reason {
-    Reason::new(ReasonKind::PodNetwork, fault.to_string(), json!({"fault": fault})).suspected()
+fn pod_network_reason(fault: &Fault) -> Reason {
+    Reason::new(ReasonKind::PodNetwork, fault.to_string(), json!({"fault": fault})).mark_suspected()
 }
 
 pub(super) fn port_closed(endpoint: &Endpoint, connection: &ConnectionPath, open: &[u16]) -> Reason {

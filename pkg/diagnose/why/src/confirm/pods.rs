@@ -43,7 +43,7 @@ impl Evaluator<'_> {
                 && !is_disproved(fault, observed, Some(endpoint.at))
             {
                 let reason = fault_reason(pod, fault);
-                self.checks.push(Check::no(Stage::Endpoint, &reason));
+                self.checks.push(Check::failed(Stage::Endpoint, &reason));
                 let endpoint = endpoint.clone();
                 broken.push(BrokenEndpoint { endpoint, reason });
             }
@@ -53,7 +53,7 @@ impl Evaluator<'_> {
     }
 
     /// Lists the nodes whose pods were not checked, grouped by reason.
-    pub(super) fn unqueried_nodes(&mut self, observed: &Observations) {
+    pub(super) fn list_unqueried_nodes(&mut self, observed: &Observations) {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (node, why) in observed
             .unasked

@@ -32,10 +32,10 @@ impl NodePort<'_> {
         };
 
         if let Some(waiting) = self
-            .waiting(withheld)
+            .pending_claims(withheld)
             .find(|waiting| waiting.claim.holder == holder)
         {
-            fail(report, self.unavailable(waiting));
+            fail(report, self.unavailable_reason(waiting));
         } else if let Holder::Service(service) = &holder
             && let Some(reason) = self.omitted_address(cluster, service, withheld)
         {
@@ -46,22 +46,22 @@ impl NodePort<'_> {
     /// Fails the report of a URL, and returns true, if the ingress does not have the port.
     pub(crate) fn confirm_ingress(&self, withheld: &Withheld, report: &mut Report) -> bool {
         let Some(waiting) = self
-            .waiting(withheld)
+            .pending_claims(withheld)
             .find(|waiting| is_ingress(&waiting.claim.holder) && !waiting.is_within_ingress())
         else {
             return false;
         };
-        fail(report, self.unavailable(waiting));
+        fail(report, self.unavailable_reason(waiting));
         true
     }
 
     /// Handles a port that no object holds according to the API. An object may still be waiting for it.
     fn confirm_host(&self, withheld: &Withheld, report: &mut Report) {
-        let Some(waiting) = self.waiting(withheld).next() else {
+        let Some(waiting) = self.pending_claims(withheld).next() else {
             return;
         };
 
-        let reason = self.unavailable(waiting);
+        let reason = self.unavailable_reason(waiting);
         match &report.outcome {
             Outcome::NotReached(cause)
                 if cause.is_any(&[ReasonKind::PortClosed, ReasonKind::NoSuchNodePort]) =>
@@ -72,7 +72,7 @@ impl NodePort<'_> {
         }
     }
 
-    fn waiting<'w>(&self, withheld: &'w Withheld) -> impl Iterator<Item = &'w Waiting> {
+    fn pending_claims<'w>(&self, withheld: &'w Withheld) -> impl Iterator<Item = &'w Waiting> {
         withheld
             .waiting
             .iter()
@@ -82,7 +82,7 @@ impl NodePort<'_> {
             })
     }
 
-    fn unavailable(&self, waiting: &Waiting) -> Reason {
+    fn unavailable_reason(&self, waiting: &Waiting) -> Reason {
         let Self { node, port, .. } = *self;
         let claimant = waiting.claim.holder.to_string();
         let why = waiting.refusal.to_string();
@@ -168,9 +168,9 @@ fn fail(report: &mut Report, reason: Reason) {
         .iter()
         .take_while(|check| precedes_port(check))
         .count();
-    report.checks.insert(at, Check::no(Stage::Frontend, &reason));
+    report.checks.insert(at, Check::failed(Stage::Frontend, &reason));
     report.outcome = Outcome::NotReached(reason);
-    report.is_proven = false;
+    report.is_verified_by_probe = false;
 }
 
 fn precedes_port(check: &Check) -> bool {

@@ -1,4 +1,4 @@
-//! Evaluates the round trips of simulated packets, and weighs them against what the API suggests.
+//! Evaluates the round trips of simulated packets, and compares them with the faults inferred from the API.
 
 use std::net::IpAddr;
 
@@ -42,9 +42,9 @@ impl<'a> Evaluator<'a> {
         self.evidence?.to.get(&endpoint.at)
     }
 
-    pub(super) fn suspicion(&self, endpoint: &Endpoint) -> Option<&'a Reason> {
+    pub(super) fn suspected_fault(&self, endpoint: &Endpoint) -> Option<&'a Reason> {
         self.facts
-            .suspicions
+            .suspected_faults
             .iter()
             .find(|(at, _)| *at == endpoint.at)
             .map(|(_, reason)| reason)
@@ -59,7 +59,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Adds the request and the reply for each endpoint, and the endpoints for which they are dropped.
-    pub(super) fn round_trips(
+    pub(super) fn check_round_trips(
         &mut self,
         connection: &ConnectionPath,
         observed: &Observations,
@@ -83,7 +83,7 @@ impl<'a> Evaluator<'a> {
             }
 
             let mut checks = round_trip.map_or_else(Vec::new, |round_trip| {
-                round_trip_checks(round_trip, &endpoint.to_string(), [Stage::Request, Stage::Reply])
+                round_trip_checks(round_trip, &endpoint.to_string(), Stage::Request, Stage::Reply)
             });
             match fault {
                 Some(reason) => {
@@ -95,7 +95,7 @@ impl<'a> Evaluator<'a> {
                         Some(check) if !reason.is_any(ENDPOINT_CAUSES) => check.stage,
                         _ => Stage::Endpoint,
                     };
-                    checks.push(Check::no(stage, &reason).inferred_if(drop_step.is_none()));
+                    checks.push(Check::failed(stage, &reason).inferred_if(drop_step.is_none()));
 
                     let endpoint = endpoint.clone();
                     broken.push(BrokenEndpoint { endpoint, reason });
@@ -132,11 +132,11 @@ impl<'a> Evaluator<'a> {
         observed: &Observations,
     ) -> Option<Reason> {
         let round_trip = self.round_trip(endpoint);
-        let suspicion = self.suspicion(endpoint);
+        let suspected = self.suspected_fault(endpoint);
         // Relays evaluate policies in the agent, so the simulation cannot see them.
         let denied = self
             .facts
-            .suspicions
+            .suspected_faults
             .iter()
             .find(|(at, reason)| *at == endpoint.at && is_denial(reason))
             .map(|(_, reason)| reason.clone());
@@ -145,17 +145,17 @@ impl<'a> Evaluator<'a> {
 
         let Some(loss) = round_trip.and_then(|round_trip| self.loss(round_trip)) else {
             return match round_trip {
-                Some(round_trip) if round_trip.silent_agent().is_some() => {
-                    denied.or(suspicion.cloned()).map(Reason::suspected)
+                Some(round_trip) if round_trip.unreachable_agent().is_some() => {
+                    denied.or(suspected.cloned()).map(Reason::mark_suspected)
                 }
                 Some(RoundTrip { end: None, .. }) if is_relayed => denied,
                 Some(RoundTrip { end: None, .. }) => None,
-                _ => denied.or_else(|| suspicion.cloned().map(Reason::suspected)),
+                _ => denied.or_else(|| suspected.cloned().map(Reason::mark_suspected)),
             };
         };
 
         let closed = observed.closed_ports.iter().find(|(at, _)| *at == endpoint.at);
-        let mut reason = match (loss.kind(), suspicion, closed) {
+        let mut reason = match (loss.kind(), suspected, closed) {
             // The API may have a more specific cause for these drops.
             (Some(ReasonKind::NeighbourFailed | ReasonKind::OverlayBroken), Some(known), _)
                 if !is_denial(known) =>
@@ -179,7 +179,7 @@ impl<'a> Evaluator<'a> {
 
         // The kernel's endpoints may differ from the API's.
         let may_be_outdated = matches!(observed.frontend, Some(FrontendState::Unknown(_)));
-        Some(reason.suspected_if(may_be_outdated))
+        Some(reason.mark_suspected_if(may_be_outdated))
     }
 
     /// Why the packet is dropped, with the names of the responsible NetworkPolicies.
@@ -207,26 +207,28 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Refines the reason for an unanswered DNS query with the result of a simulated query.
-    pub(super) fn unanswered_query(&self, timeout: Reason) -> Reason {
+    pub(super) fn explain_dns_timeout(&self, timeout: Reason) -> Reason {
         let Some(round_trip) = self.evidence.and_then(|evidence| evidence.dns.as_ref()) else {
             return timeout;
         };
         match self.loss(round_trip) {
-            Some(loss) if !loss.is(ReasonKind::PortClosed) => loss.about("DNS queries fail:").certain(),
+            Some(loss) if !loss.is(ReasonKind::PortClosed) => {
+                loss.with_subject("DNS queries fail:").mark_confirmed()
+            }
             Some(_) => timeout,
             // A busy server may still answer a client that waits longer.
-            None => timeout.suspected(),
+            None => timeout.mark_suspected(),
         }
     }
 
     /// Confirms a failure that follows from the API's objects. A node whose agent has stopped still has its
     /// former rules.
-    pub(super) fn stopped(&mut self, reason: Reason) -> Reason {
+    pub(super) fn confirm_failure(&mut self, reason: Reason) -> Reason {
         if reason.is(ReasonKind::OnlyElsewhere)
-            && let Some(failure) = self.unannounced()
+            && let Some(failure) = self.announcement_failure()
         {
             self.checks.pop();
-            self.checks.push(Check::no(Stage::Announce, &failure));
+            self.checks.push(Check::failed(Stage::Announce, &failure));
             return failure;
         }
 
@@ -234,9 +236,9 @@ impl<'a> Evaluator<'a> {
             return reason;
         };
 
-        match (self.loss(round_trip), round_trip.silent_agent()) {
+        match (self.loss(round_trip), round_trip.unreachable_agent()) {
             (Some(loss), _) if loss.is_any(FOREIGN_CAUSES) => {
-                self.checks.push(Check::no(Stage::Request, &loss));
+                self.checks.push(Check::failed(Stage::Request, &loss));
                 Reason {
                     text: format!("{reason}; besides, {loss}"),
                     ..reason
@@ -250,9 +252,10 @@ impl<'a> Evaluator<'a> {
                 }
                 reason
             }
-            (None, Some(silent)) => {
-                self.checks.push(Check::unchecked(Stage::Kernel, silent.clone()));
-                reason.suspected()
+            (None, Some(agent_failure)) => {
+                self.checks
+                    .push(Check::unchecked(Stage::Kernel, agent_failure.clone()));
+                reason.mark_suspected()
             }
             (None, None) if round_trip.end.is_none() => {
                 let text = format!(
@@ -260,7 +263,7 @@ impl<'a> Evaluator<'a> {
                     round_trip.request.hops.join(" > ")
                 );
                 self.checks.push(Check::not_checked(Stage::Kernel, text));
-                reason.suspected()
+                reason.mark_suspected()
             }
             (None, None) => reason,
         }
@@ -281,9 +284,13 @@ impl<'a> Evaluator<'a> {
         };
 
         let server = self.facts.attempt.as_ref().map(|attempt| attempt.to.to_string());
-        let stages = [Stage::Request, Stage::Reply];
-        self.checks
-            .extend(round_trip_checks(round_trip, &server.unwrap_or_default(), stages));
+
+        self.checks.extend(round_trip_checks(
+            round_trip,
+            &server.unwrap_or_default(),
+            Stage::Request,
+            Stage::Reply,
+        ));
 
         match (self.loss(round_trip), self.checks.last_mut()) {
             (Some(loss), Some(last)) => {
@@ -315,12 +322,12 @@ impl<'a> Evaluator<'a> {
             _ => "the endpoint".to_string(),
         };
         let is_preserved = sources.iter().all(|source| source.sent == source.received);
-        let how = if is_preserved {
+        let nat_detail = if is_preserved {
             "the client's own address"
         } else {
             "after source NAT"
         };
-        Some(format!("{server} sees {}, {how}", listed.join(" or ")))
+        Some(format!("{server} sees {}, {nat_detail}", listed.join(" or ")))
     }
 }
 
@@ -332,7 +339,8 @@ fn is_denial(reason: &Reason) -> bool {
 pub(crate) fn round_trip_checks(
     round_trip: &RoundTrip,
     server: &str,
-    [request_stage, reply_stage]: [Stage; 2],
+    request_stage: Stage,
+    reply_stage: Stage,
 ) -> Vec<Check> {
     let mut checks = Vec::new();
     for is_reply in [false, true] {
@@ -351,7 +359,7 @@ pub(crate) fn round_trip_checks(
             && end.is_in_reply == is_reply
         {
             if end.is_lost {
-                checks.push(Check::no(stage, &end.reason));
+                checks.push(Check::failed(stage, &end.reason));
             } else {
                 checks.extend(unchecked);
                 checks.push(Check::unchecked(stage, end.reason.clone()));

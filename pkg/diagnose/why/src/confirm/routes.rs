@@ -19,7 +19,7 @@ use crate::explain::{BrokenEndpoint, Endpoint};
 use crate::observations::{ExpectedLink, Hop, Observations, Path, Route};
 use crate::reason::{OVERLAY_HINT, Reason, ReasonKind, reason};
 use crate::trace::ConnectionPath;
-use crate::walk::{ExpectedRoute, Loss, Site};
+use crate::walk::{DropLocation, ExpectedRoute, Loss};
 
 /// The maximum number of routes to list individually.
 const ROUTES_MAX: usize = 4;
@@ -35,7 +35,7 @@ const PROGRAMMING_FAULTS: &[ReasonKind] = &[
 
 impl Evaluator<'_> {
     /// Adds the routes to the endpoints, and the endpoints whose route is broken.
-    pub(super) fn routes(
+    pub(super) fn check_routes(
         &mut self,
         connection: &ConnectionPath,
         observed: &Observations,
@@ -48,7 +48,7 @@ impl Evaluator<'_> {
             if is_host || is_broken(broken, endpoint) {
                 continue;
             }
-            let checked = self.path(endpoint, path, observed);
+            let checked = self.check_path(endpoint, path, observed);
             let Some(checked) = self.reconcile(endpoint, checked) else {
                 continue;
             };
@@ -62,7 +62,7 @@ impl Evaluator<'_> {
                     }
                 }
                 Err(reason) => {
-                    self.checks.push(Check::no(Stage::Route, &reason));
+                    self.checks.push(Check::failed(Stage::Route, &reason));
                     broken.push(BrokenEndpoint {
                         endpoint: endpoint.clone(),
                         reason,
@@ -100,11 +100,11 @@ impl Evaluator<'_> {
         }
 
         let end = round_trip.end.as_ref()?;
-        if self.suspicion(endpoint).is_some() {
+        if self.suspected_fault(endpoint).is_some() {
             return None;
         }
         if !end.is_lost {
-            return Some(Err(reason.suspected()));
+            return Some(Err(reason.mark_suspected()));
         }
 
         let both_lack_route = reason.is(ReasonKind::RouteMissing) && end.reason.is(ReasonKind::RouteMissing);
@@ -114,7 +114,7 @@ impl Evaluator<'_> {
         None
     }
 
-    fn path(&self, endpoint: &Endpoint, path: &Path, observed: &Observations) -> Result<Check, Reason> {
+    fn check_path(&self, endpoint: &Endpoint, path: &Path, observed: &Observations) -> Result<Check, Reason> {
         wireguard::check(endpoint, observed)?;
 
         // A direct route to the endpoint's node needs no svcnet link (overlay modes direct and auto).
@@ -207,13 +207,13 @@ impl Evaluator<'_> {
             (None, Some(expected)) => Some(expected.name.as_str()),
             _ => None,
         };
-        loss.reason(&Site {
+        loss.reason(&DropLocation {
             expected: Some(ExpectedRoute {
                 link,
                 peer,
                 neighbour,
             }),
-            ..Site::on_node(self.node, endpoint.at)
+            ..DropLocation::on_node(self.node, endpoint.at)
         })
     }
 

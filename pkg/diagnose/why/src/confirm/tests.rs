@@ -21,7 +21,7 @@ use crate::trace::{TraceResult, plan, plan_with_holder};
 use crate::{Cluster, Report, Verdict};
 
 const ENDPOINT: &str = "10.244.2.2:80";
-const BALANCED: &str = "192.0.2.240:80";
+const LOAD_BALANCER: &str = "192.0.2.240:80";
 
 fn object<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
@@ -76,8 +76,18 @@ fn cluster() -> Cluster {
     }
 }
 
-fn round_trip(end: Option<(&'static str, bool)>) -> RoundTrip {
-    let end = end.map(|(kind, is_lost)| PathEnd {
+/// A round trip whose reply is dropped.
+fn dropped(kind: &'static str) -> RoundTrip {
+    interrupted(kind, true)
+}
+
+/// A round trip whose reply cannot be simulated.
+fn inconclusive(kind: &'static str) -> RoundTrip {
+    interrupted(kind, false)
+}
+
+fn interrupted(kind: &'static str, is_lost: bool) -> RoundTrip {
+    let end = PathEnd {
         is_in_reply: true,
         is_lost,
         reason: Reason {
@@ -87,9 +97,10 @@ fn round_trip(end: Option<(&'static str, bool)>) -> RoundTrip {
             details: json!({}),
         },
         packet: None,
-    });
+    };
+
     RoundTrip {
-        end,
+        end: Some(end),
         ..RoundTrip::default()
     }
 }
@@ -129,19 +140,23 @@ fn result(report: &Report) -> (Verdict, &'static str, bool) {
     )
 }
 
-fn report_ending(end: Option<(&'static str, bool)>) -> Report {
-    report(&cluster(), "n1", "10.96.0.80:80", round_trip(end), None)
+/// The report of a connection from n1 to the cluster IP of `web`.
+fn cluster_ip_report(cluster: &Cluster, round_trip: RoundTrip) -> Report {
+    report(cluster, "n1", "10.96.0.80:80", round_trip, None)
 }
 
 #[test]
 fn the_return_path_decides_too() {
-    assert_eq!(result(&report_ending(None)), (Verdict::Works, "", false));
     assert_eq!(
-        result(&report_ending(Some(("AgentSilent", false)))),
+        result(&cluster_ip_report(&cluster(), RoundTrip::default())),
+        (Verdict::Works, "", false)
+    );
+    assert_eq!(
+        result(&cluster_ip_report(&cluster(), inconclusive("AgentSilent"))),
         (Verdict::Unverified, "AgentSilent", false)
     );
 
-    let lost = report_ending(Some(("RouteRefuses", true)));
+    let lost = cluster_ip_report(&cluster(), dropped("RouteRefuses"));
     assert_eq!(result(&lost), (Verdict::Fails, "RouteRefuses", true));
 
     let text = lost.to_string();
@@ -151,18 +166,11 @@ fn the_return_path_decides_too() {
 
 #[test]
 fn json_keeps_its_fields_beside_the_verdict() {
-    let report = report(
-        &cluster(),
-        "n1",
-        "10.96.0.80:80",
-        round_trip(Some(("AgentSilent", false))),
-        None,
-    );
+    let report = cluster_ip_report(&cluster(), inconclusive("AgentSilent"));
+
     let json = serde_json::to_value(&report).unwrap();
-    assert_eq!(
-        (&json["verdict"], &json["reached"]),
-        (&json!("unverified"), &json!(true))
-    );
+    assert_eq!(json["verdict"], "unverified");
+    assert_eq!(json["reached"], true);
     assert_eq!(json["unverified"][0]["reason"]["kind"], "AgentSilent");
 
     let steps = json["steps"].as_array().unwrap().iter();
@@ -188,15 +196,18 @@ fn a_node_without_an_agent_may_still_forward() {
     let mut cluster = cluster();
     cluster.nodes[1].status.as_mut().unwrap().conditions =
         Some(object(json!([{"type": "Ready", "status": "Unknown"}])));
-    let ask = |end| result(&report(&cluster, "n1", "10.96.0.80:80", round_trip(end), None));
-    assert_eq!(ask(None), (Verdict::Works, "", false));
+
     assert_eq!(
-        ask(Some(("AgentSilent", false))),
+        result(&cluster_ip_report(&cluster, RoundTrip::default())),
+        (Verdict::Works, "", false)
+    );
+    assert_eq!(
+        result(&cluster_ip_report(&cluster, inconclusive("AgentSilent"))),
         (Verdict::Unverified, "NodeDown", true)
     );
 
     assert_eq!(
-        ask(Some(("NeighbourFailed", true))),
+        result(&cluster_ip_report(&cluster, dropped("NeighbourFailed"))),
         (Verdict::Fails, "NodeDown", true)
     );
 }
@@ -205,10 +216,19 @@ fn a_node_without_an_agent_may_still_forward() {
 fn a_fault_in_the_api_needs_an_agent_that_has_applied_it() {
     let mut cluster = cluster();
     cluster.slices.clear();
-    let ask = |end| report(&cluster, "n1", "10.96.0.80:80", round_trip(end), None).verdict();
-    assert_eq!(ask(Some(("DroppedBySvcnet", true))), Verdict::Fails);
-    assert_eq!(ask(Some(("AgentSilent", false))), Verdict::Unverified);
-    assert_eq!(ask(None), Verdict::Unverified);
+
+    assert_eq!(
+        cluster_ip_report(&cluster, dropped("DroppedBySvcnet")).verdict(),
+        Verdict::Fails
+    );
+    assert_eq!(
+        cluster_ip_report(&cluster, inconclusive("AgentSilent")).verdict(),
+        Verdict::Unverified
+    );
+    assert_eq!(
+        cluster_ip_report(&cluster, RoundTrip::default()).verdict(),
+        Verdict::Unverified
+    );
 }
 
 fn with_announcer(network: &str, state: Value) -> (Verdict, &'static str, bool) {
@@ -216,8 +236,8 @@ fn with_announcer(network: &str, state: Value) -> (Verdict, &'static str, bool) 
     result(&report(
         &cluster(),
         "192.0.2.100",
-        BALANCED,
-        round_trip(None),
+        LOAD_BALANCER,
+        RoundTrip::default(),
         Some(state),
     ))
 }
@@ -371,7 +391,7 @@ fn waiting(holder: Value, port: &str, refusal: Value) -> Value {
 }
 
 #[track_caller]
-fn assert_unavailable(report: &Report, words: &str) {
+fn assert_unavailable(report: &Report, expected: &str) {
     assert_eq!(
         result(report),
         (Verdict::Fails, "PortUnavailable", true),
@@ -379,7 +399,7 @@ fn assert_unavailable(report: &Report, words: &str) {
     );
     let text = report.to_string();
     assert!(
-        text.contains(words) && text.contains("svcnet ports on n2"),
+        text.contains(expected) && text.contains("svcnet ports on n2"),
         "{text}"
     );
 }

@@ -15,14 +15,14 @@ use super::collector::Collector;
 use super::node_query::NodeQuery;
 use super::observer::{OBSERVE, Observer, WATCH};
 use super::query::default_settings;
-use super::{LocalNode, cluster, dns, domain, not_tried, probe};
+use super::{LocalNode, cluster, dns, domain, probe, unprobed_observations};
 use crate::cluster::{Cluster, name_of};
 use crate::confirm::assess;
 use crate::evidence::{Announcers, PathEvidence};
 use crate::explain::Explanation;
 use crate::observations::{AgentState, DnsAnswer, Observations, ProbeResult};
 use crate::report::Report;
-use crate::trace::{Attempt, Origin, Plan, Trace, TraceResult};
+use crate::trace::{ConnectionAttempt, Origin, Plan, Trace, TraceResult};
 use crate::{SourceArg, TargetArg};
 
 /// The maximum number of nodes to query for the proxy's settings.
@@ -63,8 +63,10 @@ impl ObservationSources<'_> {
         probe: bool,
     ) -> Explanation {
         let collector = Collector::new(self, &cluster, None);
-        let answer = collector.connection(&mut cluster, source, target, probe).await;
-        answer.report.explanation()
+        let assessment = collector
+            .assess_connection(&mut cluster, source, target, probe)
+            .await;
+        assessment.report.explanation()
     }
 }
 
@@ -83,37 +85,40 @@ pub(super) struct ConnectionQuery<'a> {
 }
 
 impl Collector<'_> {
-    pub(super) async fn connection(
+    pub(super) async fn assess_connection(
         &self,
         cluster: &mut Cluster,
         source: &SourceArg,
         target: &TargetArg,
         probe: bool,
     ) -> Assessment {
-        let draft = self.plan(cluster, source, target).await;
-        self.adopt_any_settings(cluster, forwarding_node(&draft.trace))
+        let initial_plan = self.plan(cluster, source, target).await;
+        self.load_agent_settings(cluster, forwarding_node(&initial_plan.trace))
             .await;
 
         let connection_query = ConnectionQuery {
             source,
             target,
-            announcers: self.adopt_announcer(cluster, &draft).await,
+            announcers: self.refresh_announcer(cluster, &initial_plan).await,
         };
-        let mut answer = match self
-            .next_hops(cluster, &draft, connection_query.announcers.as_ref())
+        let mut assessment = match self
+            .next_hops(cluster, &initial_plan, connection_query.announcers.as_ref())
             .await
         {
-            Some(hops) => self.through_each(cluster, &connection_query, hops, probe).await,
-            None => self.one_path(cluster, &connection_query, None, probe).await,
+            Some(hops) => {
+                self.assess_next_hops(cluster, &connection_query, hops, probe)
+                    .await
+            }
+            None => self.assess_path(cluster, &connection_query, None, probe).await,
         };
 
-        self.describe_api_address(cluster, target, &mut answer.report)
+        self.describe_api_address(cluster, target, &mut assessment.report)
             .await;
-        answer
+        assessment
     }
 
     /// Explains the connection, assuming that it enters at the announcing node recorded in `cluster`.
-    pub(super) async fn one_path(
+    pub(super) async fn assess_path(
         &self,
         cluster: &Cluster,
         connection_query: &ConnectionQuery<'_>,
@@ -134,7 +139,7 @@ impl Collector<'_> {
                     let query = NodeQuery::of(&plan.trace, connection, any_node, probe);
                     self.observations(cluster, &query).await
                 }
-                TraceResult::Stop(_) | TraceResult::Leads(_) => not_tried(any_node, probe),
+                TraceResult::Stop(_) | TraceResult::Leads(_) => unprobed_observations(any_node, probe),
             }
         };
 
@@ -142,7 +147,7 @@ impl Collector<'_> {
             tokio::join!(observations, self.path_evidence(cluster, &plan, announcers));
 
         if let Some(DnsAnswer::Silent { server, .. }) = observed.dns {
-            let dns_attempt = Attempt {
+            let dns_attempt = ConnectionAttempt {
                 to: SocketAddr::new(server, dns::PORT),
                 protocol: Protocol::Udp,
                 node: None,
@@ -154,7 +159,7 @@ impl Collector<'_> {
 
         if let TraceResult::Path(connection) = &plan.trace.end {
             let query = NodeQuery::of(&plan.trace, connection, any_node, false);
-            evidence.cached = Some(self.cached(&query).await.map_err(|error| error.to_string()));
+            evidence.cached = Some(self.cached_flows(&query).await.map_err(|error| error.to_string()));
         }
 
         let mut report = assess(cluster, plan.clone(), Some(&observed), Some(&evidence));
@@ -167,7 +172,7 @@ impl Collector<'_> {
     }
 
     /// The client's connections that the fast path forwards.
-    async fn cached(&self, query: &NodeQuery) -> Result<BTreeSet<SocketAddr>, AskError> {
+    async fn cached_flows(&self, query: &NodeQuery) -> Result<BTreeSet<SocketAddr>, AskError> {
         let status = self.status(&query.node).await;
         if !status.is_ok_and(|roles| roles.contains_key(svcnet_fast_path::ROLE)) {
             return Ok(BTreeSet::new());
@@ -191,17 +196,17 @@ impl Collector<'_> {
     }
 
     /// Takes the settings of the first agent that reports them.
-    pub(super) async fn adopt_any_settings(&self, cluster: &mut Cluster, preferred: Option<String>) {
+    pub(super) async fn load_agent_settings(&self, cluster: &mut Cluster, preferred: Option<String>) {
         let live = live_nodes(cluster);
         let first = preferred.filter(|node| live.contains(node));
         for node in first.iter().chain(&live).take(SETTINGS_ATTEMPTS) {
-            if self.adopt_settings(cluster, node).await {
+            if self.load_settings_from(cluster, node).await {
                 break;
             }
         }
     }
 
-    async fn adopt_settings(&self, cluster: &mut Cluster, node: &str) -> bool {
+    async fn load_settings_from(&self, cluster: &mut Cluster, node: &str) -> bool {
         let Ok(status) = self.status(node).await else {
             return false;
         };
@@ -219,9 +224,9 @@ impl Collector<'_> {
     }
 
     /// Replaces the announcing node in the API, which may be stale, with the node that actually announces.
-    async fn adopt_announcer(&self, cluster: &mut Cluster, draft: &Plan) -> Option<Announcers> {
-        let address = draft.facts.announced?;
-        let service = draft.facts.service.as_ref()?;
+    async fn refresh_announcer(&self, cluster: &mut Cluster, initial_plan: &Plan) -> Option<Announcers> {
+        let address = initial_plan.facts.announced?;
+        let service = initial_plan.facts.service.as_ref()?;
 
         let announcers = self.announcers(address, cluster.announcers.get(service)).await;
         if let Some((node, _)) = announcers.holders(address).next() {
@@ -242,7 +247,7 @@ impl Collector<'_> {
         };
 
         let observer = Observer {
-            here: self.here.filter(|here| here.node == node).ok_or(error)?,
+            here: self.local_node.filter(|local| local.node == node).ok_or(error)?,
             proxy: None,
             cluster_cidrs: &cluster.proxy.cluster_cidrs,
         };
@@ -251,8 +256,8 @@ impl Collector<'_> {
 
     async fn observations(&self, cluster: &Cluster, query: &NodeQuery) -> Observations {
         let nodes = query.nodes();
-        let answers = join_all(nodes.iter().map(|node| self.observe(cluster, node, query))).await;
-        let mut observed = merge(query, nodes.into_iter().zip(answers).collect());
+        let responses = join_all(nodes.iter().map(|node| self.observe(cluster, node, query))).await;
+        let mut observed = merge(query, nodes.into_iter().zip(responses).collect());
 
         if query.probe
             && let Some(client) = self.client.clone()
@@ -273,7 +278,7 @@ impl Collector<'_> {
             || !observed.pod_faults.is_empty()
             || !observed.closed_ports.is_empty();
         if has_failed && !is_explained {
-            let found = self.obstacle_elsewhere(cluster, query).await;
+            let found = self.trace_on_other_nodes(cluster, query).await;
             let (node, obstacle) = found.unzip();
             observed.obstacle_node = node;
             observed.obstacle = obstacle;
@@ -283,7 +288,7 @@ impl Collector<'_> {
     }
 
     /// Retries the connection while the other nodes on its path trace its packets.
-    async fn obstacle_elsewhere(&self, cluster: &Cluster, query: &NodeQuery) -> Option<(String, Obstacle)> {
+    async fn trace_on_other_nodes(&self, cluster: &Cluster, query: &NodeQuery) -> Option<(String, Obstacle)> {
         let first = query.first_node();
         let mut others = query.nodes();
         others.remove(first);
@@ -321,18 +326,18 @@ fn forwarding_node(trace: &Trace) -> Option<String> {
 }
 
 /// Merges the observations of the client's node and the endpoints' nodes into those of the forwarding node.
-fn merge(query: &NodeQuery, mut answers: BTreeMap<&str, Result<Observations, AskError>>) -> Observations {
+fn merge(query: &NodeQuery, mut responses: BTreeMap<&str, Result<Observations, AskError>>) -> Observations {
     let first = query.first_node();
-    let errors: BTreeMap<String, String> = answers
+    let errors: BTreeMap<String, String> = responses
         .iter()
-        .filter_map(|(node, answer)| Some((node.to_string(), answer.as_ref().err()?.to_string())))
+        .filter_map(|(node, response)| Some((node.to_string(), response.as_ref().err()?.to_string())))
         .collect();
 
-    let mut observed = match answers.remove(&*query.node) {
+    let mut observed = match responses.remove(&*query.node) {
         Some(Ok(observed)) => observed,
         _ => Observations::on(&query.node, AgentState::Silent(String::new())),
     };
-    for (node, other) in answers {
+    for (node, other) in responses {
         let Ok(other) = other else { continue };
         observed.closed_ports.extend(other.closed_ports);
         observed.pod_faults.extend(other.pod_faults);

@@ -25,9 +25,9 @@ pub(super) fn combine(alternatives: Vec<Alternative>) -> Option<Outcome> {
                 broken,
                 stale,
             } => {
-                add_new(&mut all_endpoints, endpoints);
-                add_new(&mut all_broken, broken);
-                add_new(&mut all_stale, stale);
+                extend_unique(&mut all_endpoints, endpoints);
+                extend_unique(&mut all_broken, broken);
+                extend_unique(&mut all_stale, stale);
             }
             Outcome::NotReached(reason) => all_broken.push(BrokenEndpoint {
                 endpoint: entry,
@@ -52,7 +52,7 @@ pub(super) fn combine(alternatives: Vec<Alternative>) -> Option<Outcome> {
     })
 }
 
-pub(super) fn add_new<T: PartialEq>(known: &mut Vec<T>, items: Vec<T>) {
+pub(super) fn extend_unique<T: PartialEq>(known: &mut Vec<T>, items: Vec<T>) {
     for item in items {
         if !known.contains(&item) {
             known.push(item);

@@ -34,7 +34,7 @@ const BGP_COMPONENT: &str = "bgp";
 
 pub(super) struct Collector<'a> {
     pub(super) agents: &'a Agents,
-    pub(super) here: Option<&'a LocalNode>,
+    pub(super) local_node: Option<&'a LocalNode>,
     pub(super) client: Option<Arc<ClientHost>>,
     /// The nodes that have each address. It is set once the agents have been queried.
     pub(super) host_addresses: OnceCell<BTreeMap<IpAddr, Vec<String>>>,
@@ -54,7 +54,7 @@ impl<'a> Collector<'a> {
 
         Self {
             agents: sources.agents,
-            here: sources.here,
+            local_node: sources.here,
             client,
             host_addresses: OnceCell::new(),
             statuses: nodes.map(|node| (node, OnceCell::new())).collect(),
@@ -86,11 +86,11 @@ impl<'a> Collector<'a> {
             .collect();
 
         let requests: Vec<_> = nodes.iter().map(|node| self.status(node)).collect();
-        let answers = join_all(requests).await;
+        let responses = join_all(requests).await;
 
         nodes
             .into_iter()
-            .zip(answers)
+            .zip(responses)
             .filter_map(|(node, status)| Some((node, status.ok()?)))
             .collect()
     }
@@ -117,15 +117,15 @@ impl<'a> Collector<'a> {
         let mut has_bgp = false;
         for nodes in [Vec::from_iter(expected), others.take(ANNOUNCERS_MAX).collect()] {
             let requests = nodes.iter().map(|node| self.post::<State>(node, STATE, &query));
-            let answers = join_all(requests).await;
-            for (node, answer) in nodes.into_iter().cloned().zip(answers) {
+            let responses = join_all(requests).await;
+            for (node, response) in nodes.into_iter().cloned().zip(responses) {
                 let status = self.status(&node).await;
                 has_bgp |= status
                     .as_ref()
                     .is_ok_and(|roles| roles.contains_key(BGP_COMPONENT));
                 let has_role = status.map(|roles| roles.contains_key("announcer"));
 
-                match answer {
+                match response {
                     Ok(state) => {
                         announcers.states.insert(node, state);
                     }

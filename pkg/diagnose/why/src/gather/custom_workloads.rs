@@ -40,17 +40,17 @@ pub(super) struct CustomKind {
 /// Adds the workloads of these namespaces. Those that cannot be read stay unknown.
 pub(super) async fn read(client: &kube::Client, cluster: &mut Cluster, namespaces: &BTreeSet<String>) {
     let deadline = Instant::now() + TIMEOUT;
-    let mut unread = kinds(client).await;
-    unread.retain(|kind| kind.is_namespaced);
+    let mut pending = kinds(client).await;
+    pending.retain(|kind| kind.is_namespaced);
 
     for _ in 0..ROUNDS {
         let owners = owner_kinds(cluster, namespaces);
-        let wanted: Vec<CustomKind> = unread
+        let batch: Vec<CustomKind> = pending
             .extract_if(.., |kind| kind.has_scale || owners.contains(&kind.name))
             .take(KINDS_PER_ROUND_MAX)
             .collect();
 
-        let requests: Vec<_> = wanted
+        let requests: Vec<_> = batch
             .iter()
             .map(|kind| timeout_at(deadline, kind.workloads(client, namespaces)))
             .collect();
@@ -160,7 +160,7 @@ impl CustomKind {
         let mut objects = api.list_leniently(&ListParams::default()).await.ok()?.items;
         objects.retain(|object| namespaces.contains(namespace_of(&object.metadata)));
 
-        let kind = interned(&self.name)?;
+        let kind = intern(&self.name)?;
         let mut workloads: Vec<Workload> = objects.iter().map(|object| Workload::of(kind, object)).collect();
         // Only the subresource knows which field has the replicas.
         for workload in &mut workloads {
@@ -220,7 +220,7 @@ async fn get(client: &kube::Client, request: http::request::Builder) -> Option<V
 
 /// Interns a kind for the life of the process, because [`Workload::kind`] is a static string. Returns `None`
 /// if the table is full.
-fn interned(kind: &str) -> Option<&'static str> {
+fn intern(kind: &str) -> Option<&'static str> {
     static KINDS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 
     let mut kinds = KINDS.lock();

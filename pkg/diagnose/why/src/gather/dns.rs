@@ -17,13 +17,13 @@ pub(super) const PORT: u16 = 53;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 2;
 /// The maximum size of a UDP response without EDNS.
-pub(super) const ANSWER_MAX: usize = 1232;
+pub(super) const RESPONSE_BYTES_MAX: usize = 1232;
 
 /// Queries the addresses of both families, from the network namespace of the calling thread.
-pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
+pub fn resolve(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
     let mut found = Vec::new();
     for kind in [RecordType::A, RecordType::AAAA] {
-        match addresses(SocketAddr::new(server, PORT), &expected.name, kind) {
+        match query_records(SocketAddr::new(server, PORT), &expected.name, kind) {
             Ok(addresses) => found.extend(addresses),
             Err(error) => {
                 let why = match error.kind() {
@@ -37,23 +37,23 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
     }
 
     // Servers rotate addresses, so sort them in the expected order.
-    found.compact_sort_by_key(|ip| expected.addresses.iter().position(|wanted| wanted == ip));
+    found.compact_sort_by_key(|ip| expected.addresses.iter().position(|address| address == ip));
     DnsAnswer::Answered(found)
 }
 
 /// Queries the records of one type. An error of the kind `Unsupported` means that the server refuses the
 /// name.
-pub(super) fn addresses(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpAddr>> {
+pub(super) fn query_records(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpAddr>> {
     let socket = UdpSocket::bind(SocketAddr::new(unspecified(server.ip()), 0))?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
 
     let query = encode_query(name, kind)?;
-    let mut answer = [0; ANSWER_MAX];
+    let mut response = [0; RESPONSE_BYTES_MAX];
     for attempt in 1..=ATTEMPTS {
         socket.send(&query)?;
-        match socket.recv(&mut answer) {
-            Ok(length) => return read(answer.get(..length).unwrap_or_default()),
+        match socket.recv(&mut response) {
+            Ok(length) => return parse_response(response.get(..length).unwrap_or_default()),
             Err(error) if attempt == ATTEMPTS => return Err(error),
             Err(_) => {}
         }
@@ -71,9 +71,9 @@ pub(super) fn encode_query(name: &str, kind: RecordType) -> io::Result<Vec<u8>> 
     message.to_vec().map_err(io::Error::other)
 }
 
-pub(super) fn read(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
-    let answer = Message::from_vec(bytes).map_err(io::Error::other)?;
-    match answer.metadata.response_code {
+pub(super) fn parse_response(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
+    let response = Message::from_vec(bytes).map_err(io::Error::other)?;
+    match response.metadata.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain => {}
         code @ ResponseCode::Refused => {
             return Err(io::Error::new(
@@ -84,7 +84,7 @@ pub(super) fn read(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
         code => return Err(io::Error::other(format!("it returned {code}"))),
     }
 
-    let addresses = answer.answers.iter().filter_map(|record| match &record.data {
+    let addresses = response.answers.iter().filter_map(|record| match &record.data {
         RData::A(a) => Some(IpAddr::V4(a.0)),
         RData::AAAA(a) => Some(IpAddr::V6(a.0)),
         _ => None,

@@ -15,7 +15,7 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::Protocol;
 
 use super::pod_namespace;
-use super::probe::{TIMEOUT, refusal};
+use super::probe::{TIMEOUT, unsupported_reason};
 
 /// The path of the agent's handler for [`Fetch::send`]. It can send requests from any pod, so it is
 /// restricted to administrators.
@@ -37,16 +37,16 @@ impl Fetch {
     pub fn send(&self, data_dir: &Path) -> anyhow::Result<Response> {
         match &self.pod {
             Some(pod) => self.send_in(&pod_namespace(data_dir, pod).map_err(anyhow::Error::msg)?),
-            None => self.send_here(),
+            None => self.send_from_current_netns(),
         }
     }
 
     pub(super) fn send_in(&self, netns: &NetNs) -> anyhow::Result<Response> {
-        netns.run(|| self.send_here())?
+        netns.run(|| self.send_from_current_netns())?
     }
 
-    fn send_here(&self) -> anyhow::Result<Response> {
-        if let Some(why) = refusal(self.to, Protocol::Tcp) {
+    fn send_from_current_netns(&self) -> anyhow::Result<Response> {
+        if let Some(why) = unsupported_reason(self.to, Protocol::Tcp) {
             bail!(why);
         }
 

@@ -58,12 +58,12 @@ impl Collector<'_> {
     /// Plans a connection. If the target address belongs to no object, or is only an external IP, the agents
     /// are queried for a node that has it.
     pub(super) async fn plan(&self, cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
-        let draft = plan(cluster, source, target);
+        let initial_plan = plan(cluster, source, target);
         let Host::Address(address) = &target.host else {
-            return draft;
+            return initial_plan;
         };
 
-        let is_unknown = matches!(draft.trace.end, TraceResult::Leads(_));
+        let is_unknown = matches!(initial_plan.trace.end, TraceResult::Leads(_));
         let may_belong_to_node = is_unknown
             || cluster
                 .services
@@ -71,11 +71,15 @@ impl Collector<'_> {
                 .flat_map(|found| service::external_ips(found))
                 .any(|ip| ip == *address);
         if !may_belong_to_node || cluster.is_of_services(*address) {
-            return draft;
+            return initial_plan;
         }
 
         self.read_host_addresses(cluster).await;
-        let client_node = draft.trace.origin.as_ref().and_then(|origin| origin.node());
+        let client_node = initial_plan
+            .trace
+            .origin
+            .as_ref()
+            .and_then(|origin| origin.node());
         plan_with_holder(cluster, source, target, self.holder(*address, client_node))
     }
 
@@ -154,8 +158,8 @@ impl Collector<'_> {
                 // Another server, or the other device, may still answer.
                 let reason = reason!(ApiAddressUnavailable, {address, node}, "{}", problem.cause)
                     .hint(&problem.remedy)
-                    .suspected();
-                checks.push(Check::no(Stage::Announce, &reason));
+                    .mark_suspected();
+                checks.push(Check::failed(Stage::Announce, &reason));
                 if report.outcome.is_well() {
                     report.outcome = Outcome::NotReached(reason);
                 }

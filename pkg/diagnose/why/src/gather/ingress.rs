@@ -92,7 +92,7 @@ impl Collector<'_> {
 
         // The proxy's settings decide whether an external IP takes the port from the ingress.
         if has_external_ips(cluster) {
-            self.adopt_any_settings(cluster, None).await;
+            self.load_agent_settings(cluster, None).await;
         }
 
         let Destination {
@@ -105,10 +105,12 @@ impl Collector<'_> {
             mut report,
             plan,
             evidence,
-        } = self.connection(cluster, &query.source, &entry, false).await;
+        } = self
+            .assess_connection(cluster, &query.source, &entry, false)
+            .await;
         report.to = uri.to_string();
         let Some(origin) = &plan.trace.origin else {
-            report.sentences = Some(report.check_texts());
+            report.url_steps = Some(report.check_texts());
             return Ok(report);
         };
 
@@ -131,15 +133,15 @@ impl Collector<'_> {
             report.checks.retain(|check| {
                 !matches!(check.stage, Stage::Balance | Stage::Now) || check.mark != Mark::Ok
             });
-            match routing(cluster, &resolution, &mut report.checks) {
+            match add_routing_checks(cluster, &resolution, &mut report.checks) {
                 Some(refusal) => report.outcome = Outcome::NotReached(refusal),
                 None => {
                     // A proxy in front may terminate TLS, and an unread Secret may cover further hosts.
                     let is_certain = assumption.is_none() && !resolution.assumes_secrets;
                     let fault = self
-                        .certificate(&host, &resolution, is_certain, &mut report)
+                        .check_certificate(&host, &resolution, is_certain, &mut report)
                         .await;
-                    self.backends(cluster, &resolution, &mut report).await;
+                    self.check_backends(cluster, &resolution, &mut report).await;
                     if let Some(fault) = fault {
                         report.set_fault(fault);
                     }
@@ -156,7 +158,7 @@ impl Collector<'_> {
         }
 
         let has_other_backends = !is_direct && !resolution.other_backends.is_empty();
-        report.sentences = Some(if is_direct {
+        report.url_steps = Some(if is_direct {
             report.check_texts()
         } else {
             resolution.explanation.steps
@@ -164,8 +166,8 @@ impl Collector<'_> {
 
         if query.probe {
             self.fetch(&plan, &uri, &mut report).await;
-            if has_other_backends || plan.facts.has_other_next_hops || !is_provable(&report.checks) {
-                report.is_proven = false;
+            if has_other_backends || plan.facts.has_other_next_hops || !probe_covers(&report.checks) {
+                report.is_verified_by_probe = false;
             }
         }
 
@@ -176,7 +178,7 @@ impl Collector<'_> {
     /// connects to.
     async fn fetch(&self, plan: &Plan, uri: &Uri, report: &mut Report) {
         let (Some(attempt), Some(origin)) = (&plan.facts.attempt, &plan.trace.origin) else {
-            report.checks.push(Check::not_tried(NO_ADDRESS));
+            report.checks.push(Check::probe_skipped(NO_ADDRESS));
             return;
         };
 
@@ -211,7 +213,7 @@ impl Collector<'_> {
 
         let why = match response {
             Err(error) => {
-                report.checks.push(Check::not_tried(&format!("{error:#}")));
+                report.checks.push(Check::probe_skipped(&format!("{error:#}")));
                 return;
             }
             Ok(Ok(status)) if !matches!(status, 502..=504) => {
@@ -220,7 +222,7 @@ impl Collector<'_> {
                     .push(Check::ok(Stage::Probe, format!("{request}: status {status}")));
                 let has_one_path =
                     matches!(&report.outcome, Outcome::Reaches { endpoints, .. } if endpoints.len() == 1);
-                report.is_proven = is_client && has_one_path && status < 500;
+                report.is_verified_by_probe = is_client && has_one_path && status < 500;
                 return;
             }
             Ok(Ok(status)) => format!("status {status}"),
@@ -229,11 +231,11 @@ impl Collector<'_> {
 
         let reason = reason!(ProbeFailed, {to, why}, "{request}: {why}")
             .hint("svcnet ingress log; kubectl logs of the backend")
-            .suspected_if(!is_client);
-        report.checks.push(Check::no(Stage::Probe, &reason));
+            .mark_suspected_if(!is_client);
+        report.checks.push(Check::failed(Stage::Probe, &reason));
 
         match &mut report.outcome {
-            Outcome::NotReached(found) if is_client => *found = found.clone().certain(),
+            Outcome::NotReached(found) if is_client => *found = found.clone().mark_confirmed(),
             outcome if outcome.is_well() => *outcome = Outcome::NotReached(reason),
             _ => {}
         }
@@ -272,32 +274,32 @@ fn has_external_ips(cluster: &Cluster) -> bool {
 }
 
 /// Whether a real request covers the unchecked steps. It is sent to an address, and accepts any certificate.
-fn is_provable(checks: &[Check]) -> bool {
+fn probe_covers(checks: &[Check]) -> bool {
     !checks
         .iter()
         .any(|check| check.doubt.is_some() && matches!(check.stage, Stage::Name | Stage::Ingress))
 }
 
 /// Adds the ingress's steps, and returns why the request stops there.
-fn routing(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) -> Option<Reason> {
-    let mut sentences: Vec<&str> = resolution
+fn add_routing_checks(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) -> Option<Reason> {
+    let mut steps: Vec<&str> = resolution
         .explanation
         .steps
         .iter()
         .map(|step| step.trim())
         .collect();
     let assumption = if resolution.assumes_secrets {
-        sentences.pop()
+        steps.pop()
     } else {
         None
     };
     let refusal = if resolution.explanation.arrives {
         None
     } else {
-        Some(refusal(cluster, resolution, &mut sentences))
+        Some(rejection_reason(cluster, resolution, &mut steps))
     };
 
-    for text in sentences {
+    for text in steps {
         checks.push(Check::ok(Stage::Ingress, text).inferred());
     }
 
@@ -305,16 +307,16 @@ fn routing(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) 
         checks.push(Check::not_checked(Stage::Ingress, text));
     }
     if let Some(reason) = &refusal {
-        checks.push(Check::no(Stage::Ingress, reason).inferred());
+        checks.push(Check::failed(Stage::Ingress, reason).inferred());
     }
 
     refusal
 }
 
-/// Explains why the ingress responds itself, and moves the sentences about that from `sentences` to the
+/// Explains why the ingress responds itself, and moves the steps about that from `steps` to the
 /// reason.
-fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>) -> Reason {
-    // Some reasons include the sentences that precede the one about the response.
+fn rejection_reason(cluster: &Cluster, resolution: &Resolution, steps: &mut Vec<&str>) -> Reason {
+    // Some reasons include the steps that precede the one about the response.
     let (kind, preceding) = match &resolution.refusal {
         None => (ReasonKind::CertificateExpired, 0),
         Some(Refusal::UnknownHost) => (ReasonKind::IngressUnknownHost, 1),
@@ -329,12 +331,12 @@ fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>
         Some(_) => (ReasonKind::IngressResponds, 0),
     };
 
-    // Without a response, the last sentence is about an expired certificate.
+    // Without a response, the last step is about an expired certificate.
     let first = resolution
         .response_step
-        .unwrap_or(sentences.len().saturating_sub(1))
+        .unwrap_or(steps.len().saturating_sub(1))
         .saturating_sub(preceding);
-    let text = sentences.split_off(first).join("; ");
+    let text = steps.split_off(first).join("; ");
 
     let route = resolution.route.as_ref().map(|(route, ..)| route.to_string());
     let mut reason = Reason::new(kind, text, serde_json::json!({"route": route}));
@@ -365,7 +367,7 @@ fn describe_backend(cluster: &Cluster, resolution: &Resolution, reason: &mut Rea
         });
         let cause = diagnose::no_endpoints(cluster, service, port, false).reason;
         reason.text += &format!(": it {cause}");
-        reason.adopt_cause(&cause);
+        reason.inherit_cause(&cause);
     }
 }
 
@@ -373,14 +375,14 @@ fn describe_backend(cluster: &Cluster, resolution: &Resolution, reason: &mut Rea
 mod tests {
     use super::*;
 
-    fn is_provable_with_unchecked(stage: Stage) -> bool {
-        is_provable(&[Check::ok(Stage::Name, ""), Check::not_checked(stage, "")])
+    fn probe_covers_unchecked(stage: Stage) -> bool {
+        probe_covers(&[Check::ok(Stage::Name, ""), Check::not_checked(stage, "")])
     }
 
     #[test]
     fn a_request_proves_the_path_but_not_the_name_or_the_certificate() {
-        assert!(is_provable_with_unchecked(Stage::Request));
-        assert!(!is_provable_with_unchecked(Stage::Name));
-        assert!(!is_provable_with_unchecked(Stage::Ingress));
+        assert!(probe_covers_unchecked(Stage::Request));
+        assert!(!probe_covers_unchecked(Stage::Name));
+        assert!(!probe_covers_unchecked(Stage::Ingress));
     }
 }

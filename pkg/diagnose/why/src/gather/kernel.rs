@@ -28,16 +28,16 @@ const NEIGHBOUR_CHECKS: usize = 16;
 const DEPTH_MAX: usize = 2;
 
 pub(super) fn inspect(
-    here: &LocalNode,
+    local_node: &LocalNode,
     proxy: Option<&Inspector>,
     connection: &NodeQuery,
     observed: &mut Observations,
 ) {
     let origin = connection.origin.as_ref();
-    observed.wireguard = wireguard::peers(here);
+    observed.wireguard = wireguard::peers(local_node);
     observed.frontend = connection.frontend.as_ref().map(|expected| match proxy {
         Some(proxy) => frontend(proxy, expected),
-        None => frontend_without_proxy(here),
+        None => frontend_without_proxy(local_node),
     });
 
     let mut rtnl = match Rtnl::open() {
@@ -52,7 +52,7 @@ pub(super) fn inspect(
         }
     };
 
-    if matches!(origin, Some(Origin::Node { name, .. }) if *name == here.node) {
+    if matches!(origin, Some(Origin::Node { name, .. }) if *name == local_node.node) {
         observed.own_source = match rtnl.way_of(Packet::to(connection.to.ip())) {
             Ok(RouteLookup::Along(route)) => route.source,
             _ => None,
@@ -61,31 +61,38 @@ pub(super) fn inspect(
 
     let mut paths = Vec::with_capacity(connection.endpoints.len());
     for endpoint in &connection.endpoints {
-        paths.push(path(&mut rtnl, here, origin, observed, endpoint));
+        paths.push(path(&mut rtnl, local_node, origin, observed, endpoint));
     }
 
     observed.paths = paths;
-    observed.affinity = affinity(here, origin, connection, observed.own_source);
-    observed.reply = reply_route(&mut rtnl, here, origin, connection);
-    observed.connections = connections(here, origin, connection, observed.own_source);
+    observed.affinity = affinity(local_node, origin, connection, observed.own_source);
+    observed.reply = reply_route(&mut rtnl, local_node, origin, connection);
+    observed.connections = connections(local_node, origin, connection, observed.own_source);
 }
 
 /// Compares the frontend in the kernel with the proxy's, and the proxy's with the API's.
 fn frontend(proxy: &Inspector, expected: &ExpectedFrontend) -> FrontendState {
     let comparison = proxy.compare_until(|snapshot: &Snapshot, difference: &dyn Difference| {
-        matches!(state(snapshot, difference, expected), FrontendState::Held(_))
+        matches!(
+            frontend_state(snapshot, difference, expected),
+            FrontendState::Held(_)
+        )
     });
 
     match comparison {
         Ok(Comparison { snapshot, difference }) => match difference {
-            Ok(difference) => state(&snapshot, &*difference, expected),
+            Ok(difference) => frontend_state(&snapshot, &*difference, expected),
             Err(error) => FrontendState::Unknown(error.to_string()),
         },
         Err(error) => FrontendState::Unknown(error.to_string()),
     }
 }
 
-fn state(snapshot: &Snapshot, difference: &dyn Difference, expected: &ExpectedFrontend) -> FrontendState {
+fn frontend_state(
+    snapshot: &Snapshot,
+    difference: &dyn Difference,
+    expected: &ExpectedFrontend,
+) -> FrontendState {
     let Some(frontend) = snapshot
         .frontends
         .iter()
@@ -114,9 +121,9 @@ fn state(snapshot: &Snapshot, difference: &dyn Difference, expected: &ExpectedFr
 
 /// The state of a frontend if the proxy cannot be queried. Only the proxy knows the desired kernel state, but
 /// a kernel without any of its rules is wrong in any case.
-fn frontend_without_proxy(here: &LocalNode) -> FrontendState {
-    let node = &here.node;
-    match (&here.agent, inspect::Ruleset::read()) {
+fn frontend_without_proxy(local_node: &LocalNode) -> FrontendState {
+    let node = &local_node.node;
+    match (&local_node.agent, inspect::Ruleset::read()) {
         (Ok(roles), _) if !roles.contains_key("proxy") => {
             FrontendState::Unknown(format!("svcnet's agent on {node} does not run the proxy"))
         }
@@ -132,15 +139,15 @@ fn frontend_without_proxy(here: &LocalNode) -> FrontendState {
 
 fn path(
     rtnl: &mut Rtnl,
-    here: &LocalNode,
+    local_node: &LocalNode,
     origin: Option<&Origin>,
     observed: &Observations,
     endpoint: &Endpoint,
 ) -> Path {
-    let wanted = expected_link(rtnl, here, observed, endpoint);
+    let wanted = expected_link(rtnl, local_node, observed, endpoint);
     let to = endpoint.at.ip();
     let packet = match origin {
-        Some(Origin::Pod { node, .. }) if *node == here.node => {
+        Some(Origin::Pod { node, .. }) if *node == local_node.node => {
             let source = origin.and_then(|origin| origin.address(to.is_ipv6()));
             let bridge = rtnl.link(BRIDGE_NAME).ok().flatten();
             match (source, bridge) {
@@ -160,14 +167,14 @@ fn path(
 /// The link that svcnet uses for an endpoint.
 fn expected_link(
     rtnl: &mut Rtnl,
-    here: &LocalNode,
+    local_node: &LocalNode,
     observed: &Observations,
     endpoint: &Endpoint,
 ) -> Option<ExpectedLink> {
     let node = endpoint.node.as_ref()?;
     // Pods on the host network have the address of the node.
     endpoint.pod.as_ref()?;
-    let (name, role) = if *node == here.node {
+    let (name, role) = if *node == local_node.node {
         (BRIDGE_NAME, "cni")
     } else {
         let peer = observed.wireguard.get(node);
@@ -258,7 +265,7 @@ fn resolution(rtnl: &mut Rtnl, link: &Link, address: IpAddr) -> Result<Option<Re
 
 /// The endpoint that session affinity pins the client to. Returns `None` without permission to read it.
 fn affinity(
-    here: &LocalNode,
+    local_node: &LocalNode,
     origin: Option<&Origin>,
     connection: &NodeQuery,
     own_source: Option<IpAddr>,
@@ -267,14 +274,14 @@ fn affinity(
         return None;
     }
     let client = own_source.or_else(|| origin?.address(connection.to.is_ipv6()))?;
-    inspect::affinity_of_client(here.mode, client, connection.to, connection.protocol).ok()?
+    inspect::affinity_of_client(local_node.mode, client, connection.to, connection.protocol).ok()?
 }
 
 /// How replies to a client outside the cluster leave. They are routed before their source address is
 /// translated back.
 fn reply_route(
     rtnl: &mut Rtnl,
-    here: &LocalNode,
+    local_node: &LocalNode,
     origin: Option<&Origin>,
     connection: &NodeQuery,
 ) -> Option<ReplyRoute> {
@@ -287,7 +294,7 @@ fn reply_route(
     let endpoint = connection.endpoints.first()?;
 
     // A single address, which another program may have added, does not show the network of the link.
-    let arrives = rtnl
+    let ingress_link = rtnl
         .addresses(None)
         .ok()?
         .into_iter()
@@ -297,7 +304,7 @@ fn reply_route(
         .max_by_key(|address| address.net.prefix_len())?
         .link;
 
-    let from = if endpoint.node.as_ref() == Some(&here.node) {
+    let from = if endpoint.node.as_ref() == Some(&local_node.node) {
         BRIDGE_NAME
     } else if rtnl.link(WIREGUARD_NAME).ok()?.is_some() {
         WIREGUARD_NAME
@@ -305,12 +312,12 @@ fn reply_route(
         VXLAN_NAME
     };
 
-    let by_uplink = match here.mode {
+    let uplink_source = match local_node.mode {
         Mode::Ipvs => None,
-        _ => uplinks::source(Family::of(to), arrives),
+        _ => uplinks::source(Family::of(to), ingress_link),
     };
     let packet = match rtnl.link(from).ok()? {
-        Some(link) => Packet::through(by_uplink.unwrap_or(endpoint.at.ip()), link.index, client),
+        Some(link) => Packet::through(uplink_source.unwrap_or(endpoint.at.ip()), link.index, client),
         None => Packet::to(client),
     };
     let RouteLookup::Along(route) = rtnl.way_of(packet).ok()? else {
@@ -318,7 +325,7 @@ fn reply_route(
     };
 
     Some(ReplyRoute {
-        arrives_on: rtnl.link_at(arrives).ok()??.name,
+        arrives_on: rtnl.link_at(ingress_link).ok()??.name,
         leaves_through: rtnl.link_at(route.link).ok()??.name,
         gateway: route.gateway,
     })
@@ -327,7 +334,7 @@ fn reply_route(
 /// The client's live connections to the target, each with its endpoint. The list is empty without permission
 /// to read conntrack.
 fn connections(
-    here: &LocalNode,
+    local_node: &LocalNode,
     origin: Option<&Origin>,
     connection: &NodeQuery,
     own_source: Option<IpAddr>,
@@ -354,7 +361,7 @@ fn connections(
         let is_relevant =
             (entry.is_open() && clients.is_some()) || (entry.is_live() && connection.may_route_to(endpoint));
         // Relays are sockets of this host: conntrack does not know their endpoints.
-        let is_relayed = here.mode == Mode::Userspace && endpoint == connection.to;
+        let is_relayed = local_node.mode == Mode::Userspace && endpoint == connection.to;
 
         entry.original.destination == connection.to && is_client && is_relevant && !is_relayed
     });

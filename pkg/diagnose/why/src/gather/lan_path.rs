@@ -40,14 +40,14 @@ impl Collector<'_> {
             Lookup::Found {
                 lan_query: Some(query),
                 ..
-            } if query.is_multicast() => self.multicast_obstacle(cluster, source, plan, query).await,
+            } if query.is_multicast() => self.check_multicast_path(cluster, source, plan, query).await,
             Lookup::Found {
                 lan_query: Some(_), ..
-            } => self.zone_obstacle(cluster, source).await,
+            } => self.check_zone_path(cluster, source).await,
             Lookup::Unpublished(query, _) if query.is_multicast() && !report.has_fault() => {
                 // The name may lack a holder, and a firewall may admit only the multicast group.
                 let fault = self.responder_fault(cluster, source, plan).await;
-                fault.map(|fault| Lookup::Unchecked(fault.about("mDNS queries may fail:")))
+                fault.map(|fault| Lookup::Unchecked(fault.with_subject("mDNS queries may fail:")))
             }
             _ => None,
         };
@@ -61,13 +61,16 @@ impl Collector<'_> {
 
     /// Checks the path to the DNS server of the LAN zone. The client's resolver is unknown, so the path is
     /// simulated from the client, and a fault is only suspected.
-    async fn zone_obstacle(&self, cluster: &mut Cluster, source: &SourceArg) -> Option<Lookup> {
+    async fn check_zone_path(&self, cluster: &mut Cluster, source: &SourceArg) -> Option<Lookup> {
         // Without an address, resolvers can only query the nodes directly.
         let zone = cluster.service(NAMESPACE_SYSTEM, ZONE_SERVICE)?;
         service::load_balancer_ips(zone).next()?;
 
         let target = udp_target(host_of(zone), dns::PORT);
-        let report = self.connection(cluster, source, &target, false).await.report;
+        let report = self
+            .assess_connection(cluster, source, &target, false)
+            .await
+            .report;
         let cause = report.cause()?.clone();
         let subject = format!("queries to the Service {NAMESPACE_SYSTEM}/{ZONE_SERVICE}");
 
@@ -75,14 +78,16 @@ impl Collector<'_> {
             Verdict::Works => None,
             // The ranges may admit the resolver, but not its clients.
             _ if report.has_fault() && !cause.is(ReasonKind::SourceRange) => Some(Lookup::Missing(
-                cause.about(&format!("{subject} fail:")).suspected(),
+                cause.with_subject(&format!("{subject} fail:")).mark_suspected(),
             )),
-            _ => Some(Lookup::Unchecked(cause.about(&format!("{subject} may fail:")))),
+            _ => Some(Lookup::Unchecked(
+                cause.with_subject(&format!("{subject} may fail:")),
+            )),
         }
     }
 
     /// Sends the query from the client, if this process can enter it.
-    async fn multicast_obstacle(
+    async fn check_multicast_path(
         &self,
         cluster: &mut Cluster,
         source: &SourceArg,
@@ -90,8 +95,8 @@ impl Collector<'_> {
         query: &LanQuery,
     ) -> Option<Lookup> {
         let client = self.client.clone()?;
-        let own = query.clone();
-        let sending = spawn_blocking(move || client.netns.run(|| own.send_multicast())?);
+        let client_query = query.clone();
+        let sending = spawn_blocking(move || client.netns.run(|| client_query.send_multicast())?);
         let sent: anyhow::Result<BTreeSet<IpAddr>> = sending.await.unwrap_or_else(|error| Err(error.into()));
 
         let name = &query.name;
@@ -105,7 +110,9 @@ impl Collector<'_> {
         }
 
         if let Some(fault) = self.responder_fault(cluster, source, plan).await {
-            return Some(Lookup::Missing(fault.about("mDNS queries fail:").suspected()));
+            return Some(Lookup::Missing(
+                fault.with_subject("mDNS queries fail:").mark_suspected(),
+            ));
         }
 
         let reason = reason!(
@@ -114,7 +121,7 @@ impl Collector<'_> {
             "the nodes resolve {name}, but the client's mDNS query gets no response"
         );
         let hint = "the client must be on the nodes' link, and UDP port 5353 must be open on the nodes";
-        Some(Lookup::Missing(reason.hint(hint).suspected()))
+        Some(Lookup::Missing(reason.hint(hint).mark_suspected()))
     }
 
     /// Finds what drops a datagram to the mDNS port of the node that receives the connection. That node also
@@ -130,7 +137,10 @@ impl Collector<'_> {
             name: plan.facts.attempt.as_ref()?.node.clone()?,
         };
         let target = udp_target(host, MDNS_PORT);
-        let report = self.connection(cluster, source, &target, false).await.report;
+        let report = self
+            .assess_connection(cluster, source, &target, false)
+            .await
+            .report;
         if !report.has_fault() {
             return None;
         }
@@ -140,11 +150,11 @@ impl Collector<'_> {
 }
 
 /// The LoadBalancer Service that requests a name, if only one does.
-pub(super) fn requester(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
+pub(super) fn requesting_service(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
     let mut services = cluster
         .services
         .iter()
-        .filter(|found| requests(found, &query.name));
+        .filter(|candidate| requests_name(candidate, &query.name));
     let first = services.next()?;
     if services.next().is_some() {
         return None;
@@ -152,26 +162,26 @@ pub(super) fn requester(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
     Some(host_of(first))
 }
 
-fn requests(found: &Service, wanted: &str) -> bool {
-    if !service::is_load_balancer(found) {
+fn requests_name(candidate: &Service, lan_name: &str) -> bool {
+    if !service::is_load_balancer(candidate) {
         return false;
     }
 
     let Some(names) = NAME_ANNOTATIONS
         .iter()
-        .find_map(|annotation| found.annotations().get(*annotation))
+        .find_map(|annotation| candidate.annotations().get(*annotation))
     else {
         return false;
     };
     names
         .split(',')
-        .any(|name| name.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
+        .any(|name| name.trim().trim_end_matches('.').eq_ignore_ascii_case(lan_name))
 }
 
-fn host_of(found: &Service) -> Host {
+fn host_of(candidate: &Service) -> Host {
     Host::Named {
-        namespace: Some(namespace_of(&found.metadata).to_string()),
-        name: name_of(&found.metadata).to_string(),
+        namespace: Some(namespace_of(&candidate.metadata).to_string()),
+        name: name_of(&candidate.metadata).to_string(),
     }
 }
 

@@ -85,7 +85,7 @@ impl LanQuery {
     fn send_to(&self, server: SocketAddr) -> io::Result<BTreeSet<IpAddr>> {
         let mut addresses = BTreeSet::new();
         for kind in RECORD_TYPES {
-            addresses.extend(dns::addresses(server, &self.name, kind)?);
+            addresses.extend(dns::query_records(server, &self.name, kind)?);
         }
         Ok(addresses)
     }
@@ -107,12 +107,12 @@ impl LanQuery {
         ensure!(!sockets.is_empty(), "cannot send an mDNS query on any link");
 
         let mut addresses = BTreeSet::new();
-        let mut buffer = [0; dns::ANSWER_MAX];
+        let mut buffer = [0; dns::RESPONSE_BYTES_MAX];
         let mut deadline = Instant::now() + MDNS_TIMEOUT;
         while Instant::now() < deadline {
             for socket in &sockets {
                 if let Ok(length) = socket.recv(&mut buffer) {
-                    addresses.extend(dns::read(&buffer[..length]).unwrap_or_default());
+                    addresses.extend(dns::parse_response(&buffer[..length]).unwrap_or_default());
                 }
             }
             if !addresses.is_empty() {

@@ -28,7 +28,7 @@ const ENTRIES_COMPONENT: &str = "dns-entries";
 const QUERIERS_MAX: usize = 8;
 
 /// The result of [`LanQuery::send`] on one node.
-type LanAnswer = Result<Option<BTreeSet<IpAddr>>, AskError>;
+type LanResponse = Result<Option<BTreeSet<IpAddr>>, AskError>;
 
 pub(super) enum Lookup {
     Found {
@@ -38,12 +38,12 @@ pub(super) enum Lookup {
         /// The query that a client on the LAN sends.
         lan_query: Option<LanQuery>,
     },
-    /// The name does not resolve to its target. A missing address is only a suspicion, because the client
+    /// The name does not resolve to its target. The fault is only suspected, because the client
     /// may have other sources.
     Missing(Reason),
-    /// The nodes have no address for a LAN name. Like `Missing`, this is only a suspicion.
+    /// The nodes have no address for a LAN name. Like `Missing`, this fault is only suspected.
     Unpublished(LanQuery, Reason),
-    /// The feature is in use, but no node has answered.
+    /// The feature is in use, but no node has responded.
     Unchecked(Reason),
 }
 
@@ -82,12 +82,12 @@ impl Lookup {
         let check = match self {
             Self::Found { text, .. } => Check::ok(Stage::Name, text),
             Self::Missing(reason) => {
-                let check = Check::no(Stage::Name, &reason);
+                let check = Check::failed(Stage::Name, &reason);
                 report.set_fault(reason);
                 check
             }
             Self::Unpublished(_, reason) => {
-                let check = Check::no(Stage::Name, &reason);
+                let check = Check::failed(Stage::Name, &reason);
                 // A name is not published while its address is not announced, so another fault is the cause.
                 if !report.has_fault() {
                     report.set_fault(reason);
@@ -115,24 +115,27 @@ impl Collector<'_> {
             return None;
         };
 
-        let draft = plan(cluster, source, target);
-        let origin = draft.trace.origin.as_ref()?;
+        let initial_plan = plan(cluster, source, target);
+        let origin = initial_plan.trace.origin.as_ref()?;
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let is_unknown = namespace.is_none() && is_unknown_name(&draft);
+        let is_unknown = namespace.is_none() && is_unknown_name(&initial_plan);
 
         let may_be_on_lan =
             is_unknown && name.contains('.') && !name.ends_with(&format!(".{}", cluster.domain));
 
-        match (origin.node(), &draft.trace.dns) {
-            (Some(node), Some(expected)) => self.overridden(node, origin, expected).await,
-            (Some(node), None) if is_unknown => self.by_entries(node, origin, &name, &draft).await,
-            (None, _) if may_be_on_lan => self.on_lan(cluster, origin, LanQuery { name }).await,
+        match (origin.node(), &initial_plan.trace.dns) {
+            (Some(node), Some(expected)) => self.find_override(node, origin, expected).await,
+            (Some(node), None) if is_unknown => {
+                self.resolve_custom_entry(node, origin, &name, &initial_plan)
+                    .await
+            }
+            (None, _) if may_be_on_lan => self.resolve_on_lan(cluster, origin, LanQuery { name }).await,
             _ => None,
         }
     }
 
     /// Detects a custom entry that overrides the name of a Service.
-    async fn overridden(&self, node: &str, origin: &Origin, expected: &DnsExpected) -> Option<Lookup> {
+    async fn find_override(&self, node: &str, origin: &Origin, expected: &DnsExpected) -> Option<Lookup> {
         let DnsAnswer::Answered(addresses) = self.query_entries(node, origin, &expected.name).await? else {
             return None;
         };
@@ -148,30 +151,36 @@ impl Collector<'_> {
         Lookup::found(&expected.name, &addresses, origin, &resolver_text(node))
     }
 
-    async fn by_entries(&self, node: &str, origin: &Origin, name: &str, draft: &Plan) -> Option<Lookup> {
+    async fn resolve_custom_entry(
+        &self,
+        node: &str,
+        origin: &Origin,
+        name: &str,
+        initial_plan: &Plan,
+    ) -> Option<Lookup> {
         // Only the agent knows whether the name is an entry or lies outside the cluster.
         if let Err(error) = self.status(node).await
-            && !matches!(draft.trace.end, TraceResult::Stop(_))
+            && !matches!(initial_plan.trace.end, TraceResult::Stop(_))
         {
             let text = format!("the DNS server of {node} was not queried for {name}: {error}");
             return Some(Lookup::Unchecked(Reason::not_checked(text)));
         }
 
-        let answer = self.query_entries(node, origin, name).await?;
+        let response = self.query_entries(node, origin, name).await?;
         let resolver = resolver_text(node);
-        let why = match answer {
+        let why = match response {
             DnsAnswer::Answered(addresses) if !addresses.is_empty() => {
                 return Lookup::found(name, &addresses, origin, &resolver);
             }
             // The name resembles one of the cluster, and the trace has a suggestion.
-            _ if matches!(draft.trace.end, TraceResult::Stop(_)) => return None,
+            _ if matches!(initial_plan.trace.end, TraceResult::Stop(_)) => return None,
             DnsAnswer::Answered(_) => "it has no such address".to_string(),
             DnsAnswer::Silent { why, .. } => why,
         };
 
         let reason = reason!(NameNotResolved, {name, node}, "{resolver} does not resolve {name}: {why}");
         let hint = "check the entries and their servers: kubectl -n kube-system get configmap coredns-custom -o yaml";
-        Some(Lookup::Missing(reason.hint(hint).suspected()))
+        Some(Lookup::Missing(reason.hint(hint).mark_suspected()))
     }
 
     /// Queries the DNS server of the client's node, if it has custom entries.
@@ -198,41 +207,44 @@ impl Collector<'_> {
         self.post::<Observations>(node, OBSERVE, &query).await.ok()?.dns
     }
 
-    async fn on_lan(&self, cluster: &Cluster, origin: &Origin, query: LanQuery) -> Option<Lookup> {
+    async fn resolve_on_lan(&self, cluster: &Cluster, origin: &Origin, query: LanQuery) -> Option<Lookup> {
         let mut requests = Vec::new();
         for (node, status) in self.live_agents(cluster).await {
             if status.contains_key(query.component()) && requests.len() < QUERIERS_MAX {
                 requests.push(self.post(node, LAN_NAME, &query));
             }
         }
-        combine_lan_answers(&query, origin, join_all(requests).await)
+        combine_lan_responses(&query, origin, join_all(requests).await)
     }
 }
 
 /// Combines the responses of the nodes that serve LAN names. Returns `None` if the name is outside their
 /// zones.
-fn combine_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) -> Option<Lookup> {
+fn combine_lan_responses(query: &LanQuery, origin: &Origin, responses: Vec<LanResponse>) -> Option<Lookup> {
     let name = &query.name;
     let resolver = if query.is_multicast() {
         "mDNS"
     } else {
         "the LAN zone"
     };
-    if answers.iter().all(Result::is_err) {
-        let error = answers.first()?.as_ref().err()?;
+    if responses.iter().all(Result::is_err) {
+        let error = responses.first()?.as_ref().err()?;
         let text = format!("{resolver} was not queried for {name}: {error}");
         return Some(Lookup::Unchecked(Reason::not_checked(text)));
     }
 
-    let addresses = answers
+    let addresses = responses
         .into_iter()
-        .filter_map(|answer| answer.ok()?)
+        .filter_map(|response| response.ok()?)
         .reduce(|all, more| &all | &more)?;
     if addresses.is_empty() {
         let reason = reason!(NameNotResolved, { name }, "{resolver} has no address for {name}");
         let hint = "a name needs an Ingress, a Gateway or an annotated Service with an address; \
              svcnet status shows conflicts";
-        return Some(Lookup::Unpublished(query.clone(), reason.hint(hint).suspected()));
+        return Some(Lookup::Unpublished(
+            query.clone(),
+            reason.hint(hint).mark_suspected(),
+        ));
     }
 
     let mut found = Lookup::found(name, &Vec::from_iter(addresses), origin, resolver)?;
@@ -262,7 +274,7 @@ mod tests {
             name: "shop.lab.test".to_string(),
         };
         let origin = Origin::Outside { address: None };
-        let lookup = |answers| combine_lan_answers(&query, &origin, answers);
+        let lookup = |responses| combine_lan_responses(&query, &origin, responses);
         let address = IpAddr::from([192, 0, 2, 1]);
 
         assert!(lookup(vec![]).is_none());

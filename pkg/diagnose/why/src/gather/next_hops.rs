@@ -9,7 +9,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::fib::{Flow, Lookup};
 
 use super::agents::{Assessment, ConnectionQuery};
-use super::alternatives::{Alternative, add_new, combine};
+use super::alternatives::{Alternative, combine, extend_unique};
 use super::collector::Collector;
 use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, name_of};
@@ -17,7 +17,7 @@ use crate::evidence::Announcers;
 use crate::explain::{Endpoint, Mark, Outcome};
 use crate::reason::{Reason, count};
 use crate::report::Report;
-use crate::trace::{Attempt, Plan};
+use crate::trace::{ConnectionAttempt, Plan};
 use crate::walk::CLIENT_PORT;
 
 const NEXT_HOPS_MAX: usize = 16;
@@ -42,14 +42,14 @@ impl Collector<'_> {
     pub(super) async fn next_hops(
         &self,
         cluster: &Cluster,
-        draft: &Plan,
+        initial_plan: &Plan,
         announcers: Option<&Announcers>,
     ) -> Option<NextHops> {
         let announcers = announcers?;
-        let attempt = draft.facts.attempt.as_ref()?;
+        let attempt = initial_plan.facts.attempt.as_ref()?;
         let address = attempt.to.ip();
         let mut hops = NextHops {
-            service: draft.facts.service.clone()?,
+            service: initial_plan.facts.service.clone()?,
             to: attempt.to,
             nodes: BTreeMap::new(),
             unchecked: Vec::new(),
@@ -77,7 +77,7 @@ impl Collector<'_> {
             // Routers withdraw the routes of a node that is down.
             if cluster.node(node).is_none() || cluster.node_down(node).is_none() {
                 hops.unchecked
-                    .push(why.clone().about("other nodes may advertise the address:"));
+                    .push(why.clone().with_subject("other nodes may advertise the address:"));
             }
         }
 
@@ -86,7 +86,7 @@ impl Collector<'_> {
 
     /// The gateways that the client's kernel selects, each with a source port that selects it. `None` if the
     /// client cannot be inspected.
-    async fn client_gateways(&self, attempt: &Attempt) -> Option<BTreeMap<IpAddr, u16>> {
+    async fn client_gateways(&self, attempt: &ConnectionAttempt) -> Option<BTreeMap<IpAddr, u16>> {
         let client = Arc::clone(self.client.as_ref()?);
         let attempt = attempt.clone();
         let sampling =
@@ -116,7 +116,7 @@ impl Collector<'_> {
     }
 
     /// Explains the connection through each next hop, and combines the results.
-    pub(super) async fn through_each(
+    pub(super) async fn assess_next_hops(
         &self,
         cluster: &mut Cluster,
         connection_query: &ConnectionQuery<'_>,
@@ -125,19 +125,19 @@ impl Collector<'_> {
     ) -> Assessment {
         let mut nodes = hops.nodes.iter().take(NEXT_HOPS_MAX);
         let Some((first, first_port)) = nodes.next() else {
-            return self.one_path(cluster, connection_query, None, probe).await;
+            return self.assess_path(cluster, connection_query, None, probe).await;
         };
 
         // A real connection takes one next hop, and must not hide the fault of another.
-        let is_only = hops.nodes.len() == 1;
+        let is_single_hop = hops.nodes.len() == 1;
         cluster.announcers.insert(hops.service.clone(), first.clone());
-        let mut answer = self
-            .one_path(cluster, connection_query, *first_port, probe && is_only)
+        let mut assessment = self
+            .assess_path(cluster, connection_query, *first_port, probe && is_single_hop)
             .await;
-        let mut probed = None;
-        if probe && !is_only {
-            probed = Some(
-                self.one_path(cluster, connection_query, *first_port, true)
+        let mut probe_report = None;
+        if probe && !is_single_hop {
+            probe_report = Some(
+                self.assess_path(cluster, connection_query, *first_port, true)
                     .await
                     .report,
             );
@@ -147,18 +147,18 @@ impl Collector<'_> {
         for (node, port) in nodes {
             cluster.announcers.insert(hops.service.clone(), node.clone());
             others.push(
-                self.one_path(cluster, connection_query, *port, false)
+                self.assess_path(cluster, connection_query, *port, false)
                     .await
                     .report,
             );
         }
 
-        hops.merge(&mut answer.report, others);
-        answer.plan.facts.has_other_next_hops = !is_only || !hops.unchecked.is_empty();
-        if let Some(probed) = probed {
-            add_probe(&mut answer.report, probed);
+        hops.merge(&mut assessment.report, others);
+        assessment.plan.facts.has_other_next_hops = !is_single_hop || !hops.unchecked.is_empty();
+        if let Some(probe_report) = probe_report {
+            add_probe(&mut assessment.report, probe_report);
         }
-        answer
+        assessment
     }
 }
 
@@ -170,7 +170,7 @@ impl NextHops {
             if outcomes.len() >= LISTED_MAX {
                 other.checks.retain(|check| check.mark != Mark::Ok);
             }
-            add_new(&mut report.checks, other.checks);
+            extend_unique(&mut report.checks, other.checks);
             outcomes.push(other.outcome);
         }
 
@@ -206,7 +206,11 @@ impl NextHops {
                     pod: None,
                     node: Some(node.clone()),
                 },
-                outcome: if is_avoidable { suspected(outcome) } else { outcome },
+                outcome: if is_avoidable {
+                    mark_faults_suspected(outcome)
+                } else {
+                    outcome
+                },
             });
 
         if let Some(outcome) = combine(alternatives.collect()) {
@@ -224,12 +228,12 @@ fn may_work(outcome: &Outcome) -> bool {
     }
 }
 
-fn suspected(mut outcome: Outcome) -> Outcome {
+fn mark_faults_suspected(mut outcome: Outcome) -> Outcome {
     match &mut outcome {
-        Outcome::NotReached(reason) => *reason = reason.clone().suspected(),
+        Outcome::NotReached(reason) => *reason = reason.clone().mark_suspected(),
         Outcome::Reaches { broken, .. } => {
             for broken in broken {
-                broken.reason = broken.reason.clone().suspected();
+                broken.reason = broken.reason.clone().mark_suspected();
             }
         }
         Outcome::Leads(_) => {}
@@ -238,19 +242,19 @@ fn suspected(mut outcome: Outcome) -> Outcome {
     outcome
 }
 
-fn add_probe(report: &mut Report, probed: Report) {
-    let probe_checks = probed
+fn add_probe(report: &mut Report, probe_report: Report) {
+    let probe_checks = probe_report
         .checks
         .into_iter()
         .filter(|check| check.stage == Stage::Probe);
     report.checks.extend(probe_checks);
-    if report.outcome.is_well() && !probed.outcome.is_well() {
-        report.outcome = probed.outcome;
+    if report.outcome.is_well() && !probe_report.outcome.is_well() {
+        report.outcome = probe_report.outcome;
     }
 }
 
 /// The kernel selects a next hop by a hash of the flow, so this looks up routes as real connections do.
-fn sample_gateways(attempt: &Attempt) -> anyhow::Result<BTreeMap<IpAddr, u16>> {
+fn sample_gateways(attempt: &ConnectionAttempt) -> anyhow::Result<BTreeMap<IpAddr, u16>> {
     let mut rtnl = Rtnl::open()?;
     let mut gateways = BTreeMap::new();
     for port in CLIENT_PORT..CLIENT_PORT + PORTS_SAMPLED {
@@ -281,8 +285,8 @@ mod tests {
     use crate::report::Verdict;
 
     fn report(works: bool) -> Report {
-        let outcome = match works {
-            true => Outcome::Reaches {
+        let outcome = if works {
+            Outcome::Reaches {
                 endpoints: vec![Endpoint {
                     at: ([10, 244, 1, 2], 80).into(),
                     pod: None,
@@ -290,16 +294,18 @@ mod tests {
                 }],
                 broken: Vec::new(),
                 stale: Vec::new(),
-            },
-            false => Outcome::NotReached(Reason::new(ReasonKind::Dropped, "dropped", json!({}))),
+            }
+        } else {
+            Outcome::NotReached(Reason::new(ReasonKind::Dropped, "dropped", json!({})))
         };
+
         Report {
             from: String::new(),
             to: String::new(),
             checks: Vec::new(),
             outcome,
-            is_proven: false,
-            sentences: None,
+            is_verified_by_probe: false,
+            url_steps: None,
         }
     }
 
@@ -341,7 +347,7 @@ mod tests {
         };
         let mut first = report(false);
         let mut second = report(false);
-        second.outcome = suspected(second.outcome);
+        second.outcome = mark_faults_suspected(second.outcome);
 
         hops.merge(&mut first, vec![second]);
         assert_eq!(first.verdict(), Verdict::Unverified);

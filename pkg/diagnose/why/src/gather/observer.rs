@@ -26,21 +26,21 @@ pub struct Observer<'a> {
 impl Observer<'_> {
     /// This node's part of the path. Blocks for up to several seconds.
     pub fn observe(&self, query: &NodeQuery) -> Observations {
-        let here = self.here;
-        let mut observed = Observations::on(&here.node, here.agent());
-        observed.faults = here.faults();
-        observed.path_mtus = here.path_mtus();
+        let local_node = self.here;
+        let mut observed = Observations::on(&local_node.node, local_node.agent());
+        observed.faults = local_node.faults();
+        observed.path_mtus = local_node.path_mtus();
 
-        if query.first_node() == here.node {
+        if query.first_node() == local_node.node {
             observed.dns = self.resolve(query);
         }
-        if query.node == here.node {
-            kernel::inspect(here, self.proxy, query, &mut observed);
+        if query.node == local_node.node {
+            kernel::inspect(local_node, self.proxy, query, &mut observed);
         }
 
-        pods::inspect(here, query, &mut observed);
+        pods::inspect(local_node, query, &mut observed);
         if query.probe {
-            let (result, obstacle) = probe::connect(self.cluster_cidrs, here, query);
+            let (result, obstacle) = probe::connect(self.cluster_cidrs, local_node, query);
             observed.probe = Some(result);
             observed.obstacle = obstacle;
         }
@@ -60,10 +60,10 @@ impl Observer<'_> {
 
         match origin {
             Origin::Pod { key, .. } => match pod_namespace(&self.here.data_dir, key) {
-                Ok(netns) => netns.run(|| dns::ask(server, expected)).ok(),
-                Err(_) => Some(dns::ask(server, expected)),
+                Ok(netns) => netns.run(|| dns::resolve(server, expected)).ok(),
+                Err(_) => Some(dns::resolve(server, expected)),
             },
-            Origin::Node { .. } => Some(dns::ask(server, expected)),
+            Origin::Node { .. } => Some(dns::resolve(server, expected)),
             Origin::Outside { .. } => None,
         }
     }

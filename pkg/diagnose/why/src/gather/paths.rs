@@ -14,8 +14,8 @@ use crate::cluster::Cluster;
 use crate::evidence::{Announcers, PathEvidence, RoundTrip};
 use crate::explain::Endpoint;
 use crate::reason::{PROBE_HINT, Reason};
-use crate::trace::{Attempt, ConnectionPath, Origin, Plan, TraceResult};
-use crate::walk::{Arrival, CLIENT_PORT, Options, Packet, Start, unspecified};
+use crate::trace::{ConnectionAttempt, ConnectionPath, Origin, Plan, TraceResult};
+use crate::walk::{Arrival, CLIENT_PORT, HopStart, Options, Packet, unspecified};
 
 /// The maximum number of endpoints whose packets are simulated.
 pub(super) const ENDPOINTS_MAX: usize = 16;
@@ -40,7 +40,7 @@ impl Collector<'_> {
             return evidence;
         };
         let TraceResult::Path(connection) = &plan.trace.end else {
-            evidence.attempt = Some(self.over_all_links(cluster, query).await);
+            evidence.attempt = Some(self.simulate_all_links(cluster, query).await);
             return evidence;
         };
 
@@ -57,7 +57,7 @@ impl Collector<'_> {
 
         let simulations = endpoints
             .iter()
-            .map(|endpoint| self.to_endpoint(cluster, connection, endpoint, query.clone()));
+            .map(|endpoint| self.simulate_endpoint(cluster, connection, endpoint, query.clone()));
         evidence.to = endpoints
             .iter()
             .map(|endpoint| endpoint.at)
@@ -70,7 +70,7 @@ impl Collector<'_> {
     pub(super) fn path_query(
         &self,
         plan: &Plan,
-        attempt: &Attempt,
+        attempt: &ConnectionAttempt,
         announcers: Option<&Announcers>,
     ) -> Option<PathQuery> {
         let origin = plan.trace.origin.as_ref()?;
@@ -88,13 +88,13 @@ impl Collector<'_> {
                     link: Some(VPN_NAME.to_string()),
                     ..Arrival::default()
                 };
-                (Location::Node(node.clone()), Start::Wire(arrival))
+                (Location::Node(node.clone()), HopStart::Wire(arrival))
             }
             Origin::Pod { node, addresses, .. } => {
-                (Location::Node(node.clone()), Start::Pod(*addresses.first()?))
+                (Location::Node(node.clone()), HopStart::Pod(*addresses.first()?))
             }
-            Origin::Node { name, .. } => (Location::Node(name.clone()), Start::Host),
-            Origin::Outside { .. } if self.client.is_some() => (Location::Client, Start::Host),
+            Origin::Node { name, .. } => (Location::Node(name.clone()), HopStart::Host),
+            Origin::Outside { .. } if self.client.is_some() => (Location::Client, HopStart::Host),
             Origin::Outside { .. } => {
                 let node = attempt.node.as_ref()?;
                 let links = announcers
@@ -107,18 +107,20 @@ impl Collector<'_> {
                     routers: routers.clone(),
                     ..Arrival::default()
                 };
-                (Location::Node(node.clone()), Start::Wire(arrival))
+                (Location::Node(node.clone()), HopStart::Wire(arrival))
             }
         };
 
         // With an unspecified source, the simulated host selects one.
         let from = match (&start, origin) {
-            (Start::Pod(_) | Start::Host, _) | (_, Origin::Outside { address: None }) => unspecified(to.ip()),
-            (Start::Wire(_), _) => origin.address(to.is_ipv6())?,
+            (HopStart::Pod(_) | HopStart::Host, _) | (_, Origin::Outside { address: None }) => {
+                unspecified(to.ip())
+            }
+            (HopStart::Wire(_), _) => origin.address(to.is_ipv6())?,
         };
 
         let mut options = Options::default();
-        if matches!(start, Start::Wire(_)) {
+        if matches!(start, HopStart::Wire(_)) {
             options.assumed_client = Some(from);
         }
 
@@ -138,7 +140,7 @@ impl Collector<'_> {
         })
     }
 
-    async fn to_endpoint(
+    async fn simulate_endpoint(
         &self,
         cluster: &Cluster,
         connection: &ConnectionPath,
@@ -157,12 +159,12 @@ impl Collector<'_> {
             if connection.frontend.is_some() {
                 query.options.endpoint = Some(endpoint.at);
             }
-            return self.over_all_links(cluster, query).await;
+            return self.simulate_all_links(cluster, query).await;
         }
 
         // In the other modes the node receives the packet, and sends a new one to the endpoint.
         query.options.without_socket = mode == Mode::Ipvs;
-        let mut round_trip = self.over_all_links(cluster, query).await;
+        let mut round_trip = self.simulate_all_links(cluster, query).await;
         if round_trip.end.is_some() {
             return round_trip;
         }
@@ -170,19 +172,22 @@ impl Collector<'_> {
             return round_trip;
         };
 
-        let (onward, _) = self
-            .simulate(cluster, relayed(cluster, &node, endpoint, connection.protocol))
+        let (upstream, _) = self
+            .simulate(
+                cluster,
+                relayed_query(cluster, &node, endpoint, connection.protocol),
+            )
             .await;
         round_trip
             .request
             .hops
-            .extend(onward.request.hops.into_iter().skip(1));
-        round_trip.request.unchecked.extend(onward.request.unchecked);
-        round_trip.reply.hops.splice(..1, onward.reply.hops);
-        round_trip.reply.unchecked.extend(onward.reply.unchecked);
-        round_trip.end = onward.end;
+            .extend(upstream.request.hops.into_iter().skip(1));
+        round_trip.request.unchecked.extend(upstream.request.unchecked);
+        round_trip.reply.hops.splice(..1, upstream.reply.hops);
+        round_trip.reply.unchecked.extend(upstream.reply.unchecked);
+        round_trip.end = upstream.end;
         round_trip.source = None;
-        round_trip.server_node = onward.server_node;
+        round_trip.server_node = upstream.server_node;
 
         if mode == Mode::Ipvs {
             let text = format!(
@@ -193,7 +198,7 @@ impl Collector<'_> {
                 .unchecked
                 .push(Reason::not_checked(text).hint(PROBE_HINT));
             if let Some(end) = round_trip.end.as_mut().filter(|end| end.is_lost) {
-                end.reason = end.reason.clone().suspected();
+                end.reason = end.reason.clone().mark_suspected();
             }
         }
 
@@ -202,14 +207,14 @@ impl Collector<'_> {
 
     /// Simulates all links on which an external request may arrive. A result is certain only if they all
     /// agree.
-    async fn over_all_links(&self, cluster: &Cluster, query: PathQuery) -> RoundTrip {
+    async fn simulate_all_links(&self, cluster: &Cluster, query: PathQuery) -> RoundTrip {
         let (first, links) = self.simulate(cluster, query.clone()).await;
         let others = links.into_iter().take(OTHER_LINKS_MAX).map(|link| {
             let arrival = Arrival {
                 link: Some(link),
                 ..Arrival::default()
             };
-            let start = Start::Wire(arrival);
+            let start = HopStart::Wire(arrival);
             self.simulate(
                 cluster,
                 PathQuery {
@@ -239,7 +244,7 @@ impl Collector<'_> {
             && let Some(end) = &mut round_trip.end
             && end.is_lost
         {
-            end.reason = end.reason.clone().suspected();
+            end.reason = end.reason.clone().mark_suspected();
         }
 
         round_trip
@@ -267,7 +272,12 @@ fn select_endpoints(endpoints: &[Endpoint]) -> Vec<&Endpoint> {
 }
 
 /// A connection that a node's agent opens, as the ingress or as a relay.
-pub(super) fn relayed(cluster: &Cluster, from: &str, endpoint: &Endpoint, protocol: Protocol) -> PathQuery {
+pub(super) fn relayed_query(
+    cluster: &Cluster,
+    from: &str,
+    endpoint: &Endpoint,
+    protocol: Protocol,
+) -> PathQuery {
     let to = endpoint.at;
     let is_remote_pod = cluster.is_of_pods(to.ip()) && endpoint.node.as_deref() != Some(from);
     let networks = cluster.node(from).map(node::pod_cidrs).unwrap_or_default();
@@ -278,7 +288,7 @@ pub(super) fn relayed(cluster: &Cluster, from: &str, endpoint: &Endpoint, protoc
 
     PathQuery {
         location: Location::Node(from.to_string()),
-        start: Start::Host,
+        start: HopStart::Host,
         packet: first_packet(source.unwrap_or_else(|| unspecified(to.ip())), to, protocol),
         options: Options {
             is_relayed: true,

@@ -19,13 +19,13 @@ use crate::trace::Origin;
 const PODS_MAX: usize = 16;
 
 /// Inspects the pods. It finds nothing without permission to enter them.
-pub(super) fn inspect(here: &LocalNode, query: &NodeQuery, observed: &mut Observations) {
+pub(super) fn inspect(local_node: &LocalNode, query: &NodeQuery, observed: &mut Observations) {
     let origin = query.origin.as_ref();
     let client = origin.and_then(|origin| origin.address(query.to.is_ipv6()));
     if let Some(Origin::Pod { key, node, .. }) = origin
         && let Some(client) = client
-        && *node == here.node
-        && let Ok(netns) = pod_namespace(&here.data_dir, key)
+        && *node == local_node.node
+        && let Ok(netns) = pod_namespace(&local_node.data_dir, key)
         && let Some(fault) = network_fault(&netns, client, Some(query.to.ip()))
     {
         observed.pod_faults.push((key.clone(), fault));
@@ -34,11 +34,11 @@ pub(super) fn inspect(here: &LocalNode, query: &NodeQuery, observed: &mut Observ
     let local = query
         .endpoints
         .iter()
-        .filter(|endpoint| endpoint.node.as_ref() == Some(&here.node));
+        .filter(|endpoint| endpoint.node.as_ref() == Some(&local_node.node));
 
     for endpoint in local.take(PODS_MAX) {
         let Some(pod) = &endpoint.pod else { continue };
-        let Ok(netns) = pod_namespace(&here.data_dir, pod) else {
+        let Ok(netns) = pod_namespace(&local_node.data_dir, pod) else {
             continue;
         };
 

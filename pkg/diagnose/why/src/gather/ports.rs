@@ -21,7 +21,7 @@ impl Collector<'_> {
             return;
         };
 
-        match self.withheld(&target).await {
+        match self.query_arbiter(&target).await {
             Ok(withheld) => target.confirm(cluster, plan, &withheld, report),
             // Without a fault, the kernel has confirmed the path.
             Err(Some(unchecked)) if report.has_fault() => report.checks.push(unchecked),
@@ -40,7 +40,7 @@ impl Collector<'_> {
             return false;
         };
 
-        match self.withheld(&target).await {
+        match self.query_arbiter(&target).await {
             Ok(withheld) => target.confirm_ingress(&withheld, report),
             Err(Some(unchecked)) if !report.checks.contains(&unchecked) => {
                 report.checks.push(unchecked);
@@ -67,7 +67,7 @@ impl Collector<'_> {
 
     /// Queries the node's arbiter. On failure, returns the unchecked step, or `None` if the agent does not
     /// respond at all, which other steps report.
-    async fn withheld(&self, target: &NodePort<'_>) -> Result<Withheld, Option<Check>> {
+    async fn query_arbiter(&self, target: &NodePort<'_>) -> Result<Withheld, Option<Check>> {
         let NodePort { node, port, .. } = *target;
         if self.status(node).await.is_err() {
             return Err(None);

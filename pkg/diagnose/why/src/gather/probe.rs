@@ -22,24 +22,24 @@ const ENDPOINTS_MAX: usize = 16;
 /// The connect timeout, long enough for two retransmissions.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long other nodes trace: a second for the client to start, and its first retransmission.
-const WATCH_TIME: Duration = Duration::from_secs(3);
+const TRACE_DURATION: Duration = Duration::from_secs(3);
 
 /// Opens and closes a TCP connection. If that fails, also returns what drops its packets on this host.
 pub(super) fn connect(
     cluster_cidrs: &[IpNet],
-    here: &LocalNode,
+    local_node: &LocalNode,
     connection: &NodeQuery,
 ) -> (ProbeResult, Option<Obstacle>) {
     let origin = connection.origin.as_ref();
-    let is_here = origin.and_then(Origin::node) == Some(&here.node);
+    let is_local = origin.and_then(Origin::node) == Some(&local_node.node);
     // The connection is useful even without a trace.
-    let trace = if is_here {
+    let trace = if is_local {
         Trace::start(&flows(cluster_cidrs, origin, connection)).ok()
     } else {
         None
     };
 
-    let result = try_connection(here, origin, connection);
+    let result = try_connection(local_node, origin, connection);
     let obstacle = match (&result, trace) {
         (ProbeResult::Refused | ProbeResult::Failed(_), Some(trace)) => trace.finish().ok().flatten(),
         _ => None,
@@ -50,7 +50,7 @@ pub(super) fn connect(
 /// Traces the packets of a connection that another node opens.
 pub(super) fn watch(
     cluster_cidrs: &[IpNet],
-    here: &LocalNode,
+    local_node: &LocalNode,
     connection: &NodeQuery,
 ) -> anyhow::Result<Option<Obstacle>> {
     let client = match &connection.origin {
@@ -62,12 +62,12 @@ pub(super) fn watch(
     let mut targets: Vec<SocketAddr> = connection
         .endpoints
         .iter()
-        .filter(|endpoint| endpoint.node.as_ref() == Some(&here.node))
+        .filter(|endpoint| endpoint.node.as_ref() == Some(&local_node.node))
         .map(|endpoint| endpoint.at)
         .take(ENDPOINTS_MAX)
         .collect();
 
-    if connection.node == here.node {
+    if connection.node == local_node.node {
         targets.push(connection.to);
     }
 
@@ -85,7 +85,7 @@ pub(super) fn watch(
     }
 
     let trace = Trace::start(&flows)?;
-    std::thread::sleep(WATCH_TIME);
+    std::thread::sleep(TRACE_DURATION);
     Ok(trace.finish()?)
 }
 
@@ -112,7 +112,7 @@ fn flows(cluster_cidrs: &[IpNet], origin: Option<&Origin>, connection: &NodeQuer
 }
 
 /// Why a connection cannot be probed.
-pub(super) fn refusal(to: SocketAddr, protocol: Protocol) -> Option<String> {
+pub(super) fn unsupported_reason(to: SocketAddr, protocol: Protocol) -> Option<String> {
     let ip = to.ip().to_canonical();
     if protocol != Protocol::Tcp {
         return Some(format!(
@@ -128,32 +128,36 @@ pub(super) fn refusal(to: SocketAddr, protocol: Protocol) -> Option<String> {
 
 /// Connects from a host outside the cluster.
 pub(super) fn connect_in(netns: &NetNs, to: SocketAddr, protocol: Protocol) -> ProbeResult {
-    if let Some(why) = refusal(to, protocol) {
+    if let Some(why) = unsupported_reason(to, protocol) {
         return ProbeResult::Impossible(why);
     }
-    match netns.run(|| attempt(to)) {
+    match netns.run(|| timed_connect(to)) {
         Ok(result) => probe_result(result, |_| None),
         Err(error) => ProbeResult::Impossible(error.to_string()),
     }
 }
 
-fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &NodeQuery) -> ProbeResult {
-    if let Some(why) = refusal(connection.to, connection.protocol) {
+fn try_connection(local_node: &LocalNode, origin: Option<&Origin>, connection: &NodeQuery) -> ProbeResult {
+    if let Some(why) = unsupported_reason(connection.to, connection.protocol) {
         return ProbeResult::Impossible(why);
     }
 
     let result = match origin {
-        Some(Origin::Node { name, .. }) if *name == here.node => attempt(connection.to),
-        Some(Origin::Pod { key, node, .. }) if *node == here.node => match pod_namespace(&here.data_dir, key)
-        {
-            Ok(netns) => match netns.run(|| attempt(connection.to)) {
-                Ok(result) => result,
-                Err(error) => return ProbeResult::Impossible(error.to_string()),
-            },
-            Err(why) => return ProbeResult::Impossible(why),
-        },
+        Some(Origin::Node { name, .. }) if *name == local_node.node => timed_connect(connection.to),
+        Some(Origin::Pod { key, node, .. }) if *node == local_node.node => {
+            match pod_namespace(&local_node.data_dir, key) {
+                Ok(netns) => match netns.run(|| timed_connect(connection.to)) {
+                    Ok(result) => result,
+                    Err(error) => return ProbeResult::Impossible(error.to_string()),
+                },
+                Err(why) => return ProbeResult::Impossible(why),
+            }
+        }
         Some(Origin::Pod { node, .. } | Origin::Node { name: node, .. }) => {
-            return ProbeResult::Impossible(format!("the client is on {node}, and this is {}", here.node));
+            return ProbeResult::Impossible(format!(
+                "the client is on {node}, and this is {}",
+                local_node.node
+            ));
         }
         Some(Origin::Outside { .. }) | None => {
             return ProbeResult::Impossible("the client is outside the cluster".to_string());
@@ -167,8 +171,8 @@ fn probe_result(
     endpoint_of: impl FnOnce(SocketAddr) -> Option<SocketAddr>,
 ) -> ProbeResult {
     match result {
-        Ok((took, from)) => ProbeResult::Connected {
-            took_us: took.as_micros(),
+        Ok((elapsed, from)) => ProbeResult::Connected {
+            took_us: elapsed.as_micros(),
             endpoint: endpoint_of(from),
         },
         Err(error) => match error.kind() {
@@ -182,7 +186,7 @@ fn probe_result(
 }
 
 /// Connects, and returns the time that it took and the local address.
-fn attempt(to: SocketAddr) -> io::Result<(Duration, SocketAddr)> {
+fn timed_connect(to: SocketAddr) -> io::Result<(Duration, SocketAddr)> {
     let started = Instant::now();
     let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     Ok((started.elapsed(), stream.local_addr()?))

@@ -109,7 +109,7 @@ impl ObservationSources<'_> {
                     query.via.is_none(),
                     "--via applies to URLs and hosts of Ingresses, and {target} is neither"
                 );
-                collector.named_connection(&mut cluster, &query, target).await
+                collector.report_connection(&mut cluster, &query, target).await
             }
             (url, _) => {
                 collector
@@ -127,7 +127,7 @@ impl ObservationSources<'_> {
 
 impl Collector<'_> {
     /// Explains a connection whose name may be a custom DNS entry or a LAN name.
-    pub(super) async fn named_connection(
+    pub(super) async fn report_connection(
         &self,
         cluster: &mut Cluster,
         query: &Query,
@@ -141,7 +141,7 @@ impl Collector<'_> {
 
         // The state of the Service may explain why its name is not published.
         let requester = match &lookup {
-            Some(Lookup::Unpublished(lan_query, _)) => lan_path::requester(cluster, lan_query),
+            Some(Lookup::Unpublished(lan_query, _)) => lan_path::requesting_service(cluster, lan_query),
             _ => None,
         };
         if let Some(service) = &requester {
@@ -149,7 +149,7 @@ impl Collector<'_> {
         }
 
         let Assessment { mut report, plan, .. } = self
-            .connection(cluster, &query.source, &resolved, query.probe)
+            .assess_connection(cluster, &query.source, &resolved, query.probe)
             .await;
         report.to = target.to_string();
 
@@ -211,10 +211,10 @@ impl Collector<'_> {
 }
 
 /// Whether no object of the cluster has the target's name.
-pub(super) fn is_unknown_name(draft: &Plan) -> bool {
-    match &draft.trace.end {
+pub(super) fn is_unknown_name(initial_plan: &Plan) -> bool {
+    match &initial_plan.trace.end {
         TraceResult::Stop(reason) => reason.is_any(&[ReasonKind::UnknownName, ReasonKind::NotInZone]),
-        TraceResult::Leads(_) => draft.facts.service.is_none(),
+        TraceResult::Leads(_) => initial_plan.facts.service.is_none(),
         TraceResult::Path(_) => false,
     }
 }

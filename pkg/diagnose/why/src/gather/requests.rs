@@ -21,11 +21,11 @@ pub async fn ask<T, E: Into<anyhow::Error>>(
     kubeconfig: &Path,
     requests: impl Future<Output = Result<T, E>>,
 ) -> anyhow::Result<T> {
-    let answer = match tokio::time::timeout(TIMEOUT, requests).await {
-        Ok(answer) => answer.map_err(Into::into),
+    let result = match tokio::time::timeout(TIMEOUT, requests).await {
+        Ok(result) => result.map_err(Into::into),
         Err(elapsed) => Err(elapsed).context("the API server is not responding"),
     };
-    answer.map_err(|error| match AccessRefused::of(&error, kubeconfig) {
+    result.map_err(|error| match AccessRefused::of(&error, kubeconfig) {
         Some(refused) => refused.into(),
         None => error.context(format!("query the API server of {}", kubeconfig.display())),
     })

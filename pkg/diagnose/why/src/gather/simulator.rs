@@ -15,13 +15,14 @@ use crate::evidence::{PacketPath, PathEnd, RoundTrip, SourceAddress};
 use crate::observations::ReplyRoute;
 use crate::reason::{PROBE_HINT, Reason, ReasonKind, list, reason};
 use crate::walk::{
-    Arrival, Departure, End, HopQuery, HopResult, Loss, Memory, Notes, Options, Packet, Site, Start, WALK,
+    Arrival, Departure, DropLocation, HopDetails, HopEnd, HopQuery, HopResult, HopStart, Loss,
+    NamespaceState, Options, Packet, WALK,
 };
 
 /// The maximum number of hosts in one direction.
 const HOPS_MAX: usize = 8;
 /// The drops that a route of another program can cause by diverting the packet.
-const DETOUR_SYMPTOMS: &[ReasonKind] = &[
+const ROUTE_OVERRIDE_SYMPTOMS: &[ReasonKind] = &[
     ReasonKind::NeighbourFailed,
     ReasonKind::RouteMissing,
     ReasonKind::RoutingLoop,
@@ -41,7 +42,7 @@ pub(super) enum Location {
 #[derive(Debug, Clone)]
 pub(super) struct PathQuery {
     pub(super) location: Location,
-    pub(super) start: Start,
+    pub(super) start: HopStart,
     pub(super) packet: Packet,
     pub(super) options: Options,
     /// The node that announces the destination address, if that is not a node address.
@@ -53,7 +54,7 @@ pub(super) struct PathQuery {
 }
 
 /// Where a packet arrives if it is not dropped.
-enum Arrived {
+enum Delivery {
     Socket {
         location: Location,
         pod: Option<IpAddr>,
@@ -70,14 +71,14 @@ struct Simulator<'a> {
     collector: &'a Collector<'a>,
     cluster: &'a Cluster,
     query: PathQuery,
-    memories: BTreeMap<Location, BTreeMap<String, Memory>>,
+    states: BTreeMap<Location, BTreeMap<String, NamespaceState>>,
     /// The notes of the first hop.
-    first_hop: Option<Notes>,
+    first_hop: Option<HopDetails>,
     /// The path in the current direction.
     path: PacketPath,
     is_in_reply: bool,
     /// The first route of another program that has diverted the packet in this direction.
-    detour: Option<Reason>,
+    route_override: Option<Reason>,
 }
 
 impl Collector<'_> {
@@ -87,11 +88,11 @@ impl Collector<'_> {
             collector: self,
             cluster,
             query,
-            memories: BTreeMap::new(),
+            states: BTreeMap::new(),
             first_hop: None,
             path: PacketPath::default(),
             is_in_reply: false,
-            detour: None,
+            route_override: None,
         };
 
         let mut round_trip = RoundTrip::default();
@@ -106,16 +107,16 @@ impl Collector<'_> {
 
         let other_links = simulator
             .first_hop
-            .map(|notes| notes.other_links)
+            .map(|details| details.other_links)
             .unwrap_or_default();
         (round_trip, other_links)
     }
 }
 
-type Simulated<T> = Result<T, Box<PathEnd>>;
+type SimulationResult<T> = Result<T, Box<PathEnd>>;
 
 impl Simulator<'_> {
-    async fn round_trip(&mut self, round_trip: &mut RoundTrip) -> Simulated<()> {
+    async fn round_trip(&mut self, round_trip: &mut RoundTrip) -> SimulationResult<()> {
         let PathQuery {
             location: origin,
             start,
@@ -125,23 +126,25 @@ impl Simulator<'_> {
         } = self.query.clone();
 
         let (location, pod, received) = match self.forward(origin.clone(), start.clone(), packet).await? {
-            Arrived::Socket {
+            Delivery::Socket {
                 location,
                 pod,
                 packet,
             } => (location, pod, packet),
-            Arrived::Outside { location, departure } => return Err(self.left_cluster(&location, &departure)),
+            Delivery::Outside { location, departure } => {
+                return Err(self.end_outside_cluster(&location, &departure));
+            }
         };
 
         let sent = self
             .first_hop
             .as_ref()
-            .and_then(|notes| notes.sent)
+            .and_then(|details| details.sent)
             .unwrap_or(packet);
         if let Some(server) = server
             && server != received.to
         {
-            let host = self.host(&location, pod);
+            let host = self.host_name(&location, pod);
             let to = received.to;
             let reason = reason!(
                 Redirected,
@@ -149,7 +152,7 @@ impl Simulator<'_> {
                 "the packet reaches {to} on {host} instead of {server}"
             );
             let hint = "a sidecar or another program's NAT rule intercepts the connection";
-            return Err(self.inconclusive(reason.hint(hint)));
+            return Err(self.end_inconclusive(reason.hint(hint)));
         }
 
         round_trip.source = Some(SourceAddress {
@@ -162,39 +165,45 @@ impl Simulator<'_> {
 
         round_trip.request = std::mem::take(&mut self.path);
         self.is_in_reply = true;
-        self.detour = None;
+        self.route_override = None;
 
         let reply = self
-            .forward(location, pod.map_or(Start::Host, Start::Pod), received.reversed())
+            .forward(
+                location,
+                pod.map_or(HopStart::Host, HopStart::Pod),
+                received.reversed(),
+            )
             .await?;
         let (host, packet) = match reply {
-            Arrived::Socket {
+            Delivery::Socket {
                 location,
                 pod,
                 packet,
             } => {
-                let is_client = location == origin && !matches!(start, Start::Wire(_));
-                let host = self.host(&location, pod);
+                let is_client = location == origin && !matches!(start, HopStart::Wire(_));
+                let host = self.host_name(&location, pod);
                 if !is_client {
                     let reason = reason!(
                         ReplyMisdelivered,
                         { host },
                         "replies from {packet} are delivered to {host}, not to the client"
                     );
-                    return Err(self.lost(reason));
+                    return Err(self.end_with_root_cause(reason));
                 }
                 (host, packet)
             }
-            Arrived::Outside { location, departure } if matches!(start, Start::Wire(_)) => {
+            Delivery::Outside { location, departure } if matches!(start, HopStart::Wire(_)) => {
                 self.check_egress_link(&location, &departure, sent)?;
-                (self.host(&location, None), departure.packet)
+                (self.host_name(&location, None), departure.packet)
             }
-            Arrived::Outside { location, departure } => return Err(self.left_cluster(&location, &departure)),
+            Delivery::Outside { location, departure } => {
+                return Err(self.end_outside_cluster(&location, &departure));
+            }
         };
         if packet != sent.reversed() {
             let from = packet.from;
             let to = sent.to;
-            return Err(self.lost(reason!(
+            return Err(self.end_with_root_cause(reason!(
                 ReplyNotTranslated,
                 {host, from, to},
                 "the client connects to {to}, but on {host} the reply comes from {from}: it bypasses the \
@@ -208,64 +217,69 @@ impl Simulator<'_> {
     async fn forward(
         &mut self,
         mut location: Location,
-        mut start: Start,
+        mut start: HopStart,
         mut packet: Packet,
-    ) -> Simulated<Arrived> {
+    ) -> SimulationResult<Delivery> {
         for _ in 0..HOPS_MAX {
-            let HopResult { end, notes, memory } = self.walk(&location, start.clone(), packet).await?;
-            self.memories.insert(location.clone(), memory);
-            self.record_hop(&location, &start, packet, notes.clone());
+            let HopResult { end, details, state } = self.walk(&location, start.clone(), packet).await?;
+            self.states.insert(location.clone(), state);
+            self.record_hop(&location, &start, packet, details.clone());
 
-            let host = self.host(&location, None);
+            let host = self.host_name(&location, None);
             let departure = match end {
-                End::Delivered { pod, packet } => {
+                HopEnd::Delivered { pod, packet } => {
                     if pod.is_some() {
-                        self.path.hops.push(self.host(&location, pod));
+                        self.path.hops.push(self.host_name(&location, pod));
                     }
-                    return Ok(Arrived::Socket {
+                    return Ok(Delivery::Socket {
                         location,
                         pod,
                         packet,
                     });
                 }
-                End::Lost { pod, loss } => {
-                    let inside = pod.map_or_else(|| host.clone(), |pod| format!("the pod {pod}"));
-                    let site = Site {
-                        host: &inside,
-                        ..Site::on_node(&host, self.query.packet.to)
+                HopEnd::Lost { pod, loss } => {
+                    let dropping_host = pod.map_or_else(|| host.clone(), |pod| format!("the pod {pod}"));
+                    let drop_location = DropLocation {
+                        host: &dropping_host,
+                        ..DropLocation::on_node(&host, self.query.packet.to)
                     };
-                    let mut end = self.lost(loss.reason(&site));
+                    let mut end = self.end_with_root_cause(loss.reason(&drop_location));
                     if let Loss::Dropped { packet, .. } = loss {
                         end.packet = Some(packet);
                     }
                     return Err(end);
                 }
-                End::Unknown(why) => {
+                HopEnd::Unknown(why) => {
                     let reason = reason!(
                         NotChecked,
                         {node: host},
                         "on {host}, the packet cannot be simulated: {why}"
                     );
-                    return Err(self.inconclusive(reason));
+                    return Err(self.end_inconclusive(reason));
                 }
-                End::Left(departure) => departure,
+                HopEnd::Transmitted(departure) => departure,
             };
 
             self.record_departure(&departure);
             let Some((next, arrival)) = self.next_host(&location, &departure)? else {
-                return Ok(Arrived::Outside { location, departure });
+                return Ok(Delivery::Outside { location, departure });
             };
 
             location = next;
-            start = Start::Wire(arrival);
+            start = HopStart::Wire(arrival);
             packet = departure.packet;
         }
 
-        let host = self.host(&location, None);
-        Err(self.lost(Loss::Loop { packet }.reason(&Site::on_node(&host, packet.to))))
+        let host = self.host_name(&location, None);
+        Err(self.end_with_root_cause(Loss::Loop { packet }.reason(&DropLocation::on_node(&host, packet.to))))
     }
 
-    async fn walk(&self, location: &Location, start: Start, packet: Packet) -> Simulated<HopResult> {
+    async fn walk(
+        &self,
+        location: &Location,
+        start: HopStart,
+        packet: Packet,
+    ) -> SimulationResult<HopResult> {
         let pods = self
             .cluster
             .proxy
@@ -279,7 +293,7 @@ impl Simulator<'_> {
                 pods: pods.copied(),
                 ..self.query.options.clone()
             },
-            memory: self.memories.get(location).cloned().unwrap_or_default(),
+            state: self.states.get(location).cloned().unwrap_or_default(),
         };
 
         match (location, &self.collector.client) {
@@ -295,35 +309,39 @@ impl Simulator<'_> {
     }
 
     /// Queries the node's agent. If that fails and the node is this host, simulates the hop in this process.
-    async fn walk_on_node(&self, node: &str, query: HopQuery) -> Simulated<HopResult> {
+    async fn walk_on_node(&self, node: &str, query: HopQuery) -> SimulationResult<HopResult> {
         let agent_failure = match self.collector.post(node, WALK, &query).await {
             Ok(result) => return Ok(result),
-            Err(error) => self.inconclusive(not_queried(node, &error)),
+            Err(error) => self.end_inconclusive(not_queried(node, &error)),
         };
-        let Some(here) = self.collector.here.filter(|here| here.node == node) else {
+        let Some(local_node) = self
+            .collector
+            .local_node
+            .filter(|local_node| local_node.node == node)
+        else {
             return Err(agent_failure);
         };
 
-        let data_dir = here.data_dir.clone();
+        let data_dir = local_node.data_dir.clone();
         match spawn_blocking(move || query.walk(&data_dir)).await {
             // Without its agent, this host may be unreadable for this user, or keep its leases elsewhere.
-            Ok(result) if matches!(result.end, End::Unknown(_)) => Err(agent_failure),
+            Ok(result) if matches!(result.end, HopEnd::Unknown(_)) => Err(agent_failure),
             Ok(result) => Ok(result),
             Err(_) => Err(self.not_inspected()),
         }
     }
 
     fn not_inspected(&self) -> Box<PathEnd> {
-        self.inconclusive(Reason::not_checked("this host could not be inspected"))
+        self.end_inconclusive(Reason::not_checked("this host could not be inspected"))
     }
 
     /// Records the hosts of a hop, and what could not be checked there.
-    fn record_hop(&mut self, location: &Location, start: &Start, packet: Packet, notes: Notes) {
-        let host = self.host(location, None);
-        match (start, &notes.arrived_on) {
-            (Start::Pod(address), _) => self.path.hops.push(self.host(location, Some(*address))),
-            (Start::Wire(_), Some(link)) if self.first_hop.is_none() => {
-                let client = notes.sent.unwrap_or(packet).from.ip();
+    fn record_hop(&mut self, location: &Location, start: &HopStart, packet: Packet, details: HopDetails) {
+        let host = self.host_name(location, None);
+        match (start, &details.arrived_on) {
+            (HopStart::Pod(address), _) => self.path.hops.push(self.host_name(location, Some(*address))),
+            (HopStart::Wire(_), Some(link)) if self.first_hop.is_none() => {
+                let client = details.sent.unwrap_or(packet).from.ip();
                 let example = if packet.from.ip() == client {
                     ""
                 } else {
@@ -341,14 +359,14 @@ impl Simulator<'_> {
         self.path.hops.push(host.clone());
 
         let unchecked = &mut self.path.unchecked;
-        for rule in &notes.unchecked {
+        for rule in &details.unchecked {
             let reason = reason!(RuleUndecided, {node: host}, "on {host}, {rule}").hint(PROBE_HINT);
             if !unchecked.contains(&reason) {
                 unchecked.push(reason);
             }
         }
 
-        if let Some(mac) = notes.foreign_mac {
+        if let Some(mac) = details.foreign_mac {
             let mac = mac_text(mac).to_string();
             let reason = reason!(
                 ForeignNeighbour,
@@ -358,13 +376,13 @@ impl Simulator<'_> {
             unchecked.push(reason.hint("another device may have the address"));
         }
 
-        let is_encrypted = notes
+        let is_encrypted = details
             .arrived_on
             .as_deref()
             .is_some_and(|link| WIREGUARD_LINKS.contains(&link));
 
-        if is_encrypted && !notes.foreign_tables.is_empty() {
-            let tables = list(&notes.foreign_tables);
+        if is_encrypted && !details.foreign_tables.is_empty() {
+            let tables = list(&details.foreign_tables);
             let reason = reason!(
                 RuleUndecided,
                 {node: host},
@@ -373,10 +391,13 @@ impl Simulator<'_> {
             unchecked.push(reason.hint(PROBE_HINT));
         }
 
-        if self.detour.is_none() {
-            self.detour = notes.detours.first().map(|detour| detour.reason(&host));
+        if self.route_override.is_none() {
+            self.route_override = details
+                .route_overrides
+                .first()
+                .map(|route_override| route_override.reason(&host));
         }
-        self.first_hop.get_or_insert(notes);
+        self.first_hop.get_or_insert(details);
     }
 
     fn record_departure(&mut self, departure: &Departure) {
@@ -395,7 +416,7 @@ impl Simulator<'_> {
         &mut self,
         from: &Location,
         departure: &Departure,
-    ) -> Simulated<Option<(Location, Arrival)>> {
+    ) -> SimulationResult<Option<(Location, Arrival)>> {
         let to = departure.packet.to.ip();
         let mut arrival = Arrival {
             inner: departure.inner,
@@ -427,8 +448,8 @@ impl Simulator<'_> {
 
         // A router lies between the two. It is expected to deliver the packet, unless the hosts share a
         // network.
-        if let Some(detour) = &self.detour {
-            return Err(self.dropped(detour.clone().suspected()));
+        if let Some(route_override) = &self.route_override {
+            return Err(self.end_with_drop(route_override.clone().mark_suspected()));
         }
 
         self.path.is_inferred = true;
@@ -481,14 +502,14 @@ impl Simulator<'_> {
         location: &Location,
         departure: &Departure,
         sent: Packet,
-    ) -> Simulated<()> {
-        let node = self.host(location, None);
+    ) -> SimulationResult<()> {
+        let node = self.host_name(location, None);
         let client = sent.from.ip();
         let to = sent.to.ip();
-        let arrives = self
+        let ingress_link = self
             .first_hop
             .as_ref()
-            .and_then(|notes| notes.arrived_on.clone())
+            .and_then(|details| details.arrived_on.clone())
             .unwrap_or_default();
         self.path.hops.push(client.to_string());
         self.path.is_inferred = true;
@@ -497,63 +518,63 @@ impl Simulator<'_> {
         if is_direct {
             return Ok(());
         }
-        if let Some(detour) = &self.detour {
-            return Err(self.dropped(detour.clone().suspected()));
+        if let Some(route_override) = &self.route_override {
+            return Err(self.end_with_drop(route_override.clone().mark_suspected()));
         }
-        if *location == self.query.location && departure.link == arrives {
+        if *location == self.query.location && departure.link == ingress_link {
             return Ok(());
         }
 
         let route = ReplyRoute {
-            arrives_on: arrives,
+            arrives_on: ingress_link,
             leaves_through: departure.link.clone(),
             gateway: departure.gateway,
         };
-        let reason = route.asymmetry(&node, client, to, "an address and a separate default route");
+        let reason = route.asymmetry_reason(&node, client, to, "an address and a separate default route");
 
         // Another router may deliver the reply. The far end of a VPN drops or translates it.
-        Err(self.dropped(reason.suspected_if(!departure.is_tunnel)))
+        Err(self.end_with_drop(reason.mark_suspected_if(!departure.is_tunnel)))
     }
 
     /// Ends the path of a packet that leaves for a host that is neither a node nor the client.
-    fn left_cluster(&self, location: &Location, departure: &Departure) -> Box<PathEnd> {
-        let node = self.host(location, None);
+    fn end_outside_cluster(&self, location: &Location, departure: &Departure) -> Box<PathEnd> {
+        let node = self.host_name(location, None);
         let to = departure.packet.to.ip();
         let link = &departure.link;
 
-        match self.detour.clone() {
-            Some(detour) if self.cluster.is_of_pods(to) => self.dropped(detour),
-            Some(detour) => self.dropped(detour.suspected()),
+        match self.route_override.clone() {
+            Some(route_override) if self.cluster.is_of_pods(to) => self.end_with_drop(route_override),
+            Some(route_override) => self.end_with_drop(route_override.mark_suspected()),
             None => {
                 let text = format!(
                     "the packet for {to} leaves {node} through {link}; the path beyond is not checked"
                 );
-                self.inconclusive(reason!(LeavesCluster, {node, to, link}, "{text}"))
+                self.end_inconclusive(reason!(LeavesCluster, {node, to, link}, "{text}"))
             }
         }
     }
 
-    /// Ends the path with a drop. If a detour explains the drop, the detour is reported as the cause.
-    fn lost(&self, reason: Reason) -> Box<PathEnd> {
-        let reason = match &self.detour {
-            Some(detour) if reason.is_any(DETOUR_SYMPTOMS) => Reason {
-                text: format!("{detour}; {reason}"),
-                ..detour.clone()
+    /// Ends the path with a drop. If a route override explains the drop, the override is reported as the cause.
+    fn end_with_root_cause(&self, reason: Reason) -> Box<PathEnd> {
+        let reason = match &self.route_override {
+            Some(route_override) if reason.is_any(ROUTE_OVERRIDE_SYMPTOMS) => Reason {
+                text: format!("{route_override}; {reason}"),
+                ..route_override.clone()
             },
             _ => reason,
         };
-        self.dropped(reason)
+        self.end_with_drop(reason)
     }
 
     /// Ends the path because the packet is dropped.
-    fn dropped(&self, reason: Reason) -> Box<PathEnd> {
-        let mut end = self.inconclusive(reason);
+    fn end_with_drop(&self, reason: Reason) -> Box<PathEnd> {
+        let mut end = self.end_inconclusive(reason);
         end.is_lost = true;
         end
     }
 
     /// Ends the path because the packet cannot be simulated further.
-    fn inconclusive(&self, reason: Reason) -> Box<PathEnd> {
+    fn end_inconclusive(&self, reason: Reason) -> Box<PathEnd> {
         Box::new(PathEnd {
             is_in_reply: self.is_in_reply,
             is_lost: false,
@@ -563,7 +584,7 @@ impl Simulator<'_> {
     }
 
     /// The name of a pod, a node or the client.
-    fn host(&self, location: &Location, pod: Option<IpAddr>) -> String {
+    fn host_name(&self, location: &Location, pod: Option<IpAddr>) -> String {
         match (pod, location, &self.collector.client) {
             (Some(address), ..) => {
                 let pod = self.cluster.pod_at(address);

@@ -11,8 +11,8 @@ use svcnet_runtime::reported;
 
 use super::LocalNode;
 
-pub(super) fn peers(here: &LocalNode) -> BTreeMap<String, PeerStatus> {
-    let status = here.agent.as_ref().ok();
+pub(super) fn peers(local_node: &LocalNode) -> BTreeMap<String, PeerStatus> {
+    let status = local_node.agent.as_ref().ok();
     let overlay = status.and_then(|status| reported::<OverlayStatus>(status, "overlay"));
     let wireguard = overlay.and_then(|overlay| overlay.wireguard);
     wireguard.map(|wireguard| wireguard.peers).unwrap_or_default()

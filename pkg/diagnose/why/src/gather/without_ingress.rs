@@ -92,20 +92,20 @@ impl Collector<'_> {
                 to: String::new(),
                 checks: Vec::new(),
                 outcome: Outcome::Leads("the ingress, if an Ingress or a route matches".to_string()),
-                is_proven: false,
-                sentences: None,
+                is_verified_by_probe: false,
+                url_steps: None,
             }
         } else {
-            self.named_connection(cluster, query, &entry).await
+            self.report_connection(cluster, query, &entry).await
         };
 
         let reason = Reason::not_checked("the core build of svcnet cannot check Ingresses and routes")
             .hint("run this command with the full build, from any machine with a kubeconfig");
         report.checks.push(Check::unchecked(Stage::Ingress, reason));
         // A successful TCP probe says nothing about the request.
-        report.is_proven = false;
+        report.is_verified_by_probe = false;
         report.to = uri.to_string();
-        report.sentences = Some(report.check_texts());
+        report.url_steps = Some(report.check_texts());
         Ok(report)
     }
 }

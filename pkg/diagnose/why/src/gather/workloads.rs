@@ -49,17 +49,17 @@ pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, extr
         .map(str::to_string)
         .collect();
 
-    let only = match namespaces.first() {
+    let namespace = match namespaces.first() {
         None => return,
-        Some(only) if namespaces.len() == 1 => Some(only.as_str()),
+        Some(namespace) if namespaces.len() == 1 => Some(namespace.as_str()),
         Some(_) => None,
     };
 
-    let workloads = WORKLOADS.map(|resource| list(client, resource, only));
+    let workloads = WORKLOADS.map(|resource| list(client, resource, namespace));
     let (workloads, claims, events) = tokio::join!(
         futures::future::join_all(workloads),
-        list(client, CLAIMS, only),
-        kinds::EVENTS.list_in(client, only)
+        list(client, CLAIMS, namespace),
+        kinds::EVENTS.list_in(client, namespace)
     );
 
     cluster.workloads = WORKLOADS
@@ -91,6 +91,10 @@ fn claim_phase(claim: &WholeObject) -> (ObjectKey, String) {
     (ObjectKey::of(&claim.metadata), phase.to_string())
 }
 
-async fn list(client: &kube::Client, resource: ResourceName, only: Option<&str>) -> Option<Vec<WholeObject>> {
-    Kind::optional(resource).list_in(client, only).await.ok()
+async fn list(
+    client: &kube::Client,
+    resource: ResourceName,
+    namespace: Option<&str>,
+) -> Option<Vec<WholeObject>> {
+    Kind::optional(resource).list_in(client, namespace).await.ok()
 }

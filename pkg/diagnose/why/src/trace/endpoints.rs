@@ -14,7 +14,7 @@ use svcnet_proxy::{Action, Frontend, FrontendKey, Scheduler, inspect};
 use svcnet_sort::CompactSort as _;
 
 use super::service::{NamedPort, TargetAddress, port_of, requested_port};
-use super::{ConnectionPath, DnsExpected, Origin, Stopped, TraceResult, Tracer};
+use super::{ConnectionPath, DnsExpected, Origin, TraceError, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
@@ -23,23 +23,23 @@ use crate::explain::Endpoint;
 use crate::reason::{Reason, count, list, reason};
 
 /// The maximum number of endpoints and pods to list individually.
-const NAMED_MAX: usize = 4;
+const LISTED_MAX: usize = 4;
 
 impl Tracer<'_> {
-    pub(super) fn frontend(
+    pub(super) fn trace_frontend(
         &mut self,
         origin: &Origin,
         service: &Service,
         port: ServicePort<'_>,
         address: TargetAddress,
         node: Option<String>,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let cluster = self.cluster;
         let service_key = key_of(&service.metadata);
         let protocol = port.protocol;
-        let wanted = address.key(protocol, port.number);
+        let requested_key = address.key(protocol, port.number);
         let to = address.socket(port.number);
-        self.attempt(to, Some(protocol), node.as_deref());
+        self.record_attempt(to, Some(protocol), node.as_deref());
         if let TargetAddress::Address(ip) = address
             && cluster.proxy.node_local.contains(&ip)
         {
@@ -52,18 +52,18 @@ impl Tracer<'_> {
             ));
         }
 
-        let all = inspect::frontends(
+        let frontends = inspect::frontends(
             cluster.proxy_on(node.as_deref()),
             cluster.services.clone(),
             cluster.slices.clone(),
         );
-        let frontend = match self.find_frontend(all, wanted) {
+        let frontend = match self.find_frontend(frontends, requested_key) {
             Some(frontend) if belongs_to(&frontend, &service_key) => frontend,
             Some(other) => {
                 let reason = reason!(
                     TakenBy,
-                    {service: service_key, frontend: wanted.to_string(), other: other.name.to_string()},
-                    "{service_key} requests {wanted}, which {} already has",
+                    {service: service_key, frontend: requested_key.to_string(), other: other.name.to_string()},
+                    "{service_key} requests {requested_key}, which {} already has",
                     other.name
                 );
                 return Err((Stage::Frontend, reason));
@@ -71,8 +71,8 @@ impl Tracer<'_> {
             None => {
                 let reason = reason!(
                     NotAccepted,
-                    {service: service_key, frontend: wanted.to_string()},
-                    "the proxy ignores {wanted} of the Service {service_key}, because its settings do not \
+                    {service: service_key, frontend: requested_key.to_string()},
+                    "the proxy ignores {requested_key} of the Service {service_key}, because its settings do not \
                      allow it"
                 )
                 .hint(
@@ -91,8 +91,8 @@ impl Tracer<'_> {
             (TargetAddress::NodePort { .. }, Some(own)) => node.as_deref() != Some(own),
             (TargetAddress::Address(_), Some(_)) => false,
         };
-        self.policy(origin, service, &frontend, arrives)?;
-        let endpoints = self.endpoints(service, port, &frontend, arrives, node.as_deref())?;
+        self.check_traffic_policy(origin, service, &frontend, arrives)?;
+        let endpoints = self.select_endpoints(service, port, &frontend, arrives, node.as_deref())?;
 
         let connection = ConnectionPath {
             node,
@@ -103,44 +103,49 @@ impl Tracer<'_> {
             dead: Vec::new(),
             frontend: Some(frontend),
         };
-        self.path(origin, connection)
+        self.finish_path(origin, connection)
     }
 
     /// Finds the frontend with this key. A node address that the Node does not list has the same frontends as
     /// the listed ones.
-    fn find_frontend(&self, mut all: Vec<Frontend>, wanted: FrontendKey) -> Option<Frontend> {
-        if let Some(index) = all.iter().position(|frontend| frontend.key == wanted) {
-            return Some(all.swap_remove(index));
+    fn find_frontend(&self, mut frontends: Vec<Frontend>, requested_key: FrontendKey) -> Option<Frontend> {
+        if let Some(index) = frontends
+            .iter()
+            .position(|frontend| frontend.key == requested_key)
+        {
+            return Some(frontends.swap_remove(index));
         }
-        let FrontendKey::Address { protocol, port, .. } = wanted else {
+        let FrontendKey::Address { protocol, port, .. } = requested_key else {
             return None;
         };
 
         let listed: Vec<FrontendKey> = node::addresses(self.holder?)
             .map(|ip| FrontendKey::Address { ip, protocol, port })
-            .filter(|key| key.family() == wanted.family())
+            .filter(|key| key.family() == requested_key.family())
             .collect();
-        let frontend = all.into_iter().find(|frontend| listed.contains(&frontend.key))?;
+        let frontend = frontends
+            .into_iter()
+            .find(|frontend| listed.contains(&frontend.key))?;
 
         Some(Frontend {
-            key: wanted,
+            key: requested_key,
             ..frontend
         })
     }
 
     /// Applies the state of nodes and NetworkPolicies to the endpoints.
-    pub(super) fn path(
+    pub(super) fn finish_path(
         &mut self,
         origin: &Origin,
         connection: ConnectionPath,
-    ) -> Result<TraceResult, Stopped> {
-        self.attempt(
+    ) -> Result<TraceResult, TraceError> {
+        self.record_attempt(
             connection.to,
             Some(connection.protocol),
             connection.node.as_deref(),
         );
         let connection = self.retain_reachable(connection)?;
-        let connection = self.permitted(origin, connection)?;
+        let connection = self.apply_network_policies(origin, connection)?;
         Ok(TraceResult::Path(Box::new(connection)))
     }
 
@@ -189,13 +194,13 @@ impl Tracer<'_> {
         self.ok(Stage::Frontend, text);
     }
 
-    fn policy(
+    fn check_traffic_policy(
         &mut self,
         origin: &Origin,
         service: &Service,
         frontend: &Frontend,
         arrives: bool,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), TraceError> {
         let mut text = if arrives && frontend.outside.is_some() {
             "externalTrafficPolicy Local: only endpoints on that node".to_string()
         } else if is_internal_local(service, frontend) {
@@ -236,14 +241,14 @@ impl Tracer<'_> {
         Ok(())
     }
 
-    fn endpoints(
+    fn select_endpoints(
         &mut self,
         service: &Service,
         port: ServicePort<'_>,
         frontend: &Frontend,
         arrives: bool,
         node: Option<&str>,
-    ) -> Result<Vec<Endpoint>, Stopped> {
+    ) -> Result<Vec<Endpoint>, TraceError> {
         let action = match &frontend.outside {
             Some(outside) if arrives => outside,
             _ => &frontend.action,
@@ -277,7 +282,7 @@ impl Tracer<'_> {
                 let v6 = frontend.key.family() == Family::Ip6;
                 let reason = diagnose::no_endpoints(self.cluster, service, Some(port), v6).reason;
                 let subject = format!("the Service {}", key_of(&service.metadata));
-                Err((Stage::Endpoint, reason.about(&subject)))
+                Err((Stage::Endpoint, reason.with_subject(&subject)))
             }
             Action::Drop => {
                 let mut nodes: Vec<String> = targets
@@ -313,7 +318,7 @@ impl Tracer<'_> {
     fn describe_endpoints(&mut self, service: &Service, endpoints: &[Endpoint]) {
         let named: Vec<String> = endpoints
             .iter()
-            .take(NAMED_MAX)
+            .take(LISTED_MAX)
             .map(|endpoint| match &endpoint.pod {
                 Some(_) => format!("{endpoint} ({})", endpoint.at),
                 None => endpoint.to_string(),
@@ -321,38 +326,38 @@ impl Tracer<'_> {
             .collect();
 
         let mut text = format!("{}: {}", endpoints.len(), named.join(", "));
-        if endpoints.len() > NAMED_MAX {
-            text += &format!(" and {} more", endpoints.len() - NAMED_MAX);
+        if endpoints.len() > LISTED_MAX {
+            text += &format!(" and {} more", endpoints.len() - LISTED_MAX);
         }
 
         let problems = diagnose::pod_problems(self.cluster, service);
         // A terminating pod may still be an endpoint.
-        let idle: Vec<String> = problems
+        let unused: Vec<String> = problems
             .iter()
             .filter(|problem| !endpoints.iter().any(|e| e.pod.as_ref() == Some(&problem.pod)))
-            .take(NAMED_MAX)
+            .take(LISTED_MAX)
             .map(ToString::to_string)
             .collect();
-        if !idle.is_empty() {
-            text += &format!("; not used: {}", idle.join(", "));
+        if !unused.is_empty() {
+            text += &format!("; not used: {}", unused.join(", "));
         }
 
         self.ok(Stage::Endpoint, text);
     }
 
     /// Moves endpoints on nodes that are down or cut off to `dead`.
-    fn retain_reachable(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
+    fn retain_reachable(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, TraceError> {
         for endpoint in std::mem::take(&mut connection.endpoints) {
             let fault = endpoint
                 .node
                 .as_ref()
-                .and_then(|node| self.unreachable(node, &connection));
+                .and_then(|node| self.node_fault(node, &connection));
             let Some(fault) = fault else {
                 connection.endpoints.push(endpoint);
                 continue;
             };
 
-            match self.suspect(endpoint.at, fault) {
+            match self.record_fault(endpoint.at, fault) {
                 Some(reason) => connection.dead.push((endpoint, reason)),
                 None => connection.endpoints.push(endpoint),
             }
@@ -365,7 +370,7 @@ impl Tracer<'_> {
     }
 
     /// Why endpoints on a node cannot be reached, according to the API.
-    fn unreachable(&self, node: &str, connection: &ConnectionPath) -> Option<Reason> {
+    fn node_fault(&self, node: &str, connection: &ConnectionPath) -> Option<Reason> {
         if let Some(why) = self.cluster.node_down(node) {
             return Some(
                 reason!(NodeDown, {node, why}, "the node {node} is down: {why}").hint(format!(
@@ -390,12 +395,12 @@ impl Tracer<'_> {
     }
 
     /// Traces a headless Service. DNS returns its endpoints, and ports are not translated.
-    pub(super) fn headless(
+    pub(super) fn trace_headless(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         service: &Service,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let service_key = key_of(&service.metadata);
         let dns = format!(
             "{}.{}.svc.{}",
@@ -431,7 +436,7 @@ impl Tracer<'_> {
             let reason = diagnose::no_endpoints(self.cluster, service, port, false).reason;
             return Err((
                 Stage::Endpoint,
-                reason.about(&format!("the Service {service_key}")),
+                reason.with_subject(&format!("the Service {service_key}")),
             ));
         };
 
@@ -452,7 +457,7 @@ impl Tracer<'_> {
         target: &TargetArg,
         found: &[HeadlessEndpoint<'_>],
         v6: bool,
-    ) -> Result<Vec<Endpoint>, Stopped> {
+    ) -> Result<Vec<Endpoint>, TraceError> {
         let targets = endpoint_slice::targets(self.cluster.slices_of(service));
         let mut endpoints = Vec::new();
         for HeadlessEndpoint { ip, ports } in found.iter().filter(|endpoint| endpoint.ip.is_ipv6() == v6) {

@@ -13,7 +13,7 @@ use svcnet_model::types::Pod;
 use svcnet_proxy::Protocol;
 
 use super::service::{TargetAddress, forwards_to, requested_port};
-use super::{ConnectionPath, Origin, Stopped, TraceResult, Tracer};
+use super::{ConnectionPath, Origin, TraceError, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::{Cluster, key_of, name_of};
@@ -26,13 +26,13 @@ const DEFAULT_NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 impl Tracer<'_> {
     /// Resolves a port of a node, checking its possible uses in the same order as the kernel.
-    pub(super) fn node_port(
+    pub(super) fn trace_node_port(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         node: &Node,
         address: Option<IpAddr>,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let cluster = self.cluster;
         let node_name = name_of(&node.metadata);
         let address = address
@@ -56,13 +56,13 @@ impl Tracer<'_> {
                 node: address,
                 port: *number,
             };
-            return self.frontend(origin, service, port, destination, Some(node_name.to_string()));
+            return self.trace_frontend(origin, service, port, destination, Some(node_name.to_string()));
         }
 
         if let Some((service, port)) = load_balancer_at(cluster, node, *number, target.protocol) {
             self.facts.service = Some(key_of(&service.metadata));
             self.facts.is_node_load_balancer = true;
-            return self.frontend(
+            return self.trace_frontend(
                 origin,
                 service,
                 port,
@@ -80,7 +80,7 @@ impl Tracer<'_> {
             }
             None => {
                 if DEFAULT_NODE_PORTS.contains(number)
-                    && let Some(reason) = self.suspect(to, no_such_node_port(cluster, target))
+                    && let Some(reason) = self.record_fault(to, no_such_node_port(cluster, target))
                 {
                     return Err((Stage::Frontend, reason));
                 }
@@ -106,16 +106,16 @@ impl Tracer<'_> {
             endpoints: vec![endpoint],
             dead: Vec::new(),
         };
-        self.path(origin, connection)
+        self.finish_path(origin, connection)
     }
 
-    pub(super) fn pod(
+    pub(super) fn trace_pod(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         pod: &Pod,
         address: Option<IpAddr>,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let pod_key = key_of(&pod.metadata);
         let problem = pod_problem(self.cluster, pod, &format!("the pod {pod_key}"));
         let address = match address {
@@ -140,7 +140,7 @@ impl Tracer<'_> {
         let state = if problem.is_some() { "not ready" } else { "ready" };
         self.ok(Stage::Endpoint, format!("{endpoint}, {state}"));
         if problem.is_some() {
-            self.suspect(endpoint.at, not_ready(&pod_key, problem));
+            self.record_fault(endpoint.at, not_ready(&pod_key, problem));
         }
 
         self.direct_path(origin, endpoint.at, target.protocol, vec![endpoint])
@@ -153,7 +153,7 @@ impl Tracer<'_> {
         to: SocketAddr,
         protocol: Option<Protocol>,
         endpoints: Vec<Endpoint>,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let connection = ConnectionPath {
             node: origin.node().map(str::to_string),
             arrives: false,
@@ -163,7 +163,7 @@ impl Tracer<'_> {
             endpoints,
             dead: Vec::new(),
         };
-        self.path(origin, connection)
+        self.finish_path(origin, connection)
     }
 }
 
@@ -251,12 +251,12 @@ fn host_port(cluster: &Cluster, node: &str, to: SocketAddr, protocol: Protocol) 
 }
 
 fn no_such_node_port(cluster: &Cluster, target: &TargetArg) -> Reason {
-    let mut taken: Vec<String> = Vec::new();
+    let mut ports_in_use: Vec<String> = Vec::new();
     for service in &cluster.services {
         let numbers = service::ports(service).filter_map(|port| port.node_port);
-        taken.extend(numbers.map(|number| format!("{number} ({})", key_of(&service.metadata))));
+        ports_in_use.extend(numbers.map(|number| format!("{number} ({})", key_of(&service.metadata))));
     }
     let port = requested_port(target);
-    reason!(NoSuchNodePort, {port, ports: taken}, "no Service has the node port {port}")
-        .hint(format!("node ports in use: {}", list(&taken)))
+    reason!(NoSuchNodePort, {port, ports: ports_in_use}, "no Service has the node port {port}")
+        .hint(format!("node ports in use: {}", list(&ports_in_use)))
 }

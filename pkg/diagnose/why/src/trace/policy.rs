@@ -6,7 +6,7 @@ use svcnet_model::read::node;
 use svcnet_policy::verdict::{Denied, Target, Verdict};
 use svcnet_policy::view::View;
 
-use super::{ClientAddress, ConnectionPath, Origin, Stopped, Tracer};
+use super::{ClientAddress, ConnectionPath, Origin, TraceError, Tracer};
 use crate::check::Stage;
 use crate::cluster::Cluster;
 use crate::explain::Endpoint;
@@ -14,11 +14,11 @@ use crate::reason::{Reason, count, list, reason};
 
 impl Tracer<'_> {
     /// Moves endpoints that a NetworkPolicy blocks to `dead`.
-    pub(super) fn permitted(
+    pub(super) fn apply_network_policies(
         &mut self,
         origin: &Origin,
         mut connection: ConnectionPath,
-    ) -> Result<ConnectionPath, Stopped> {
+    ) -> Result<ConnectionPath, TraceError> {
         if self.cluster.policies.is_empty() {
             return Ok(connection);
         }
@@ -29,12 +29,12 @@ impl Tracer<'_> {
             &self.cluster.policies,
         );
 
-        let mut reached = Vec::new();
+        let mut allowed = Vec::new();
         let mut denied = 0;
         let mut isolated = 0;
         for endpoint in std::mem::take(&mut connection.endpoints) {
             let Some(verdict) = self.evaluate_policy(&view, origin, &connection, &endpoint) else {
-                reached.push(endpoint);
+                allowed.push(endpoint);
                 continue;
             };
 
@@ -45,16 +45,16 @@ impl Tracer<'_> {
             match verdict {
                 Verdict::Denied(why) => {
                     denied += 1;
-                    match self.suspect(endpoint.at, describe(&why)) {
+                    match self.record_fault(endpoint.at, describe(&why)) {
                         Some(reason) => connection.dead.push((endpoint, reason)),
-                        None => reached.push(endpoint),
+                        None => allowed.push(endpoint),
                     }
                 }
-                Verdict::Open | Verdict::Allowed(_) => reached.push(endpoint),
+                Verdict::Open | Verdict::Allowed(_) => allowed.push(endpoint),
             }
         }
 
-        connection.endpoints = reached;
+        connection.endpoints = allowed;
 
         if connection.endpoints.is_empty()
             && denied > 0
@@ -64,11 +64,11 @@ impl Tracer<'_> {
         }
 
         if isolated > 0 && !(self.is_lenient() && denied > 0) {
-            let all = connection.endpoints.len() + denied;
+            let total = connection.endpoints.len() + denied;
             let text = format!(
                 "NetworkPolicies allow it to {} of {}",
-                all - denied,
-                count(all, "endpoint")
+                total - denied,
+                count(total, "endpoint")
             );
             self.ok(Stage::Policy, text);
         }

@@ -12,8 +12,8 @@ use svcnet_model::read::service::{self, ServicePort};
 use svcnet_model::wellknown::LABEL_SERVICE_PROXY_NAME;
 use svcnet_proxy::{FrontendKey, Protocol};
 
-use super::target::outside;
-use super::{DnsExpected, Origin, Stopped, TraceResult, Tracer};
+use super::target::external_target;
+use super::{DnsExpected, Origin, TraceError, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::{key_of, name_of, namespace_of};
@@ -33,26 +33,26 @@ pub(super) enum AddressedBy {
 }
 
 impl Tracer<'_> {
-    pub(super) fn service(
+    pub(super) fn trace_service(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         service: &Service,
-        by: &AddressedBy,
+        addressed_by: &AddressedBy,
         hops: usize,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let service_key = key_of(&service.metadata);
         self.facts.service = Some(service_key.clone());
         if let Some(canonical_name) = service::external_name(service) {
-            return self.external_name(origin, target, &service_key, canonical_name, hops);
+            return self.trace_external_name(origin, target, &service_key, canonical_name, hops);
         }
         if service::is_headless(service) {
-            return self.headless(origin, target, service);
+            return self.trace_headless(origin, target, service);
         }
 
         let addresses: Vec<IpAddr> = service::cluster_ips(service).collect();
-        if matches!(by, AddressedBy::Name) {
-            self.named(service, &addresses);
+        if matches!(addressed_by, AddressedBy::Name) {
+            self.record_service_name(service, &addresses);
         }
 
         if let Some(proxy) = label(service, LABEL_SERVICE_PROXY_NAME) {
@@ -74,12 +74,12 @@ impl Tracer<'_> {
         }
 
         let port = port_of(service, target).map_err(|reason| (Stage::Frontend, reason))?;
-        let (at, node) = self.destination(origin, service, port, by)?;
-        self.frontend(origin, service, port, at, node)
+        let (at, node) = self.destination(origin, service, port, addressed_by)?;
+        self.trace_frontend(origin, service, port, at, node)
     }
 
     /// Adds the name step and the expected DNS response.
-    fn named(&mut self, service: &Service, addresses: &[IpAddr]) {
+    fn record_service_name(&mut self, service: &Service, addresses: &[IpAddr]) {
         let namespace = namespace_of(&service.metadata);
         let name = name_of(&service.metadata);
         let dns = format!("{name}.{namespace}.svc.{}", self.cluster.domain);
@@ -99,31 +99,31 @@ impl Tracer<'_> {
         }
     }
 
-    fn external_name(
+    fn trace_external_name(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         service_key: &str,
         canonical_name: &str,
         hops: usize,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         self.ok(
             Stage::Name,
             format!("the Service {service_key} is an ExternalName: DNS resolves it to {canonical_name}"),
         );
-        let inside = canonical_name
+        let is_cluster_name = canonical_name
             .trim_end_matches('.')
             .ends_with(&format!(".{}", self.cluster.domain));
 
-        if inside && hops < HOPS_MAX {
-            let named =
-                names::of_dns(canonical_name, &self.cluster.domain).map_err(|why| (Stage::Name, why))?;
+        if is_cluster_name && hops < HOPS_MAX {
+            let named = names::parse_dns_name(canonical_name, &self.cluster.domain)
+                .map_err(|why| (Stage::Name, why))?;
             if let Some(named) = named {
-                return self.by_dns(origin, target, canonical_name, &named, hops + 1);
+                return self.trace_dns_name(origin, target, canonical_name, &named, hops + 1);
             }
         }
 
-        Ok(outside(canonical_name))
+        Ok(external_target(canonical_name))
     }
 
     /// The address of the connection, and the node that translates it.
@@ -132,31 +132,31 @@ impl Tracer<'_> {
         origin: &Origin,
         service: &Service,
         port: ServicePort<'_>,
-        by: &AddressedBy,
-    ) -> Result<(TargetAddress, Option<String>), Stopped> {
-        let own_node = origin.node().map(str::to_string);
-        let outside = own_node.is_none();
+        addressed_by: &AddressedBy,
+    ) -> Result<(TargetAddress, Option<String>), TraceError> {
+        let client_node = origin.node().map(str::to_string);
+        let is_external_client = client_node.is_none();
         let service_key = key_of(&service.metadata);
         let load_balancer_ips: Vec<IpAddr> = service::load_balancer_ips(service).collect();
 
-        match by {
+        match addressed_by {
             AddressedBy::Address(address)
-                if outside && service::cluster_ips(service).any(|ip| ip == *address) =>
+                if is_external_client && service::cluster_ips(service).any(|ip| ip == *address) =>
             {
                 Err((
                     Stage::Frontend,
                     Reason::only_inside(&format!("the Service {service_key}"), &address.to_string()),
                 ))
             }
-            AddressedBy::Address(address) if outside && load_balancer_ips.contains(address) => {
-                let node = self.announced(&service_key, *address)?;
+            AddressedBy::Address(address) if is_external_client && load_balancer_ips.contains(address) => {
+                let node = self.check_announcement(&service_key, *address)?;
                 Ok((TargetAddress::Address(*address), node))
             }
             AddressedBy::Address(address) => Ok((
                 TargetAddress::Address(*address),
-                own_node.or_else(|| self.announcer(&service_key)),
+                client_node.or_else(|| self.announcer(&service_key)),
             )),
-            AddressedBy::Name if !outside => {
+            AddressedBy::Name if !is_external_client => {
                 let all: Vec<IpAddr> = service::cluster_ips(service).collect();
                 let address = all
                     .iter()
@@ -165,7 +165,7 @@ impl Tracer<'_> {
                     .copied();
                 Ok((
                     TargetAddress::Address(address.unwrap_or_else(|| IpAddr::from([0, 0, 0, 0]))),
-                    own_node,
+                    client_node,
                 ))
             }
             AddressedBy::Name if node_addresses::is_in_use(service) => {
@@ -174,7 +174,7 @@ impl Tracer<'_> {
             }
             AddressedBy::Name => match (load_balancer_ips.first(), port.node_port) {
                 (Some(address), _) => {
-                    let node = self.announced(&service_key, *address)?;
+                    let node = self.check_announcement(&service_key, *address)?;
                     Ok((TargetAddress::Address(*address), node))
                 }
                 (None, Some(_)) => {
@@ -183,7 +183,7 @@ impl Tracer<'_> {
                         let text = format!("no LoadBalancer address yet: {why}; its node port is reachable");
                         self.ok(Stage::Frontend, text);
                     }
-                    self.any_node(&service_key, port)
+                    self.any_node_port(&service_key, port)
                 }
                 (None, None) => {
                     let forwarded = self.forwarding_node(&service_key, port);
@@ -194,7 +194,7 @@ impl Tracer<'_> {
     }
 
     /// The first address of a Service that uses the nodes' addresses, and its node.
-    fn node_address(&self, service: &Service) -> Result<(TargetAddress, Option<String>), Stopped> {
+    fn node_address(&self, service: &Service) -> Result<(TargetAddress, Option<String>), TraceError> {
         let published = service::load_balancer_ingress(service)
             .iter()
             .filter_map(|ingress| ingress.ip.as_ref()?.parse::<IpAddr>().ok());
@@ -221,7 +221,7 @@ impl Tracer<'_> {
     }
 
     /// The node that announces the address, if known.
-    fn announced(&mut self, service: &str, address: IpAddr) -> Result<Option<String>, Stopped> {
+    fn check_announcement(&mut self, service: &str, address: IpAddr) -> Result<Option<String>, TraceError> {
         self.facts.announced = Some(address);
         let omitted = self.cluster.unannounced.get(service);
         let Some((_, why)) = omitted.filter(|(omitted, _)| *omitted == address) else {
@@ -282,11 +282,11 @@ impl Tracer<'_> {
     }
 
     /// A node port on the first node that is up, for a client that only knows the name of the Service.
-    fn any_node(
+    fn any_node_port(
         &self,
         service_key: &str,
         port: ServicePort<'_>,
-    ) -> Result<(TargetAddress, Option<String>), Stopped> {
+    ) -> Result<(TargetAddress, Option<String>), TraceError> {
         let node = self
             .cluster
             .nodes
@@ -355,7 +355,7 @@ pub(super) fn forwards_to(forwarded: &ForwardedPort, service: &str, port: Servic
         && forwarded.service.to_string() == service
 }
 
-fn no_node_port(service: &str) -> Stopped {
+fn no_node_port(service: &str) -> TraceError {
     let reason = Reason::no_service_address(service, "node port", "NodePort");
     (
         Stage::Frontend,

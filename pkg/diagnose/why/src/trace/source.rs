@@ -17,18 +17,18 @@ use crate::reason::{Reason, count, reason, suggest};
 use crate::workload::{BUILT_IN_KINDS, Controller, bare_kind, display_kind};
 
 /// An origin and its description.
-type Found = Result<(Origin, String), Reason>;
+type ResolvedSource = Result<(Origin, String), Reason>;
 
 impl Tracer<'_> {
-    pub(super) fn origin(&mut self, source: &SourceArg) -> Found {
+    pub(super) fn origin(&mut self, source: &SourceArg) -> ResolvedSource {
         match source {
-            SourceArg::Outside => described(Origin::Outside { address: None }),
+            SourceArg::Outside => with_description(Origin::Outside { address: None }),
             SourceArg::Address(address) => self.origin_at(*address),
             SourceArg::Named { namespace, name } => self.named_origin(source, namespace.as_deref(), name),
         }
     }
 
-    fn origin_at(&mut self, address: IpAddr) -> Found {
+    fn origin_at(&mut self, address: IpAddr) -> ResolvedSource {
         let cluster = self.cluster;
         if let Some(pod) = cluster.pod_at(address) {
             return pod_origin(cluster, pod);
@@ -40,19 +40,19 @@ impl Tracer<'_> {
             return Ok(found);
         }
 
-        let of_services = cluster.is_of_services(address);
-        let of_pods = cluster.is_of_pods(address);
-        if of_services || of_pods {
-            return Err(Reason::unknown_address(address, of_services, of_pods));
+        let in_service_cidr = cluster.is_of_services(address);
+        let in_pod_cidr = cluster.is_of_pods(address);
+        if in_service_cidr || in_pod_cidr {
+            return Err(Reason::unknown_address(address, in_service_cidr, in_pod_cidr));
         }
 
-        described(Origin::Outside {
+        with_description(Origin::Outside {
             address: Some(address),
         })
     }
 
     /// Resolves a name. A pod takes precedence over a workload, so a namespace may be called `deploy`.
-    fn named_origin(&mut self, source: &SourceArg, first: Option<&str>, rest: &str) -> Found {
+    fn named_origin(&mut self, source: &SourceArg, first: Option<&str>, rest: &str) -> ResolvedSource {
         let cluster = self.cluster;
         if let Some(pod) = cluster.pod(first.unwrap_or(NAMESPACE_DEFAULT), rest) {
             return pod_origin(cluster, pod);
@@ -83,7 +83,7 @@ impl Tracer<'_> {
             }
         }
 
-        let near = names::sources_like(cluster, first.unwrap_or(NAMESPACE_DEFAULT), rest);
+        let near = names::similar_sources(cluster, first.unwrap_or(NAMESPACE_DEFAULT), rest);
         if first == Some("vpn") {
             let reason = reason!(UnknownSource, {name: rest, near}, "there is no VPN client {rest:?}");
             return Err(reason.hint(suggest(&near, "svcnet vpn list")));
@@ -91,13 +91,13 @@ impl Tracer<'_> {
 
         let name = source.to_string();
         let reason = reason!(UnknownSource, {name, near}, "there is no pod or node {name:?}");
-        let otherwise = "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, \
+        let fallback_hint = "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, \
                          deploy/NAME for a workload, and an address for a client outside the cluster";
-        Err(reason.hint(suggest(&near, otherwise)))
+        Err(reason.hint(suggest(&near, fallback_hint)))
     }
 
     /// Selects one pod to represent the workload. Like `kubectl exec`, it prefers a ready one.
-    fn workload_origin(&mut self, namespace: &str, kind: &str, name: &str) -> Found {
+    fn workload_origin(&mut self, namespace: &str, kind: &str, name: &str) -> ResolvedSource {
         let pods: Vec<&Pod> = self
             .cluster
             .pods
@@ -129,9 +129,9 @@ impl Tracer<'_> {
             )));
         };
 
-        let all = count(pods.len(), "pod");
+        let pod_count = count(pods.len(), "pod");
         let chosen = cluster::name_of(&pod.metadata);
-        let text = format!("the {kind_name} {namespace}/{name} has {all}; the result is for {chosen}");
+        let text = format!("the {kind_name} {namespace}/{name} has {pod_count}; the result is for {chosen}");
         self.ok(Stage::Source, text);
         pod_origin(self.cluster, pod)
     }
@@ -211,27 +211,27 @@ fn belongs_to(cluster: &Cluster, pod: &Pod, kind: &str, name: &str) -> bool {
     }
 }
 
-fn described(origin: Origin) -> Found {
+fn with_description(origin: Origin) -> ResolvedSource {
     let text = origin.text();
     Ok((origin, text))
 }
 
-fn node_origin(node: &Node) -> Found {
-    described(Origin::Node {
+fn node_origin(node: &Node) -> ResolvedSource {
+    with_description(Origin::Node {
         name: cluster::name_of(&node.metadata).to_string(),
         addresses: node::addresses(node).collect(),
     })
 }
 
-fn pod_origin(cluster: &Cluster, pod: &Pod) -> Found {
+fn pod_origin(cluster: &Cluster, pod: &Pod) -> ResolvedSource {
     let key = cluster::key_of(&pod.metadata);
     let addresses = pod::addresses(pod);
     match pod::node_name(pod) {
-        Some(node) if pod::is_on_host_network(pod) => described(Origin::Node {
+        Some(node) if pod::is_on_host_network(pod) => with_description(Origin::Node {
             name: node.to_string(),
             addresses,
         }),
-        Some(node) if !addresses.is_empty() => described(Origin::Pod {
+        Some(node) if !addresses.is_empty() => with_description(Origin::Pod {
             key,
             addresses,
             node: node.to_string(),

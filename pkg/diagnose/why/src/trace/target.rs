@@ -7,7 +7,7 @@ use svcnet_model::ingress_names::service_name;
 use svcnet_model::read::{endpoint_slice, pod, service};
 
 use super::service::{AddressedBy, port_of};
-use super::{Origin, Stopped, TraceResult, Tracer};
+use super::{Origin, TraceError, TraceResult, Tracer};
 use crate::args::{Host, ObjectRef, PortArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
@@ -15,22 +15,26 @@ use crate::names;
 use crate::reason::{Reason, reason, suggest};
 
 impl Tracer<'_> {
-    pub(super) fn target(&mut self, origin: &Origin, target: &TargetArg) -> Result<TraceResult, Stopped> {
+    pub(super) fn trace_target(
+        &mut self,
+        origin: &Origin,
+        target: &TargetArg,
+    ) -> Result<TraceResult, TraceError> {
         match &target.host {
-            Host::Address(address) => self.by_address(origin, target, *address),
-            Host::Named { namespace, name } => self.by_name(origin, target, namespace.as_deref(), name),
+            Host::Address(address) => self.trace_address(origin, target, *address),
+            Host::Named { namespace, name } => self.trace_name(origin, target, namespace.as_deref(), name),
         }
     }
 
-    fn by_address(
+    fn trace_address(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         address: IpAddr,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let cluster = self.cluster;
         if let Some(PortArg::Number(port)) = target.port {
-            self.attempt(SocketAddr::new(address, port), target.protocol, None);
+            self.record_attempt(SocketAddr::new(address, port), target.protocol, None);
         }
 
         if cluster.proxy.node_local.contains(&address) {
@@ -50,7 +54,7 @@ impl Tracer<'_> {
                 Stage::Name,
                 format!("{address} is the Service {}", key_of(&service.metadata)),
             );
-            return self.service(origin, target, service, &AddressedBy::Address(address), 0);
+            return self.trace_service(origin, target, service, &AddressedBy::Address(address), 0);
         }
 
         if let Some(node) = cluster.node_at(address) {
@@ -58,7 +62,7 @@ impl Tracer<'_> {
                 Stage::Name,
                 format!("{address} is the node {}", name_of(&node.metadata)),
             );
-            return self.node_port(origin, target, node, Some(address));
+            return self.trace_node_port(origin, target, node, Some(address));
         }
 
         if let Some(pod) = cluster.pod_at(address) {
@@ -66,15 +70,15 @@ impl Tracer<'_> {
                 Stage::Name,
                 format!("{address} is the pod {}", key_of(&pod.metadata)),
             );
-            return self.pod(origin, target, pod, Some(address));
+            return self.trace_pod(origin, target, pod, Some(address));
         }
 
-        let of_services = cluster.is_of_services(address);
-        let of_pods = cluster.is_of_pods(address);
-        if of_services || of_pods {
+        let in_service_cidr = cluster.is_of_services(address);
+        let in_pod_cidr = cluster.is_of_pods(address);
+        if in_service_cidr || in_pod_cidr {
             return Err((
                 Stage::Name,
-                Reason::unknown_address(address, of_services, of_pods),
+                Reason::unknown_address(address, in_service_cidr, in_pod_cidr),
             ));
         }
 
@@ -84,7 +88,7 @@ impl Tracer<'_> {
                 name_of(&node.metadata)
             );
             self.checks.push(Check::ok(Stage::Name, text));
-            return self.node_port(origin, target, node, Some(address));
+            return self.trace_node_port(origin, target, node, Some(address));
         }
 
         self.ok(
@@ -94,17 +98,17 @@ impl Tracer<'_> {
         Ok(TraceResult::Leads(format!("{address}, outside the cluster")))
     }
 
-    fn by_name(
+    fn trace_name(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         namespace: Option<&str>,
         name: &str,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let cluster = self.cluster;
-        let own = namespace.unwrap_or_else(|| Self::default_namespace(origin));
-        if let Some(service) = cluster.service(own, name) {
-            return self.service(origin, target, service, &AddressedBy::Name, 0);
+        let effective_namespace = namespace.unwrap_or_else(|| Self::default_namespace(origin));
+        if let Some(service) = cluster.service(effective_namespace, name) {
+            return self.trace_service(origin, target, service, &AddressedBy::Name, 0);
         }
         if let Some(object) = ObjectRef::parse(namespace, name)
             && matches!(object.kind, "gateway" | "gateways" | "gtw")
@@ -112,43 +116,45 @@ impl Tracer<'_> {
             let namespace = object
                 .namespace
                 .unwrap_or_else(|| Self::default_namespace(origin));
-            return self.gateway(origin, target, namespace, object.name);
+            return self.trace_gateway(origin, target, namespace, object.name);
         }
 
         if namespace.is_none() {
             if let Some(node) = cluster.node(name) {
                 self.ok(Stage::Name, format!("{name} is a node"));
-                return self.node_port(origin, target, node, None);
+                return self.trace_node_port(origin, target, node, None);
             }
 
-            if let Some(pod) = cluster.pod(own, name) {
+            if let Some(pod) = cluster.pod(effective_namespace, name) {
                 self.ok(
                     Stage::Name,
                     format!("{name} is the pod {}", key_of(&pod.metadata)),
                 );
-                return self.pod(origin, target, pod, pod::addresses(pod).first().copied());
+                return self.trace_pod(origin, target, pod, pod::addresses(pod).first().copied());
             }
 
-            if self.is_foreign(name) {
+            if self.is_external_name(name) {
                 self.ok(Stage::Name, format!("{name} is not a name in this cluster"));
-                return Ok(outside(name));
+                return Ok(external_target(name));
             }
-            if let Some(named) = names::of_dns(name, &cluster.domain).map_err(|why| (Stage::Name, why))? {
-                return self.by_dns(origin, target, name, &named, 0);
+            if let Some(parsed) =
+                names::parse_dns_name(name, &cluster.domain).map_err(|why| (Stage::Name, why))?
+            {
+                return self.trace_dns_name(origin, target, name, &parsed, 0);
             }
         }
 
-        Err((Stage::Name, self.unknown(own, name)))
+        Err((Stage::Name, self.unknown_name(effective_namespace, name)))
     }
 
     /// A listener of a Gateway, through the Service that svcnet creates for it.
-    fn gateway(
+    fn trace_gateway(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         namespace: &str,
         gateway: &str,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let Some(service) = self.cluster.service(namespace, &service_name(gateway)) else {
             let reason = reason!(
                 UnknownGateway,
@@ -164,11 +170,11 @@ impl Tracer<'_> {
             ));
         };
 
-        self.service(origin, target, service, &AddressedBy::Name, 0)
+        self.trace_service(origin, target, service, &AddressedBy::Name, 0)
     }
 
     /// Whether a name like `example.com` neither belongs to the cluster nor resembles one of its names.
-    fn is_foreign(&self, name: &str) -> bool {
+    fn is_external_name(&self, name: &str) -> bool {
         let labels: Vec<&str> = name.trim_end_matches('.').split('.').collect();
         let (service, namespace) = match labels[..] {
             [service, namespace] | [_, service, namespace] => (service, namespace),
@@ -181,22 +187,22 @@ impl Tracer<'_> {
 
         let cluster = self.cluster;
         let namespaces = cluster.namespaces.iter().map(|found| name_of(&found.metadata));
-        let of_services = cluster
+        let service_namespaces = cluster
             .services
             .iter()
             .map(|service| namespace_of(&service.metadata));
-        let of_pods = cluster.pods.iter().map(|pod| namespace_of(&pod.metadata));
+        let pod_namespaces = cluster.pods.iter().map(|pod| namespace_of(&pod.metadata));
 
         namespace != "svc"
             && !namespaces
-                .chain(of_services)
-                .chain(of_pods)
+                .chain(service_namespaces)
+                .chain(pod_namespaces)
                 .any(|known| known == namespace)
-            && names::services_like(cluster, namespace, service).is_empty()
+            && names::similar_services(cluster, namespace, service).is_empty()
     }
 
-    fn unknown(&self, namespace: &str, name: &str) -> Reason {
-        let near = names::services_like(self.cluster, namespace, name);
+    fn unknown_name(&self, namespace: &str, name: &str) -> Reason {
+        let near = names::similar_services(self.cluster, namespace, name);
         reason!(
             UnknownName,
             {name, namespace, near},
@@ -208,20 +214,20 @@ impl Tracer<'_> {
         ))
     }
 
-    pub(super) fn by_dns(
+    pub(super) fn trace_dns_name(
         &mut self,
         origin: &Origin,
         target: &TargetArg,
         dns_name: &str,
-        named: &names::ServiceName,
+        parsed: &names::ServiceName,
         hops: usize,
-    ) -> Result<TraceResult, Stopped> {
+    ) -> Result<TraceResult, TraceError> {
         let cluster = self.cluster;
-        let Some(service) = cluster.service(&named.namespace, &named.service) else {
-            return Err((Stage::Name, self.unknown(&named.namespace, &named.service)));
+        let Some(service) = cluster.service(&parsed.namespace, &parsed.service) else {
+            return Err((Stage::Name, self.unknown_name(&parsed.namespace, &parsed.service)));
         };
-        let Some(host) = &named.endpoint else {
-            return self.service(origin, target, service, &AddressedBy::Name, hops);
+        let Some(host) = &parsed.endpoint else {
+            return self.trace_service(origin, target, service, &AddressedBy::Name, hops);
         };
 
         let address = cluster
@@ -236,7 +242,7 @@ impl Tracer<'_> {
                 if hostname == *host { Some(address) } else { None }
             });
         let Some(address) = address else {
-            return Err((Stage::Name, self.unknown(&named.namespace, dns_name)));
+            return Err((Stage::Name, self.unknown_name(&parsed.namespace, dns_name)));
         };
 
         self.ok(
@@ -248,13 +254,13 @@ impl Tracer<'_> {
         );
 
         match cluster.pod_at(address) {
-            Some(pod) => self.pod(origin, target, pod, Some(address)),
+            Some(pod) => self.trace_pod(origin, target, pod, Some(address)),
             None => Ok(TraceResult::Leads(format!("{address}, which is not a pod"))),
         }
     }
 }
 
-pub(super) fn outside(name: &str) -> TraceResult {
+pub(super) fn external_target(name: &str) -> TraceResult {
     TraceResult::Leads(format!(
         "{name}, outside the cluster: svcnet does not handle this connection"
     ))

@@ -15,10 +15,10 @@ use svcnet_netlink::nft::{
 };
 use svcnet_sort::CompactSort as _;
 
-use super::host::Stop;
-use super::machine::{Machine, Outcome};
+use super::host::WalkError;
+use super::machine::{Interpreter, Outcome};
 use super::routing::Routing;
-use super::{Loss, Memory, Notes, Options, Packet};
+use super::{HopDetails, Loss, NamespaceState, Options, Packet};
 
 /// `NF_IP_PRI_CONNTRACK`
 const PRIORITY_CONNTRACK: i32 = -200;
@@ -41,20 +41,21 @@ pub(super) enum Hook {
 
 /// A conntrack entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Tracked {
+pub(super) struct ConntrackEntry {
     pub(super) original: Packet,
     pub(super) reply: Packet,
     pub(super) mark: u32,
     /// Whether it was open before the simulated packet.
     pub(super) is_established: bool,
     /// Whether the NAT chains have run, indexed by [`DNAT`] and [`SNAT`].
-    decided: [bool; 2],
+    #[serde(rename = "decided")]
+    nat_done: [bool; 2],
 }
 
 const DNAT: usize = 0;
 const SNAT: usize = 1;
 
-impl Tracked {
+impl ConntrackEntry {
     pub(super) fn has_dnat(&self) -> bool {
         self.original.to != self.reply.from
     }
@@ -65,12 +66,12 @@ impl Tracked {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tracking {
+pub(super) enum ConntrackState {
     /// Before conntrack's hook, or a reply that no connection expects.
     Invalid,
     Untracked,
-    Original(Tracked),
-    Reply(Tracked),
+    Original(ConntrackEntry),
+    Reply(ConntrackEntry),
 }
 
 /// A packet with the kernel's metadata.
@@ -79,7 +80,7 @@ pub(super) struct Skb {
     pub(super) packet: Packet,
     pub(super) mark: u32,
     pub(super) priority: u32,
-    pub(super) tracking: Tracking,
+    pub(super) ct_state: ConntrackState,
     pub(super) in_link: Option<Link>,
     pub(super) out_link: Option<Link>,
     pub(super) gateway: Option<IpAddr>,
@@ -94,7 +95,7 @@ impl Skb {
             packet,
             mark: 0,
             priority: 0,
-            tracking: Tracking::Invalid,
+            ct_state: ConntrackState::Invalid,
             in_link: None,
             out_link: None,
             gateway: None,
@@ -126,7 +127,7 @@ pub(super) struct Netfilter<'a> {
     tables: Rc<[ActiveTable]>,
     rules: Rules,
     options: &'a Options,
-    memory: &'a mut Memory,
+    state: &'a mut NamespaceState,
 }
 
 /// A function that runs at a priority of a hook. Chains precede the kernel's own functions of the same
@@ -139,14 +140,14 @@ enum Stage<'t> {
 }
 
 /// The chain and the rule or policy that drop a packet, and the packet at that point.
-struct DropSite {
+struct DropVerdict {
     chain: String,
     by: Decision,
     packet: Packet,
 }
 
 impl<'a> Netfilter<'a> {
-    pub(super) fn open(options: &'a Options, memory: &'a mut Memory) -> Result<Self, nft::Error> {
+    pub(super) fn open(options: &'a Options, state: &'a mut NamespaceState) -> Result<Self, nft::Error> {
         let mut socket = Socket::open()?;
         let mut tables = socket.active_tables()?;
         // The bridge table only drops spoofed frames, which the simulated ones are not.
@@ -162,7 +163,7 @@ impl<'a> Netfilter<'a> {
                 chains: HashMap::new(),
             },
             options,
-            memory,
+            state,
         })
     }
 
@@ -171,12 +172,12 @@ impl<'a> Netfilter<'a> {
         hook: Hook,
         skb: &mut Skb,
         routing: &mut Routing,
-        notes: &mut Notes,
-    ) -> Result<(), Stop> {
+        details: &mut HopDetails,
+    ) -> Result<(), WalkError> {
         if matches!(hook, Hook::Prerouting | Hook::Output)
             && let Some(text) = legacy_iptables(skb.packet.to.ip())
         {
-            notes.unchecked.push(text);
+            details.unchecked.push(text);
         }
 
         let tables = Rc::clone(&self.tables);
@@ -208,10 +209,10 @@ impl<'a> Netfilter<'a> {
         for (_, stage) in stages {
             match stage {
                 Stage::Conntrack => self.track(skb),
-                Stage::Nat => self.translate(hook, &nat, skb, routing, notes)?,
+                Stage::Nat => self.translate(hook, &nat, skb, routing, details)?,
                 Stage::Chain(table, chain) => {
                     let before = (skb.packet, skb.mark);
-                    self.chain(table, chain, skb, routing, notes)?;
+                    self.run_base_chain(table, chain, skb, routing, details)?;
                     if chain.kind == "route" && before != (skb.packet, skb.mark) {
                         skb.needs_rerouting = true;
                     }
@@ -219,41 +220,37 @@ impl<'a> Netfilter<'a> {
             }
         }
 
-        self.remember(skb);
+        self.confirm_entry(skb);
         Ok(())
     }
 
     fn track(&mut self, skb: &mut Skb) {
-        if skb.tracking != Tracking::Invalid {
+        if skb.ct_state != ConntrackState::Invalid {
             return;
         }
 
         let packet = skb.packet;
-        let known = self
-            .memory
-            .connections
-            .iter()
-            .find(|tracked| tracked.reply == packet);
+        let known = self.state.connections.iter().find(|entry| entry.reply == packet);
 
-        skb.tracking = match known {
-            Some(tracked) => Tracking::Reply(*tracked),
-            None if packet.is_reply => Tracking::Invalid,
-            None => Tracking::Original(Tracked {
+        skb.ct_state = match known {
+            Some(entry) => ConntrackState::Reply(*entry),
+            None if packet.is_reply => ConntrackState::Invalid,
+            None => ConntrackState::Original(ConntrackEntry {
                 original: packet,
                 reply: packet.reversed(),
                 mark: 0,
                 is_established: self.options.is_established
                     && packet.protocol == svcnet_netlink::ip_protocol::TCP,
-                decided: [false; 2],
+                nat_done: [false; 2],
             }),
         };
     }
 
-    fn remember(&mut self, skb: &Skb) {
-        if let Tracking::Original(tracked) | Tracking::Reply(tracked) = skb.tracking {
-            let connections = &mut self.memory.connections;
-            connections.retain(|known| known.original != tracked.original);
-            connections.push(tracked);
+    fn confirm_entry(&mut self, skb: &Skb) {
+        if let ConntrackState::Original(entry) | ConntrackState::Reply(entry) = skb.ct_state {
+            let connections = &mut self.state.connections;
+            connections.retain(|known| known.original != entry.original);
+            connections.push(entry);
         }
     }
 
@@ -264,13 +261,13 @@ impl<'a> Netfilter<'a> {
         chains: &[(&ActiveTable, &BaseChain)],
         skb: &mut Skb,
         routing: &mut Routing,
-        notes: &mut Notes,
-    ) -> Result<(), Stop> {
+        details: &mut HopDetails,
+    ) -> Result<(), WalkError> {
         let is_source = matches!(hook, Hook::Input | Hook::Postrouting);
-        let side = if is_source { SNAT } else { DNAT };
-        if matches!(skb.tracking, Tracking::Original(tracked) if !tracked.decided[side]) {
+        let nat_type = if is_source { SNAT } else { DNAT };
+        if matches!(skb.ct_state, ConntrackState::Original(entry) if !entry.nat_done[nat_type]) {
             for (table, chain) in chains {
-                self.chain(table, chain, skb, routing, notes)?;
+                self.run_base_chain(table, chain, skb, routing, details)?;
                 if skb.translation.is_some() {
                     break;
                 }
@@ -278,26 +275,26 @@ impl<'a> Netfilter<'a> {
         }
 
         let before = skb.packet;
-        match (&mut skb.tracking, skb.translation.take()) {
-            (Tracking::Original(tracked), translation) => {
-                tracked.decided[side] = true;
+        match (&mut skb.ct_state, skb.translation.take()) {
+            (ConntrackState::Original(entry), translation) => {
+                entry.nat_done[nat_type] = true;
                 match translation {
                     Some(from) if is_source => {
-                        tracked.reply.to = from;
+                        entry.reply.to = from;
                         skb.packet.from = from;
                     }
                     Some(to) => {
-                        tracked.reply.from = to;
+                        entry.reply.from = to;
                         skb.packet.to = to;
                     }
                     None => {}
                 }
             }
-            (Tracking::Reply(tracked), _) if is_source && tracked.has_dnat() => {
-                skb.packet.from = tracked.original.to
+            (ConntrackState::Reply(entry), _) if is_source && entry.has_dnat() => {
+                skb.packet.from = entry.original.to
             }
-            (Tracking::Reply(tracked), _) if !is_source && tracked.has_snat() => {
-                skb.packet.to = tracked.original.from
+            (ConntrackState::Reply(entry), _) if !is_source && entry.has_snat() => {
+                skb.packet.to = entry.original.from
             }
             _ => {}
         }
@@ -310,44 +307,44 @@ impl<'a> Netfilter<'a> {
 
     /// Runs a base chain. Where it is unknown whether a rule matches, both cases are tried: the result is
     /// certain if they agree.
-    fn chain(
+    fn run_base_chain(
         &mut self,
         table: &ActiveTable,
         chain: &BaseChain,
         skb: &mut Skb,
         routing: &mut Routing,
-        notes: &mut Notes,
-    ) -> Result<(), Stop> {
+        details: &mut HopDetails,
+    ) -> Result<(), WalkError> {
         let name = table.table.to_string();
-        if Owner::of(&table.table.name) != Owner::Svcnet && !notes.foreign_tables.contains(&name) {
-            notes.foreign_tables.push(name.clone());
+        if Owner::of(&table.table.name) != Owner::Svcnet && !details.foreign_tables.contains(&name) {
+            details.foreign_tables.push(name.clone());
         }
 
         let mut pending = vec![Vec::new()];
-        let mut passed = None;
+        let mut accepted = None;
         let mut dropped = None;
         let mut uncertain = None;
         for _ in 0..BRANCHES_MAX {
             let Some(choices) = pending.pop() else { break };
-            let given = choices.len();
-            let mut machine = Machine::new(table, &mut self.rules, routing, self.options);
-            let run = machine.run(chain, skb.clone(), self.memory.clone(), choices)?;
+            let fixed_choices = choices.len();
+            let mut interpreter = Interpreter::new(table, &mut self.rules, routing, self.options);
+            let run = interpreter.run(chain, skb.clone(), self.state.clone(), choices)?;
 
-            for index in given..run.choices.len() {
+            for index in fixed_choices..run.choices.len() {
                 pending.push([&run.choices[..index], &[true]].concat());
             }
 
             uncertain = uncertain.or(run.uncertain);
 
-            match (run.outcome, &passed) {
+            match (run.outcome, &accepted) {
                 (Outcome::Drop { chain, by }, _) => {
-                    dropped.get_or_insert(DropSite {
+                    dropped.get_or_insert(DropVerdict {
                         chain,
                         by,
                         packet: run.skb.packet,
                     });
                 }
-                (Outcome::Accept, None) => passed = Some((run.skb, run.memory)),
+                (Outcome::Accept, None) => accepted = Some((run.skb, run.state)),
                 (Outcome::Accept, Some((other, _))) if *other == run.skb => {}
                 (Outcome::Accept, Some(_)) => {
                     let rule = uncertain.unwrap_or_default();
@@ -360,27 +357,27 @@ impl<'a> Netfilter<'a> {
             return Err(anyhow!("too many rules of {name} cannot be evaluated for the packet").into());
         }
 
-        match (passed, dropped) {
-            (Some((passed_skb, memory)), dropped) => {
+        match (accepted, dropped) {
+            (Some((accepted_skb, state)), dropped) => {
                 if dropped.is_some()
                     && let Some(rule) = uncertain
                 {
-                    notes
+                    details
                         .unchecked
                         .push(format!("{name} may drop the packet, depending on {rule}"));
                 }
-                *skb = passed_skb;
-                *self.memory = memory;
+                *skb = accepted_skb;
+                *self.state = state;
                 Ok(())
             }
-            (None, Some(site)) => Err(self.dropped(table, chain, site)),
+            (None, Some(verdict)) => Err(self.drop_error(table, chain, verdict)),
             (None, None) => Ok(()),
         }
     }
 
-    fn dropped(&mut self, table: &ActiveTable, base: &BaseChain, site: DropSite) -> Stop {
-        let DropSite { chain, by, packet } = site;
-        let place = DroppedAt {
+    fn drop_error(&mut self, table: &ActiveTable, base: &BaseChain, verdict: DropVerdict) -> WalkError {
+        let DropVerdict { chain, by, packet } = verdict;
+        let dropped_at = DroppedAt {
             table: &table.table,
             base: &base.name,
             chain: &chain,
@@ -402,8 +399,8 @@ impl<'a> Netfilter<'a> {
             ports: Some((packet.from.port(), packet.to.port())),
         };
 
-        match place.obstacle(&mut self.rules.socket, &flow, &traced) {
-            Ok(obstacle) => Stop::Lost(Loss::Dropped {
+        match dropped_at.obstacle(&mut self.rules.socket, &flow, &traced) {
+            Ok(obstacle) => WalkError::Lost(Loss::Dropped {
                 packet,
                 obstacle: Box::new(obstacle),
             }),
@@ -433,13 +430,13 @@ fn is_on_hook(table: &ActiveTable, chain: &BaseChain, hook: Hook, skb: &Skb) -> 
                 Hook::Output,
                 Hook::Postrouting,
             ];
-            let is_of_family = match family {
+            let matches_family = match family {
                 NfFamily::INet => true,
                 NfFamily::IP => !is_ipv6,
                 NfFamily::IP6 => is_ipv6,
                 _ => false,
             };
-            is_of_family && order.get(number as usize) == Some(&hook)
+            matches_family && order.get(number as usize) == Some(&hook)
         }
         _ => false,
     }

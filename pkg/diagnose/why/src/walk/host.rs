@@ -12,7 +12,7 @@ use svcnet_netlink::neigh::Resolution;
 
 use super::hooks::{Hook, Netfilter, Skb};
 use super::routing::Routing;
-use super::{Arrival, CLIENT_PORT, Departure, Loss, Memory, Notes, Options, Packet, VxlanPeer};
+use super::{Arrival, CLIENT_PORT, Departure, HopDetails, Loss, NamespaceState, Options, Packet, VxlanPeer};
 
 /// The timeout for neighbour resolution, long enough for the kernel's first retransmission.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(1800);
@@ -28,13 +28,13 @@ pub(super) enum Exit {
     Lost(Loss),
 }
 
-/// Ends a packet's path early.
-pub(super) enum Stop {
+/// Why the simulation of a packet stops before it is delivered or transmitted.
+pub(super) enum WalkError {
     Lost(Loss),
     Unknown(anyhow::Error),
 }
 
-impl<E: Into<anyhow::Error>> From<E> for Stop {
+impl<E: Into<anyhow::Error>> From<E> for WalkError {
     fn from(error: E) -> Self {
         Self::Unknown(error.into())
     }
@@ -45,7 +45,7 @@ pub(super) struct Host<'a> {
     routing: Routing,
     netfilter: Netfilter<'a>,
     options: &'a Options,
-    notes: &'a mut Notes,
+    details: &'a mut HopDetails,
     /// The addresses of this node's pods; `None` inside a pod.
     pods: Option<Vec<IpAddr>>,
 }
@@ -53,15 +53,15 @@ pub(super) struct Host<'a> {
 impl<'a> Host<'a> {
     pub(super) fn open(
         options: &'a Options,
-        memory: &'a mut Memory,
-        notes: &'a mut Notes,
+        state: &'a mut NamespaceState,
+        details: &'a mut HopDetails,
         pods: Option<Vec<IpAddr>>,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             routing: Routing::open()?,
-            netfilter: Netfilter::open(options, memory)?,
+            netfilter: Netfilter::open(options, state)?,
             options,
-            notes,
+            details,
             pods,
         })
     }
@@ -86,13 +86,13 @@ impl<'a> Host<'a> {
             links = vec![named.with_context(|| format!("it has no link {name}"))?.clone()];
         } else if arrival.mac.is_some() {
             // The ports of a bridge or bond, and VLANs, share a link-layer address.
-            let addressed = links
+            let link_with_mac = links
                 .iter()
                 .chain(all.iter().filter(|link| link.master.is_none()))
                 .find(|link| link.mac == arrival.mac);
-            match addressed {
+            match link_with_mac {
                 Some(link) => links = vec![link.clone()],
-                None => self.notes.foreign_mac = arrival.mac,
+                None => self.details.foreign_mac = arrival.mac,
             }
         }
 
@@ -100,8 +100,8 @@ impl<'a> Host<'a> {
         let (link, others) = links
             .split_first()
             .with_context(|| format!("the link on which packets for {to} arrive is unknown"))?;
-        self.notes.arrived_on = Some(link.name.clone());
-        self.notes.other_links = others.iter().map(|link| link.name.clone()).collect();
+        self.details.arrived_on = Some(link.name.clone());
+        self.details.other_links = others.iter().map(|link| link.name.clone()).collect();
 
         if packet.from.ip().is_unspecified() {
             let example = self
@@ -111,7 +111,7 @@ impl<'a> Host<'a> {
             packet.from.set_ip(example);
         }
 
-        self.notes.sent.get_or_insert(packet);
+        self.details.sent.get_or_insert(packet);
         finish(self.input(packet, link, arrival.inner))
     }
 
@@ -129,7 +129,7 @@ impl<'a> Host<'a> {
     pub(super) fn receive_from_node(&mut self, packet: Packet) -> anyhow::Result<Exit> {
         let link = self
             .routing
-            .link_with(packet.to.ip())
+            .link_with_address(packet.to.ip())
             .filter(|link| !link.loopback)
             .or_else(|| self.routing.links.iter().find(|link| link.peer_netns.is_some()))
             .context("the pod has no link to its node")?
@@ -137,11 +137,16 @@ impl<'a> Host<'a> {
         finish(self.input(packet, &link, None))
     }
 
-    fn hook(&mut self, hook: Hook, skb: &mut Skb) -> Result<(), Stop> {
-        self.netfilter.run(hook, skb, &mut self.routing, self.notes)
+    fn hook(&mut self, hook: Hook, skb: &mut Skb) -> Result<(), WalkError> {
+        self.netfilter.run(hook, skb, &mut self.routing, self.details)
     }
 
-    fn input(&mut self, packet: Packet, link: &Link, inner: Option<(Packet, Mac)>) -> Result<Exit, Stop> {
+    fn input(
+        &mut self,
+        packet: Packet,
+        link: &Link,
+        inner: Option<(Packet, Mac)>,
+    ) -> Result<Exit, WalkError> {
         check_link(link)?;
         let mut skb = Skb::new(packet);
         skb.in_link = Some(link.clone());
@@ -173,7 +178,7 @@ impl<'a> Host<'a> {
         mut skb: Skb,
         bound: Option<u32>,
         inner: Option<(Packet, Mac)>,
-    ) -> Result<Exit, Stop> {
+    ) -> Result<Exit, WalkError> {
         // The ingress and the relays add their source address to the host with the first connection that
         // needs it.
         if self.options.is_relayed && !skb.packet.is_reply && !self.routing.is_local(skb.packet.from.ip())? {
@@ -190,7 +195,7 @@ impl<'a> Host<'a> {
             hop = self.routing.route(&skb, bound)?;
         }
 
-        self.notes.sent.get_or_insert(skb.packet);
+        self.details.sent.get_or_insert(skb.packet);
 
         skb.out_link = Some(self.routing.link(hop.link)?);
         self.hook(Hook::Output, &mut skb)?;
@@ -217,10 +222,10 @@ impl<'a> Host<'a> {
         hop: NextHop,
         bound: Option<u32>,
         inner: Option<(Packet, Mac)>,
-    ) -> Result<Exit, Stop> {
+    ) -> Result<Exit, WalkError> {
         let link = self.routing.link(hop.link)?;
-        if let Some(detour) = self.routing.detour(&skb, hop, bound)? {
-            self.notes.detours.push(detour);
+        if let Some(route_override) = self.routing.find_route_override(&skb, hop, bound)? {
+            self.details.route_overrides.push(route_override);
         }
 
         skb.gateway = hop.gateway;
@@ -264,7 +269,7 @@ impl<'a> Host<'a> {
         Ok(Exit::Link { departure, peer })
     }
 
-    fn resolve(&mut self, link: &Link, address: IpAddr) -> Result<Option<Mac>, Stop> {
+    fn resolve(&mut self, link: &Link, address: IpAddr) -> Result<Option<Mac>, WalkError> {
         let rtnl = &mut self.routing.rtnl;
         let deadline = Instant::now() + NEIGHBOUR_TIMEOUT;
 
@@ -274,7 +279,7 @@ impl<'a> Host<'a> {
                 Some(Resolution::NotNeeded) => return Ok(None),
                 _ if Instant::now() >= deadline => {
                     let link = link.name.clone();
-                    return Err(Stop::Lost(Loss::NoNeighbour { address, link }));
+                    return Err(WalkError::Lost(Loss::NoNeighbour { address, link }));
                 }
                 Some(Resolution::Asking) => {}
                 // A failed entry may be stale, so resolve the address again.
@@ -284,7 +289,7 @@ impl<'a> Host<'a> {
         }
     }
 
-    fn encapsulate(&mut self, skb: &Skb, link: &Link, next: IpAddr) -> Result<Exit, Stop> {
+    fn encapsulate(&mut self, skb: &Skb, link: &Link, next: IpAddr) -> Result<Exit, WalkError> {
         let name = &link.name;
         let Kind::Vxlan(vxlan) = &link.kind else {
             return Err(anyhow::anyhow!("{name} is not a VXLAN link").into());
@@ -293,7 +298,7 @@ impl<'a> Host<'a> {
         let rtnl = &mut self.routing.rtnl;
         let resolution = rtnl.resolution(link.index, next)?;
         let VxlanPeer { mac, remote } = VxlanPeer::resolve(rtnl, link, next, resolution)?
-            .map_err(|fault| Stop::Lost(Loss::Overlay(fault)))?;
+            .map_err(|fault| WalkError::Lost(Loss::Overlay(fault)))?;
 
         let source = vxlan.local.unwrap_or_else(|| unspecified(remote));
         let mut outer = Skb::new(Packet {
@@ -303,23 +308,23 @@ impl<'a> Host<'a> {
             is_reply: false,
         });
         outer.mark = skb.mark;
-        self.notes.sent.get_or_insert(skb.packet);
+        self.details.sent.get_or_insert(skb.packet);
         self.output(outer, vxlan.device, Some((skb.packet, mac)))
     }
 
-    fn decapsulate(&mut self, outer: Packet, inner: Packet, mac: Mac) -> Result<Exit, Stop> {
+    fn decapsulate(&mut self, outer: Packet, inner: Packet, mac: Mac) -> Result<Exit, WalkError> {
         let port = outer.to.port();
         let link = self.routing.links.iter().find(|link| {
             matches!(&link.kind, Kind::Vxlan(vxlan) if vxlan.port == port) && link.mac == Some(mac)
         });
         let Some(link) = link.cloned() else {
             let text = format!("no VXLAN link with port {port} has the address {}", mac_text(mac));
-            return Err(Stop::Lost(Loss::Overlay(text.into())));
+            return Err(WalkError::Lost(Loss::Overlay(text.into())));
         };
         self.input(inner, &link, None)
     }
 
-    fn deliver(&mut self, packet: Packet) -> Result<Exit, Stop> {
+    fn deliver(&mut self, packet: Packet) -> Result<Exit, WalkError> {
         if packet.is_reply || self.options.without_socket {
             return Ok(Exit::Socket(packet));
         }
@@ -328,7 +333,7 @@ impl<'a> Host<'a> {
             TCP => "tcp",
             UDP => "udp",
             _ => {
-                self.notes
+                self.details
                     .unchecked
                     .push("SCTP sockets are not listed".to_string());
                 return Ok(Exit::Socket(packet));
@@ -352,30 +357,30 @@ impl<'a> Host<'a> {
         }
 
         let protocol = protocol.to_string();
-        Err(Stop::Lost(Loss::PortClosed { at, protocol, bound }))
+        Err(WalkError::Lost(Loss::PortClosed { at, protocol, bound }))
     }
 }
 
-fn finish(result: Result<Exit, Stop>) -> anyhow::Result<Exit> {
+fn finish(result: Result<Exit, WalkError>) -> anyhow::Result<Exit> {
     match result {
         Ok(exit) => Ok(exit),
-        Err(Stop::Lost(loss)) => Ok(Exit::Lost(loss)),
-        Err(Stop::Unknown(error)) => Err(error),
+        Err(WalkError::Lost(loss)) => Ok(Exit::Lost(loss)),
+        Err(WalkError::Unknown(error)) => Err(error),
     }
 }
 
-fn check_link(link: &Link) -> Result<(), Stop> {
+fn check_link(link: &Link) -> Result<(), WalkError> {
     if link.up && link.lower_up {
         return Ok(());
     }
-    Err(Stop::Lost(Loss::LinkDown {
+    Err(WalkError::Lost(Loss::LinkDown {
         link: link.name.clone(),
         no_carrier: link.up,
     }))
 }
 
-pub(crate) fn unspecified(like: IpAddr) -> IpAddr {
-    match like {
+pub(crate) fn unspecified(reference: IpAddr) -> IpAddr {
+    match reference {
         IpAddr::V4(_) => [0; 4].into(),
         IpAddr::V6(_) => [0; 16].into(),
     }

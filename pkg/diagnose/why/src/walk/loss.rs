@@ -35,7 +35,8 @@ pub(crate) enum Loss {
         from: IpAddr,
         link: String,
         /// The route or rule for packets to the source, if there is one.
-        back: Option<String>,
+        #[serde(rename = "back")]
+        return_route: Option<String>,
     },
     /// The source address belongs to this host.
     LocalSource {
@@ -77,7 +78,7 @@ pub(crate) enum OverlayFault {
 }
 
 /// Where a packet is dropped.
-pub(crate) struct Site<'a> {
+pub(crate) struct DropLocation<'a> {
     pub(crate) node: &'a str,
     /// The node, or the pod on it.
     pub(crate) host: &'a str,
@@ -99,7 +100,7 @@ pub(crate) struct ExpectedRoute<'a> {
 
 /// A route of another program that overrides a connected network or a route of svcnet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Detour {
+pub(crate) struct RouteOverride {
     pub(crate) to: IpAddr,
     pub(crate) by: String,
     /// The link of the overridden route.
@@ -119,7 +120,7 @@ impl From<OverlayFault> for String {
     }
 }
 
-impl<'a> Site<'a> {
+impl<'a> DropLocation<'a> {
     pub(crate) fn on_node(node: &'a str, target: SocketAddr) -> Self {
         Self {
             node,
@@ -130,7 +131,7 @@ impl<'a> Site<'a> {
     }
 }
 
-impl Detour {
+impl RouteOverride {
     pub(crate) fn reason(&self, node: &str) -> Reason {
         let Self { to, by, expected, .. } = self;
         reason!(
@@ -143,11 +144,11 @@ impl Detour {
 }
 
 impl Loss {
-    pub(crate) fn reason(&self, site: &Site<'_>) -> Reason {
-        let Site {
+    pub(crate) fn reason(&self, location: &DropLocation<'_>) -> Reason {
+        let DropLocation {
             node, host, target, ..
-        } = *site;
-        let expected = site.expected.as_ref();
+        } = *location;
+        let expected = location.expected.as_ref();
 
         match self {
             Self::Dropped { packet, obstacle } => dropped(node, host, target, packet, obstacle),
@@ -174,15 +175,19 @@ impl Loss {
             .hint(format!(
                 "on {host}: sysctl -w {sysctl}=1, and remove the setting from /etc/sysctl.d"
             )),
-            Self::ReversePath { from, link, back } => {
-                let back = back.as_ref().map_or_else(
+            Self::ReversePath {
+                from,
+                link,
+                return_route,
+            } => {
+                let return_route = return_route.as_ref().map_or_else(
                     || "it has no route back".to_string(),
-                    |back| format!("replies would take {back}"),
+                    |return_route| format!("replies would take {return_route}"),
                 );
                 reason!(
                     ReversePathFilter,
                     {node, from, link},
-                    "rp_filter on {host} drops packets from {from} that arrive on {link}: {back}"
+                    "rp_filter on {host} drops packets from {from} that arrive on {link}: {return_route}"
                 )
                 .hint(format!(
                     "on {host}: route {from} through {link}, or use loose filtering: sysctl -w net.ipv4.conf.all.rp_filter=2"
@@ -205,18 +210,18 @@ impl Loss {
                 reason!(LinkDown, {node, link, noCarrier: no_carrier}, "the link {link} of {host} {state}")
                     .hint(hint)
             }
-            Self::Overlay(fault) => fault.reason(site).hint(OVERLAY_HINT),
+            Self::Overlay(fault) => fault.reason(location).hint(OVERLAY_HINT),
             Self::NoNeighbour { address, link } => {
-                let who = match expected {
+                let next_hop = match expected {
                     Some(route) => route.neighbour.clone(),
                     None => format!("the next hop of {host}"),
                 };
                 reason!(
                     NeighbourFailed,
-                    {node, address, who, link},
-                    "{who} is not responding: no host has {address} on {link}"
+                    {node, address, who: next_hop, link},
+                    "{next_hop} is not responding: no host has {address} on {link}"
                 )
-                .hint(format!("check that {who} is up and connected"))
+                .hint(format!("check that {next_hop} is up and connected"))
             }
             Self::PortClosed { at, protocol, bound } => {
                 let port = at.port();
@@ -237,8 +242,8 @@ impl Loss {
 }
 
 impl OverlayFault {
-    fn reason(&self, site: &Site<'_>) -> Reason {
-        match (self, &site.expected) {
+    fn reason(&self, location: &DropLocation<'_>) -> Reason {
+        match (self, &location.expected) {
             (Self::NoNeighbourEntry { link, address }, Some(_)) => {
                 reason!(NeighbourMissing, {address, link}, "{self}")
             }
@@ -246,7 +251,7 @@ impl OverlayFault {
                 let mac = mac_text(*mac).to_string();
                 reason!(ForwardingMissing, {node: peer, mac, link}, "{self} of the node {peer}")
             }
-            _ => reason!(OverlayBroken, {node: site.node, what: self}, "on {}, {self}", site.host),
+            _ => reason!(OverlayBroken, {node: location.node, what: self}, "on {}, {self}", location.host),
         }
     }
 }

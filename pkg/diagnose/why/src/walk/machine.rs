@@ -15,7 +15,7 @@ use svcnet_netlink::nft::{ActiveTable, Attributes, BaseChain, Decision, Observed
 use self::uapi::*;
 use super::hooks::{Rules, Skb};
 use super::routing::Routing;
-use super::{Memory, Options, Packet};
+use super::{NamespaceState, Options, Packet};
 
 /// The verdict register and 16 registers of 4 bytes.
 const REGISTER_BYTES: usize = 80;
@@ -31,10 +31,10 @@ pub(super) enum Outcome {
 }
 
 /// One path through a base chain.
-pub(super) struct Run {
+pub(super) struct Evaluation {
     pub(super) outcome: Outcome,
     pub(super) skb: Skb,
-    pub(super) memory: Memory,
+    pub(super) state: NamespaceState,
     /// Whether each uncertain rule was taken to match: the given choices, then `false`.
     pub(super) choices: Vec<bool>,
     /// The first uncertain rule.
@@ -61,7 +61,7 @@ impl From<Option<bool>> for Step {
     }
 }
 
-pub(super) struct Machine<'a> {
+pub(super) struct Interpreter<'a> {
     table: &'a ActiveTable,
     rules: &'a mut Rules,
     routing: &'a mut Routing,
@@ -70,7 +70,7 @@ pub(super) struct Machine<'a> {
     choices_made: usize,
 }
 
-impl<'a> Machine<'a> {
+impl<'a> Interpreter<'a> {
     pub(super) fn new(
         table: &'a ActiveTable,
         rules: &'a mut Rules,
@@ -91,18 +91,18 @@ impl<'a> Machine<'a> {
         &mut self,
         base: &BaseChain,
         skb: Skb,
-        memory: Memory,
+        state: NamespaceState,
         choices: Vec<bool>,
-    ) -> anyhow::Result<Run> {
-        let mut run = Run {
+    ) -> anyhow::Result<Evaluation> {
+        let mut evaluation = Evaluation {
             outcome: Outcome::Accept,
             skb,
-            memory,
+            state,
             choices,
             uncertain: None,
         };
 
-        run.outcome = match self.chain(&base.name, &mut run, 0)? {
+        evaluation.outcome = match self.run_chain(&base.name, &mut evaluation, 0)? {
             Some(outcome) => outcome,
             None if base.drops => Outcome::Drop {
                 chain: base.name.clone(),
@@ -110,17 +110,22 @@ impl<'a> Machine<'a> {
             },
             None => Outcome::Accept,
         };
-        Ok(run)
+        Ok(evaluation)
     }
 
     /// Runs a chain. Returns `None` if the packet returns from it.
-    fn chain(&mut self, name: &str, run: &mut Run, depth: usize) -> anyhow::Result<Option<Outcome>> {
+    fn run_chain(
+        &mut self,
+        name: &str,
+        evaluation: &mut Evaluation,
+        depth: usize,
+    ) -> anyhow::Result<Option<Outcome>> {
         if depth > DEPTH_MAX {
             bail!("the chains of {} are nested too deeply", self.table.table);
         }
 
         for rule in self.rules.of(&self.table.table, name)?.iter() {
-            let verdict = self.rule(rule, run);
+            let verdict = self.run_rule(rule, evaluation);
             match verdict.with_context(|| format!("{} {name}: `{}`", self.table.table, rule.text()))? {
                 None => {}
                 Some(Verdict::Accept) => return Ok(Some(Outcome::Accept)),
@@ -131,9 +136,9 @@ impl<'a> Machine<'a> {
                     }));
                 }
                 Some(Verdict::Return) => return Ok(None),
-                Some(Verdict::Goto(next)) => return self.chain(&next, run, depth + 1),
+                Some(Verdict::Goto(next)) => return self.run_chain(&next, evaluation, depth + 1),
                 Some(Verdict::Jump(next)) => {
-                    if let Some(outcome) = self.chain(&next, run, depth + 1)? {
+                    if let Some(outcome) = self.run_chain(&next, evaluation, depth + 1)? {
                         return Ok(Some(outcome));
                     }
                 }
@@ -143,16 +148,20 @@ impl<'a> Machine<'a> {
         Ok(None)
     }
 
-    fn rule(&mut self, rule: &ObservedRule, run: &mut Run) -> anyhow::Result<Option<Verdict>> {
+    fn run_rule(
+        &mut self,
+        rule: &ObservedRule,
+        evaluation: &mut Evaluation,
+    ) -> anyhow::Result<Option<Verdict>> {
         let mut is_certain = true;
         for (name, attributes) in rule.expressions() {
             if !is_certain && statements::has_effect(name, &attributes) {
-                if !self.choose(rule, run) {
+                if !self.assume_match(rule, evaluation) {
                     return Ok(None);
                 }
                 is_certain = true;
             }
-            match self.expression(name, &attributes, run)? {
+            match self.evaluate_expression(name, &attributes, evaluation)? {
                 Step::Next => {}
                 Step::Uncertain => is_certain = false,
                 Step::Break => return Ok(None),
@@ -163,38 +172,44 @@ impl<'a> Machine<'a> {
         Ok(None)
     }
 
-    fn choose(&mut self, rule: &ObservedRule, run: &mut Run) -> bool {
-        run.uncertain
+    fn assume_match(&mut self, rule: &ObservedRule, evaluation: &mut Evaluation) -> bool {
+        evaluation
+            .uncertain
             .get_or_insert_with(|| format!("the rule `{}` in its chain {}", rule.text(), rule.chain));
-        if run.choices.len() == self.choices_made {
-            run.choices.push(false);
+        if evaluation.choices.len() == self.choices_made {
+            evaluation.choices.push(false);
         }
         self.choices_made += 1;
-        run.choices[self.choices_made - 1]
+        evaluation.choices[self.choices_made - 1]
     }
 
-    fn expression(&mut self, name: &str, attributes: &Attributes<'_>, run: &mut Run) -> anyhow::Result<Step> {
+    fn evaluate_expression(
+        &mut self,
+        name: &str,
+        attributes: &Attributes<'_>,
+        evaluation: &mut Evaluation,
+    ) -> anyhow::Result<Step> {
         let step = match name {
             "cmp" => self.compare(attributes),
             "range" => self.range(attributes),
             "bitwise" => self.bitwise(attributes),
             "byteorder" => self.byte_order(attributes),
-            "lookup" => return self.lookup(attributes, run),
-            "fib" => return self.fib(attributes, &run.skb),
-            "match" => return Ok(super::xtables::matches(attributes, &run.skb, self.routing).into()),
-            "numgen" => self.choice(attributes, NFTA_NG_DREG, NFTA_NG_OFFSET),
-            "hash" => self.choice(attributes, NFTA_HASH_DREG, NFTA_HASH_OFFSET),
+            "lookup" => return self.lookup(attributes, evaluation),
+            "fib" => return self.fib(attributes, &evaluation.skb),
+            "match" => return Ok(super::xtables::matches(attributes, &evaluation.skb, self.routing).into()),
+            "numgen" => self.load_endpoint_selector(attributes, NFTA_NG_DREG, NFTA_NG_OFFSET),
+            "hash" => self.load_endpoint_selector(attributes, NFTA_HASH_DREG, NFTA_HASH_OFFSET),
             "counter" | "log" | "last" | "dup" | "flow_offload" => Some(Step::Next),
             "limit" | "quota" | "connlimit" | "objref" => Some(Step::Uncertain),
             _ if statements::has_effect(name, attributes) || name == "dynset" => {
-                return self.statement(name, attributes, run);
+                return self.execute_statement(name, attributes, evaluation);
             }
             "target" => Some(Step::Next),
             "immediate" => {
                 let value = attributes.value(NFTA_IMMEDIATE_DATA).unwrap_or_default();
                 self.store_known(attributes.number(NFTA_IMMEDIATE_DREG), value)
             }
-            "payload" | "meta" | "ct" => self.load(name, attributes, &run.skb),
+            "payload" | "meta" | "ct" => self.load(name, attributes, &evaluation.skb),
             // Other loads: TCP options, sockets, routing metrics, IPsec.
             _ => {
                 self.registers = [None; REGISTER_BYTES];
@@ -229,7 +244,7 @@ impl<'a> Machine<'a> {
         let differs = value
             .iter()
             .zip(constant)
-            .any(|(byte, wanted)| byte.is_some_and(|byte| byte != *wanted));
+            .any(|(byte, expected)| byte.is_some_and(|byte| byte != *expected));
         let order = all_known(&value).map(|value| value.as_slice().cmp(constant));
 
         let matches = match attributes.number(NFTA_CMP_OP)? {
@@ -295,7 +310,12 @@ impl<'a> Machine<'a> {
 
     /// A random number or a hash. In svcnet's proxy it only selects an endpoint, which [`Options::endpoint`]
     /// replaces.
-    fn choice(&mut self, attributes: &Attributes<'_>, register: u16, offset: u16) -> Option<Step> {
+    fn load_endpoint_selector(
+        &mut self,
+        attributes: &Attributes<'_>,
+        register: u16,
+        offset: u16,
+    ) -> Option<Step> {
         let first = attributes.number(offset).unwrap_or_default().to_ne_bytes();
         let value = if self.is_proxy() {
             known(&first)
@@ -309,8 +329,8 @@ impl<'a> Machine<'a> {
         self.table.table.name == "svcnet"
     }
 
-    /// The name of a set within [`Memory`], and the key in the register if it is known.
-    fn key(&self, set: &str, register: Option<u32>) -> anyhow::Result<(String, Option<Vec<u8>>)> {
+    /// The name of a set within [`NamespaceState`], and the key in the register if it is known.
+    fn set_key(&self, set: &str, register: Option<u32>) -> anyhow::Result<(String, Option<Vec<u8>>)> {
         let key = self
             .table
             .key_lengths
@@ -320,11 +340,11 @@ impl<'a> Machine<'a> {
         Ok((format!("{} {set}", self.table.table), all_known(&key)))
     }
 
-    fn lookup(&mut self, attributes: &Attributes<'_>, run: &Run) -> anyhow::Result<Step> {
+    fn lookup(&mut self, attributes: &Attributes<'_>, evaluation: &Evaluation) -> anyhow::Result<Step> {
         let set = attributes.text(NFTA_LOOKUP_SET).unwrap_or_default();
         let destination = attributes.number(NFTA_LOOKUP_DREG);
         let is_inverted = attributes.number(NFTA_LOOKUP_FLAGS).unwrap_or_default() & NFT_LOOKUP_F_INV != 0;
-        let (name, Some(key)) = self.key(set, attributes.number(NFTA_LOOKUP_SREG))? else {
+        let (name, Some(key)) = self.set_key(set, attributes.number(NFTA_LOOKUP_SREG))? else {
             if destination == Some(NFT_REG_VERDICT) {
                 bail!("the key for the verdict map {set} is not known in advance");
             }
@@ -332,8 +352,8 @@ impl<'a> Machine<'a> {
             return Ok(Step::Uncertain);
         };
 
-        let latest_change = run
-            .memory
+        let latest_change = evaluation
+            .state
             .elements
             .iter()
             .rfind(|change| change.set == name && change.key == key);

@@ -11,8 +11,8 @@ use svcnet_netlink::{Rtnl, rt};
 use svcnet_sort::CompactSort as _;
 
 use super::hooks::Skb;
-use super::host::Stop;
-use super::{Detour, Loss, Packet};
+use super::host::WalkError;
+use super::{Loss, Packet, RouteOverride};
 
 pub(super) struct Routing {
     pub(super) rtnl: Rtnl,
@@ -38,7 +38,7 @@ impl Routing {
             .with_context(|| format!("the link #{index} has just been created or deleted"))
     }
 
-    pub(super) fn link_with(&self, address: IpAddr) -> Option<&Link> {
+    pub(super) fn link_with_address(&self, address: IpAddr) -> Option<&Link> {
         let own = self.addresses.iter().find(|own| own.net.addr() == address)?;
         self.links.iter().find(|link| link.index == own.link)
     }
@@ -58,20 +58,20 @@ impl Routing {
             .collect()
     }
 
-    /// The links on which a packet from another host may arrive. `announcing` holds the links on which the
+    /// The links on which a packet from another host may arrive. `announced_links` holds the links on which the
     /// announcer replies for its destination; for an address of this host, the kernel replies.
     pub(super) fn arrival_links(
         &mut self,
         packet: &Packet,
-        announcing: &[String],
+        announced_links: &[String],
     ) -> Result<Vec<Link>, rt::Error> {
         let from = packet.from.ip();
-        let back = self.route_to(from)?.map(|hop| hop.link);
+        let return_route = self.route_to(from)?.map(|hop| hop.link);
         let links: Vec<&Link> = self
             .links
             .iter()
             .filter(|link| !link.loopback && link.up)
-            .filter(|link| announcing.is_empty() || announcing.contains(&link.name))
+            .filter(|link| announced_links.is_empty() || announced_links.contains(&link.name))
             .collect();
 
         let mut found = self.links_with_network(&links, packet.to.ip());
@@ -79,10 +79,10 @@ impl Routing {
             found = self.links_with_network(&links, from);
         }
 
-        if announcing.is_empty() {
+        if announced_links.is_empty() {
             // With reverse path filtering, the kernel answers ARP requests only on the link towards their
             // sender.
-            found.compact_sort_by_key(|link| Some(link.index) != back);
+            found.compact_sort_by_key(|link| Some(link.index) != return_route);
             found.truncate(1);
         } else if found.is_empty() {
             found = links.into_iter().cloned().collect();
@@ -104,11 +104,11 @@ impl Routing {
     }
 
     /// An address that a host on the link could have: the one before the last of its network.
-    pub(super) fn example_neighbour(&self, link: u32, like: IpAddr) -> Option<IpAddr> {
+    pub(super) fn example_neighbour(&self, link: u32, reference: IpAddr) -> Option<IpAddr> {
         let network = self
-            .global_addresses(like)
+            .global_addresses(reference)
             .filter(|own| own.link == link)
-            .min_by_key(|own| !own.net.contains(&like))?
+            .min_by_key(|own| !own.net.contains(&reference))?
             .net;
 
         network
@@ -116,14 +116,14 @@ impl Routing {
             .rev()
             .take(8)
             .skip(1)
-            .find(|address| *address != like && self.link_with(*address).is_none())
+            .find(|address| *address != reference && self.link_with_address(*address).is_none())
     }
 
-    /// This host's global addresses in the family of `like`.
-    fn global_addresses(&self, like: IpAddr) -> impl Iterator<Item = &Address> {
+    /// This host's global addresses in the family of `reference`.
+    fn global_addresses(&self, reference: IpAddr) -> impl Iterator<Item = &Address> {
         self.addresses
             .iter()
-            .filter(move |own| is_global(own.net.addr()) && own.net.addr().is_ipv6() == like.is_ipv6())
+            .filter(move |own| is_global(own.net.addr()) && own.net.addr().is_ipv6() == reference.is_ipv6())
     }
 
     /// The route of this host's own packets to an address.
@@ -146,15 +146,15 @@ impl Routing {
     }
 
     /// `bound` is the link that the sender is bound to.
-    pub(super) fn route(&mut self, skb: &Skb, bound: Option<u32>) -> Result<NextHop, Stop> {
+    pub(super) fn route(&mut self, skb: &Skb, bound: Option<u32>) -> Result<NextHop, WalkError> {
         let flow = flow(skb, bound);
         // The kernel looks up routes only for local sources, but reroutes packets whose source a rule has
         // rewritten.
-        let is_replaced = match (flow.in_link, flow.source) {
+        let is_source_rewritten = match (flow.in_link, flow.source) {
             (None, Some(source)) => !self.is_local(source)?,
             _ => false,
         };
-        let found = if is_replaced {
+        let found = if is_source_rewritten {
             self.route_in_user_space(&flow)?
         } else {
             self.rtnl.fib_lookup(&flow)?
@@ -168,10 +168,10 @@ impl Routing {
             }
             // An IPv6 lookup succeeds even if the host does not forward.
             Lookup::Found(hop) => match forwarding_disabled(skb) {
-                Some(loss) => Err(Stop::Lost(loss)),
+                Some(loss) => Err(WalkError::Lost(loss)),
                 None => Ok(hop),
             },
-            Lookup::Rejected => Err(Stop::Lost(self.rejection(skb, &flow)?)),
+            Lookup::Rejected => Err(WalkError::Lost(self.explain_rejection(skb, &flow)?)),
         }
     }
 
@@ -192,7 +192,7 @@ impl Routing {
     }
 
     /// Why the kernel has rejected a flow.
-    fn rejection(&mut self, skb: &Skb, flow: &Flow) -> anyhow::Result<Loss> {
+    fn explain_rejection(&mut self, skb: &Skb, flow: &Flow) -> anyhow::Result<Loss> {
         let to = flow.destination;
         let decision = self.rtnl.fib_decision(flow)?;
         let is_local = decision
@@ -242,18 +242,22 @@ impl Routing {
             source: Some(to),
             ..Flow::to(from)
         };
-        let back = describe(&self.rtnl.fib_decision(&reverse)?).map(|(by, _)| by);
-        Ok(Loss::ReversePath { from, link, back })
+        let return_route = describe(&self.rtnl.fib_decision(&reverse)?).map(|(by, _)| by);
+        Ok(Loss::ReversePath {
+            from,
+            link,
+            return_route,
+        })
     }
 
     /// Finds the route of another program, if the packet takes that instead of a connected network or a route
     /// of svcnet.
-    pub(super) fn detour(
+    pub(super) fn find_route_override(
         &mut self,
         skb: &Skb,
         hop: NextHop,
         bound: Option<u32>,
-    ) -> anyhow::Result<Option<Detour>> {
+    ) -> anyhow::Result<Option<RouteOverride>> {
         let to = skb.packet.to.ip();
         let mut own = Vec::new();
         for protocol in [PROTOCOL_KERNEL, PROTOCOL_SVCNET].map(Some) {
@@ -263,10 +267,10 @@ impl Routing {
         own.retain(|route| route.destination.contains(&to) && route.destination.prefix_len() > 0);
 
         let longest = own.iter().max_by_key(|route| route.destination.prefix_len());
-        let is_taken = own
+        let uses_own_route = own
             .iter()
             .any(|route| route.link == hop.link && route.gateway == hop.gateway);
-        if is_taken {
+        if uses_own_route {
             return Ok(None);
         }
         let Some(expected) = longest else {
@@ -279,7 +283,7 @@ impl Routing {
         }
 
         let expected = self.link(expected.link)?.name;
-        Ok(describe(&decision).map(|(by, remedy)| Detour {
+        Ok(describe(&decision).map(|(by, remedy)| RouteOverride {
             to,
             by,
             expected,

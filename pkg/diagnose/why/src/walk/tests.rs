@@ -54,11 +54,15 @@ impl Network {
 
     /// The kernel delivers packets between namespaces within the system call, so a short timeout is enough.
     fn connects(&self, to: &str) -> bool {
-        let connect = || TcpStream::connect_timeout(&to.parse().unwrap(), Duration::from_millis(300));
-        self.hosts[CLIENT].run(connect).unwrap().is_ok()
+        let to = to.parse().unwrap();
+        let timeout = Duration::from_millis(300);
+        self.hosts[CLIENT]
+            .run(|| TcpStream::connect_timeout(&to, timeout))
+            .unwrap()
+            .is_ok()
     }
 
-    /// The doubts of a round trip, or the kind and text of what stops it.
+    /// The unchecked rules of a round trip, or the kind and text of what stops it.
     fn simulate(&self, to: &str) -> Result<Vec<String>, String> {
         let mut packet = Packet {
             from: SocketAddr::from(([0; 4], CLIENT_PORT)),
@@ -67,28 +71,28 @@ impl Network {
             is_reply: false,
         };
         let mut host = CLIENT;
-        let mut start = Start::Host;
-        let mut doubts = Vec::new();
-        let mut memories: [BTreeMap<String, Memory>; 3] = Default::default();
+        let mut start = HopStart::Host;
+        let mut unchecked = Vec::new();
+        let mut states: [BTreeMap<String, NamespaceState>; 3] = Default::default();
 
         loop {
             let query = HopQuery {
                 start,
                 packet,
                 options: Options::default(),
-                memory: memories[host].clone(),
+                state: states[host].clone(),
             };
-            let walked = query.walk_in(&self.hosts[host]);
-            memories[host] = walked.memory;
-            doubts.extend(walked.notes.unchecked);
+            let result = query.walk_in(&self.hosts[host]);
+            states[host] = result.state;
+            unchecked.extend(result.details.unchecked);
 
-            (host, start, packet) = match walked.end {
-                End::Delivered { packet, .. } if packet.is_reply => {
+            (host, start, packet) = match result.end {
+                HopEnd::Delivered { packet, .. } if packet.is_reply => {
                     assert_eq!((host, packet.from.to_string()), (CLIENT, to.to_string()));
-                    return Ok(doubts);
+                    return Ok(unchecked);
                 }
-                End::Delivered { packet, .. } => (host, Start::Host, packet.reversed()),
-                End::Left(departure) => {
+                HopEnd::Delivered { packet, .. } => (host, HopStart::Host, packet.reversed()),
+                HopEnd::Transmitted(departure) => {
                     let arrival = Arrival {
                         mac: departure.mac,
                         ..Arrival::default()
@@ -96,18 +100,22 @@ impl Network {
                     let next = ["west", "eth0", "east"]
                         .iter()
                         .position(|link| *link == departure.link);
-                    (next.unwrap(), Start::Wire(arrival), departure.packet)
+                    (next.unwrap(), HopStart::Wire(arrival), departure.packet)
                 }
-                End::Lost { loss, .. } => {
-                    let reason = loss.reason(&Site::on_node("host", packet.to));
-                    let detours = walked.notes.detours.iter().map(|detour| &*detour.by);
+                HopEnd::Lost { loss, .. } => {
+                    let reason = loss.reason(&DropLocation::on_node("host", packet.to));
+                    let route_overrides = result
+                        .details
+                        .route_overrides
+                        .iter()
+                        .map(|route_override| &*route_override.by);
                     return Err(format!(
                         "{}: {reason} {}",
                         reason.kind,
-                        detours.collect::<String>()
+                        route_overrides.collect::<String>()
                     ));
                 }
-                End::Unknown(why) => return Err(format!("Unknown: {why}")),
+                HopEnd::Unknown(why) => return Err(format!("Unknown: {why}")),
             };
         }
     }
@@ -140,10 +148,11 @@ fn chain(hook: &str, rules: &str) -> String {
 fn compare(script: &str, to: &str, cause: &str) {
     let network = Network::new();
     shell(&network.hosts[ROUTER], script);
+
     match network.simulate(to) {
-        Ok(doubts) => assert!(
-            cause.is_empty() && doubts.is_empty(),
-            "{script}: passes, with {doubts:?}"
+        Ok(unchecked) => assert!(
+            cause.is_empty() && unchecked.is_empty(),
+            "{script}: passes, with {unchecked:?}"
         ),
         Err(loss) => assert!(
             !cause.is_empty() && cause.split('*').all(|part| loss.contains(part)),
@@ -260,10 +269,10 @@ fn a_rule_that_cannot_be_evaluated_is_a_doubt() {
         &chain("filter hook forward priority 0", rules),
     );
 
-    let doubts = network.simulate(SERVER).unwrap();
+    let unchecked = network.simulate(SERVER).unwrap();
     assert!(
-        matches!(&doubts[..], [only] if only.starts_with("inet other may drop the packet") && only.contains("dport 80")),
-        "{doubts:?}"
+        matches!(&unchecked[..], [only] if only.starts_with("inet other may drop the packet") && only.contains("dport 80")),
+        "{unchecked:?}"
     );
     assert!(network.connects(SERVER));
 
@@ -296,7 +305,7 @@ fn losses_keep_the_json_of_the_last_release() {
         json!({"Overlay": "svcnet.1 has no forwarding entry for 02:00:00:00:00:01"})
     );
 
-    let site = Site::on_node("n2", SERVER.parse().unwrap());
+    let site = DropLocation::on_node("n2", SERVER.parse().unwrap());
     let received: Loss = serde_json::from_value(sent).unwrap();
     assert_eq!(received.reason(&site), loss.reason(&site));
     assert_eq!(loss.reason(&site).kind, "OverlayBroken");

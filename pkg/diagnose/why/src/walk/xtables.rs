@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use svcnet_netlink::nft::Attributes;
 
 use super::Packet;
-use super::hooks::{Skb, Tracking};
+use super::hooks::{ConntrackState, Skb};
 use super::routing::Routing;
 
 /// Whether the packet matches. `None` for unsupported extensions, revisions and options.
@@ -16,7 +16,7 @@ pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Rout
 
     match (attributes.text(1)?, attributes.number(2)?) {
         ("comment", _) => Some(true),
-        ("conntrack", 2 | 3) => conntrack(info, skb.tracking),
+        ("conntrack", 2 | 3) => conntrack(info, skb.ct_state),
         ("udp", 0) => ports(info, *info.get(8)?, packet),
         ("tcp", 0) => {
             let &[option, mask, expected, inverted] = info.get(8..)?.first_chunk()?;
@@ -41,53 +41,53 @@ pub(super) fn tcp_flags(packet: &Packet) -> u8 {
 }
 
 /// The bit of `ct state`.
-pub(super) fn connection_state(tracking: Tracking) -> u32 {
-    match tracking {
-        Tracking::Invalid => 1,
-        Tracking::Reply(_) => 2,
-        Tracking::Original(tracked) if tracked.is_established => 2,
-        Tracking::Original(_) => 8,
-        Tracking::Untracked => 64,
+pub(super) fn connection_state(ct_state: ConntrackState) -> u32 {
+    match ct_state {
+        ConntrackState::Invalid => 1,
+        ConntrackState::Reply(_) => 2,
+        ConntrackState::Original(entry) if entry.is_established => 2,
+        ConntrackState::Original(_) => 8,
+        ConntrackState::Untracked => 64,
     }
 }
 
-fn number(info: &[u8], offset: usize) -> Option<u16> {
+fn read_u16(info: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_ne_bytes(*info.get(offset..)?.first_chunk()?))
 }
 
-fn conntrack(info: &[u8], tracking: Tracking) -> Option<bool> {
+fn conntrack(info: &[u8], ct_state: ConntrackState) -> Option<bool> {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
     const STATE_SNAT: u32 = 1 << 6;
     const STATE_DNAT: u32 = 1 << 7;
 
-    let options = number(info, 146)?;
-    let inverted = number(info, 148)?;
-    let wanted = number(info, 150)?;
+    let options = read_u16(info, 146)?;
+    let inverted = read_u16(info, 148)?;
+    let expected = read_u16(info, 150)?;
     if options & !STATE_ALIAS != STATE {
         return None;
     }
 
-    let state = match tracking {
-        Tracking::Untracked => 1 << 8,
-        Tracking::Invalid => 1,
-        Tracking::Original(tracked) | Tracking::Reply(tracked) => {
-            let mut state = connection_state(tracking);
-            if tracked.has_snat() {
+    let state = match ct_state {
+        ConntrackState::Untracked => 1 << 8,
+        ConntrackState::Invalid => 1,
+        ConntrackState::Original(entry) | ConntrackState::Reply(entry) => {
+            let mut state = connection_state(ct_state);
+            if entry.has_snat() {
                 state |= STATE_SNAT;
             }
-            if tracked.has_dnat() {
+            if entry.has_dnat() {
                 state |= STATE_DNAT;
             }
             state
         }
     };
-    Some((state & u32::from(wanted) != 0) != (inverted & STATE != 0))
+    Some((state & u32::from(expected) != 0) != (inverted & STATE != 0))
 }
 
 fn ports(info: &[u8], inverted: u8, packet: &Packet) -> Option<bool> {
-    let source = (number(info, 0)?..=number(info, 2)?).contains(&packet.from.port());
-    let destination = (number(info, 4)?..=number(info, 6)?).contains(&packet.to.port());
+    let source = (read_u16(info, 0)?..=read_u16(info, 2)?).contains(&packet.from.port());
+    let destination = (read_u16(info, 4)?..=read_u16(info, 6)?).contains(&packet.to.port());
     Some(source != (inverted & 1 != 0) && destination != (inverted & 2 != 0))
 }
 
@@ -105,7 +105,7 @@ fn multiport(info: &[u8], packet: &Packet) -> Option<bool> {
         // A flag marks the first port of a range.
         let is_range = *info.get(32 + index)? != 0;
         let last = if is_range { index + 1 } else { index };
-        let range = number(info, 2 + 2 * index)?..=number(info, 2 + 2 * last)?;
+        let range = read_u16(info, 2 + 2 * index)?..=read_u16(info, 2 + 2 * last)?;
         is_listed |= ports.iter().any(|port| range.contains(port));
         index = last + 1;
     }
@@ -120,13 +120,18 @@ fn address_types(info: &[u8], packet: &Packet, routing: &mut Routing) -> Option<
         return None;
     }
 
-    if !has_address_type(routing, packet.from.ip(), number(info, 0)?, flags & 1 != 0)? {
+    if !has_address_type(routing, packet.from.ip(), read_u16(info, 0)?, flags & 1 != 0)? {
         return Some(false);
     }
-    has_address_type(routing, packet.to.ip(), number(info, 2)?, flags & 2 != 0)
+    has_address_type(routing, packet.to.ip(), read_u16(info, 2)?, flags & 2 != 0)
 }
 
-fn has_address_type(routing: &mut Routing, address: IpAddr, wanted: u16, is_inverted: bool) -> Option<bool> {
+fn has_address_type(
+    routing: &mut Routing,
+    address: IpAddr,
+    expected: u16,
+    is_inverted: bool,
+) -> Option<bool> {
     const UNICAST: u16 = 1 << 1;
     const LOCAL: u16 = 1 << 2;
 
@@ -135,5 +140,5 @@ fn has_address_type(routing: &mut Routing, address: IpAddr, wanted: u16, is_inve
     } else {
         UNICAST
     };
-    Some(wanted == 0 || (wanted & kind != 0) != is_inverted)
+    Some(expected == 0 || (expected & kind != 0) != is_inverted)
 }

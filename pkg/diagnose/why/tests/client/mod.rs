@@ -4,16 +4,16 @@ use std::net::SocketAddr;
 
 use svcnet_why::observations::ReplyRoute;
 
-use crate::end;
+use crate::failure_text;
 use crate::world::World;
 
-fn at(text: &str) -> SocketAddr {
+fn socket(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
 fn with_affinity(endpoint: &str) -> World {
     let mut world = World::new().service("web", "sessionAffinity: ClientIP,").pods();
-    world.seen.affinity = Some(at(endpoint));
+    world.observed.affinity = Some(socket(endpoint));
     world
 }
 
@@ -33,20 +33,20 @@ fn session_affinity_leaves_one_endpoint() {
 fn session_affinity_to_an_endpoint_that_is_gone() {
     let world = with_affinity("10.244.1.9:8080");
     assert_eq!(
-        end(&world.why("visitor", "web:80")),
+        failure_text(&world.why("visitor", "web:80")),
         "session affinity of the Service default/web still sends 10.244.2.3 to 10.244.1.9:8080, which no longer belongs to a pod\n\
          hint: the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows all differences\n"
     );
 
     let mut world = world.pod("old", "n2", "10.244.1.9", "app: old", "");
     assert!(
-        end(&world.why("visitor", "web:80")).starts_with(
+        failure_text(&world.why("visitor", "web:80")).starts_with(
             "session affinity of the Service default/web still sends 10.244.2.3 to 10.244.1.9:8080, the pod default/old, \
              which is not an endpoint of default/web\n"
         )
     );
 
-    world.silence();
+    world.stop_agent();
     assert!(
         world.why("visitor", "web:80").ends_with(
             "and svcnet is not running there (connection refused)\nhint: start svcnet agent on n3\n"
@@ -58,7 +58,7 @@ fn session_affinity_to_an_endpoint_that_is_gone() {
 fn session_affinity_to_an_endpoint_on_a_dead_node() {
     let world = with_affinity("10.244.1.2:8080").stale_lease("n2");
     assert!(
-        end(&world.why("visitor", "web:80"))
+        failure_text(&world.why("visitor", "web:80"))
             .starts_with("session affinity keeps 10.244.2.3 on web1 on n2: the node n2 is down: "),
     );
 }
@@ -66,16 +66,16 @@ fn session_affinity_to_an_endpoint_on_a_dead_node() {
 #[test]
 fn an_entry_from_before_session_affinity_ended_does_not_count() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.affinity = Some(at("10.244.1.9:8080"));
+    world.observed.affinity = Some(socket("10.244.1.9:8080"));
     assert!(world.why("visitor", "web:80").ends_with("(one of 2)\n"));
 }
 
 #[test]
 fn an_open_connection_to_an_endpoint_that_is_gone() {
     let mut world = World::new().service("web", "").pods();
-    world.seen.connections = vec![
-        (at("10.244.2.3:40000"), at("10.244.1.2:8080")),
-        (at("10.244.2.3:40001"), at("10.244.1.9:8080")),
+    world.observed.connections = vec![
+        (socket("10.244.2.3:40000"), socket("10.244.1.2:8080")),
+        (socket("10.244.2.3:40001"), socket("10.244.1.9:8080")),
     ];
     let explanation = world.explain("visitor", "web:80");
     assert!(!explanation.outcome.is_well());
@@ -99,20 +99,20 @@ fn an_open_connection_to_an_endpoint_that_is_gone() {
 fn replies_leave_through_another_interface() {
     let mut world = World::new().load_balancer("web", "", "203.0.113.240").pods();
     world.cluster.announcers = [("default/web".to_string(), "n3".to_string())].into();
-    world.seen.reply = Some(ReplyRoute {
+    world.observed.reply = Some(ReplyRoute {
         arrives_on: "eth1".to_string(),
         leaves_through: "eth0".to_string(),
         gateway: Some([172, 30, 0, 1].into()),
     });
 
     assert_eq!(
-        end(&world.why("198.51.100.7", "web:80")),
+        failure_text(&world.why("198.51.100.7", "web:80")),
         "requests for 203.0.113.240 arrive on eth1, but n3 sends the replies to 198.51.100.7 through eth0 (gateway \
          172.30.0.1), where routers may drop them\n\
          hint: add a separate default route for eth1 on n3, which svcnet uses for such replies: ip route add default via ROUTER dev eth1 \
          metric 1000\n"
     );
 
-    world.seen.reply.as_mut().unwrap().gateway = None;
+    world.observed.reply.as_mut().unwrap().gateway = None;
     assert!(world.why("198.51.100.7", "web:80").contains("\nreaches web1"));
 }

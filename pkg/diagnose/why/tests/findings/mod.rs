@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use svcnet_why::Reason;
 use svcnet_why::findings::{former_nodes, without_effect};
 
-use crate::end;
+use crate::failure_text;
 use crate::world::World;
 
 fn node(name: &str, address: &str, ready: &str) -> Node {
@@ -66,7 +66,7 @@ fn a_load_balancer_without_an_address_has_the_cause_and_remedy() {
     let why = ("there is no IPAddressPool".to_string(), "create one".to_string());
     world.cluster.unassigned = [("default/web".to_string(), why)].into();
     assert_eq!(
-        end(&world.why("outside", "web:80")),
+        failure_text(&world.why("outside", "web:80")),
         "the Service default/web has no LoadBalancer address: there is no IPAddressPool\nhint: create one\n"
     );
 }
@@ -84,7 +84,7 @@ fn an_address_is_announced_by_a_node_that_is_down_or_cut_off() {
     .unwrap();
 
     assert_eq!(
-        end(&world.why("outside", "web:80")),
+        failure_text(&world.why("outside", "web:80")),
         format!("the node n1 is not ready: {message}\nhint: svcnet status --node n1\n")
     );
 
@@ -93,7 +93,7 @@ fn an_address_is_announced_by_a_node_that_is_down_or_cut_off() {
         json!([{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}]),
     )
     .unwrap();
-    assert!(end(&world.why("outside", "web:80")).starts_with(
+    assert!(failure_text(&world.why("outside", "web:80")).starts_with(
         "172.30.0.240 of the Service default/web is announced by the node n1, which is down: its Ready \
          condition is Unknown: \
          NodeStatusUnknown\n"
@@ -102,13 +102,13 @@ fn an_address_is_announced_by_a_node_that_is_down_or_cut_off() {
 
 #[test]
 fn a_node_without_free_pod_addresses_is_named() {
-    let waits = "conditions: [{type: Ready, status: 'False', reason: ContainersNotReady}],";
+    let not_ready = "conditions: [{type: Ready, status: 'False', reason: ContainersNotReady}],";
     let mut world = World::new()
         .service("web", "")
         .pod("one", "n2", "10.244.1.2", "app: other", "")
-        .pod("web1", "n2", "''", "app: nginx", waits);
+        .pod("web1", "n2", "''", "app: nginx", not_ready);
     world.cluster.nodes[1].spec = serde_json::from_value(json!({"podCIDRs": ["10.244.1.0/30"]})).unwrap();
-    assert!(end(&world.why("visitor", "web:80")).starts_with(
+    assert!(failure_text(&world.why("visitor", "web:80")).starts_with(
         "the Service default/web has no ready endpoint: its pod web1 has no address, because all \
              addresses of 10.244.1.0/30 on n2 are in \
              use\nhint: delete pods there, or run this one on another node\n"

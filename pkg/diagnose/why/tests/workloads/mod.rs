@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use svcnet_why::findings;
 use svcnet_why::workload::{Controller, Workload};
 
-use crate::end;
+use crate::failure_text;
 use crate::world::World;
 
 /// A node with a kubelet, and the Service `web`, which selects `app=nginx`.
@@ -78,9 +78,9 @@ impl World {
         let service = self.cluster.service("default", "web").unwrap();
         let sentence = findings::no_endpoints(&self.cluster, service).sentence();
 
-        // Both commands give the same answer.
+        // `svcnet why` and `svcnet status` report the same cause.
         let text = self.why("visitor", "web:80");
-        let (text, hint) = end(&text).split_once('\n').unwrap();
+        let (text, hint) = failure_text(&text).split_once('\n').unwrap();
         let hint = hint.trim_end().replacen("hint: ", "; ", 1);
         assert_eq!(
             format!("the Service default/web {sentence}"),
@@ -90,7 +90,7 @@ impl World {
     }
 }
 
-fn on(node: &str) -> Value {
+fn spec_on_node(node: &str) -> Value {
     json!({"nodeName": node, "containers": [{"name": "app"}]})
 }
 
@@ -106,7 +106,7 @@ fn pull_failure(cause: &str) -> String {
         "Failed to pull image \"ngnix:1\": failed to pull and unpack image \"docker.io/library/ngnix:1\": failed to resolve \
              reference \"docker.io/library/ngnix:1\": {cause}"
     );
-    let world = world().replica("web-1-a", &on("n2"), &back_off);
+    let world = world().replica("web-1-a", &spec_on_node("n2"), &back_off);
     let world = world.event("Pod", "web-1-a", "Failed", "Error: ImagePullBackOff");
     world.event("Pod", "web-1-a", "Failed", &message).reason()
 }
@@ -142,7 +142,7 @@ fn crash_loop(reason: &str, code: i32, message: &str) -> String {
         "name": "app", "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}},
         "lastState": {"terminated": {"reason": reason, "exitCode": code, "message": message}},
     }]});
-    world().replica("web-1-a", &on("n2"), &status).reason()
+    world().replica("web-1-a", &spec_on_node("n2"), &status).reason()
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn a_running_pod_is_not_ready() {
     let status = json!({"phase": "Running", "podIP": "10.244.1.2", "conditions": [ready], "containerStatuses": [{
         "name": "app", "state": {"running": {}},
     }]});
-    let world = world().replica("web-1-a", &on("n2"), &status);
+    let world = world().replica("web-1-a", &spec_on_node("n2"), &status);
     assert!(
         world
             .reason()
@@ -244,7 +244,7 @@ fn a_running_pod_is_not_ready() {
 }
 
 fn with_replica(status: &Value) -> World {
-    world().replica("web-1-a", &on("n2"), status)
+    world().replica("web-1-a", &spec_on_node("n2"), status)
 }
 
 #[test]
@@ -275,23 +275,23 @@ fn single_workload(kind: &'static str, spec: &Value, status: &Value) -> World {
 
 #[test]
 fn a_workload_has_no_pods() {
-    let none = json!({});
+    let empty = json!({});
     assert_eq!(
-        single_workload("Deployment", &json!({"replicas": 0}), &none).reason(),
+        single_workload("Deployment", &json!({"replicas": 0}), &empty).reason(),
         "has no endpoints: its Deployment web is scaled to 0; kubectl -n default scale deployment/web --replicas=1"
     );
 
     let quota = "pods \"web-1-a\" is forbidden: exceeded quota: small, requested: pods=1, used: pods=3, limited: pods=3";
-    let refused = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": quota}]});
+    let rejected = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": quota}]});
     assert_eq!(
-        single_workload("Deployment", &json!({"replicas": 1}), &refused).reason(),
+        single_workload("Deployment", &json!({"replicas": 1}), &rejected).reason(),
         "has no endpoints: the API server rejects the pods of its Deployment web: exceeded quota: small, \
          requested: pods=1, used: \
          pods=3, limited: pods=3; raise the quota, or delete other pods: kubectl -n default describe quota"
     );
 
     let error = format!("create Pod web-0 in StatefulSet web failed error: {quota}");
-    let set = single_workload("StatefulSet", &json!({"replicas": 1}), &none).event(
+    let set = single_workload("StatefulSet", &json!({"replicas": 1}), &empty).event(
         "StatefulSet",
         "web",
         "FailedCreate",
@@ -305,26 +305,26 @@ fn a_workload_has_no_pods() {
 
     let complete = json!({"conditions": [{"type": "Complete", "status": "True"}]});
     assert!(
-        single_workload("Job", &none, &complete)
+        single_workload("Job", &empty, &complete)
             .reason()
             .contains("its Job web has finished; a Service needs pods that keep running")
     );
 
     assert!(
-        single_workload("Job", &json!({"suspend": true}), &none)
+        single_workload("Job", &json!({"suspend": true}), &empty)
             .reason()
             .contains("its Job web is suspended")
     );
 
     let unscheduled = json!({"observedGeneration": 1, "desiredNumberScheduled": 0});
     assert!(
-        single_workload("DaemonSet", &none, &unscheduled)
+        single_workload("DaemonSet", &empty, &unscheduled)
             .reason()
             .contains("its DaemonSet web cannot run on any node")
     );
 
     assert!(
-        single_workload("Deployment", &none, &none)
+        single_workload("Deployment", &empty, &empty)
             .reason()
             .contains("its Deployment web has created no pods yet")
     );
@@ -373,9 +373,9 @@ fn the_pods_of_the_deployment_have_other_labels() {
 #[test]
 fn pods_that_ended_explain_nothing_while_others_should_run() {
     let failed = json!({"phase": "Failed"});
-    let world = world().replica("web-1-a", &on("n2"), &failed).replica(
+    let world = world().replica("web-1-a", &spec_on_node("n2"), &failed).replica(
         "web-1-b",
-        &on("n2"),
+        &spec_on_node("n2"),
         &waiting("ErrImagePull", ""),
     );
 
@@ -405,7 +405,7 @@ fn ports_that_no_container_declares_are_named() {
     );
 
     // Only the kernel shows what is open.
-    world.seen.closed_ports = vec![("10.244.2.2:8080".parse().unwrap(), vec![80])];
+    world.observed.closed_ports = vec![("10.244.2.2:8080".parse().unwrap(), vec![80])];
     let text = world.why("visitor", "web:80");
     assert!(
         text.ends_with(
@@ -441,10 +441,10 @@ fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
     let idle = json!({"replicas": 0});
     let old = || world().workload("ReplicaSet", "web-0", None, &app, &idle, &json!({}));
 
-    let unread = old().in_rollout("ReplicaSet").reason();
+    let without_owner = old().in_rollout("ReplicaSet").reason();
     assert!(
-        unread.ends_with("kubectl -n default edit rollout/web"),
-        "{unread}"
+        without_owner.ends_with("kubectl -n default edit rollout/web"),
+        "{without_owner}"
     );
 
     let scaled = old().workload("Rollout", "web", None, &json!({}), &idle, &json!({}));
@@ -455,7 +455,7 @@ fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
 
     let failure =
         json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": "no such class"}]});
-    let refused = || {
+    let rejected = || {
         old().workload(
             "ReplicaSet",
             "web-1",
@@ -465,8 +465,9 @@ fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
             &failure,
         )
     };
-    let with_template = refused().workload("Rollout", "web", None, &app, &json!({"replicas": 1}), &json!({}));
-    for world in [refused(), with_template] {
+    let with_template =
+        rejected().workload("Rollout", "web", None, &app, &json!({"replicas": 1}), &json!({}));
+    for world in [rejected(), with_template] {
         let reason = world.in_rollout("ReplicaSet").reason();
         assert!(
             reason.contains("no such class") && reason.ends_with("edit rollout/web"),
@@ -474,7 +475,11 @@ fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
         );
     }
 
-    let misspelled = world().replica("web-1-a", &on("n2"), &waiting("ErrImagePull", "not found"));
+    let misspelled = world().replica(
+        "web-1-a",
+        &spec_on_node("n2"),
+        &waiting("ErrImagePull", "not found"),
+    );
     let reason = misspelled.in_rollout("Deployment").reason();
     assert!(
         reason.contains("its Rollout web cannot") && reason.ends_with("edit rollout/web"),
@@ -485,7 +490,7 @@ fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
 impl World {
     /// A pod whose controller is the object `web` of a kind.
     fn owned_pod(self, api_version: &str, kind: &str, status: &Value) -> Self {
-        let mut world = self.replica("web-1-a", &on("n2"), status);
+        let mut world = self.replica("web-1-a", &spec_on_node("n2"), status);
         let pod = world.cluster.pods.last_mut().unwrap();
         let owner = &mut pod.metadata.owner_references.as_mut().unwrap()[0];
         owner.api_version = api_version.to_string();
@@ -498,15 +503,15 @@ impl World {
 #[test]
 fn an_owner_is_not_confused_with_a_kind_of_another_group() {
     let failing = waiting("ErrImagePull", "not found");
-    let none = json!({});
-    let of_other_group = Some("other");
+    let empty = json!({});
+    let controller = Some("other");
     for (kind, other, shown) in [
         ("Shop", "Shop.b.test", "Shop"),
         ("StatefulSet", "StatefulSet", "StatefulSet.a.test"),
     ] {
         let reason = world()
             .owned_pod("a.test/v1", kind, &failing)
-            .workload(other, "web", of_other_group, &none, &none, &none)
+            .workload(other, "web", controller, &empty, &empty, &empty)
             .reason();
         let remedy = format!("edit {}.a.test/web", kind.to_lowercase());
         assert!(

@@ -20,7 +20,7 @@ const NOW: &str = "2026-11-26T12:00:00Z";
 
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
-    pub(crate) seen: Observations,
+    pub(crate) observed: Observations,
 }
 
 fn object<K: DeserializeOwned>(yaml: &str) -> K {
@@ -40,7 +40,7 @@ impl World {
                 now: NOW.parse().unwrap(),
                 ..Cluster::default()
             },
-            seen: Observations::on(
+            observed: Observations::on(
                 "n3",
                 AgentState::Runs {
                     roles: ["cni", "dns", "overlay", "proxy"].map(str::to_string).to_vec(),
@@ -57,7 +57,7 @@ impl World {
             world.lease(&format!("n{number}"), "2026-11-26T11:59:58Z");
         }
 
-        world.seen.frontend = Some(FrontendState::Held(None));
+        world.observed.frontend = Some(FrontendState::Held(None));
         world.pod("visitor", "n3", "10.244.2.3", "app: visitor", "")
     }
 
@@ -73,11 +73,11 @@ impl World {
     pub(crate) fn stale_lease(mut self, node: &str) -> Self {
         self.lease(node, "2026-11-26T11:58:20Z");
         // The dead node's endpoint is skipped.
-        self.seen.paths.remove(0);
+        self.observed.paths.remove(0);
         self
     }
 
-    fn add(mut self, yaml: &str) -> Self {
+    fn add_service(mut self, yaml: &str) -> Self {
         self.cluster.services.push(Arc::new(object::<Service>(yaml)));
         self
     }
@@ -93,7 +93,7 @@ impl World {
         } else {
             ""
         };
-        self.add(&format!(
+        self.add_service(&format!(
             "{{metadata: {{namespace: default, name: {name}}}, spec: {{{spec} {address} selector: {{app: nginx}}, \
              ports: [{{name: http, port: 80, {node_port} targetPort: 8080}}]}}}}"
         ))
@@ -102,19 +102,19 @@ impl World {
     pub(crate) fn network_policy(mut self, yaml: &str) -> Self {
         self.cluster.policies.push(object::<NetworkPolicy>(yaml));
         // The denied endpoint is skipped.
-        self.seen.paths.clear();
+        self.observed.paths.clear();
         self
     }
 
     pub(crate) fn service_without_selector(self, name: &str) -> Self {
-        self.add(&format!(
+        self.add_service(&format!(
             "{{metadata: {{namespace: default, name: {name}}}, spec: {{clusterIP: 10.96.0.81, \
              clusterIPs: [10.96.0.81], ports: [{{port: 80}}]}}}}"
         ))
     }
 
     pub(crate) fn load_balancer(self, name: &str, spec: &str, address: &str) -> Self {
-        self.add(&format!(
+        self.add_service(&format!(
             "{{metadata: {{namespace: default, name: {name}}}, spec: {{type: LoadBalancer, {spec} \
              clusterIP: 10.96.0.80, clusterIPs: [10.96.0.80], selector: {{app: nginx}}, \
              ports: [{{name: http, port: 80, targetPort: 8080}}]}}, \
@@ -122,9 +122,9 @@ impl World {
         ))
     }
 
-    pub(crate) fn external_name(self, name: &str, leads_to: &str) -> Self {
-        self.add(&format!(
-            "{{metadata: {{namespace: default, name: {name}}}, spec: {{type: ExternalName, externalName: {leads_to}}}}}"
+    pub(crate) fn external_name(self, name: &str, target: &str) -> Self {
+        self.add_service(&format!(
+            "{{metadata: {{namespace: default, name: {name}}}, spec: {{type: ExternalName, externalName: {target}}}}}"
         ))
     }
 
@@ -182,7 +182,7 @@ impl World {
             endpoint("web2", "n3", "10.244.2.2"),
         ))));
 
-        let far = Hop {
+        let remote_hop = Hop {
             tunnel: Some(Tunnel {
                 destination: Some([172, 30, 0, 12].into()),
                 below: Route::Along(Box::new(hop(
@@ -201,13 +201,13 @@ impl World {
                 Some(Resolution::Permanent([10, 0, 0, 0, 1, 0])),
             )
         };
-        world.seen.paths = vec![
+        world.observed.paths = vec![
             Path {
-                wanted: Some(wanted("svcnet.1", true)),
-                route: Route::Along(Box::new(far)),
+                wanted: Some(expected_link("svcnet.1", true)),
+                route: Route::Along(Box::new(remote_hop)),
             },
             Path {
-                wanted: Some(wanted("svcnet0", true)),
+                wanted: Some(expected_link("svcnet0", true)),
                 route: Route::Along(Box::new(hop(None, "10.244.2.2", "svcnet0", "10.244.2.1", None))),
             },
         ];
@@ -217,17 +217,17 @@ impl World {
         } else {
             vec![[10, 96, 0, 80].into()]
         };
-        world.seen.dns = Some(DnsAnswer::Answered(address));
+        world.observed.dns = Some(DnsAnswer::Answered(address));
         world
     }
 
-    pub(crate) fn silence(&mut self) {
-        self.seen.agent = AgentState::Silent("connection refused".to_string());
+    pub(crate) fn stop_agent(&mut self) {
+        self.observed.agent = AgentState::Silent("connection refused".to_string());
     }
 
     /// The hop to the first endpoint.
     pub(crate) fn hop(&mut self) -> &mut Hop {
-        match &mut self.seen.paths[0].route {
+        match &mut self.observed.paths[0].route {
             Route::Along(hop) => hop,
             other => panic!("{other:?}"),
         }
@@ -235,7 +235,7 @@ impl World {
 
     pub(crate) fn explain(&self, source: &str, target: &str) -> Explanation {
         let trace = trace(&self.cluster, &source.parse().unwrap(), &target.parse().unwrap());
-        confirm(&self.cluster, trace, Some(&self.seen))
+        confirm(&self.cluster, trace, Some(&self.observed))
     }
 
     pub(crate) fn why(&self, source: &str, target: &str) -> String {
@@ -254,7 +254,7 @@ pub(crate) fn mac(last: u8) -> Resolution {
     Resolution::Found([10, 0, 0, 0, 0, last])
 }
 
-pub(crate) fn wanted(name: &str, up: bool) -> ExpectedLink {
+pub(crate) fn expected_link(name: &str, up: bool) -> ExpectedLink {
     ExpectedLink {
         name: name.to_string(),
         link: Some(link(name, up)),

@@ -16,9 +16,9 @@ use crate::cluster::{Cluster, key_of, name_of};
 use crate::confirm::round_trip_checks;
 use crate::evidence::RoundTrip;
 use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
-use crate::gather::alternatives::{Alternative, add_new, combine};
+use crate::gather::alternatives::{Alternative, combine, extend_unique};
 use crate::gather::collector::{Collector, not_queried};
-use crate::gather::paths::{ENDPOINTS_MAX, relayed};
+use crate::gather::paths::{ENDPOINTS_MAX, relayed_query};
 use crate::gather::url::Policies;
 use crate::reason::{Reason, ReasonKind, count, reason};
 use crate::report::Report;
@@ -45,7 +45,12 @@ struct FailedPath<'a> {
 
 impl Collector<'_> {
     /// Extends a report whose endpoints are the ingresses of nodes with the paths to the route's backends.
-    pub(super) async fn backends(&self, cluster: &Cluster, resolution: &Resolution, report: &mut Report) {
+    pub(super) async fn check_backends(
+        &self,
+        cluster: &Cluster,
+        resolution: &Resolution,
+        report: &mut Report,
+    ) {
         let Outcome::Reaches {
             endpoints: ingresses,
             broken,
@@ -67,7 +72,7 @@ impl Collector<'_> {
         };
 
         let mut outcome = self
-            .backend(&context, &resolution.endpoints, broken, &mut report.checks)
+            .check_backend(&context, &resolution.endpoints, broken, &mut report.checks)
             .await;
         let mut alternatives = Vec::new();
         let mut refusal = None;
@@ -75,15 +80,17 @@ impl Collector<'_> {
             match &other.endpoints {
                 Ok(addresses) => {
                     let outcome = self
-                        .backend(&context, addresses, Vec::new(), &mut report.checks)
+                        .check_backend(&context, addresses, Vec::new(), &mut report.checks)
                         .await;
                     if let Some(alternative) = alternative(cluster, addresses, outcome) {
                         alternatives.push(alternative);
                     }
                 }
                 Err(why) => {
-                    let reason = unavailable(&other.name, why);
-                    report.checks.push(Check::no(Stage::Ingress, &reason).inferred());
+                    let reason = unavailable_backend(&other.name, why);
+                    report
+                        .checks
+                        .push(Check::failed(Stage::Ingress, &reason).inferred());
                     refusal.get_or_insert(reason);
                 }
             }
@@ -95,7 +102,9 @@ impl Collector<'_> {
             report.checks.push(Check::not_checked(Stage::Backend, text));
         }
 
-        report.checks.extend(self.traffic(&nodes, resolution).await);
+        report
+            .checks
+            .extend(self.check_recent_responses(&nodes, resolution).await);
 
         if !alternatives.is_empty() {
             if let Some(main) = alternative(cluster, &resolution.endpoints, outcome.clone()) {
@@ -109,7 +118,7 @@ impl Collector<'_> {
 
     /// Simulates the connections from each ingress to the endpoints of one backend. `broken` holds the
     /// ingresses that the client does not reach.
-    async fn backend(
+    async fn check_backend(
         &self,
         context: &RouteContext<'_>,
         addresses: &[SocketAddr],
@@ -134,7 +143,7 @@ impl Collector<'_> {
         if endpoints.is_empty()
             && let Some(denial) = denial
         {
-            checks.push(Check::no(Stage::Backend, &denial).inferred());
+            checks.push(Check::failed(Stage::Backend, &denial).inferred());
             return Outcome::NotReached(denial);
         }
 
@@ -145,19 +154,15 @@ impl Collector<'_> {
             .collect();
         let simulations = pairs
             .iter()
-            .map(|(node, endpoint)| self.to_backend(cluster, node, endpoint));
+            .map(|(node, endpoint)| self.simulate_backend(cluster, node, endpoint));
         let round_trips = join_all(simulations).await;
 
         let mut failed = Vec::new();
         for (index, (&(node, endpoint), round_trip)) in pairs.iter().zip(&round_trips).enumerate() {
-            let steps = round_trip_checks(
-                round_trip,
-                &endpoint.to_string(),
-                [Stage::Backend, Stage::Response],
-            );
+            let steps = round_trip_checks(round_trip, &endpoint.to_string(), Stage::Backend, Stage::Response);
             let has_passed = round_trip.end.is_none() && steps.iter().all(|check| check.doubt.is_none());
             if index < LISTED_MAX || !has_passed {
-                add_new(checks, steps);
+                extend_unique(checks, steps);
             }
             if let Some(reason) = round_trip.loss() {
                 failed.push(FailedPath {
@@ -183,13 +188,13 @@ impl Collector<'_> {
         };
 
         if let Some(text) = unchecked {
-            add_new(checks, vec![Check::not_checked(Stage::Backend, text)]);
+            extend_unique(checks, vec![Check::not_checked(Stage::Backend, text)]);
         }
-        outcome(nodes.len(), &endpoints, &failed, broken)
+        combined_outcome(nodes.len(), &endpoints, &failed, broken)
     }
 
-    async fn to_backend(&self, cluster: &Cluster, node: &str, endpoint: &Endpoint) -> RoundTrip {
-        let mut query = relayed(cluster, node, endpoint, Protocol::Tcp);
+    async fn simulate_backend(&self, cluster: &Cluster, node: &str, endpoint: &Endpoint) -> RoundTrip {
+        let mut query = relayed_query(cluster, node, endpoint, Protocol::Tcp);
         let (mut round_trip, _) = self.simulate(cluster, query.clone()).await;
         let Some(end) = round_trip
             .end
@@ -203,24 +208,24 @@ impl Collector<'_> {
         let (established, _) = self.simulate(cluster, query).await;
         if established.loss().is_none() {
             end.reason.text += "; connections that the ingress has kept open still work";
-            end.reason = end.reason.clone().suspected();
+            end.reason = end.reason.clone().mark_suspected();
         }
         round_trip
     }
 
     /// The recent responses of the ingresses for the route. A successful query also shows that they are
     /// running.
-    async fn traffic(&self, nodes: &BTreeSet<&str>, resolution: &Resolution) -> Vec<Check> {
+    async fn check_recent_responses(&self, nodes: &BTreeSet<&str>, resolution: &Resolution) -> Vec<Check> {
         let requests = nodes
             .iter()
             .take(ENDPOINTS_MAX)
             .map(|node| self.post::<RecentResponses>(node, RESPONSES, &NoParameters {}));
-        let answers = join_all(requests).await;
+        let responses = join_all(requests).await;
 
         let mut checks = Vec::new();
         let mut sum = RouteResponses::default();
-        for (node, answer) in nodes.iter().zip(answers) {
-            match answer {
+        for (node, response) in nodes.iter().zip(responses) {
+            match response {
                 Err(error) => checks.push(Check::unchecked(Stage::Traffic, not_queried(node, &error))),
                 Ok(recent) => {
                     for row in recent.routes.iter().filter(|row| is_for_route(row, resolution)) {
@@ -234,11 +239,11 @@ impl Collector<'_> {
             return checks;
         };
 
-        let all = sum.count();
+        let total = sum.count();
         let errors = sum.server_errors();
         let status = latest.status;
         let text = format!(
-            "in the last minute, {errors} of {all} responses were server errors; the latest had the status {status}"
+            "in the last minute, {errors} of {total} responses were server errors; the latest had the status {status}"
         );
 
         checks.push(if status < 500 {
@@ -264,7 +269,7 @@ fn alternative(cluster: &Cluster, addresses: &[SocketAddr], outcome: Outcome) ->
 }
 
 /// Reports a weighted backend whose share of the requests gets an error.
-fn unavailable(backend: &str, why: &str) -> Reason {
+fn unavailable_backend(backend: &str, why: &str) -> Reason {
     let which = match backend {
         "" => "one backend".to_string(),
         name => format!("the backend {name}"),
@@ -275,7 +280,7 @@ fn unavailable(backend: &str, why: &str) -> Reason {
 
 /// Combines the paths from the ingresses of `node_count` nodes to the endpoints. `broken` holds the ingresses
 /// that the client does not reach.
-fn outcome(
+fn combined_outcome(
     node_count: usize,
     endpoints: &[Endpoint],
     failed: &[FailedPath<'_>],
@@ -291,7 +296,7 @@ fn outcome(
         let reason = path
             .reason
             .clone()
-            .suspected_if(certain_failures != endpoints.len());
+            .mark_suspected_if(certain_failures != endpoints.len());
 
         if !broken.iter().any(|known| known.reason == reason) {
             let endpoint = path.endpoint.clone();

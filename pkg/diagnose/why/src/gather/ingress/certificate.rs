@@ -12,7 +12,7 @@ use svcnet_ingress::explain::{Resolution, ServedCertificate};
 
 use crate::check::{Check, Stage};
 use crate::explain::{Mark, Outcome};
-use crate::gather::alternatives::add_new;
+use crate::gather::alternatives::extend_unique;
 use crate::gather::collector::{Collector, not_queried};
 use crate::gather::paths::ENDPOINTS_MAX;
 use crate::reason::{Reason, list, reason};
@@ -31,8 +31,8 @@ struct DefaultCertificate {
 
 impl Collector<'_> {
     /// Adds the step to a report whose endpoints are the ingresses of nodes. Returns why clients reject the
-    /// connection, as a suspicion unless `is_certain`.
-    pub(super) async fn certificate(
+    /// connection, marked as suspected unless `is_certain`.
+    pub(super) async fn check_certificate(
         &self,
         host: &str,
         resolution: &Resolution,
@@ -83,14 +83,14 @@ impl Collector<'_> {
         let fault = results
             .iter()
             .find_map(|result| result.as_ref().err())
-            .map(|fault| fault.clone().suspected_if(!is_certain));
+            .map(|fault| fault.clone().mark_suspected_if(!is_certain));
         let mut checks: Vec<Check> = results.into_iter().flatten().collect();
         if let Some(fault) = &fault {
             checks.retain(|check| check.mark != Mark::Ok);
-            checks.push(Check::no(Stage::Ingress, fault));
+            checks.push(Check::failed(Stage::Ingress, fault));
         }
 
-        add_new(&mut report.checks, checks);
+        extend_unique(&mut report.checks, checks);
         fault
     }
 }

@@ -45,13 +45,13 @@ impl Collector<'_> {
         let named = target(host, port);
         let lookup = self.look_up(cluster, &query.source, &named).await;
         let Some(address) = lookup.as_ref().and_then(Lookup::address) else {
-            let draft = self.plan(cluster, &query.source, &named).await;
-            if !resolution.knows_host && bypasses_ingress(&draft, resolution) {
+            let initial_plan = self.plan(cluster, &query.source, &named).await;
+            if !resolution.knows_host && bypasses_ingress(&initial_plan, resolution) {
                 destination.entry = named;
                 destination.is_direct = true;
             }
             // Pods often reach the host of an Ingress without DNS, by its `Host` header.
-            if !resolution.knows_host || is_outside(&draft) {
+            if !resolution.knows_host || has_external_client(&initial_plan) {
                 destination.lookup = lookup;
             }
             return destination;
@@ -59,17 +59,17 @@ impl Collector<'_> {
 
         destination.lookup = lookup;
         let resolved = target(&address.to_string(), port);
-        let draft = self.plan(cluster, &query.source, &resolved).await;
-        let is_foreign = matches!(draft.trace.end, TraceResult::Leads(_));
-        let is_direct = is_foreign || bypasses_ingress(&draft, resolution);
+        let initial_plan = self.plan(cluster, &query.source, &resolved).await;
+        let is_external = matches!(initial_plan.trace.end, TraceResult::Leads(_));
+        let is_direct = is_external || bypasses_ingress(&initial_plan, resolution);
 
         if resolution.knows_host
             && is_direct
-            && is_outside(&draft)
-            && let Some(reason) = name_taken(host, address, is_foreign, &resolution.addresses)
+            && has_external_client(&initial_plan)
+            && let Some(reason) = name_conflict(host, address, is_external, &resolution.addresses)
         {
             destination.lookup = Some(Lookup::Missing(reason));
-        } else if resolution.knows_host && is_foreign {
+        } else if resolution.knows_host && is_external {
             let text = format!("{address} is outside the cluster, and is assumed to forward to the ingress");
             destination.assumption = Some(Check::not_checked(Stage::Name, text));
         } else {
@@ -81,10 +81,10 @@ impl Collector<'_> {
     }
 }
 
-/// The fault of a LAN name whose address belongs to another object, or is outside the cluster (`is_foreign`).
+/// The fault of a LAN name whose address belongs to another object, or is outside the cluster (`is_external`).
 /// `published` are the addresses in the status of the Ingress, which may be those of a router or a proxy.
-fn name_taken(host: &str, address: IpAddr, is_foreign: bool, published: &[IpAddr]) -> Option<Reason> {
-    if is_foreign && published.contains(&address) {
+fn name_conflict(host: &str, address: IpAddr, is_external: bool, published: &[IpAddr]) -> Option<Reason> {
+    if is_external && published.contains(&address) {
         return None;
     }
 
@@ -92,10 +92,10 @@ fn name_taken(host: &str, address: IpAddr, is_foreign: bool, published: &[IpAddr
     let reason = reason!(NameTaken, {name: host, address}, "{text}")
         .hint("another host or object has the name: svcnet status shows which");
     // A host outside the cluster may forward to the ingress.
-    Some(reason.suspected_if(is_foreign))
+    Some(reason.mark_suspected_if(is_external))
 }
 
-fn is_outside(plan: &Plan) -> bool {
+fn has_external_client(plan: &Plan) -> bool {
     let origin = plan.trace.origin.as_ref();
     origin.is_some_and(|origin| origin.node().is_none())
 }
@@ -152,15 +152,16 @@ fn assumed_entry(
 mod tests {
     use super::*;
 
+    fn is_suspected(address: IpAddr, is_external: bool, published: &[IpAddr]) -> Option<bool> {
+        name_conflict("shop.local", address, is_external, published).map(|reason| reason.is_suspected())
+    }
+
     #[test]
     fn a_name_is_certainly_taken_only_by_an_object_of_the_cluster() {
         let address = IpAddr::from([192, 0, 2, 1]);
-        let is_suspected = |is_foreign, published: &[IpAddr]| {
-            name_taken("shop.local", address, is_foreign, published).map(|reason| reason.is_suspected())
-        };
 
-        assert_eq!(is_suspected(true, &[address]), None);
-        assert_eq!(is_suspected(true, &[]), Some(true));
-        assert_eq!(is_suspected(false, &[address]), Some(false));
+        assert_eq!(is_suspected(address, true, &[address]), None);
+        assert_eq!(is_suspected(address, true, &[]), Some(true));
+        assert_eq!(is_suspected(address, false, &[address]), Some(false));
     }
 }

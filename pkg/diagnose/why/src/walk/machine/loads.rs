@@ -6,9 +6,9 @@ use svcnet_netlink::link::Link;
 use svcnet_netlink::nft::{Attributes, NfFamily};
 
 use super::uapi::*;
-use super::{Bytes, Machine, Step, address_fields, known, octets};
+use super::{Bytes, Interpreter, Step, address_fields, known, octets};
 use crate::walk::Packet;
-use crate::walk::hooks::{Skb, Tracking};
+use crate::walk::hooks::{ConntrackState, Skb};
 use crate::walk::xtables::{connection_state, tcp_flags};
 
 /// `IFNAMSIZ`, also the size of the largest value.
@@ -16,7 +16,7 @@ const NAME_LENGTH: usize = 16;
 const RTN_UNICAST: u32 = 1;
 const RTN_LOCAL: u32 = 2;
 
-impl Machine<'_> {
+impl Interpreter<'_> {
     pub(super) fn load(&mut self, name: &str, attributes: &Attributes<'_>, skb: &Skb) -> Option<Step> {
         let value = match name {
             "payload" => {
@@ -33,14 +33,14 @@ impl Machine<'_> {
                     && (NFT_META_IIF..=NFT_META_OIFTYPE).contains(&key);
                 known_or_unknown(if is_port { None } else { meta(skb, key) })
             }
-            _ => match (attributes.number(NFTA_CT_KEY)?, skb.tracking) {
-                (NFT_CT_STATE, tracking) => known(&connection_state(tracking).to_ne_bytes()),
-                (_, Tracking::Invalid | Tracking::Untracked) => return Some(Step::Break),
+            _ => match (attributes.number(NFTA_CT_KEY)?, skb.ct_state) {
+                (NFT_CT_STATE, ct_state) => known(&connection_state(ct_state).to_ne_bytes()),
+                (_, ConntrackState::Invalid | ConntrackState::Untracked) => return Some(Step::Break),
                 (NFT_CT_SRC_IP | NFT_CT_DST_IP, _) if skb.packet.to.is_ipv6() => return Some(Step::Break),
                 (NFT_CT_SRC_IP6 | NFT_CT_DST_IP6, _) if skb.packet.to.is_ipv4() => return Some(Step::Break),
-                (key, tracking) => {
-                    let of_reply = attributes.bytes(NFTA_CT_DIRECTION) == Some(&[IP_CT_DIR_REPLY]);
-                    known_or_unknown(connection(tracking, key, of_reply))
+                (key, ct_state) => {
+                    let use_reply_tuple = attributes.bytes(NFTA_CT_DIRECTION) == Some(&[IP_CT_DIR_REPLY]);
+                    known_or_unknown(conntrack_value(ct_state, key, use_reply_tuple))
                 }
             },
         };
@@ -108,26 +108,26 @@ fn known_or_unknown(value: Option<Vec<u8>>) -> Bytes {
 fn header(packet: &Packet, base: u32) -> Bytes {
     let mut header = vec![None; 40];
     match base {
-        NFT_PAYLOAD_LL_HEADER => put(&mut header, 12, &ether_type(packet)),
+        NFT_PAYLOAD_LL_HEADER => write_bytes(&mut header, 12, &ether_type(packet)),
         NFT_PAYLOAD_NETWORK_HEADER => {
             let fields = address_fields(packet);
-            put(&mut header, fields.source, &octets(packet.from.ip()));
-            put(&mut header, fields.destination, &octets(packet.to.ip()));
+            write_bytes(&mut header, fields.source, &octets(packet.from.ip()));
+            write_bytes(&mut header, fields.destination, &octets(packet.to.ip()));
             if packet.to.is_ipv6() {
-                put(&mut header, 0, &[0x60]);
-                put(&mut header, 6, &[packet.protocol]);
+                write_bytes(&mut header, 0, &[0x60]);
+                write_bytes(&mut header, 6, &[packet.protocol]);
             } else {
                 // Version and header length, TOS; "don't fragment" without an offset.
-                put(&mut header, 0, &[0x45, 0]);
-                put(&mut header, 6, &[0x40, 0]);
-                put(&mut header, 9, &[packet.protocol]);
+                write_bytes(&mut header, 0, &[0x45, 0]);
+                write_bytes(&mut header, 6, &[0x40, 0]);
+                write_bytes(&mut header, 9, &[packet.protocol]);
             }
         }
         NFT_PAYLOAD_TRANSPORT_HEADER => {
-            put(&mut header, 0, &packet.from.port().to_be_bytes());
-            put(&mut header, 2, &packet.to.port().to_be_bytes());
+            write_bytes(&mut header, 0, &packet.from.port().to_be_bytes());
+            write_bytes(&mut header, 2, &packet.to.port().to_be_bytes());
             if packet.protocol == TCP {
-                put(&mut header, 13, &[tcp_flags(packet)]);
+                write_bytes(&mut header, 13, &[tcp_flags(packet)]);
             }
         }
         _ => {}
@@ -136,7 +136,7 @@ fn header(packet: &Packet, base: u32) -> Bytes {
     header
 }
 
-fn put(header: &mut Bytes, start: usize, bytes: &[u8]) {
+fn write_bytes(header: &mut Bytes, start: usize, bytes: &[u8]) {
     header.splice(start..start + bytes.len(), known(bytes));
 }
 
@@ -200,17 +200,21 @@ fn link_type(link: &Link) -> Option<Vec<u8>> {
 }
 
 /// The value of a conntrack key other than the state.
-fn connection(tracking: Tracking, key: u32, of_reply: bool) -> Option<Vec<u8>> {
+fn conntrack_value(ct_state: ConntrackState, key: u32, use_reply_tuple: bool) -> Option<Vec<u8>> {
     const SEEN_REPLY_AND_CONFIRMED: u32 = 0x2 | 0x8;
     const SRC_NAT: u32 = 0x10;
     const DST_NAT: u32 = 0x20;
 
-    let (Tracking::Original(tracked) | Tracking::Reply(tracked)) = tracking else {
+    let (ConntrackState::Original(entry) | ConntrackState::Reply(entry)) = ct_state else {
         return None;
     };
 
-    let is_reply = matches!(tracking, Tracking::Reply(_));
-    let tuple = if of_reply { tracked.reply } else { tracked.original };
+    let is_reply = matches!(ct_state, ConntrackState::Reply(_));
+    let tuple = if use_reply_tuple {
+        entry.reply
+    } else {
+        entry.original
+    };
 
     Some(match key {
         NFT_CT_DIRECTION => vec![u8::from(is_reply)],
@@ -219,15 +223,15 @@ fn connection(tracking: Tracking, key: u32, of_reply: bool) -> Option<Vec<u8>> {
             if is_reply {
                 status |= SEEN_REPLY_AND_CONFIRMED;
             }
-            if tracked.has_snat() {
+            if entry.has_snat() {
                 status |= SRC_NAT;
             }
-            if tracked.has_dnat() {
+            if entry.has_dnat() {
                 status |= DST_NAT;
             }
             status.to_ne_bytes().to_vec()
         }
-        NFT_CT_MARK => tracked.mark.to_ne_bytes().to_vec(),
+        NFT_CT_MARK => entry.mark.to_ne_bytes().to_vec(),
         NFT_CT_L3PROTOCOL => vec![family(&tuple)],
         NFT_CT_SRC | NFT_CT_SRC_IP | NFT_CT_SRC_IP6 => octets(tuple.from.ip()),
         NFT_CT_DST | NFT_CT_DST_IP | NFT_CT_DST_IP6 => octets(tuple.to.ip()),

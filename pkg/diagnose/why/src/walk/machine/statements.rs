@@ -6,9 +6,9 @@ use anyhow::{Context as _, bail};
 use svcnet_netlink::nft::{Attributes, Verdict};
 
 use super::uapi::*;
-use super::{Machine, Run, Step, address_fields, all_known};
+use super::{Evaluation, Interpreter, Step, address_fields, all_known};
 use crate::walk::SetChange;
-use crate::walk::hooks::{Skb, Tracking};
+use crate::walk::hooks::{ConntrackState, Skb};
 
 /// Targets of iptables that leave the path of a packet unchanged.
 const PASSIVE_TARGETS: [&str; 6] = ["LOG", "NFLOG", "TCPMSS", "TRACE", "CHECKSUM", "AUDIT"];
@@ -28,16 +28,16 @@ pub(super) fn has_effect(name: &str, attributes: &Attributes<'_>) -> bool {
     }
 }
 
-impl Machine<'_> {
-    pub(super) fn statement(
+impl Interpreter<'_> {
+    pub(super) fn execute_statement(
         &mut self,
         name: &str,
         attributes: &Attributes<'_>,
-        run: &mut Run,
+        evaluation: &mut Evaluation,
     ) -> anyhow::Result<Step> {
         const UNKNOWN_VALUE: &str = "it writes a value that is not known in advance";
 
-        let skb = &mut run.skb;
+        let skb = &mut evaluation.skb;
         let name = if name == "target" {
             attributes.text(NFTA_TARGET_NAME).unwrap_or(name)
         } else {
@@ -50,13 +50,13 @@ impl Machine<'_> {
                     .map_or(Step::Break, Step::Verdict));
             }
             "reject" | "REJECT" => return Ok(Step::Verdict(Verdict::Drop)),
-            "dynset" => return self.update_set(attributes, run),
+            "dynset" => return self.update_set(attributes, evaluation),
             "payload" => return self.write_header(attributes, skb).context(UNKNOWN_VALUE),
             "meta" => return self.write_meta(attributes, skb).context(UNKNOWN_VALUE),
             "ct" => return self.write_conntrack(attributes, skb).context(UNKNOWN_VALUE),
             "notrack" => {
-                if skb.tracking == Tracking::Invalid {
-                    skb.tracking = Tracking::Untracked;
+                if skb.ct_state == ConntrackState::Invalid {
+                    skb.ct_state = ConntrackState::Untracked;
                 }
                 return Ok(Step::Next);
             }
@@ -70,7 +70,7 @@ impl Machine<'_> {
         Ok(Step::Verdict(Verdict::Accept))
     }
 
-    fn address(&self, register: Option<u32>, is_ipv6: bool) -> Option<IpAddr> {
+    fn read_address(&self, register: Option<u32>, is_ipv6: bool) -> Option<IpAddr> {
         let bytes = all_known(&self.read(register, if is_ipv6 { 16 } else { 4 })?)?;
         match <[u8; 4]>::try_from(bytes) {
             Ok(bytes) => Some(bytes.into()),
@@ -78,12 +78,12 @@ impl Machine<'_> {
         }
     }
 
-    fn port(&self, register: Option<u32>) -> Option<u16> {
+    fn read_port(&self, register: Option<u32>) -> Option<u16> {
         let bytes = all_known(&self.read(register, 2)?)?;
         Some(u16::from_be_bytes(bytes.try_into().ok()?))
     }
 
-    fn number(&self, register: Option<u32>) -> Option<u32> {
+    fn read_u32(&self, register: Option<u32>) -> Option<u32> {
         let bytes = all_known(&self.read(register, 4)?)?;
         Some(u32::from_ne_bytes(bytes.try_into().ok()?))
     }
@@ -104,10 +104,10 @@ impl Machine<'_> {
             skb.packet.from
         };
         if let register @ Some(_) = attributes.number(NFTA_NAT_REG_ADDR_MIN) {
-            translated.set_ip(self.address(register, translated.is_ipv6())?);
+            translated.set_ip(self.read_address(register, translated.is_ipv6())?);
         }
         if let register @ Some(_) = attributes.number(NFTA_NAT_REG_PROTO_MIN) {
-            translated.set_port(self.port(register)?);
+            translated.set_port(self.read_port(register)?);
         }
 
         Some(translated)
@@ -132,7 +132,7 @@ impl Machine<'_> {
         };
         let port = match attributes.number(NFTA_REDIR_REG_PROTO_MIN) {
             None => to.port(),
-            register => self.port(register)?,
+            register => self.read_port(register)?,
         };
         Some(SocketAddr::new(address, port))
     }
@@ -148,18 +148,18 @@ impl Machine<'_> {
         let is_address = length == addresses.length;
         match attributes.number(NFTA_PAYLOAD_BASE)? {
             NFT_PAYLOAD_NETWORK_HEADER if is_address && offset == addresses.source => {
-                packet.from.set_ip(self.address(register, is_ipv6)?)
+                packet.from.set_ip(self.read_address(register, is_ipv6)?)
             }
             NFT_PAYLOAD_NETWORK_HEADER if is_address && offset == addresses.destination => {
-                packet.to.set_ip(self.address(register, is_ipv6)?)
+                packet.to.set_ip(self.read_address(register, is_ipv6)?)
             }
             // Fields before the addresses, such as DSCP and TTL, do not affect the path.
             NFT_PAYLOAD_NETWORK_HEADER if offset + length <= addresses.source => {}
             NFT_PAYLOAD_TRANSPORT_HEADER if length == 2 && offset == 0 => {
-                packet.from.set_port(self.port(register)?)
+                packet.from.set_port(self.read_port(register)?)
             }
             NFT_PAYLOAD_TRANSPORT_HEADER if length == 2 && offset == 2 => {
-                packet.to.set_port(self.port(register)?)
+                packet.to.set_port(self.read_port(register)?)
             }
             _ => return None,
         }
@@ -170,8 +170,8 @@ impl Machine<'_> {
     fn write_meta(&self, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
         let register = attributes.number(NFTA_META_SREG);
         match attributes.number(NFTA_META_KEY)? {
-            NFT_META_PRIORITY => skb.priority = self.number(register)?,
-            NFT_META_MARK => skb.mark = self.number(register)?,
+            NFT_META_PRIORITY => skb.priority = self.read_u32(register)?,
+            NFT_META_MARK => skb.mark = self.read_u32(register)?,
             // Other keys, such as tracing, do not affect the path.
             _ => {}
         }
@@ -182,21 +182,21 @@ impl Machine<'_> {
     /// Only the mark is simulated. Labels, zones and event masks are ignored.
     fn write_conntrack(&self, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
         if attributes.number(NFTA_CT_KEY)? == NFT_CT_MARK
-            && let Tracking::Original(tracked) | Tracking::Reply(tracked) = &mut skb.tracking
+            && let ConntrackState::Original(entry) | ConntrackState::Reply(entry) = &mut skb.ct_state
         {
-            tracked.mark = self.number(attributes.number(NFTA_CT_SREG))?;
+            entry.mark = self.read_u32(attributes.number(NFTA_CT_SREG))?;
         }
 
         Some(Step::Next)
     }
 
-    fn update_set(&self, attributes: &Attributes<'_>, run: &mut Run) -> anyhow::Result<Step> {
+    fn update_set(&self, attributes: &Attributes<'_>, evaluation: &mut Evaluation) -> anyhow::Result<Step> {
         let name = attributes.text(NFTA_DYNSET_SET_NAME).unwrap_or_default();
-        let (set, key) = self.key(name, attributes.number(NFTA_DYNSET_SREG_KEY))?;
+        let (set, key) = self.set_key(name, attributes.number(NFTA_DYNSET_SREG_KEY))?;
         let is_map = attributes.number(NFTA_DYNSET_SREG_DATA).is_some();
         if !is_map && let Some(key) = key {
             let is_present = attributes.number(NFTA_DYNSET_OP) != Some(NFT_DYNSET_OP_DELETE);
-            run.memory.elements.push(SetChange { set, key, is_present });
+            evaluation.state.elements.push(SetChange { set, key, is_present });
         }
 
         // A meter matches depending on the state of its element's expressions.
