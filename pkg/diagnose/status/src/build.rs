@@ -49,7 +49,7 @@ impl Build {
     }
 
     /// Orders builds from older to newer.
-    pub(crate) fn age_key(&self) -> (Vec<u64>, Option<&str>) {
+    pub(crate) fn version_key(&self) -> (Vec<u64>, Option<&str>) {
         let numbers = self
             .version
             .split(['.', '-', '+'])

@@ -21,14 +21,14 @@ use crate::cluster_view::ClusterView;
 use crate::count;
 use crate::evidence::{AGENT_TIMEOUT, query_all};
 use crate::finding::{self, Finding, ObjectRef};
-use crate::host::findings::of_report;
+use crate::host::findings::report_findings;
 use crate::host::{HostStatus, StatusSource};
-use crate::host_inspection::{HOST, HostInspection, HostQuestion};
+use crate::host_inspection::{HOST, HostInspection, HostQuery};
 use crate::node_report::{NodeReport, REPORT, ReportQuestion};
 
 #[derive(Debug)]
 pub struct ClusterStatus {
-    shown: HostSection,
+    displayed_host: HostSection,
     /// `None` if the displayed node runs no proxy.
     pub(crate) proxy: Option<ProxyStatus>,
     /// A full disk, and pods without their network.
@@ -46,7 +46,7 @@ enum HostSection {
     ThisHost,
     Node(Box<HostStatus>),
     /// This host is not a node.
-    Nothing,
+    Omitted,
 }
 
 #[derive(Debug)]
@@ -73,11 +73,11 @@ impl ClusterStatus {
         let data_dir = local
             .as_ref()
             .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
-        let own = local.as_ref().map(|facts| facts.node.as_str());
+        let local_node = local.as_ref().map(|facts| facts.node.as_str());
 
         let mut status = Self {
-            shown: if node.is_some() {
-                HostSection::Nothing
+            displayed_host: if node.is_some() {
+                HostSection::Omitted
             } else {
                 HostSection::ThisHost
             },
@@ -88,27 +88,27 @@ impl ClusterStatus {
             has_joined: svcnet_join::joined(data_dir).is_some(),
         };
 
-        let mut name = node.or(own).map(str::to_string);
-        let mut answer = None;
-        status.cluster = block_on(read(host, own, &kubeconfig(data_dir))).map(|mut view| {
+        let mut name = node.or(local_node).map(str::to_string);
+        let mut response = None;
+        status.cluster = block_on(read(host, local_node, &kubeconfig(data_dir))).map(|mut view| {
             view.add_roles(&host.roles);
             if name.is_none() {
                 name = node_of_this_host(&view.objects.cluster.nodes).map(str::to_string);
             }
-            answer = name.as_ref().and_then(|name| view.reports.get(name).cloned());
+            response = name.as_ref().and_then(|name| view.reports.get(name).cloned());
 
-            status.shown = match (&name, &answer) {
-                (Some(name), _) if node.is_some() => HostSection::of_node(name, answer.as_ref()),
+            status.displayed_host = match (&name, &response) {
+                (Some(name), _) if node.is_some() => HostSection::of_node(name, response.as_ref()),
                 _ if host.has_answered() => HostSection::ThisHost,
                 // The node's agent uses another port, as it does in a Pod.
-                (Some(name), Some(Ok(_))) => HostSection::of_node(name, answer.as_ref()),
-                (None, _) if !status.has_joined => HostSection::Nothing,
+                (Some(name), Some(Ok(_))) => HostSection::of_node(name, response.as_ref()),
+                (None, _) if !status.has_joined => HostSection::Omitted,
                 _ => HostSection::ThisHost,
             };
 
             let mut cluster = ClusterFindings::of(&view);
             if status.host(host).is_some_and(HostStatus::has_answered) {
-                cluster.shown_above = name.clone();
+                cluster.described_node = name.clone();
             }
             cluster
         });
@@ -123,30 +123,31 @@ impl ClusterStatus {
         };
 
         // The cluster's findings say whether a failed query means that the agent is down.
-        let is_unanswered = matches!(status.shown, HostSection::Node(_)) && matches!(answer, Some(Err(_)));
-        if !is_unanswered {
-            let has_report = matches!(answer, Some(Ok(_)));
+        let has_query_failed =
+            matches!(status.displayed_host, HostSection::Node(_)) && matches!(response, Some(Err(_)));
+        if !has_query_failed {
+            let has_report = matches!(response, Some(Ok(_)));
             status.add_host(host, name.as_deref().unwrap_or("this host"), has_report);
         }
 
-        if answer.is_none()
-            && matches!(status.shown, HostSection::ThisHost)
-            && let StatusSource::Here(address) = &host.source
-            && let Some(own) = own
+        if response.is_none()
+            && matches!(status.displayed_host, HostSection::ThisHost)
+            && let StatusSource::Local(address) = &host.source
+            && let Some(local_node) = local_node
         {
-            answer = status.query_directly(own, *address);
+            response = status.query_directly(local_node, *address);
         }
 
         finding::sort(&mut status.findings);
 
-        if let Some(shown) = status.host(host)
-            && let Some(facts) = reported(&shown.roles, "proxy")
-            && let Some(answer) = &answer
+        if let Some(displayed_host) = status.host(host)
+            && let Some(facts) = reported(&displayed_host.roles, "proxy")
+            && let Some(response) = &response
         {
-            status.proxy = Some(ProxyStatus::of(facts, answer));
+            status.proxy = Some(ProxyStatus::of(facts, response));
         }
 
-        if let Some(Ok(report)) = answer {
+        if let Some(Ok(report)) = response {
             status.missing_resources = report.missing_resources;
         }
         status
@@ -154,15 +155,15 @@ impl ClusterStatus {
 
     /// Adds the findings of the host that is shown, unless its report has already contributed them. A process
     /// that is not the node's agent, such as a clone that waits, has no report.
-    fn add_host(&mut self, this: &HostStatus, name: &str, has_report: bool) {
+    fn add_host(&mut self, local_host: &HostStatus, name: &str, has_report: bool) {
         if has_report && !self.is_healthy() {
             return;
         }
-        let Some(shown) = self.host(this) else {
+        let Some(displayed_host) = self.host(local_host) else {
             return;
         };
 
-        let mut found = shown.findings(name);
+        let mut found = displayed_host.findings(name);
         found.retain(|new| {
             !self
                 .findings
@@ -175,26 +176,26 @@ impl ClusterStatus {
     /// Queries this host's agent without the API server. Only that agent can find out why the host is
     /// isolated.
     fn query_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
-        let report_question = ReportQuestion::default();
-        let host_question = HostQuestion::default();
+        let report_query = ReportQuestion::default();
+        let host_query = HostQuery::default();
         let requests = async {
             let both = futures::future::join(
-                ask_local::<NodeReport>(node, address, REPORT, &report_question),
-                ask_local::<HostInspection>(node, address, HOST, &host_question),
+                ask_local::<NodeReport>(node, address, REPORT, &report_query),
+                ask_local::<HostInspection>(node, address, HOST, &host_query),
             );
             Ok(tokio::time::timeout(AGENT_TIMEOUT, both).await?)
         };
         let (report, inspection) = block_on(requests).ok()?;
 
         if let Ok(report) = &report {
-            self.findings.extend(of_report(node, report));
+            self.findings.extend(report_findings(node, report));
         }
 
         let obstacles: Vec<Finding> = inspection
             .unwrap_or_default()
             .obstacles
             .iter()
-            .map(|obstacle| paths::of_obstacle(&Cluster::default(), node, obstacle))
+            .map(|obstacle| paths::obstacle_finding(&Cluster::default(), node, obstacle))
             .collect();
 
         if obstacles.iter().any(Finding::is_error) {
@@ -212,11 +213,11 @@ impl ClusterStatus {
 
     /// The host to describe before the cluster, given this host's status. `None` on a machine that is not a
     /// node.
-    pub fn host<'a>(&'a self, this: &'a HostStatus) -> Option<&'a HostStatus> {
-        match &self.shown {
-            HostSection::ThisHost => Some(this),
+    pub fn host<'a>(&'a self, local_host: &'a HostStatus) -> Option<&'a HostStatus> {
+        match &self.displayed_host {
+            HostSection::ThisHost => Some(local_host),
             HostSection::Node(node) => Some(node),
-            HostSection::Nothing => None,
+            HostSection::Omitted => None,
         }
     }
 
@@ -225,17 +226,17 @@ impl ClusterStatus {
     }
 }
 
-/// Reads the API and queries all agents. `own` is the node of this host's agent, which is queried directly.
-async fn read(host: &HostStatus, own: Option<&str>, kubeconfig: &Path) -> anyhow::Result<ClusterView> {
+/// Reads the API and queries all agents. `local_node` is the node of this host's agent, which is queried directly.
+async fn read(host: &HostStatus, local_node: Option<&str>, kubeconfig: &Path) -> anyhow::Result<ClusterView> {
     let mut agents = Agents::new(connect::client(kubeconfig).await?);
-    if let Some(node) = own
-        && let StatusSource::Here(address) = &host.source
+    if let Some(node) = local_node
+        && let StatusSource::Local(address) = &host.source
     {
         agents = agents.with_local(node, *address);
     }
 
     let mut view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
-    view.add(query_all(&agents, view.inquiries(), AGENT_TIMEOUT).await);
+    view.add(query_all(&agents, view.agent_queries(), AGENT_TIMEOUT).await);
     Ok(view)
 }
 
@@ -248,8 +249,8 @@ pub(crate) fn api_error_text(error: &anyhow::Error) -> String {
 }
 
 impl HostSection {
-    fn of_node(node: &str, answer: Option<&Result<NodeReport, AskError>>) -> Self {
-        let roles = match answer {
+    fn of_node(node: &str, response: Option<&Result<NodeReport, AskError>>) -> Self {
+        let roles = match response {
             Some(Ok(report)) => Ok(report.roles.clone()),
             Some(Err(error)) => Err(error.to_string()),
             None => Err("node not found (--node)".to_string()),
@@ -259,8 +260,8 @@ impl HostSection {
 }
 
 impl ProxyStatus {
-    fn of(facts: Facts, answer: &Result<NodeReport, AskError>) -> Self {
-        match answer {
+    fn of(facts: Facts, response: &Result<NodeReport, AskError>) -> Self {
+        match response {
             Ok(report) => Self {
                 facts,
                 missing_operations: report

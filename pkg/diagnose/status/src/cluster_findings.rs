@@ -23,7 +23,7 @@ pub(crate) struct ClusterFindings {
     services: usize,
     split_claims: Vec<SplitClaim>,
     /// The node that the text describes before the cluster.
-    pub(crate) shown_above: Option<String>,
+    pub(crate) described_node: Option<String>,
     /// Which program provides which function on nodes with a kubelet.
     programs: String,
     /// The states of the optional features that work.
@@ -94,8 +94,8 @@ impl ClusterFindings {
             nodes: cluster.nodes.iter().map(NodeState::of).collect(),
             services: cluster.services.len(),
             split_claims,
-            shown_above: None,
-            programs: replaced_programs::table_of(&cluster.nodes, &cluster.pods),
+            described_node: None,
+            programs: replaced_programs::provider_table(&cluster.nodes, &cluster.pods),
             features: view
                 .features
                 .iter()
@@ -116,15 +116,15 @@ impl ClusterFindings {
             .collect()
     }
 
-    fn of_nodes(&self) -> impl Iterator<Item = &Finding> {
+    fn node_findings(&self) -> impl Iterator<Item = &Finding> {
         self.findings
             .iter()
             .filter(|finding| matches!(finding.id.section(), Section::Node | Section::Host))
     }
 
     /// Whether the description of the host already contains a finding.
-    fn is_shown_above(&self, finding: &Finding) -> bool {
-        finding.id.section() == Section::Host && finding.node.is_some() && finding.node == self.shown_above
+    fn is_in_host_section(&self, finding: &Finding) -> bool {
+        finding.id.section() == Section::Host && finding.node.is_some() && finding.node == self.described_node
     }
 
     /// The first error of each Service.
@@ -145,8 +145,8 @@ impl ClusterFindings {
 
     pub(crate) fn sections(&self) -> Sections<'_> {
         // `nodes` already reports readiness, and notes are not problems.
-        let of_nodes = self
-            .of_nodes()
+        let node_findings = self
+            .node_findings()
             .filter(|finding| finding.id != FindingId::NodeNotReady && finding.severity != Severity::Note);
         Sections {
             nodes: &self.nodes,
@@ -163,7 +163,7 @@ impl ClusterFindings {
             },
             certificate_problems: self.texts(Section::Certificate),
             split_claims: &self.split_claims,
-            node_problems: of_nodes.map(Problem::of).collect(),
+            node_problems: node_findings.map(Problem::of).collect(),
             features: &self.features,
         }
     }
@@ -177,12 +177,12 @@ impl fmt::Display for ClusterFindings {
         }
         write!(f, "\n{}", table(&rows))?;
 
-        let of_nodes = self
-            .of_nodes()
-            .filter(|finding| !self.is_shown_above(finding))
+        let node_findings = self
+            .node_findings()
+            .filter(|finding| !self.is_in_host_section(finding))
             .chain(self.section(Section::FormerNode))
             .chain(self.section(Section::ServerToken));
-        write_lines(f, of_nodes)?;
+        write_lines(f, node_findings)?;
         f.write_str(&self.programs)?;
 
         let services = count(self.services, "Service");

@@ -64,7 +64,7 @@ impl ClusterView {
         }
     }
 
-    pub(crate) fn inquiries(&self) -> HashMap<String, Inquiry> {
+    pub(crate) fn agent_queries(&self) -> HashMap<String, Inquiry> {
         Inquiry::for_nodes(&self.objects.cluster, self.routing.has_routes())
     }
 
@@ -86,8 +86,8 @@ impl ClusterView {
             }
         }
 
-        add_new(&mut self.dns, roles, "dns", "addresses");
-        add_new(
+        extend_from_fact(&mut self.dns, roles, "dns", "addresses");
+        extend_from_fact(
             &mut self.certificate_problems,
             roles,
             "ingress",
@@ -95,14 +95,19 @@ impl ClusterView {
         );
     }
 
-    pub(crate) fn answered(&self) -> impl Iterator<Item = (&String, &NodeReport)> {
+    pub(crate) fn received_reports(&self) -> impl Iterator<Item = (&String, &NodeReport)> {
         self.reports
             .iter()
             .filter_map(|(node, report)| Some((node, report.as_ref().ok()?)))
     }
 }
 
-fn add_new<T: DeserializeOwned + PartialEq>(known: &mut Vec<T>, roles: &Status, role: &str, fact: &str) {
+fn extend_from_fact<T: DeserializeOwned + PartialEq>(
+    known: &mut Vec<T>,
+    roles: &Status,
+    role: &str,
+    fact: &str,
+) {
     let reported = roles
         .get(role)
         .and_then(|role| Vec::<T>::deserialize(&role.facts[fact]).ok());

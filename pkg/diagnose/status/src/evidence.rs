@@ -12,7 +12,7 @@ use svcnet_why::Cluster;
 use svcnet_why::node_ports::{PORTS, PortsQuestion, Withheld};
 use tokio::time::timeout;
 
-use crate::host_inspection::{HOST, HostInspection, HostQuestion, PODS_MAX};
+use crate::host_inspection::{HOST, HostInspection, HostQuery, PODS_MAX};
 use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
 use crate::routing_objects::{RecentResponses, recent_responses};
 
@@ -29,7 +29,7 @@ const ENDPOINTS_SAMPLED: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub struct Inquiry {
     report: ReportQuestion,
-    host: HostQuestion,
+    host: HostQuery,
     has_addresses: bool,
     has_routes: bool,
 }
@@ -52,16 +52,16 @@ impl Inquiry {
             .iter()
             .any(|found| service::load_balancer_ips(found).next().is_some());
 
-        let mut inquiries = HashMap::new();
+        let mut queries = HashMap::new();
         for found in &cluster.nodes {
             let pod_cidrs = node::pod_cidrs(found).into_iter().map(PodCidr::net).collect();
-            let inquiry = Self {
+            let query = Self {
                 report: ReportQuestion { pod_cidrs },
-                host: HostQuestion::default(),
+                host: HostQuery::default(),
                 has_addresses,
                 has_routes,
             };
-            inquiries.insert(found.metadata.name.clone().unwrap_or_default(), inquiry);
+            queries.insert(found.metadata.name.clone().unwrap_or_default(), query);
         }
 
         for slice in &cluster.slices {
@@ -71,14 +71,14 @@ impl Inquiry {
                 .filter_map(|endpoint| endpoint.node.zip(endpoint.pod))
                 .take(ENDPOINTS_SAMPLED);
             for (node, pod) in sampled {
-                if let Some(inquiry) = inquiries.get_mut(node)
-                    && inquiry.host.pods.len() < PODS_MAX
+                if let Some(query) = queries.get_mut(node)
+                    && query.host.pods.len() < PODS_MAX
                 {
-                    inquiry.host.pods.insert(format!("{namespace}/{pod}"));
+                    query.host.pods.insert(format!("{namespace}/{pod}"));
                 }
             }
         }
-        inquiries
+        queries
     }
 
     /// Queries the agent of a node. Returns within 12 seconds.
@@ -90,10 +90,10 @@ impl Inquiry {
         &self,
         agents: &Agents,
         node: &str,
-        limit: Duration,
+        duration: Duration,
     ) -> (Result<NodeReport, AskError>, Evidence) {
-        let deadline = tokio::time::Instant::now() + limit;
-        let report = match timeout(limit, agents.post(node, REPORT, &self.report)).await {
+        let deadline = tokio::time::Instant::now() + duration;
+        let report = match timeout(duration, agents.post(node, REPORT, &self.report)).await {
             Ok(report) => report,
             Err(_) => Err(cause_of_timeout(agents, node).await),
         };
@@ -103,9 +103,9 @@ impl Inquiry {
             return (report, Evidence::default());
         };
 
-        let everything = announcer::Question::default();
+        let all_addresses = announcer::Question::default();
         let state = if self.has_addresses && roles.contains_key("announcer") {
-            Some(agents.post(node, STATE, &everything))
+            Some(agents.post(node, STATE, &all_addresses))
         } else {
             None
         };
@@ -117,10 +117,10 @@ impl Inquiry {
         let all_ports = PortsQuestion::default();
 
         let (host, announcer, responses, ports) = tokio::join!(
-            until(deadline, Some(agents.post(node, HOST, &self.host))),
-            until(deadline, state),
-            until(deadline, responses),
-            until(deadline, Some(agents.post(node, PORTS, &all_ports))),
+            send_with_deadline(deadline, Some(agents.post(node, HOST, &self.host))),
+            send_with_deadline(deadline, state),
+            send_with_deadline(deadline, responses),
+            send_with_deadline(deadline, Some(agents.post(node, PORTS, &all_ports))),
         );
 
         let evidence = Evidence {
@@ -146,7 +146,7 @@ async fn cause_of_timeout(agents: &Agents, node: &str) -> AskError {
     AskError::Failed { node, why }
 }
 
-async fn until<T>(
+async fn send_with_deadline<T>(
     deadline: tokio::time::Instant,
     request: Option<impl Future<Output = Result<T, AskError>>>,
 ) -> Option<T> {
@@ -162,13 +162,13 @@ pub(crate) struct AgentResponses {
 
 pub(crate) async fn query_all(
     agents: &Agents,
-    inquiries: HashMap<String, Inquiry>,
-    limit: Duration,
+    queries: HashMap<String, Inquiry>,
+    duration: Duration,
 ) -> AgentResponses {
-    let requests: Vec<_> = inquiries
+    let requests: Vec<_> = queries
         .into_iter()
-        .map(|(node, inquiry)| async move {
-            let response = inquiry.query_with_timeout(agents, &node, limit).await;
+        .map(|(node, query)| async move {
+            let response = query.query_with_timeout(agents, &node, duration).await;
             (node, response)
         })
         .collect();

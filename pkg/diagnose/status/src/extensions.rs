@@ -195,9 +195,9 @@ fn matches_port_forwarding(rule: &Value) -> bool {
         )
 }
 
-fn lists_any(rule: &Value, field: &str, wanted: &[&str]) -> bool {
+fn lists_any(rule: &Value, field: &str, values: &[&str]) -> bool {
     rule.list(field)
         .iter()
         .filter_map(Value::as_str)
-        .any(|value| wanted.contains(&value))
+        .any(|value| values.contains(&value))
 }

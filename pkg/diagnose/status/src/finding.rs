@@ -176,10 +176,10 @@ impl Finding {
         }
     }
 
-    /// Sets a remedy that is a command. `keep` says how to make its effect permanent.
-    pub(crate) fn command(mut self, command: &str, keep: Option<&str>) -> Self {
-        self.remedy = match keep {
-            Some(how) => format!("{command} (to keep it: {how})"),
+    /// Sets a remedy that is a command. `persist_hint` says how to make its effect permanent.
+    pub(crate) fn command(mut self, command: &str, persist_hint: Option<&str>) -> Self {
+        self.remedy = match persist_hint {
+            Some(hint) => format!("{command} (to keep it: {hint})"),
             None => command.to_string(),
         };
         self.text = format!("{}; remedy: {}", self.text, self.remedy);

@@ -168,12 +168,12 @@ async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     };
 
     // Under another Kubernetes an agent may not query the others, so each one reports its own node.
-    let mut inquiries = view.inquiries();
-    if checks::is_under_other_kubernetes(&view.objects.cluster) {
-        inquiries.retain(|name, _| *name == node);
+    let mut queries = view.agent_queries();
+    if checks::has_external_api_server(&view.objects.cluster) {
+        queries.retain(|name, _| *name == node);
     }
 
-    view.add(query_all(&agents, inquiries, AGENT_TIMEOUT).await);
+    view.add(query_all(&agents, queries, AGENT_TIMEOUT).await);
 
     // The checks must not block the two worker threads that the roles share.
     svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings)
@@ -267,7 +267,8 @@ mod tests {
             first.0 == StatusCode::OK && first.1.contains("AgentDown"),
             "{first:?}"
         );
-        assert_eq!((&second, &gauge.scrape().await), (&first, &first));
+        assert_eq!(second, first);
+        assert_eq!(gauge.scrape().await, first);
         assert_eq!(runs.load(Ordering::Relaxed), 1);
 
         tokio::time::sleep(CACHE_TTL).await;

@@ -14,7 +14,7 @@ use svcnet_runtime::refusals::{self, Refused};
 use svcnet_runtime::undecodable::{self, Undecodable};
 use svcnet_runtime::{Status, ops, reported};
 
-use self::findings::{fault_text, of_roles, unresponsive_peers};
+use self::findings::{fault_text, role_findings, unresponsive_peers};
 use crate::catalogue::FindingId;
 use crate::count;
 use crate::finding::Finding;
@@ -31,7 +31,7 @@ pub struct HostStatus {
     pub(crate) undecodable: Undecodable,
     pub(crate) probes: Option<Probes>,
     /// Why no more pods can start here.
-    pub(crate) no_pod_address: Option<String>,
+    pub(crate) pod_cidr_exhaustion: Option<String>,
     pub(crate) leftover_token: Option<String>,
 }
 
@@ -39,7 +39,7 @@ pub struct HostStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StatusSource {
     /// On this host, at its operations port.
-    Here(SocketAddr),
+    Local(SocketAddr),
     /// On this node, through the API server.
     Node(String),
 }
@@ -47,21 +47,25 @@ pub(crate) enum StatusSource {
 impl HostStatus {
     /// Queries the process at this address.
     pub fn read(address: SocketAddr) -> Self {
-        let answer = ops::status(address);
-        let problem = problem(address, &answer);
-        Self::new(StatusSource::Here(address), problem, answer.unwrap_or_default())
+        let response = ops::status(address);
+        let problem = problem(address, &response);
+        Self::new(
+            StatusSource::Local(address),
+            problem,
+            response.unwrap_or_default(),
+        )
     }
 
     /// Builds the status from the response of a node's agent, or from its error.
-    pub(crate) fn of_node(node: &str, answer: Result<Status, String>) -> Self {
-        let problem = match &answer {
-            Ok(roles) => not_ready(roles),
+    pub(crate) fn of_node(node: &str, response: Result<Status, String>) -> Self {
+        let problem = match &response {
+            Ok(roles) => not_ready_reason(roles),
             Err(why) => Some(why.clone()),
         };
         Self::new(
             StatusSource::Node(node.to_string()),
             problem,
-            answer.unwrap_or_default(),
+            response.unwrap_or_default(),
         )
     }
 
@@ -79,7 +83,8 @@ impl HostStatus {
             refused_watches: reported(&roles, refusals::COMPONENT),
             undecodable: reported(&roles, undecodable::COMPONENT).unwrap_or_default(),
             probes: reported(&roles, "probe"),
-            no_pod_address: reported::<svcnet_cni::Facts>(&roles, "cni").and_then(|facts| facts.exhausted),
+            pod_cidr_exhaustion: reported::<svcnet_cni::Facts>(&roles, "cni")
+                .and_then(|facts| facts.exhausted),
             leftover_token: token.and_then(|token| token.warning(Timestamp::now())),
             roles,
         }
@@ -91,7 +96,7 @@ impl HostStatus {
 
     /// The findings that need no reports from other nodes.
     pub(crate) fn findings(&self, node: &str) -> Vec<Finding> {
-        let mut found = of_roles(node, self);
+        let mut found = role_findings(node, self);
         for fault in self.probes.iter().flat_map(|probes| &probes.faults) {
             if !unresponsive_peers(fault).is_empty() {
                 found.push(Finding::of_node(
@@ -112,11 +117,11 @@ fn problem(address: SocketAddr, status: &io::Result<Status>) -> Option<String> {
             Some(format!("svcnet is not running: nothing listens on {address}"))
         }
         Err(error) => Some(format!("svcnet is not responding on {address}: {error}")),
-        Ok(roles) => not_ready(roles),
+        Ok(roles) => not_ready_reason(roles),
     }
 }
 
-fn not_ready(roles: &Status) -> Option<String> {
+fn not_ready_reason(roles: &Status) -> Option<String> {
     let has_faults = reported::<Probes>(roles, "probe").is_some_and(|facts| !facts.faults.is_empty());
 
     let mut reasons = Vec::new();
@@ -142,7 +147,7 @@ impl fmt::Display for HostStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.problem.as_deref().unwrap_or("all roles are ready");
         match &self.source {
-            StatusSource::Here(_) => writeln!(f, "This host: {state}")?,
+            StatusSource::Local(_) => writeln!(f, "This host: {state}")?,
             StatusSource::Node(node) => writeln!(f, "Node {node}: {state}")?,
         }
 
@@ -164,7 +169,7 @@ impl fmt::Display for HostStatus {
         if let Some(probes) = &self.probes {
             write_probes(f, probes)?;
         }
-        if let Some(why) = &self.no_pod_address {
+        if let Some(why) = &self.pod_cidr_exhaustion {
             writeln!(
                 f,
                 "Pods: NO FREE ADDRESS for another pod on this node: {why}. Delete pods here, or start new ones on another node"

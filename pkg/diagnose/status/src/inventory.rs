@@ -16,13 +16,13 @@ use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webh
 /// Only svcnet's API server has this endpoint.
 const CALLS_PATH: &str = "/svcnet/v1/extensions";
 /// Permissions rarely change, and each refusal is a line in the audit log.
-const RETRY_REFUSED: Duration = Duration::from_secs(300);
+const FORBIDDEN_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The listed objects. Kinds that this user may not list are missing.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
     /// Nodes that joined with the server's own token; only administrators can list them.
-    pub(crate) with_server_token: Vec<String>,
+    pub(crate) server_token_nodes: Vec<String>,
     pub(crate) volumes: Vec<Volume>,
     /// Whether the PersistentVolumes could be listed.
     pub(crate) has_volumes: bool,
@@ -64,7 +64,7 @@ impl InventoryReader {
         );
 
         Inventory {
-            with_server_token: tokens
+            server_token_nodes: tokens
                 .unwrap_or_default()
                 .into_iter()
                 .flat_map(|token| token.nodes)
@@ -117,7 +117,7 @@ impl InventoryReader {
 
     async fn get<T: DeserializeOwned>(&self, path: &'static str) -> Option<T> {
         let refused_at = self.refused.lock().get(path).copied();
-        if refused_at.is_some_and(|at| at.elapsed() < RETRY_REFUSED) {
+        if refused_at.is_some_and(|at| at.elapsed() < FORBIDDEN_RETRY_INTERVAL) {
             return None;
         }
 
@@ -160,7 +160,7 @@ mod tests {
 
         for _ in 0..2 {
             let inventory = reader.read().await;
-            assert_eq!(inventory.with_server_token, ["n2"]);
+            assert_eq!(inventory.server_token_nodes, ["n2"]);
             assert!(inventory.extensions.definitions.is_none());
             assert_eq!(refusals.load(Ordering::Relaxed), 6);
         }

@@ -88,14 +88,14 @@ pub fn json(host: &HostStatus, cluster: &ClusterStatus) -> serde_json::Result<St
     let report = Report {
         healthy: host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
         findings: cluster.findings(),
-        host: host.map(|host| of_host(host, cluster)),
+        host: host.map(|host| host_json(host, cluster)),
         cluster: cluster.cluster.as_ref().ok().map(ClusterFindings::sections),
         api_error: cluster.cluster.as_ref().err().map(api_error_text),
     };
     serde_json::to_string_pretty(&report)
 }
 
-fn of_host<'a>(host: &'a HostStatus, cluster: &'a ClusterStatus) -> Host<'a> {
+fn host_json<'a>(host: &'a HostStatus, cluster: &'a ClusterStatus) -> Host<'a> {
     let roles = host.roles.iter().map(|(name, part)| {
         let role = Role {
             ready: part.ready,

@@ -67,7 +67,7 @@ pub use routing_objects::RoutingObjects;
 pub use survey::{Survey, survey};
 
 /// The maximum number of names in one message.
-const NAMED_MAX: usize = 3;
+const LISTED_MAX: usize = 3;
 
 /// Formats a number with a noun, as in `1 operation` or `2 operations`.
 fn count(number: usize, noun: &str) -> String {
@@ -80,7 +80,7 @@ fn abbreviated_list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let named: Vec<String> = items
         .by_ref()
-        .take(NAMED_MAX)
+        .take(LISTED_MAX)
         .map(|item| item.to_string())
         .collect();
 

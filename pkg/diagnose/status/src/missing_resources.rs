@@ -26,8 +26,8 @@ pub(crate) fn pods(data_dir: &Path, networks: &[IpNet]) -> Vec<String> {
     let mut found = pods_without_network(data_dir, networks);
     if !found.is_empty() {
         thread::sleep(GRACE_PERIOD);
-        let still = pods_without_network(data_dir, networks);
-        found.retain(|pod, _| still.contains_key(pod));
+        let remaining = pods_without_network(data_dir, networks);
+        found.retain(|pod, _| remaining.contains_key(pod));
     }
 
     found

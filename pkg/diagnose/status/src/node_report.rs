@@ -41,7 +41,7 @@ pub struct NodeReport {
 impl NodeReport {
     /// Builds the report. This runs in the agent, and blocks. `metrics` renders the metrics of its process.
     pub fn read(
-        question: &ReportQuestion,
+        query: &ReportQuestion,
         mut roles: Status,
         data_dir: &Path,
         proxy: Option<&Inspector>,
@@ -53,7 +53,7 @@ impl NodeReport {
         if let Some(line) = missing_resources::disk(data_dir) {
             missing.push(line);
         }
-        missing.extend(missing_resources::pods(data_dir, &question.pod_cidrs));
+        missing.extend(missing_resources::pods(data_dir, &query.pod_cidrs));
         claim_directories::report(&mut roles, data_dir);
 
         Self {

@@ -45,7 +45,7 @@ const COREDNS: &str = "CoreDNS";
 const METALLB: &str = "MetalLB";
 
 /// Renders the table. It is empty if svcnet registers all nodes itself, because these run only svcnet.
-pub(crate) fn table_of(nodes: &[Node], pods: &[Pod]) -> String {
+pub(crate) fn provider_table(nodes: &[Node], pods: &[Pod]) -> String {
     let pods: Vec<(&Pod, &str)> = pods
         .iter()
         .filter_map(|pod| Some((pod, program_of(pod)?)))
@@ -60,8 +60,8 @@ pub(crate) fn table_of(nodes: &[Node], pods: &[Pod]) -> String {
         return String::new();
     }
 
-    let head = ["NODE", "PROXY", "POD NETWORK", "DNS", "LOADBALANCER"].map(str::to_string);
-    format!("\n{}", table(&[vec![head], rows].concat()))
+    let header = ["NODE", "PROXY", "POD NETWORK", "DNS", "LOADBALANCER"].map(str::to_string);
+    format!("\n{}", table(&[vec![header], rows].concat()))
 }
 
 /// Whether svcnet itself runs the node's pods, as it does in a lab.
@@ -71,11 +71,11 @@ fn has_lab_kubelet(node: &Node) -> bool {
 
 fn row(node: &Node, pods: &[(&Pod, &str)]) -> [String; 5] {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let has_kube_proxy = running(pods, KUBE_PROXY).any(|pod| pod::node_name(pod) == Some(name));
-    let has_metallb = running(pods, METALLB).any(|pod| pod::node_name(pod) == Some(name));
+    let has_kube_proxy = running_pods(pods, KUBE_PROXY).any(|pod| pod::node_name(pod) == Some(name));
+    let has_metallb = running_pods(pods, METALLB).any(|pod| pod::node_name(pod) == Some(name));
     let has_flannel = Announcement::of(node).is_some_and(|announced| announced.is_of_flannel(name));
     // A node's own DNS server answers before CoreDNS, which serves all others from anywhere.
-    let uses_coredns = !has_role(node, "dns") && running(pods, COREDNS).next().is_some();
+    let uses_coredns = !has_role(node, "dns") && running_pods(pods, COREDNS).next().is_some();
 
     [
         name.to_string(),
@@ -86,7 +86,7 @@ fn row(node: &Node, pods: &[(&Pod, &str)]) -> [String; 5] {
     ]
 }
 
-fn running<'a>(pods: &[(&'a Pod, &str)], program: &str) -> impl Iterator<Item = &'a Pod> {
+fn running_pods<'a>(pods: &[(&'a Pod, &str)], program: &str) -> impl Iterator<Item = &'a Pod> {
     pods.iter()
         .filter(move |(pod, known)| *known == program && pod::phase(pod) == "Running")
         .map(|(pod, _)| *pod)
@@ -117,14 +117,15 @@ mod tests {
     use super::*;
 
     fn node(name: &str, version: &str, annotations: Value) -> Node {
-        let node = json!({
+        let mut node = json!({
             "metadata": { "name": name, "annotations": annotations },
             "status": { "nodeInfo": { "kubeletVersion": version } },
         });
+
         // The other fields of nodeInfo are required.
         let mut filled = serde_json::to_value(k8s_openapi::api::core::v1::NodeSystemInfo::default()).unwrap();
         filled["kubeletVersion"] = json!(version);
-        let mut node = node;
+
         node["status"]["nodeInfo"] = filled;
         serde_json::from_value(node).unwrap()
     }
@@ -146,15 +147,15 @@ mod tests {
             "flannel.alpha.coreos.com/kube-subnet-manager": "true",
             "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
         });
-        let mut changing = flannel.clone();
-        changing["svcnet.io/roles"] = json!("proxy");
+        let mut migrating = flannel.clone();
+        migrating["svcnet.io/roles"] = json!("proxy");
         let nodes = [
             node(
                 "n1",
                 "v1.34.3",
                 json!({ "svcnet.io/roles": "overlay,policy,cni,proxy,dns,announcer" }),
             ),
-            node("n2", "v1.34.3", changing),
+            node("n2", "v1.34.3", migrating),
             node("n3", "v1.34.3", flannel),
         ];
         let pods = [
@@ -170,8 +171,9 @@ n1     svcnet               svcnet        svcnet    svcnet
 n2     svcnet, kube-proxy   flannel       CoreDNS   -
 n3     kube-proxy           flannel       CoreDNS   MetalLB
 ";
-        assert_eq!(table_of(&nodes, &pods), expected);
+        assert_eq!(provider_table(&nodes, &pods), expected);
+
         let own = ["v1.33.0+svcnet", "v1.33.0+svcnet.lab"].map(|version| node("n1", version, json!({})));
-        assert_eq!(table_of(&own, &[]), "");
+        assert_eq!(provider_table(&own, &[]), "");
     }
 }

@@ -44,18 +44,18 @@ pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, P
     let mut by_name: BTreeMap<String, SplitClaim> = BTreeMap::new();
     for (node, path) in reported {
         if cluster.node(node).is_some_and(node::has_kubelet) {
-            add(&mut by_name, node, path);
+            add_directory(&mut by_name, node, path);
         }
     }
 
     // Running pods reveal the directories of nodes whose agent is older, or did not respond.
     let mut consumers: BTreeMap<ObjectKey, Vec<&str>> = BTreeMap::new();
-    for running in cluster.pods.iter().filter(|found| pod::phase(found) == "Running") {
-        let Some(node) = pod::node_name(running) else {
+    for running_pod in cluster.pods.iter().filter(|found| pod::phase(found) == "Running") {
+        let Some(node) = pod::node_name(running_pod) else {
             continue;
         };
-        let namespace = running.metadata.namespace.as_deref().unwrap_or_default();
-        for claim in pod::claims(running) {
+        let namespace = running_pod.metadata.namespace.as_deref().unwrap_or_default();
+        for claim in pod::claims(running_pod) {
             consumers
                 .entry(ObjectKey::new(namespace, claim))
                 .or_default()
@@ -64,15 +64,15 @@ pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, P
     }
 
     for volume in volumes {
-        let Some(home) = &volume.provisioned_on else {
+        let Some(volume_node) = &volume.provisioned_on else {
             continue;
         };
         let Some(path) = &volume.path else {
             continue;
         };
 
-        if let Some(claim) = add(&mut by_name, home, Path::new(path)) {
-            claim.volume_node = Some(home.clone());
+        if let Some(claim) = add_directory(&mut by_name, volume_node, Path::new(path)) {
+            claim.volume_node = Some(volume_node.clone());
         }
 
         // A released volume still has the name of its claim, which may belong to a new one.
@@ -81,7 +81,7 @@ pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, P
             && let Some(nodes) = consumers.get(&claim.key)
         {
             for node in nodes {
-                add(&mut by_name, node, Path::new(path));
+                add_directory(&mut by_name, node, Path::new(path));
             }
         }
     }
@@ -93,7 +93,7 @@ pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, P
 }
 
 /// Records a directory on a node. Returns its claim, unless the name is not that of a claim's directory.
-fn add<'a>(
+fn add_directory<'a>(
     by_name: &'a mut BTreeMap<String, SplitClaim>,
     node: &str,
     path: &Path,
@@ -119,9 +119,9 @@ impl SplitClaim {
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
         self.directories.iter().map(|(node, path)| {
             let remedy = match &self.volume_node {
-                Some(home) if home == node => "is its volume, which new pods use".to_string(),
-                Some(home) => format!(
-                    "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on {home}, then remove it"
+                Some(volume_node) if volume_node == node => "is its volume, which new pods use".to_string(),
+                Some(volume_node) => format!(
+                    "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on {volume_node}, then remove it"
                 ),
                 None => "is one of several copies. Merge them on the node of the claim's PersistentVolume, then remove the others".to_string(),
             };
@@ -205,10 +205,13 @@ mod tests {
         );
 
         let healthy = cluster(json!([pod("n1", "Running"), pod("n3", "Pending")]));
-        let at_home = ("n1".to_string(), copy);
-        assert_eq!(find(&healthy, &[volume()], std::slice::from_ref(&at_home)), []);
+        let on_volume_node = ("n1".to_string(), copy);
+        assert_eq!(
+            find(&healthy, &[volume()], std::slice::from_ref(&on_volume_node)),
+            []
+        );
 
-        let without_volume = find(&healthy, &[], &[at_home, reported[0].clone()]);
+        let without_volume = find(&healthy, &[], &[on_volume_node, reported[0].clone()]);
         assert_eq!(without_volume[0].findings().count(), 2);
     }
 }

@@ -25,8 +25,8 @@ pub struct Survey {
 /// Reads the API and queries every agent.
 pub async fn survey(agents: &Agents) -> anyhow::Result<Survey> {
     let mut view = ClusterView::read(agents.client()).await?;
-    view.add(query_all(agents, view.inquiries(), AGENT_TIMEOUT).await);
-    Ok(Survey::of_view(view))
+    view.add(query_all(agents, view.agent_queries(), AGENT_TIMEOUT).await);
+    Ok(Survey::from_view(view))
 }
 
 impl Survey {
@@ -41,7 +41,7 @@ impl Survey {
         let mut view = ClusterView::new(objects, routing);
         view.inventory = inventory;
         view.add(AgentResponses { reports, evidence });
-        Self::of_view(view)
+        Self::from_view(view)
     }
 
     /// Like [`Self::with_inventory`], without the findings that need an [`Inventory`].
@@ -68,7 +68,7 @@ impl Survey {
         Self::new(objects, routing, reports, BTreeMap::new())
     }
 
-    fn of_view(view: ClusterView) -> Self {
+    fn from_view(view: ClusterView) -> Self {
         Self {
             findings: ClusterFindings::of(&view),
             agents: view.reports,

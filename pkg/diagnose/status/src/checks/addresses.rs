@@ -61,12 +61,12 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
     let omissions = balancing.omissions(&cluster.nodes, services.clone());
     let networks = Networks::of(view);
 
-    let mut found = of_configuration(view);
+    let mut found = check_configuration(view);
     for service in services.filter(|service| service::is_load_balancer(service)) {
         let key = ObjectKey::of(&service.metadata);
         let missing = missing.get(key.to_string().as_str()).copied();
         if service::load_balancer_ingress(service).is_empty() {
-            found.push(pending(cluster, service, &key, missing));
+            found.push(pending_address(cluster, service, &key, missing));
             continue;
         }
 
@@ -88,7 +88,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
             found.push(not_advertised(view, &key, *address, *why, &networks));
         } else if index.has_endpoints(&key) {
             let faults: Vec<Finding> = service::load_balancer_ips(service)
-                .filter_map(|address| of_address(view, &key, address, &networks))
+                .filter_map(|address| check_address(view, &key, address, &networks))
                 .collect();
             if faults.is_empty()
                 && let Some(finding) = announcer_not_ready(view, &key)
@@ -99,7 +99,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
         }
     }
 
-    found.extend(pools_outside(view, &networks));
+    found.extend(pools_outside_networks(view, &networks));
     found
 }
 
@@ -124,16 +124,16 @@ impl Networks {
         }
     }
 
-    fn contain(&self, address: IpAddr) -> bool {
+    fn contains(&self, address: IpAddr) -> bool {
         self.known.iter().any(|net| net.contains(&address))
     }
 
-    /// Describes the subnets in the family of `like`.
-    fn text(&self, like: IpAddr) -> String {
+    /// Describes the subnets in the family of `reference`.
+    fn text(&self, reference: IpAddr) -> String {
         let same_family = self
             .known
             .iter()
-            .filter(|net| net.addr().is_ipv6() == like.is_ipv6());
+            .filter(|net| net.addr().is_ipv6() == reference.is_ipv6());
         match abbreviated_list(same_family) {
             text if text.is_empty() => "no node has an address of that family".to_string(),
             text => format!("the nodes are in {text}"),
@@ -141,7 +141,7 @@ impl Networks {
     }
 }
 
-fn pending(
+fn pending_address(
     cluster: &Cluster,
     service: &Service,
     key: &ObjectKey,
@@ -157,13 +157,13 @@ fn pending(
     };
 
     // A Gateway's conditions say whether the nodes' addresses serve it.
-    let is_of_gateway = service
+    let is_gateway_service = service
         .metadata
         .labels
         .as_ref()
         .is_some_and(|labels| labels.contains_key(LABEL_GATEWAY));
-    let is_of_ingress = *key == ObjectKey::new(ingress_names::NAMESPACE, ingress_names::CONTROLLER);
-    let id = if is_of_gateway || is_of_ingress {
+    let is_ingress_service = *key == ObjectKey::new(ingress_names::NAMESPACE, ingress_names::CONTROLLER);
+    let id = if is_gateway_service || is_ingress_service {
         predicate += ", so clients connect to the nodes' own addresses";
         Id::IngressOnNodeAddresses
     } else {
@@ -190,14 +190,14 @@ fn not_advertised(
 ) -> Finding {
     let cause = format!("{key} ({address}): {why}");
     let object = ObjectRef::new("Service", key);
-    if networks.contain(address) || why == Omission::NodeSelector {
+    if networks.contains(address) || why == Omission::NodeSelector {
         return Finding::new(Id::AddressNotAdvertised, object, cause)
             .remedy(Id::AddressNotAdvertised.remedy());
     }
 
     // An address outside the pools was assigned by another implementation.
     let uses_bgp = view
-        .answered()
+        .received_reports()
         .any(|(_, report)| report.roles.contains_key(BGP_COMPONENT));
     if uses_bgp && why != Omission::NoPool {
         let remedy = "create a BGPAdvertisement that selects the pool and the Service";
@@ -207,7 +207,12 @@ fn not_advertised(
 }
 
 /// Checks an address against the announcers' actual state.
-fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &Networks) -> Option<Finding> {
+fn check_address(
+    view: &ClusterView,
+    key: &ObjectKey,
+    address: IpAddr,
+    networks: &Networks,
+) -> Option<Finding> {
     let mut states: Vec<(&str, &AddressState)> = Vec::new();
     for (node, evidence) in &view.evidence {
         if let Some(announcer) = &evidence.announcer
@@ -229,7 +234,7 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     if states.iter().any(|(_, state)| !state.links.is_empty()) {
         // A router with an address in the pool's subnet may share the link with the nodes.
         let is_requested = states.iter().any(|(_, state)| state.is_requested);
-        if networks.contain(address) || !networks.is_complete || is_requested || has_bgp_route(view, address)
+        if networks.contains(address) || !networks.is_complete || is_requested || has_bgp_route(view, address)
         {
             return None;
         }
@@ -284,9 +289,9 @@ fn has_bgp_route(view: &ClusterView, address: IpAddr) -> bool {
 fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
     let name = view.objects.balancing.announcers.get(key)?;
     let holder = view.objects.cluster.node(name)?;
-    let is_cut_off =
+    let is_isolated =
         node::condition(holder, CONDITION_POD_NETWORK).is_some_and(|condition| condition.status == "False");
-    if node::is_ready(holder) && !is_cut_off {
+    if node::is_ready(holder) && !is_isolated {
         return None;
     }
 
@@ -302,7 +307,7 @@ fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
 
 /// Pools that are announced outside the clients' networks. If that is certain, their Services get separate
 /// findings.
-fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
+fn pools_outside_networks(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
     let balancing = &view.objects.balancing;
     let inspected = view
         .evidence
@@ -320,7 +325,7 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
             .ranges()
             .unwrap_or_default()
             .into_iter()
-            .find(|range| !networks.contain(range.first()) && !networks.contain(range.last()));
+            .find(|range| !networks.contains(range.first()) && !networks.contains(range.last()));
 
         if let Some(range) = outside
             && balancing.is_layer2_only(pool)
@@ -340,7 +345,7 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
     found
 }
 
-fn of_configuration(view: &ClusterView) -> Vec<Finding> {
+fn check_configuration(view: &ClusterView) -> Vec<Finding> {
     let Objects {
         cluster, balancing, ..
     } = &view.objects;

@@ -47,16 +47,16 @@ pub(super) fn explain(view: &ClusterView, found: &mut Vec<Finding>) {
         let finding = &found[index];
         if finding.id == Id::CertificateUnusable
             && let Some(requester) = requester(&users, finding)
-            && let Some(better) = with_issuer(view, finding, requester, found)
+            && let Some(with_remedy) = with_issuer(view, finding, requester, found)
         {
             explained.insert(&requester.object);
-            found[index] = better;
+            found[index] = with_remedy;
         }
     }
 
     for user in users.iter().filter(|user| !explained.contains(&user.object)) {
         if let Some(Issuer::CertManager(annotation)) = user.issuer
-            && lacks_cert_manager(view)
+            && is_cert_manager_missing(view)
         {
             let cause = format!(
                 "{} {}: {}",
@@ -102,7 +102,7 @@ fn with_issuer(
     let mut cause = finding.cause.clone();
 
     let remedy = match requester.issuer? {
-        Issuer::CertManager(annotation) if lacks_cert_manager(view) => {
+        Issuer::CertManager(annotation) if is_cert_manager_missing(view) => {
             cause = format!("{cause}; {}", ignored_annotation(annotation));
             INSTALL_REMEDY.into()
         }
@@ -116,7 +116,7 @@ fn with_issuer(
         Issuer::Acme if requester.has_finding(all, Id::AcmeSkipped) => return None,
         Issuer::Acme
             if view
-                .answered()
+                .received_reports()
                 .any(|(_, report)| report.roles.contains_key(ACME_COMPONENT)) =>
         {
             Remedy::with_command("wait for svcnet's order", events)
@@ -135,7 +135,7 @@ fn ignored_annotation(annotation: &str) -> String {
     format!("the annotation {annotation} orders and renews nothing, because cert-manager is not installed")
 }
 
-fn lacks_cert_manager(view: &ClusterView) -> bool {
+fn is_cert_manager_missing(view: &ClusterView) -> bool {
     let Some(definitions) = &view.inventory.extensions.definitions else {
         return false;
     };

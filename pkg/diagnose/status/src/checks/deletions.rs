@@ -27,26 +27,28 @@ struct Blocker {
 }
 
 pub(super) fn check(cluster: &Cluster, extensions: &Extensions) -> Vec<Finding> {
-    let of_namespaces = cluster
+    let namespaces = cluster
         .namespaces
         .iter()
-        .filter_map(|namespace| of_namespace(cluster, namespace));
-    let of_definitions = extensions
+        .filter_map(|namespace| check_namespace(cluster, namespace));
+    let definitions = extensions
         .definitions
         .iter()
         .flatten()
-        .filter_map(|definition| of_definition(definition, cluster.now));
-    of_namespaces.chain(of_definitions).collect()
+        .filter_map(|definition| check_definition(definition, cluster.now));
+    namespaces.chain(definitions).collect()
 }
 
-fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
+fn check_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
     let name = namespace.metadata.name.as_deref()?;
     let since = namespace.metadata.deletion_timestamp.as_ref()?.0;
 
-    let Blocker { cause, remedy } = match failure(namespace, name) {
+    let Blocker { cause, remedy } = match controller_failure(namespace, name) {
         Some(failure) if is_older(since, FAILURE_TIMEOUT_SECONDS, cluster.now) => failure,
-        _ if !is_older(since, TIMEOUT_SECONDS, cluster.now) || awaits_pods(cluster, name) => return None,
-        _ => obstacle(namespace, name),
+        _ if !is_older(since, TIMEOUT_SECONDS, cluster.now) || has_terminating_pods(cluster, name) => {
+            return None;
+        }
+        _ => find_blocker(namespace, name),
     };
 
     let cause = format!("namespace {name} has been terminating since {since}: {cause}");
@@ -54,9 +56,9 @@ fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
 }
 
 /// The error that the namespace controller reports, and its remedy.
-fn failure(namespace: &Namespace, name: &str) -> Option<Blocker> {
-    let discovery = message(namespace, "NamespaceDeletionDiscoveryFailure")
-        .or_else(|| message(namespace, "NamespaceDeletionGroupVersionParsingFailure"));
+fn controller_failure(namespace: &Namespace, name: &str) -> Option<Blocker> {
+    let discovery = condition_message(namespace, "NamespaceDeletionDiscoveryFailure")
+        .or_else(|| condition_message(namespace, "NamespaceDeletionGroupVersionParsingFailure"));
     if let Some(cause) = discovery {
         let remedy = Remedy::with_command(
             "repair or delete the APIService that is not available",
@@ -68,7 +70,7 @@ fn failure(namespace: &Namespace, name: &str) -> Option<Blocker> {
         });
     }
 
-    let cause = message(namespace, "NamespaceDeletionContentFailure")?;
+    let cause = condition_message(namespace, "NamespaceDeletionContentFailure")?;
     let remedy = Remedy::with_command(
         "repair what rejects the deletion, such as a webhook",
         format!("kubectl describe namespace {name}"),
@@ -80,10 +82,10 @@ fn failure(namespace: &Namespace, name: &str) -> Option<Blocker> {
 }
 
 /// Finds the objects or finalizers that the deletion waits for.
-fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
+fn find_blocker(namespace: &Namespace, name: &str) -> Blocker {
     let remaining: Vec<&str> = ["NamespaceContentRemaining", "NamespaceFinalizersRemaining"]
         .into_iter()
-        .filter_map(|type_| message(namespace, type_))
+        .filter_map(|type_| condition_message(namespace, type_))
         .collect();
     if !remaining.is_empty() {
         let advice =
@@ -110,7 +112,7 @@ fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
             format!("kubectl replace --raw /api/v1/namespaces/{name}/finalize -f FILE"),
         );
         return Blocker {
-            cause: waits_for(foreign),
+            cause: finalizer_cause(foreign),
             remedy,
         };
     }
@@ -122,7 +124,7 @@ fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
                 .into(),
         },
         Some(finalizers) => Blocker {
-            cause: waits_for(finalizers),
+            cause: finalizer_cause(finalizers),
             remedy: Remedy::with_command(
                 "repair its controller, or remove it",
                 format!("kubectl edit namespace {name}"),
@@ -132,7 +134,7 @@ fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
 }
 
 /// The message of a condition that is true.
-fn message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a str> {
+fn condition_message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a str> {
     let conditions = namespace.status.as_ref()?.conditions.as_ref()?;
     let condition = conditions
         .iter()
@@ -141,7 +143,7 @@ fn message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a str> {
 }
 
 /// Whether a pod is still in its grace period. The `deletionTimestamp` of a pod is the end of that period.
-fn awaits_pods(cluster: &Cluster, namespace: &str) -> bool {
+fn has_terminating_pods(cluster: &Cluster, namespace: &str) -> bool {
     cluster
         .pods
         .iter()
@@ -151,7 +153,7 @@ fn awaits_pods(cluster: &Cluster, namespace: &str) -> bool {
         .any(|deadline| !is_older(deadline.0, TIMEOUT_SECONDS, cluster.now))
 }
 
-fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
+fn check_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
     let name = &definition.metadata.name;
     let finalizers = &definition.metadata.finalizers;
     let since = definition.metadata.deletion_timestamp.as_ref()?.0;
@@ -177,7 +179,7 @@ fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
         }
     } else {
         Blocker {
-            cause: waits_for(finalizers),
+            cause: finalizer_cause(finalizers),
             remedy: Remedy::with_command(
                 "repair its controller, or remove it",
                 format!("kubectl edit crd {name}"),
@@ -190,7 +192,7 @@ fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
     Some(Finding::new(Id::DefinitionStuck, object, cause).remedy(remedy))
 }
 
-fn waits_for<T: ToString>(finalizers: impl IntoIterator<Item = T>) -> String {
+fn finalizer_cause<T: ToString>(finalizers: impl IntoIterator<Item = T>) -> String {
     format!("it waits for the finalizer {}", abbreviated_list(finalizers))
 }
 

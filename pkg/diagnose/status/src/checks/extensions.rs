@@ -29,23 +29,23 @@ pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Fi
             webhook.name, webhook.configuration_kind, webhook.configuration
         );
         if let Some(outage) = outage(extensions, index, &caller, webhook.service.as_ref()) {
-            found.push(of_webhook(webhook, outage));
+            found.push(webhook_finding(webhook, outage));
         }
     }
 
     for conversion in &extensions.conversions {
         let caller = format!("conversion webhook of {}", conversion.definition);
         if let Some(outage) = outage(extensions, index, &caller, conversion.service.as_ref()) {
-            found.push(of_conversion(conversion, outage));
+            found.push(conversion_finding(conversion, outage));
         }
     }
 
-    found.extend(extensions.unavailable_apis.iter().map(of_api));
+    found.extend(extensions.unavailable_apis.iter().map(api_service_finding));
 
     let by_policy = extensions
         .denials
         .chunk_by(|a, b| a.kind == b.kind && a.policy == b.policy);
-    found.extend(by_policy.filter_map(of_policy));
+    found.extend(by_policy.filter_map(policy_finding));
     found
 }
 
@@ -80,7 +80,7 @@ fn outage(
     )))
 }
 
-fn of_webhook(webhook: &Webhook, outage: Outage) -> Finding {
+fn webhook_finding(webhook: &Webhook, outage: Outage) -> Finding {
     let (id, cause) = match outage {
         Outage::Service(cause) if webhook.ignores_failure => (Id::WebhookBypassed, cause),
         Outage::Service(cause) => (Id::WebhookDown, cause),
@@ -114,7 +114,7 @@ fn of_webhook(webhook: &Webhook, outage: Outage) -> Finding {
         .remedy(Remedy::with_command("repair the webhook, or remove it", delete))
 }
 
-fn of_conversion(conversion: &Conversion, outage: Outage) -> Finding {
+fn conversion_finding(conversion: &Conversion, outage: Outage) -> Finding {
     let (id, cause) = match outage {
         Outage::Service(cause) => (Id::ConversionWebhookDown, cause),
         Outage::LastCall(cause) => (Id::WebhookCallFailed, cause),
@@ -127,7 +127,7 @@ fn of_conversion(conversion: &Conversion, outage: Outage) -> Finding {
         .remedy("repair the operator that serves the webhook")
 }
 
-fn of_api(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
+fn api_service_finding(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
     let cause = format!(
         "APIService {name} is unavailable: {message}. Requests for its API fail, and discovery is incomplete"
     );
@@ -142,7 +142,7 @@ fn of_api(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
     ))
 }
 
-fn of_policy(denials: &[Denial]) -> Option<Finding> {
+fn policy_finding(denials: &[Denial]) -> Option<Finding> {
     let Denial {
         kind,
         policy,
@@ -245,8 +245,8 @@ mod tests {
                 expected.map(|(id, _)| id),
                 "{service}"
             );
-            if let Some((_, words)) = expected {
-                assert!(found[0].text.contains(words), "{}", found[0].text);
+            if let Some((_, fragment)) = expected {
+                assert!(found[0].text.contains(fragment), "{}", found[0].text);
                 assert_eq!(
                     found[0].command.as_deref(),
                     Some("kubectl delete validatingwebhookconfiguration guard")

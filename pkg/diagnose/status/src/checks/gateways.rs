@@ -17,17 +17,17 @@ use crate::catalogue::FindingId as Id;
 use crate::finding::{Finding, ObjectRef, Remedy};
 use crate::routing_objects::RoutingObjects;
 
-/// Checks the Gateways and the status of their routes. `of_backends` are the findings about the routes'
+/// Checks the Gateways and the status of their routes. `backend_findings` are the findings about the routes'
 /// backends.
-pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Finding> {
+pub(super) fn check(routing: &RoutingObjects, backend_findings: &[Finding]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut existing = BTreeSet::new();
     for gateway in routing.gateways.iter().flatten() {
-        found.extend(of_gateway(gateway));
+        found.extend(gateway_findings(gateway));
         existing.insert(ObjectKey::of(&gateway.metadata));
     }
 
-    let lacking_backends: BTreeSet<&ObjectRef> = of_backends
+    let routes_missing_backends: BTreeSet<&ObjectRef> = backend_findings
         .iter()
         .filter(|finding| finding.id == Id::RouteBackendMissing)
         .map(|finding| &finding.object)
@@ -66,9 +66,9 @@ pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Fi
                 let predicate = format!("has an invalid rule: {}", condition.message());
                 found.push(route_finding(Id::RouteInvalid, &object, &predicate));
             } else if let Some(condition) = conditions.find_false("ResolvedRefs")
-                && !lacking_backends.contains(&object)
+                && !routes_missing_backends.contains(&object)
             {
-                let id = if has_spare_references(&route.spec) {
+                let id = if has_optional_references(&route.spec) {
                     Id::RouteDegraded
                 } else {
                     Id::RouteInvalid
@@ -89,7 +89,7 @@ fn route_finding(id: Id, route: &ObjectRef, predicate: &str) -> Finding {
 
 /// Whether a route has references that requests do not need: mirrors, and backends of weight 0. The condition
 /// `ResolvedRefs` does not say which reference is invalid.
-fn has_spare_references(route: &Route) -> bool {
+fn has_optional_references(route: &Route) -> bool {
     route.rules.iter().any(|rule| {
         !rule.mirrors.is_empty()
             || rule.backends.iter().any(|backend| {
@@ -102,7 +102,7 @@ fn has_spare_references(route: &Route) -> bool {
     })
 }
 
-fn of_gateway(gateway: &DynamicObject) -> Vec<Finding> {
+fn gateway_findings(gateway: &DynamicObject) -> Vec<Finding> {
     let status = Gateway::new(&gateway.metadata, &gateway.data).status();
     let key = ObjectKey::of(&gateway.metadata);
 

@@ -31,7 +31,7 @@ use svcnet_model::read::service::ServicePort;
 use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
-pub(crate) use self::nodes::{has_role, is_under_other_kubernetes, node_state};
+pub(crate) use self::nodes::{has_external_api_server, has_role, node_state};
 use crate::cluster_view::ClusterView;
 use crate::finding::{self, Finding};
 use crate::split_claims::SplitClaim;

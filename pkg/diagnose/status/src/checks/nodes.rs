@@ -24,8 +24,8 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         match report {
             Ok(report) => {
                 let host = HostStatus::of_node(name, Ok(report.roles.clone()));
-                found.extend(host::findings::of_roles(name, &host));
-                found.extend(host::findings::of_report(name, report));
+                found.extend(host::findings::role_findings(name, &host));
+                found.extend(host::findings::report_findings(name, report));
             }
             // The finding `NodeNotReady` already reports such a node.
             Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
@@ -35,7 +35,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
                 found.push(Finding::of_node(Id::AgentDown, name, error.to_string()).remedy(remedy));
             }
             Err(error) => unchecked
-                .entry(why_unchecked(view, error))
+                .entry(query_failure_text(view, error))
                 .or_default()
                 .push(name),
         }
@@ -50,7 +50,12 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         found.push(Finding::new(Id::AgentUnchecked, object, cause));
     }
 
-    found.extend(cluster.nodes.iter().flat_map(|node| of_conditions(view, node)));
+    found.extend(
+        cluster
+            .nodes
+            .iter()
+            .flat_map(|node| condition_findings(view, node)),
+    );
 
     for diagnosis in findings::diagnose_former_nodes(&cluster.nodes) {
         let reason = &diagnosis.reason;
@@ -58,8 +63,8 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         found.push(Finding::new(Id::FormerNode, object, &reason.text).maybe_remedy(Remedy::of(&diagnosis)));
     }
 
-    if !view.inventory.with_server_token.is_empty() {
-        let nodes = view.inventory.with_server_token.join(", ");
+    if !view.inventory.server_token_nodes.is_empty() {
+        let nodes = view.inventory.server_token_nodes.join(", ");
         let cause = format!("joined with the server's own token, which admits any node: {nodes}");
         let remedy = Remedy::with_command(
             "remove it from their settings, then replace it (the nodes stay members)",
@@ -71,7 +76,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
 }
 
 /// Describes a failed query without the node's name, so that nodes with the same cause share one finding.
-fn why_unchecked(view: &ClusterView, error: &AskError) -> String {
+fn query_failure_text(view: &ClusterView, error: &AskError) -> String {
     let AskError::Failed { why, .. } = error else {
         return error.to_string();
     };
@@ -91,7 +96,7 @@ fn why_unchecked(view: &ClusterView, error: &AskError) -> String {
     }
 }
 
-fn of_conditions(view: &ClusterView, node: &Node) -> Vec<Finding> {
+fn condition_findings(view: &ClusterView, node: &Node) -> Vec<Finding> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let has_report = view.reports.get(name).is_some_and(Result::is_ok);
     let mut found = Vec::new();
@@ -133,7 +138,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
         // The response of another release may not decode.
         AskError::Silent { .. } => !error.is_undecodable(),
         // In another Kubernetes, the agent's Pod shows its state without a query.
-        AskError::Failed { .. } => is_under_other_kubernetes(cluster),
+        AskError::Failed { .. } => has_external_api_server(cluster),
         AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } => false,
     };
     if !is_unresponsive {
@@ -143,7 +148,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
         return false;
     };
 
-    if is_under_other_kubernetes(cluster) {
+    if has_external_api_server(cluster) {
         // The request passes the kubelet, which may be what fails. Readiness of the agent's Pod decides.
         let pods: Vec<_> = cluster
             .pods
@@ -162,7 +167,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
 }
 
 /// Whether svcnet runs under the API server of another Kubernetes.
-pub(crate) fn is_under_other_kubernetes(cluster: &Cluster) -> bool {
+pub(crate) fn has_external_api_server(cluster: &Cluster) -> bool {
     cluster
         .nodes
         .iter()

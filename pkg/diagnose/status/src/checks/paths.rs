@@ -52,8 +52,8 @@ impl Pair {
     }
 }
 
-/// Finds the causes of failed pings. `of_nodes` are the findings from the agents' own reports.
-pub(super) fn check(view: &ClusterView, of_nodes: &[Finding]) -> Vec<Finding> {
+/// Finds the causes of failed pings. `node_findings` are the findings from the agents' own reports.
+pub(super) fn check(view: &ClusterView, node_findings: &[Finding]) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
     let mut failing = failing_pairs(view);
     let mut found = Vec::new();
@@ -61,30 +61,30 @@ pub(super) fn check(view: &ClusterView, of_nodes: &[Finding]) -> Vec<Finding> {
     for (name, evidence) in &view.evidence {
         for obstacle in evidence.host.iter().flat_map(|host| &host.obstacles) {
             if obstacle.certainty != Certainty::Suspected
-                || owners(cluster, obstacle).any(|peer| failing.contains(&Pair::new(name, peer)))
+                || affected_nodes(cluster, obstacle).any(|peer| failing.contains(&Pair::new(name, peer)))
             {
-                found.push(of_obstacle(cluster, name, obstacle));
+                found.push(obstacle_finding(cluster, name, obstacle));
             }
         }
     }
 
-    let faulty_nodes: BTreeSet<String> = of_nodes
+    let faulty_nodes: BTreeSet<String> = node_findings
         .iter()
         .chain(&found)
         .filter(|finding| PATH_FAULT_CAUSES.contains(&finding.id))
         .filter_map(|finding| finding.node.clone())
         .collect();
-    failing.retain(|pair| !pair.any(|node| faulty_nodes.contains(node) || is_lost(view, node)));
+    failing.retain(|pair| !pair.any(|node| faulty_nodes.contains(node) || is_unreachable(view, node)));
 
     while let Some((node, peers)) = most_affected(&failing) {
         failing.retain(|pair| !pair.any(|member| member == node));
-        found.push(unexplained(view, &node, &peers));
+        found.push(broken_path_finding(view, &node, &peers));
     }
     found
 }
 
 /// Whether a node is not ready and sends no report.
-fn is_lost(view: &ClusterView, name: &str) -> bool {
+fn is_unreachable(view: &ClusterView, name: &str) -> bool {
     let has_report = view.reports.get(name).is_some_and(Result::is_ok);
     !has_report
         && view
@@ -94,7 +94,7 @@ fn is_lost(view: &ClusterView, name: &str) -> bool {
             .is_some_and(|node| !node::is_ready(node))
 }
 
-pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) -> Finding {
+pub(crate) fn obstacle_finding(cluster: &Cluster, node: &str, obstacle: &Obstacle) -> Finding {
     let id = match obstacle.kind {
         _ if obstacle.certainty == Certainty::Harmless => Id::HostRouteRejects,
         ObstacleKind::LinkDown => Id::LinkDown,
@@ -105,7 +105,7 @@ pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) ->
         ObstacleKind::ReversePath => Id::ReversePathFilter,
     };
 
-    let affected: BTreeSet<&str> = owners(cluster, obstacle).collect();
+    let affected: BTreeSet<&str> = affected_nodes(cluster, obstacle).collect();
     let cause = match (affected.is_empty(), obstacle.addresses.is_empty()) {
         (_, true) => obstacle.cause.clone(),
         (true, false) => format!("{} {}", obstacle.cause, abbreviated_list(&obstacle.addresses)),
@@ -125,7 +125,7 @@ pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) ->
 }
 
 /// The nodes that have the obstacle's addresses, or pods with them.
-fn owners<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iterator<Item = &'a str> {
+fn affected_nodes<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iterator<Item = &'a str> {
     cluster
         .nodes
         .iter()
@@ -142,7 +142,7 @@ fn owners<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iterator<Ite
 /// The pairs of nodes between which pings fail for an unknown reason.
 fn failing_pairs(view: &ClusterView) -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
-    for (name, report) in view.answered() {
+    for (name, report) in view.received_reports() {
         let probes: svcnet_readiness::Facts = reported(&report.roles, "probe").unwrap_or_default();
         for peer in probes.faults.iter().flat_map(host::findings::unresponsive_peers) {
             pairs.insert(Pair::new(name, peer));
@@ -163,9 +163,9 @@ fn most_affected(pairs: &BTreeSet<Pair>) -> Option<(String, Vec<String>)> {
     Some((node.clone(), peers))
 }
 
-fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
-    let ends = peers.iter().map(String::as_str).chain([node]);
-    let uninspected: Vec<&str> = ends
+fn broken_path_finding(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
+    let nodes = peers.iter().map(String::as_str).chain([node]);
+    let uninspected: Vec<&str> = nodes
         .clone()
         .filter(|name| {
             view.evidence
@@ -182,7 +182,7 @@ fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
         abbreviated_list(peers)
     );
 
-    let overlay = ends.clone().find_map(|name| {
+    let overlay = nodes.clone().find_map(|name| {
         let report = view.reports.get(name)?.as_ref().ok()?;
         reported::<OverlayStatus>(&report.roles, "overlay")
     });

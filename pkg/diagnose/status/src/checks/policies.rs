@@ -80,8 +80,8 @@ impl Policies {
 
         let mut denial = None;
         for IngressPod { key, addresses } in &self.ingresses {
-            let of_family = addresses.iter().find(|own| own.is_ipv4() == endpoint.is_ipv4());
-            let Some(address) = of_family.or(addresses.first()) else {
+            let same_family = addresses.iter().find(|own| own.is_ipv4() == endpoint.is_ipv4());
+            let Some(address) = same_family.or(addresses.first()) else {
                 continue;
             };
 
@@ -105,7 +105,7 @@ impl Policies {
     ) -> Option<BTreeSet<&ObjectKey>> {
         let (key, facts) = self.end(endpoint.ip()).pod?;
 
-        let mut closing = BTreeSet::new();
+        let mut blocking = BTreeSet::new();
         for (name, policy) in self.view.isolating(key, facts, Direction::Ingress) {
             for rule in policy.rules(Direction::Ingress).unwrap_or_default() {
                 // A rule without ports allows all of them.
@@ -117,10 +117,10 @@ impl Policies {
                     return None;
                 }
             }
-            closing.insert(name);
+            blocking.insert(name);
         }
 
-        if closing.is_empty() { None } else { Some(closing) }
+        if blocking.is_empty() { None } else { Some(blocking) }
     }
 }
 

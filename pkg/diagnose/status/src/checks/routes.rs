@@ -44,7 +44,7 @@ pub(crate) struct RouteBackend {
 pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
     let routing = &view.routing;
     let ingresses = ingress_view(routing, index);
-    let mut backends = of_ingresses(&ingresses, index);
+    let mut backends = ingress_backends(&ingresses, index);
     backends.extend(gateways::backends(routing, index));
 
     // One finding for all paths of a route with the same cause.
@@ -73,10 +73,10 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
     }
 
     found.extend(gateways::check(routing, &found));
-    found.extend(failing(view, &backends, &found));
+    found.extend(failing_routes(view, &backends, &found));
 
     for text in &view.certificate_problems {
-        found.push(of_certificate(text));
+        found.push(certificate_finding(text));
     }
 
     if let Some(why) = &routing.unread {
@@ -90,7 +90,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
 }
 
 /// `text` is a problem that the ingress reports, possibly followed by a remedy.
-fn of_certificate(text: &str) -> Finding {
+fn certificate_finding(text: &str) -> Finding {
     let problem = CertificateProblem::parse(text);
     let object = match problem.ingress {
         Some(key) => ObjectRef::new("Ingress", key),
@@ -107,7 +107,7 @@ fn of_certificate(text: &str) -> Finding {
 
 /// The backends of all Ingresses and routes.
 pub(crate) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
-    let mut backends = of_ingresses(&ingress_view(routing, index), index);
+    let mut backends = ingress_backends(&ingress_view(routing, index), index);
     backends.extend(gateways::backends(routing, index));
     backends
 }
@@ -193,14 +193,14 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<Defect> {
         .filter_map(|endpoint| policies.denies_ingress(*endpoint))
         .collect();
     let first = denials.first()?;
-    let (id, which) = if denials.len() == endpoints.len() {
+    let (id, extent) = if denials.len() == endpoints.len() {
         (Id::RouteDenied, "all")
     } else {
         (Id::RouteDegraded, "some")
     };
 
     let why = format!(
-        "NetworkPolicy {} denies connections from the ingress to {which} endpoints",
+        "NetworkPolicy {} denies connections from the ingress to {extent} endpoints",
         abbreviated_list(&first.policies)
     );
     let remedy = match first.direction {
@@ -284,7 +284,7 @@ fn ingress_paths(ingress: &Ingress) -> impl Iterator<Item = IngressPath<'_>> {
     rules.chain(default)
 }
 
-fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
+fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
     let table = desired(view).table;
     let hosts = table.names.iter().filter_map(|(_, name)| match name {
         Name::Serves(host) => Some(&host.routes),
@@ -320,7 +320,7 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
         }
     }
 
-    // Other controllers may give a backend's name another meaning, so a missing Service is only suspicious.
+    // Other controllers may give a backend's name another meaning, so a missing Service is only a warning.
     for (key, ingress) in view.ingresses.iter() {
         if view.serves(&ingress.class) {
             continue;
@@ -432,7 +432,7 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
 }
 
 /// Routes for which a node's ingress has recently generated only errors, although their objects look correct.
-fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> Vec<Finding> {
+fn failing_routes(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> Vec<Finding> {
     let explained: BTreeSet<&ObjectRef> = known
         .iter()
         .filter(|finding| finding.is_error())
@@ -488,7 +488,7 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
 /// left to the object checks, whose findings clear immediately after a repair instead of a minute later.
 fn is_failing(row: &RouteResponses) -> bool {
     /// One failure among successes may be a pod that is being replaced.
-    const QUIET_MS: u64 = 10_000;
+    const SUCCESS_AGE_MS_MIN: u64 = 10_000;
 
     let Some(latest) = row.latest().filter(|latest| latest.is_failure()) else {
         return false;
@@ -498,12 +498,12 @@ fn is_failing(row: &RouteResponses) -> bool {
         latest.origin,
         Origin::UpstreamFailed | Origin::InvalidRoute | Origin::ExternalAuth
     );
-    let is_quiet = row
+    let has_no_recent_success = row
         .outcomes
         .iter()
         .filter(|outcome| outcome.origin == Origin::Backend)
-        .all(|outcome| outcome.age_ms > QUIET_MS);
-    is_unexplained && is_quiet
+        .all(|outcome| outcome.age_ms > SUCCESS_AGE_MS_MIN);
+    is_unexplained && has_no_recent_success
 }
 
 pub(super) fn label(host: &str, path: &str) -> String {

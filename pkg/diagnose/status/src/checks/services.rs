@@ -29,7 +29,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
     for service in &cluster.services {
         let key = ObjectKey::of(&service.metadata);
         for reason in findings::without_effect(service) {
-            found.push(of_reason(Id::SettingWithoutEffect, reason));
+            found.push(reason_finding(Id::SettingWithoutEffect, reason));
         }
 
         if service::external_name(service).is_some()
@@ -50,14 +50,14 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
                 .collect();
             for port in &ports {
                 if port.endpoints.is_empty() {
-                    found.push(unresolved(&key, port.spec));
+                    found.push(unresolved_port(&key, port.spec));
                 }
             }
 
             if let Some(finding) = not_listening(view, &key, &ports) {
                 found.push(finding);
             }
-            if let Some(finding) = denied(policies, service, &key, &ports) {
+            if let Some(finding) = policy_denial(policies, service, &key, &ports) {
                 found.push(finding);
             }
         }
@@ -70,7 +70,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
         .map(|finding| finding.object.clone())
         .collect();
     for reason in findings::undeclared_ports(cluster) {
-        let finding = of_reason(Id::PortNotDeclared, reason);
+        let finding = reason_finding(Id::PortNotDeclared, reason);
         if !closed.contains(&finding.object) {
             found.push(finding);
         }
@@ -87,16 +87,16 @@ struct Port<'a> {
 }
 
 /// Converts a reason whose text starts with the Service.
-fn of_reason(id: Id, reason: Reason) -> Finding {
+fn reason_finding(id: Id, reason: Reason) -> Finding {
     let object = ObjectRef::new("Service", reason.details.text("service"));
     Finding::new(id, object, reason.text).maybe_remedy(reason.hint)
 }
 
 /// The agents serve the cluster DNS address directly, so its Service needs no endpoints.
 fn is_served_by_agents(view: &ClusterView, service: &Service, key: &ObjectKey) -> bool {
-    let is_of_coredns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns");
+    let is_coredns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns");
     service::cluster_ips(service).any(|ip| view.dns.contains(&ip))
-        || is_of_coredns && view.objects.cluster.nodes.iter().any(nodes::serves_dns)
+        || is_coredns && view.objects.cluster.nodes.iter().any(nodes::serves_dns)
 }
 
 fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Finding {
@@ -110,7 +110,7 @@ fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Findi
         .maybe_remedy(Remedy::of(&diagnosis))
 }
 
-fn unresolved(key: &ObjectKey, port: ServicePort<'_>) -> Finding {
+fn unresolved_port(key: &ObjectKey, port: ServicePort<'_>) -> Finding {
     let why = match port.target {
         TargetPort::Name(name) => format!("no container of its pods has a port named {name:?}"),
         TargetPort::Number(_) => format!(
@@ -177,7 +177,12 @@ fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Opt
 
 /// A Service whose endpoints accept no client at all. Which clients are allowed otherwise is the user's
 /// decision.
-fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
+fn policy_denial(
+    policies: &Policies,
+    service: &Service,
+    key: &ObjectKey,
+    ports: &[Port<'_>],
+) -> Option<Finding> {
     let mut blocking = BTreeSet::new();
     for port in ports {
         for endpoint in &port.endpoints {

@@ -20,20 +20,20 @@ use crate::{Evidence, Finding, Reports, RouteAudit, RoutingObjects};
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const ADDRESS: &str = "172.30.0.240";
 
-/// The objects of the API by plural, and under each node's name the answers of its agent.
+/// The objects of the API by plural, and under each node's name the responses of its agent.
 struct World(Value);
 
 fn parse<T: DeserializeOwned>(value: &Value) -> T {
     serde_json::from_value(value.clone()).unwrap()
 }
 
-fn named(namespace: &str, name: &str) -> Value {
+fn metadata(namespace: &str, name: &str) -> Value {
     json!({"namespace": namespace, "name": name})
 }
 
 impl World {
     /// The pod `web` on n2 is behind a LoadBalancer Service that n1 announces, and behind an Ingress.
-    fn working() -> Self {
+    fn healthy() -> Self {
         let nodes = [1, 2, 3].map(|number| {
             json!({
                 "metadata": {"name": format!("n{number}"), "annotations": {"svcnet.io/roles": "overlay,announcer"}},
@@ -50,7 +50,7 @@ impl World {
         let mut world = json!({
             "nodes": nodes,
             "services": [{
-                "metadata": named("default", "web"),
+                "metadata": metadata("default", "web"),
                 "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.5", "selector": {"app": "web"}, "ports": [{"port": 80}]},
                 "status": {"loadBalancer": {"ingress": [{"ip": ADDRESS}]}},
             }],
@@ -61,20 +61,20 @@ impl World {
                 "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "web"}}],
             }],
             "pods": [
-                {"metadata": named("default", "web"), "spec": {"nodeName": "n2"}, "status": {"phase": "Running", "podIP": "10.244.2.2", "podIPs": [{"ip": "10.244.2.2"}]}},
+                {"metadata": metadata("default", "web"), "spec": {"nodeName": "n2"}, "status": {"phase": "Running", "podIP": "10.244.2.2", "podIPs": [{"ip": "10.244.2.2"}]}},
                 {
-                    "metadata": named("ingress-nginx", "ingress-nginx-controller-n1"),
+                    "metadata": metadata("ingress-nginx", "ingress-nginx-controller-n1"),
                     "spec": {"nodeName": "n1", "hostNetwork": true},
                     "status": {"phase": "Running", "podIP": "172.30.0.11", "podIPs": [{"ip": "172.30.0.11"}]},
                 },
             ],
             "namespaces": [{"metadata": {"name": "default"}}, {"metadata": {"name": "ingress-nginx", "labels": {"edge": "yes"}}}],
             "policies": [],
-            "pools": [{"metadata": named("metallb-system", "lan"), "spec": {"addresses": ["172.30.0.240/30"]}}],
-            "advertisements": [{"metadata": named("metallb-system", "lan"), "spec": {}}],
+            "pools": [{"metadata": metadata("metallb-system", "lan"), "spec": {"addresses": ["172.30.0.240/30"]}}],
+            "advertisements": [{"metadata": metadata("metallb-system", "lan"), "spec": {}}],
             "classes": [{"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}}],
             "ingresses": [{
-                "metadata": named("default", "shop"),
+                "metadata": metadata("default", "shop"),
                 "spec": {"ingressClassName": "nginx", "rules": [{"host": "shop.test", "http": {"paths": paths}}]},
             }],
             "gateways": [],
@@ -105,12 +105,12 @@ impl World {
 
     fn with_route(self, backend: Value, conditions: Value) -> Self {
         let route = json!({
-            "metadata": named("default", "api"),
+            "metadata": metadata("default", "api"),
             "spec": {"parentRefs": [{"name": "edge"}], "hostnames": ["api.test"], "rules": [{"backendRefs": [backend]}]},
             "status": {"parents": [{"controllerName": svcnet_model::gateway::CONTROLLER, "parentRef": {"name": "edge"}, "conditions": conditions}]},
         });
         self.with("/routes/-", route)
-            .with("/gateways/-", json!({"metadata": named("default", "edge")}))
+            .with("/gateways/-", json!({"metadata": metadata("default", "edge")}))
     }
 
     /// The pool is outside the nodes' network.
@@ -125,12 +125,12 @@ impl World {
         let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
         self.with(
             "/policies/-",
-            json!({"metadata": named("default", "shut"), "spec": spec}),
+            json!({"metadata": metadata("default", "shut"), "spec": spec}),
         )
     }
 
     /// The pings of `node` to `peers` are lost.
-    fn with_silent(self, node: &str, peers: &[&str]) -> Self {
+    fn with_failed_pings(self, node: &str, peers: &[&str]) -> Self {
         let subjects: Vec<Value> = peers
             .iter()
             .map(|peer| json!({"kind": "Peer", "node": peer}))
@@ -211,9 +211,9 @@ impl World {
         view
     }
 
-    /// `words` must be in the first finding.
+    /// Asserts the identifiers of all findings, and that the first one contains `expected_text`.
     #[track_caller]
-    fn has(&self, ids: &[FindingId], words: &str) -> Vec<Finding> {
+    fn assert_findings(&self, ids: &[FindingId], expected_text: &str) -> Vec<Finding> {
         let found = ClusterFindings::of(&self.view()).findings;
         assert_eq!(
             found.iter().map(|finding| finding.id).collect::<Vec<_>>(),
@@ -221,7 +221,9 @@ impl World {
             "{found:#?}"
         );
         assert!(
-            found.first().is_none_or(|first| first.text.contains(words)),
+            found
+                .first()
+                .is_none_or(|first| first.text.contains(expected_text)),
             "{found:#?}"
         );
         found
@@ -232,15 +234,15 @@ const BACKEND: &str = "/ingresses/0/spec/rules/0/http/paths/0/backend/service";
 
 #[test]
 fn a_working_cluster_has_no_findings() {
-    World::working().has(&[], "");
-    World::working()
+    World::healthy().assert_findings(&[], "");
+    World::healthy()
         .with_route(json!({"name": "web", "port": 80}), json!([]))
-        .has(&[], "");
+        .assert_findings(&[], "");
 }
 
 fn with_pending_service(namespace: &str, name: &str) -> World {
-    let service = json!({"metadata": named(namespace, name), "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
-    let world = World::working()
+    let service = json!({"metadata": metadata(namespace, name), "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
+    let world = World::healthy()
         .with("/services/0/spec/type", json!("ClusterIP"))
         .with("/services/0/status", json!({}));
     world.with("/pools", json!([])).with("/services/-", service)
@@ -249,15 +251,15 @@ fn with_pending_service(namespace: &str, name: &str) -> World {
 #[test]
 fn an_ingress_without_a_pool_works_at_the_nodes() {
     let found = with_pending_service("ingress-nginx", "ingress-nginx-controller")
-        .has(&[IngressOnNodeAddresses], "the nodes' own addresses");
+        .assert_findings(&[IngressOnNodeAddresses], "the nodes' own addresses");
     assert!(!found[0].is_error());
     with_pending_service("default", "other")
-        .has(&[AddressPending], "default/other has no LoadBalancer address");
+        .assert_findings(&[AddressPending], "default/other has no LoadBalancer address");
 }
 
 /// The Ingress refers to a Service that does not exist.
 fn with_typo() -> World {
-    World::working().with(&format!("{BACKEND}/name"), json!("wbe"))
+    World::healthy().with(&format!("{BACKEND}/name"), json!("wbe"))
 }
 
 fn with_typo_and_annotation(name: &str, value: &str) -> World {
@@ -269,7 +271,7 @@ fn with_typo_and_annotation(name: &str, value: &str) -> World {
 
 #[test]
 fn dead_ingresses_are_errors() {
-    let found = with_typo().has(
+    let found = with_typo().assert_findings(
         &[RouteBackendMissing],
         "cannot serve shop.test/: the Service default/wbe does not exist",
     );
@@ -279,86 +281,89 @@ fn dead_ingresses_are_errors() {
     );
     assert_eq!(found[0].target.as_deref(), Some("http://shop.test/"));
 
-    World::working()
+    World::healthy()
         .with(&format!("{BACKEND}/port/number"), json!(81))
-        .has(&[RouteBackendMissing], "has no port 81");
-    World::working().with("/slices", json!([])).has(
+        .assert_findings(&[RouteBackendMissing], "has no port 81");
+    World::healthy().with("/slices", json!([])).assert_findings(
         &[ServiceNoEndpoints, RouteNoEndpoints],
         "default/web has no endpoints",
     );
-    World::working()
+    World::healthy()
         .with("/classes", json!([]))
-        .has(&[IngressClassMissing], "IngressClass nginx does not exist");
+        .assert_findings(&[IngressClassMissing], "IngressClass nginx does not exist");
 
-    with_typo_and_annotation("permanent-redirect", "https://new.test").has(&[], "");
-    with_typo_and_annotation("default-backend", "web").has(&[RouteDegraded], "default/wbe does not exist");
+    with_typo_and_annotation("permanent-redirect", "https://new.test").assert_findings(&[], "");
+    with_typo_and_annotation("default-backend", "web")
+        .assert_findings(&[RouteDegraded], "default/wbe does not exist");
     with_typo()
         .with("/classes/0/spec/controller", json!("other"))
-        .has(&[RouteDegraded], "default/wbe");
+        .assert_findings(&[RouteDegraded], "default/wbe");
 }
 
-fn web() -> Value {
+fn web_backend() -> Value {
     json!({"name": "web", "port": 80})
 }
 
-fn failed(type_: &str, message: &str) -> Value {
+fn false_condition(type_: &str, message: &str) -> Value {
     json!([{"type": type_, "status": "False", "message": message}])
 }
 
-fn route(backend: Value, conditions: Value) -> World {
-    World::working().with_route(backend, conditions)
+fn with_http_route(backend: Value, conditions: Value) -> World {
+    World::healthy().with_route(backend, conditions)
 }
 
-fn unresolved() -> Value {
-    failed("ResolvedRefs", "no reference")
+fn unresolved_refs() -> Value {
+    false_condition("ResolvedRefs", "no reference")
 }
 
 fn with_gateway_status(status: Value) -> World {
-    route(web(), json!([])).with("/gateways/0/status", status)
+    with_http_route(web_backend(), json!([])).with("/gateways/0/status", status)
 }
 
 #[test]
 fn dead_gateway_routes_are_errors() {
-    route(json!({"name": "wbe", "port": 80}), unresolved()).has(
+    with_http_route(json!({"name": "wbe", "port": 80}), unresolved_refs()).assert_findings(
         &[RouteBackendMissing],
         "HTTPRoute default/api cannot serve api.test/",
     );
-    route(json!({"name": "wbe", "port": 80, "weight": 0}), unresolved())
-        .has(&[RouteDegraded], "no reference");
-    route(web(), unresolved()).has(&[RouteInvalid], "no reference");
-    route(web(), failed("Accepted", "no listener")).has(&[RouteNotAccepted], "no listener");
-    route(web(), json!([]))
+    with_http_route(json!({"name": "wbe", "port": 80, "weight": 0}), unresolved_refs())
+        .assert_findings(&[RouteDegraded], "no reference");
+    with_http_route(web_backend(), unresolved_refs()).assert_findings(&[RouteInvalid], "no reference");
+    with_http_route(web_backend(), false_condition("Accepted", "no listener"))
+        .assert_findings(&[RouteNotAccepted], "no listener");
+    with_http_route(web_backend(), json!([]))
         .with("/gateways", json!([]))
-        .has(&[RouteNotAccepted], "default/edge does not exist");
+        .assert_findings(&[RouteNotAccepted], "default/edge does not exist");
 
-    with_gateway_status(json!({"conditions": failed("Programmed", "no address")}))
-        .has(&[GatewayNotProgrammed], "no address");
+    with_gateway_status(json!({"conditions": false_condition("Programmed", "no address")}))
+        .assert_findings(&[GatewayNotProgrammed], "no address");
 
     let invalid = json!({"type": "ResolvedRefs", "status": "False", "reason": "InvalidCertificateRef", "message": "no Secret a"});
-    with_gateway_status(json!({"listeners": [{"name": "https", "conditions": [invalid]}]})).has(
+    with_gateway_status(json!({"listeners": [{"name": "https", "conditions": [invalid]}]})).assert_findings(
         &[CertificateUnusable],
         "Gateway default/edge: listener https: no Secret a",
     );
 }
 
-fn allowing(peer: Value) -> World {
-    World::working().with_policy(json!([{"from": [peer]}]))
+fn with_policy_allowing(peer: Value) -> World {
+    World::healthy().with_policy(json!([{"from": [peer]}]))
 }
 
 /// A policy allows only a port that the Service does not use.
-fn shut() -> World {
-    World::working()
+fn with_service_port_denied() -> World {
+    World::healthy()
         .with_policy(json!([{"ports": [{"port": 81}]}]))
         .with("/ingresses", json!([]))
 }
 
 #[test]
 fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
-    allowing(json!({"namespaceSelector": {"matchLabels": {"edge": "yes"}}})).has(&[], "");
+    with_policy_allowing(json!({"namespaceSelector": {"matchLabels": {"edge": "yes"}}}))
+        .assert_findings(&[], "");
 
-    let closed =
-        allowing(json!({"podSelector": {}})).with_route(json!({"name": "web", "port": 80}), json!([]));
-    closed.has(
+    let closed = with_policy_allowing(json!({"podSelector": {}}))
+        .with_route(json!({"name": "web", "port": 80}), json!([]));
+    closed.assert_findings(
         &[RouteDenied, RouteDenied],
         "NetworkPolicy default/shut denies connections from the ingress to all endpoints",
     );
@@ -374,23 +379,23 @@ fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
 
     assert_eq!(audit.denied(&after, &after), [""; 0]);
 
-    shut().has(&[ExposedServiceDenied], "default/shut");
-    shut()
+    with_service_port_denied().assert_findings(&[ExposedServiceDenied], "default/shut");
+    with_service_port_denied()
         .with("/services/0/spec/type", json!("ClusterIP"))
-        .has(&[ServiceDenied], "default/shut");
+        .assert_findings(&[ServiceDenied], "default/shut");
 }
 
-fn responses(outcomes: Value) -> World {
+fn with_responses(outcomes: Value) -> World {
     let row = json!({"kind": "Ingress", "namespace": "default", "name": "shop", "host": "shop.test", "path": "/", "outcomes": outcomes});
-    World::working().with("/n1/responses", json!({"routes": [row]}))
+    World::healthy().with("/n1/responses", json!({"routes": [row]}))
 }
 
 fn outcome(status: u16, origin: &str, age_ms: u64) -> Value {
     json!({"status": status, "origin": origin, "count": 5, "ageMs": age_ms, "error": "timed out"})
 }
 
-fn failing() -> World {
-    responses(json!([
+fn with_failing_route() -> World {
+    with_responses(json!([
         outcome(200, "backend", 30_000),
         outcome(504, "upstreamFailed", 100)
     ]))
@@ -398,63 +403,68 @@ fn failing() -> World {
 
 #[test]
 fn a_route_fails_while_the_ingress_only_generates_errors() {
-    failing().has(&[RouteFailing], "responds 504 to shop.test/ on n1: timed out");
-    failing().with("/ingresses", json!([])).has(&[], "");
-    responses(json!([
+    with_failing_route().assert_findings(&[RouteFailing], "responds 504 to shop.test/ on n1: timed out");
+    with_failing_route()
+        .with("/ingresses", json!([]))
+        .assert_findings(&[], "");
+    with_responses(json!([
         outcome(200, "backend", 200),
         outcome(504, "upstreamFailed", 100)
     ]))
-    .has(&[], "");
-    responses(json!([outcome(500, "backend", 100)])).has(&[], "");
+    .assert_findings(&[], "");
+    with_responses(json!([outcome(500, "backend", 100)])).assert_findings(&[], "");
 
     // The objects show that this has been repaired.
-    responses(json!([outcome(503, "policyDenied", 100)])).has(&[], "");
+    with_responses(json!([outcome(503, "policyDenied", 100)])).assert_findings(&[], "");
 }
 
-fn listening(ports: Value) -> World {
-    World::working().with("/n2/host/pods", json!({"default/web": {"tcp": ports}}))
+fn with_listening_ports(ports: Value) -> World {
+    World::healthy().with("/n2/host/pods", json!({"default/web": {"tcp": ports}}))
 }
 
 #[test]
 fn wrong_target_ports_are_found() {
-    listening(json!([8080])).has(
+    with_listening_ports(json!([8080])).assert_findings(
         &[ServiceNotListening],
         "port 80/tcp of its pods, where no process listens; they listen on 8080",
     );
-    listening(json!([])).has(&[ServicePortClosed], "port 80/tcp");
+    with_listening_ports(json!([])).assert_findings(&[ServicePortClosed], "port 80/tcp");
 
-    let by_name = World::working().with("/services/0/spec/ports/0/targetPort", json!("htpt"));
+    let by_name = World::healthy().with("/services/0/spec/ports/0/targetPort", json!("htpt"));
     by_name
         .with("/slices/0/ports", json!([]))
-        .has(&[ServicePortUnresolved, RouteNoEndpoints], "\"htpt\"");
+        .assert_findings(&[ServicePortUnresolved, RouteNoEndpoints], "\"htpt\"");
 }
 
-fn holder(state: Value) -> World {
-    World::working().with(&format!("/n1/announcer/addresses/{ADDRESS}"), state)
+fn with_announcer_state(state: Value) -> World {
+    World::healthy().with(&format!("/n1/announcer/addresses/{ADDRESS}"), state)
 }
 
-fn unannounced_because(name: &str) -> World {
-    holder(json!({"notAnnounced": {"name": name, "text": "no link"}}))
+fn with_unannounced_reason(name: &str) -> World {
+    with_announcer_state(json!({"notAnnounced": {"name": name, "text": "no link"}}))
 }
 
 #[test]
 fn addresses_that_clients_cannot_reach_are_errors() {
-    holder(json!({"foreign": {"mac": "02:00:00:00:00:07", "link": "eth0"}}))
-        .has(&[AddressInUse], "02:00:00:00:00:07 on eth0");
+    with_announcer_state(json!({"foreign": {"mac": "02:00:00:00:00:07", "link": "eth0"}}))
+        .assert_findings(&[AddressInUse], "02:00:00:00:00:07 on eth0");
 
-    unannounced_because("no_link").has(&[AddressUnanswered], "no node announces it: n1 (no link)");
+    with_unannounced_reason("no_link")
+        .assert_findings(&[AddressUnanswered], "no node announces it: n1 (no link)");
 
     for harmless in ["settling", "probing", "other_class"] {
-        unannounced_because(harmless).has(&[], "");
+        with_unannounced_reason(harmless).assert_findings(&[], "");
     }
 
-    unannounced_because("no_link")
+    with_unannounced_reason("no_link")
         .with("/n3/announcer", Value::Null)
-        .has(&[], "");
-    World::working().with("/advertisements", json!([])).has(
-        &[AddressNotAdvertised],
-        "no L2Advertisement or BGPAdvertisement selects its pool",
-    );
+        .assert_findings(&[], "");
+    World::healthy()
+        .with("/advertisements", json!([]))
+        .assert_findings(
+            &[AddressNotAdvertised],
+            "no L2Advertisement or BGPAdvertisement selects its pool",
+        );
 }
 
 #[test]
@@ -462,57 +472,57 @@ fn the_reason_of_the_elected_node_comes_first() {
     let lost = json!({"notAnnounced": {"name": "lost_election", "text": "n3 is elected"}});
     let elected = json!({"notAnnounced": {"name": "no_link", "text": "no link"}});
 
-    World::working()
+    World::healthy()
         .with(&format!("/n1/announcer/addresses/{ADDRESS}"), lost)
         .with(&format!("/n3/announcer/addresses/{ADDRESS}"), elected)
-        .has(&[AddressUnanswered], "no node announces it: n3 (no link), n1 (");
+        .assert_findings(&[AddressUnanswered], "no node announces it: n3 (no link), n1 (");
 }
 
 #[test]
 fn a_warning_about_a_pool_has_the_pool_as_its_object() {
-    let pool = json!({"metadata": named("metallb-system", "bad"), "spec": {"addresses": ["nonsense"]}});
-    let found = World::working()
+    let pool = json!({"metadata": metadata("metallb-system", "bad"), "spec": {"addresses": ["nonsense"]}});
+    let found = World::healthy()
         .with("/pools/-", pool)
-        .has(&[PoolInvalid], "IPAddressPool metallb-system/bad: ");
+        .assert_findings(&[PoolInvalid], "IPAddressPool metallb-system/bad: ");
     assert_eq!(found[0].object.to_string(), "IPAddressPool/metallb-system/bad");
 }
 
-fn elsewhere() -> World {
-    World::working().in_another_network()
+fn with_pool_outside_network() -> World {
+    World::healthy().in_another_network()
 }
 
 #[test]
 fn a_pool_in_no_network_is_an_error_once_it_is_announced() {
-    elsewhere().has(
+    with_pool_outside_network().assert_findings(
         &[AddressOutsideNodeNetworks, PoolOutsideNodeNetworks],
         "in no node's network: the nodes are in 192.0.2.0/24",
     );
 
-    let requested = elsewhere().with(
+    let requested = with_pool_outside_network().with(
         &format!("/n2/announcer/addresses/{ADDRESS}/isRequested"),
         json!(true),
     );
-    requested.has(&[PoolOutsideNodeNetworks], "lan");
-    elsewhere()
+    requested.assert_findings(&[PoolOutsideNodeNetworks], "lan");
+    with_pool_outside_network()
         .with("/n3/host/hasUnnumberedLink", json!(true))
-        .has(&[PoolOutsideNodeNetworks], "172.30.0.240-172.30.0.243");
-    elsewhere()
+        .assert_findings(&[PoolOutsideNodeNetworks], "172.30.0.240-172.30.0.243");
+    with_pool_outside_network()
         .with("/advertisements", json!([]))
-        .has(&[AddressRouted], ADDRESS);
+        .assert_findings(&[AddressRouted], ADDRESS);
 }
 
 #[test]
 fn with_bgp_peers_an_address_in_no_network_needs_an_advertisement() {
-    let unadvertised = World::working()
+    let unadvertised = World::healthy()
         .in_another_network()
         .with("/advertisements", json!([]))
         .with("/n2/roles/bgp", json!({"ready": true}));
-    unadvertised.has(&[AddressNotAdvertised], "create a BGPAdvertisement");
+    unadvertised.assert_findings(&[AddressNotAdvertised], "create a BGPAdvertisement");
 
     let route = json!({"notAnnounced": {"name": "bgp_advertised", "text": "192.0.2.1"}});
     unadvertised
         .with(&format!("/n1/announcer/addresses/{ADDRESS}"), route)
-        .has(&[], "");
+        .assert_findings(&[], "");
 }
 
 #[test]
@@ -521,23 +531,23 @@ fn an_address_with_a_bgp_route_may_be_announced_in_no_network() {
     for node in ["n1", "n2"] {
         // The selectors of a BGPAdvertisement have no name.
         let bgp = json!({"metadata": {"namespace": "metallb-system"}, "spec": {}});
-        World::working()
+        World::healthy()
             .in_another_network()
             .with("/advertisements/-", bgp)
             .with(
                 &format!("/{node}/announcer/addresses/{ADDRESS}/notAnnounced"),
                 route.clone(),
             )
-            .has(&[], "");
+            .assert_findings(&[], "");
     }
 }
 
 /// No pings pass between n2 and the other nodes.
-fn cut() -> World {
-    World::working()
-        .with_silent("n1", &["n2"])
-        .with_silent("n3", &["n2"])
-        .with_silent("n2", &["n1", "n3"])
+fn with_n2_isolated() -> World {
+    World::healthy()
+        .with_failed_pings("n1", &["n2"])
+        .with_failed_pings("n3", &["n2"])
+        .with_failed_pings("n2", &["n1", "n3"])
 }
 
 fn obstacle(certainty: &str) -> Value {
@@ -546,41 +556,41 @@ fn obstacle(certainty: &str) -> Value {
 
 #[test]
 fn a_broken_path_is_attributed_to_one_node() {
-    let found = cut().has(
+    let found = with_n2_isolated().assert_findings(
         &[NodePathBroken],
         "n2: pings between its pod network and that of n1, n3 are dropped",
     );
     assert!(!found[0].text.contains("svcnet status"));
 
     let text = "n2: the rule diverts traffic of 172.30.0.11 (on n1); remedy: ip rule del pref 7";
-    cut()
+    with_n2_isolated()
         .with("/n2/host/obstacles", obstacle("Suspected"))
-        .has(&[RoutingRuleConflict], text);
-    World::working()
+        .assert_findings(&[RoutingRuleConflict], text);
+    World::healthy()
         .with("/n2/host/obstacles", obstacle("Suspected"))
-        .has(&[], "");
-    World::working()
+        .assert_findings(&[], "");
+    World::healthy()
         .with("/n2/host/obstacles", obstacle("Certain"))
-        .has(&[RoutingRuleConflict], text);
+        .assert_findings(&[RoutingRuleConflict], text);
 }
 
-fn forbidden() -> World {
-    World::working().with("/n3", json!("forbidden"))
+fn with_forbidden_agent() -> World {
+    World::healthy().with("/n3", json!("forbidden"))
 }
 
 #[test]
 fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
-    World::working()
+    World::healthy()
         .with("/n3", json!("stopped"))
-        .with_silent("n1", &["n3"])
-        .has(&[AgentDown], "n3");
+        .with_failed_pings("n1", &["n3"])
+        .assert_findings(&[AgentDown], "n3");
 
-    forbidden().has(&[AgentUnchecked], "n3 not inspected");
+    with_forbidden_agent().assert_findings(&[AgentUnchecked], "n3 not inspected");
 
     let condition = json!({"type": CONDITION_POD_NETWORK, "status": "False", "message": "no packets pass"});
-    forbidden()
+    with_forbidden_agent()
         .with("/nodes/2/status/conditions/-", condition)
-        .has(&[PodNetworkNotReady, AgentUnchecked], "n3: no packets pass");
+        .assert_findings(&[PodNetworkNotReady, AgentUnchecked], "n3: no packets pass");
 }
 
 #[test]
@@ -588,20 +598,20 @@ fn agents_behind_a_broken_webhook_are_unknown() {
     let rule = json!({"apiGroups": ["*"], "operations": ["*"], "resources": ["*/*"]});
     let webhook =
         json!({"name": "check.test", "rules": [rule], "clientConfig": {"url": "https://check.test"}});
-    let world = World::working()
+    let world = World::healthy()
         .with("/configuration", json!({"webhooks": [webhook]}))
         .with("/n2", json!("rejected"))
         .with("/n3", json!("rejected"));
 
-    let found = world.has(&[AgentUnchecked], "2 nodes not inspected: the state is unknown");
+    let found = world.assert_findings(&[AgentUnchecked], "2 nodes not inspected: the state is unknown");
     assert!(
         found[0].text.ends_with("pass the webhook check.test"),
         "{found:?}"
     );
 }
 
-fn annotated(annotation: &str, value: &str) -> World {
-    World::working()
+fn with_ingress_annotation(annotation: &str, value: &str) -> World {
+    World::healthy()
         .with("/ingresses/0/metadata/annotations", json!({annotation: value}))
         .with("/definitions", json!([]))
 }
@@ -615,17 +625,17 @@ fn without_secret(world: World) -> World {
     )
 }
 
-fn delegated() -> World {
-    annotated("cert-manager.io/cluster-issuer", "ca")
+fn with_cert_manager_issuer() -> World {
+    with_ingress_annotation("cert-manager.io/cluster-issuer", "ca")
 }
 
-fn ordered() -> World {
-    without_secret(annotated("kubernetes.io/tls-acme", "true"))
+fn with_acme_request() -> World {
+    without_secret(with_ingress_annotation("kubernetes.io/tls-acme", "true"))
 }
 
 fn with_acme_problem(id: &str) -> World {
     let problem = json!({"id": id, "kind": "Ingress", "name": "default/shop", "cause": "", "remedy": ""});
-    ordered().with(
+    with_acme_request().with(
         "/n1/roles/acme",
         json!({"ready": true, "facts": {"feature": {"problems": [problem]}}}),
     )
@@ -633,28 +643,32 @@ fn with_acme_problem(id: &str) -> World {
 
 #[test]
 fn a_certificate_with_an_issuer_is_not_created_by_hand() {
-    without_secret(World::working()).has(&[CertificateUnusable], "create secret tls");
+    without_secret(World::healthy()).assert_findings(&[CertificateUnusable], "create secret tls");
 
     let installed = json!({"metadata": {"name": "certificates.cert-manager.io"}});
-    delegated().has(&[CertManagerMissing], "orders and renews nothing");
-    delegated().with("/definitions", Value::Null).has(&[], "");
-    without_secret(delegated()).has(&[CertificateUnusable], "cert-manager is not installed");
-    without_secret(delegated().with("/definitions/-", installed))
-        .has(&[CertificateUnusable], "describe certificates");
+    with_cert_manager_issuer().assert_findings(&[CertManagerMissing], "orders and renews nothing");
+    with_cert_manager_issuer()
+        .with("/definitions", Value::Null)
+        .assert_findings(&[], "");
+    without_secret(with_cert_manager_issuer())
+        .assert_findings(&[CertificateUnusable], "cert-manager is not installed");
+    without_secret(with_cert_manager_issuer().with("/definitions/-", installed))
+        .assert_findings(&[CertificateUnusable], "describe certificates");
 
-    ordered().has(&[CertificateUnusable], "needs a server with --acme-email");
+    with_acme_request().assert_findings(&[CertificateUnusable], "needs a server with --acme-email");
 
-    let found =
-        with_acme_problem("AcmeOrderFailed").has(&[CertificateUnusable, AcmeOrderFailed], "its order fails");
+    let found = with_acme_problem("AcmeOrderFailed")
+        .assert_findings(&[CertificateUnusable, AcmeOrderFailed], "its order fails");
     assert!(!found[0].text.contains("create secret"), "{found:?}");
-    with_acme_problem("AcmeSkipped").has(&[CertificateUnusable, AcmeSkipped], "create secret tls");
+    with_acme_problem("AcmeSkipped")
+        .assert_findings(&[CertificateUnusable, AcmeSkipped], "create secret tls");
 }
 
 #[test]
 fn text_and_json_list_the_findings_by_section() {
-    let idle = json!({"metadata": named("default", "idle"), "spec": {"selector": {"app": "idle"}}});
+    let idle = json!({"metadata": metadata("default", "idle"), "spec": {"selector": {"app": "idle"}}});
     let lost = json!([{"type": "Ready", "status": "False", "reason": "Lost"}]);
-    let world = World::working()
+    let world = World::healthy()
         .with("/services/-", idle)
         .with("/nodes/2/status/conditions", lost);
     let findings = ClusterFindings::of(&world.view());
@@ -703,10 +717,10 @@ fn objects_that_wait_for_a_port_are_warnings() {
         (json!("ingress"), "Cluster"),
     ] {
         let ports = waiting(holder, used.clone());
-        let world = World::working()
+        let world = World::healthy()
             .with("/n1/ports", ports.clone())
             .with("/n2/ports", ports);
-        let found = world.has(
+        let found = world.assert_findings(
             &[PortUnavailable],
             "waits on n1, n2: port 80/TCP is used by the program nginx",
         );
@@ -723,13 +737,13 @@ fn objects_that_wait_for_a_port_are_warnings() {
         ),
         waiting(json!("ingress"), json!({"held": ["80/TCP", own_service]})),
     ] {
-        World::working().with("/n1/ports", ports).has(&[], "");
+        World::healthy().with("/n1/ports", ports).assert_findings(&[], "");
     }
 }
 
 fn remedy_with_granted(ports: Value) -> String {
     let grants = json!({"default/web": {"ports": ports, "refusal": "refused"}}).to_string();
-    let world = World::working()
+    let world = World::healthy()
         .with("/services/0/spec/loadBalancerClass", json!("svcnet.io/node"))
         .with("/services/0/spec/externalTrafficPolicy", json!("Local"))
         .with("/services/0/status", json!({}))
@@ -750,7 +764,7 @@ fn a_service_that_has_its_ports_is_not_advised_to_free_them() {
 
 /// n1 is the server, and all nodes run the same build.
 fn with_builds() -> World {
-    let world = World::working().with(
+    let world = World::healthy().with(
         "/nodes/0/metadata/annotations",
         json!({"svcnet.io/roles": "server,announcer"}),
     );
@@ -774,21 +788,22 @@ fn with_agent(build: Value) -> World {
 
 #[test]
 fn version_skew_is_reported_with_the_host_to_upgrade() {
-    with_builds().has(&[], "");
-    with_agent(build("aaaaaaaaaa", "2026-01-01T00:00:00Z")).has(
+    with_builds().assert_findings(&[], "");
+    with_agent(build("aaaaaaaaaa", "2026-01-01T00:00:00Z")).assert_findings(
         &[VersionSkew],
         "n2: runs svcnet 0.2.0 (commit aaaaaaaa), but the server n1 runs svcnet 0.2.0 (commit bbbbbbbb); run `svcnet upgrade` on n2",
     );
-    with_agent(build("cccccccccc", "2026-03-01T00:00:00Z")).has(&[VersionSkew], "`install.sh server` on n1");
+    with_agent(build("cccccccccc", "2026-03-01T00:00:00Z"))
+        .assert_findings(&[VersionSkew], "`install.sh server` on n1");
 
     let mut released = with_builds();
     released.0["n2"]["roles"].as_object_mut().unwrap().remove("build");
-    released.has(&[VersionSkew], "`install.sh agent` on n2");
+    released.assert_findings(&[VersionSkew], "`install.sh agent` on n2");
 
     let mut info = json!(k8s_openapi::api::core::v1::NodeSystemInfo::default());
     info["kubeletVersion"] = json!("v1.28.2");
     let old_kubelet = with_builds().with("/nodes/2/status/nodeInfo", info);
-    old_kubelet.has(&[KubeletVersionUnsupported], "n3: its kubelet is v1.28.2");
+    old_kubelet.assert_findings(&[KubeletVersionUnsupported], "n3: its kubelet is v1.28.2");
 }
 
 #[test]
@@ -797,10 +812,10 @@ fn volumes_are_compared_with_their_directories() {
         "metadata": {"annotations": {
             "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n2",
         }},
-        "spec": {"hostPath": {"path": "/v/pvc-1_shop_data"}, "claimRef": named("shop", "data")},
+        "spec": {"hostPath": {"path": "/v/pvc-1_shop_data"}, "claimRef": metadata("shop", "data")},
         "status": {"phase": "Bound"},
     }));
-    let found = |directories: Value, has_volumes| {
+    let findings_for = |directories: Value, has_volumes| {
         let facts = json!({"claimDirectories": directories});
         let mut view = with_builds().with("/n2/roles/cni/facts", facts).view();
         view.inventory.volumes = vec![svcnet_model::read::volume::Volume::of(
@@ -816,10 +831,10 @@ fn volumes_are_compared_with_their_directories() {
         )
     };
 
-    assert_eq!(found(json!(["/v/pvc-1_shop_data"]), true), [""; 0]);
-    assert_eq!(found(json!(["/v/pvc-2_shop_new"]), false), [""; 0]);
+    assert_eq!(findings_for(json!(["/v/pvc-1_shop_data"]), true), [""; 0]);
+    assert_eq!(findings_for(json!(["/v/pvc-2_shop_new"]), false), [""; 0]);
     assert_eq!(
-        found(json!(["/v/pvc-2_shop_new"]), true),
+        findings_for(json!(["/v/pvc-2_shop_new"]), true),
         [
             "ClaimDirectoryOrphaned shop/new",
             "ClaimDirectoryMissing shop/data"

@@ -14,7 +14,7 @@ use crate::finding::Finding;
 const KUBELET_MINORS_OLDER_MAX: u32 = 3;
 
 /// A node whose agent has responded.
-struct Member<'a> {
+struct NodeBuild<'a> {
     name: &'a str,
     is_server: bool,
     build: Option<Build>,
@@ -22,9 +22,9 @@ struct Member<'a> {
 
 pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
-    let members: Vec<Member<'_>> = view
-        .answered()
-        .map(|(name, report)| Member {
+    let node_builds: Vec<NodeBuild<'_>> = view
+        .received_reports()
+        .map(|(name, report)| NodeBuild {
             name,
             is_server: cluster.node(name).is_some_and(|node| has_role(node, ROLE_SERVER)),
             build: Build::reported(&report.roles),
@@ -32,22 +32,22 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         .collect();
 
     // Under another Kubernetes, or if no server is a node, there is nothing to compare with.
-    let servers = members.iter().filter(|member| member.is_server);
-    let Some(server) = servers.max_by(|a, b| a.age_key().cmp(&b.age_key())) else {
+    let servers = node_builds.iter().filter(|node_build| node_build.is_server);
+    let Some(server) = servers.max_by(|a, b| a.version_key().cmp(&b.version_key())) else {
         return Vec::new();
     };
 
-    let mut found: Vec<Finding> = members
+    let mut found: Vec<Finding> = node_builds
         .iter()
-        .filter(|member| member.build != server.build)
-        .map(|member| of_member(member, server))
+        .filter(|node_build| node_build.build != server.build)
+        .map(|node_build| version_skew(node_build, server))
         .collect();
 
     if let Some(build) = &server.build {
         for kubelet in cluster.nodes.iter().filter(|found| node::has_kubelet(found)) {
             let name = kubelet.metadata.name.as_deref().unwrap_or_default();
             if let Some(info) = node::system_info(kubelet)
-                && let Some(finding) = of_kubelet(name, &info.kubelet_version, &build.kubernetes)
+                && let Some(finding) = kubelet_skew(name, &info.kubelet_version, &build.kubernetes)
             {
                 found.push(finding);
             }
@@ -56,9 +56,9 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     found
 }
 
-impl Member<'_> {
-    fn age_key(&self) -> Option<(Vec<u64>, Option<&str>)> {
-        self.build.as_ref().map(Build::age_key)
+impl NodeBuild<'_> {
+    fn version_key(&self) -> Option<(Vec<u64>, Option<&str>)> {
+        self.build.as_ref().map(Build::version_key)
     }
 
     fn version(&self) -> String {
@@ -69,23 +69,23 @@ impl Member<'_> {
     }
 }
 
-fn of_member(member: &Member<'_>, server: &Member<'_>) -> Finding {
-    let name = member.name;
+fn version_skew(node_build: &NodeBuild<'_>, server: &NodeBuild<'_>) -> Finding {
+    let name = node_build.name;
     let cause = format!(
         "runs {}, but the server {} runs {}",
-        member.version(),
+        node_build.version(),
         server.name,
         server.version()
     );
 
-    let remedy = if member.age_key() > server.age_key() {
+    let remedy = if node_build.version_key() > server.version_key() {
         format!(
             "servers are upgraded first: run the newer `install.sh server` on {}",
             server.name
         )
-    } else if member.is_server {
+    } else if node_build.is_server {
         format!("run the newer `install.sh server` on {name}")
-    } else if member.build.is_none() {
+    } else if node_build.build.is_none() {
         format!("that release has no `svcnet upgrade`: run the newer `install.sh agent` on {name}")
     } else {
         format!("run `svcnet upgrade` on {name}")
@@ -94,7 +94,7 @@ fn of_member(member: &Member<'_>, server: &Member<'_>) -> Finding {
     Finding::of_node(Id::VersionSkew, name, cause).remedy(remedy)
 }
 
-fn of_kubelet(name: &str, version: &str, api: &str) -> Option<Finding> {
+fn kubelet_skew(name: &str, version: &str, api: &str) -> Option<Finding> {
     let newest = minor(api)?;
     let oldest = newest.saturating_sub(KUBELET_MINORS_OLDER_MAX);
     if (oldest..=newest).contains(&minor(version)?) {
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     fn is_reported(version: &str) -> bool {
-        of_kubelet("n1", version, "1.36").is_some()
+        kubelet_skew("n1", version, "1.36").is_some()
     }
 
     #[test]

@@ -23,18 +23,28 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
 
     let volumes = &view.inventory.volumes;
     let mut found = Vec::new();
-    for (node, report) in view.answered() {
+    for (node, report) in view.received_reports() {
         let directories = claim_directories::reported(&report.roles);
-        found.extend(orphaned(&view.objects.cluster, volumes, node, &directories));
+        found.extend(orphaned_directories(
+            &view.objects.cluster,
+            volumes,
+            node,
+            &directories,
+        ));
         // Earlier releases report some directories, or none.
         if Build::reported(&report.roles).is_some() && claim_directories::can_report(&report.roles) {
-            found.extend(missing(volumes, node, &directories));
+            found.extend(missing_directories(volumes, node, &directories));
         }
     }
     found
 }
 
-fn orphaned(cluster: &Cluster, volumes: &[Volume], node: &str, directories: &[PathBuf]) -> Vec<Finding> {
+fn orphaned_directories(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    node: &str,
+    directories: &[PathBuf],
+) -> Vec<Finding> {
     let known: BTreeSet<&OsStr> = volumes.iter().filter_map(directory_name).collect();
     let mut found = Vec::new();
 
@@ -55,7 +65,7 @@ fn orphaned(cluster: &Cluster, volumes: &[Volume], node: &str, directories: &[Pa
     found
 }
 
-fn missing(volumes: &[Volume], node: &str, directories: &[PathBuf]) -> Vec<Finding> {
+fn missing_directories(volumes: &[Volume], node: &str, directories: &[PathBuf]) -> Vec<Finding> {
     let present: BTreeSet<&OsStr> = directories.iter().filter_map(|path| path.file_name()).collect();
     let mut found = Vec::new();
 
@@ -65,8 +75,8 @@ fn missing(volumes: &[Volume], node: &str, directories: &[PathBuf]) -> Vec<Findi
         let Some(name) = directory_name(volume) else {
             continue;
         };
-        let is_here = volume.phase == Phase::Bound && volume.provisioned_on.as_deref() == Some(node);
-        if !is_here || present.contains(name) {
+        let is_on_node = volume.phase == Phase::Bound && volume.provisioned_on.as_deref() == Some(node);
+        if !is_on_node || present.contains(name) {
             continue;
         }
 

@@ -13,7 +13,7 @@ use crate::node_report::NodeReport;
 
 /// The findings from the roles' status. Peers that do not respond for an unknown reason are omitted:
 /// `checks::paths` compares those across nodes.
-pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
+pub(crate) fn role_findings(node: &str, host: &HostStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(problem) = &host.problem {
         let id = if host.has_answered() {
@@ -31,7 +31,7 @@ pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
         found.push(Finding::of_node(Id::ObjectUndecodable, node, message));
     }
 
-    if let Some(why) = &host.no_pod_address {
+    if let Some(why) = &host.pod_cidr_exhaustion {
         let cause = format!("no free address for another pod: {why}");
         found.push(Finding::of_node(Id::PodAddressesExhausted, node, cause));
     }
@@ -40,13 +40,13 @@ pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
     }
 
     if let Some(overlay) = &host.overlay {
-        found.extend(of_overlay(node, overlay));
+        found.extend(overlay_findings(node, overlay));
     }
 
     if let Some(probes) = &host.probes {
         for fault in &probes.faults {
             if unresponsive_peers(fault).is_empty() {
-                found.push(of_fault(node, fault));
+                found.push(fault_finding(node, fault));
             }
         }
 
@@ -64,7 +64,7 @@ pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
 }
 
 /// The findings from the checks that the agent runs only on request.
-pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
+pub(crate) fn report_findings(node: &str, report: &NodeReport) -> Vec<Finding> {
     let mut found = Vec::new();
     // If the kernel cannot be compared, the proxy may still work.
     if let Some(Ok(operations @ 1..)) = report.missing_operations {
@@ -117,7 +117,7 @@ pub(crate) fn fault_text(fault: &Fault) -> String {
     }
 }
 
-fn of_fault(node: &str, fault: &Fault) -> Finding {
+fn fault_finding(node: &str, fault: &Fault) -> Finding {
     let cause = fault.summary();
     match &fault.cause {
         None => Finding::of_node(Id::ProbeFailed, node, cause),
@@ -135,7 +135,7 @@ fn of_fault(node: &str, fault: &Fault) -> Finding {
     }
 }
 
-fn of_overlay(node: &str, overlay: &OverlayStatus) -> Vec<Finding> {
+fn overlay_findings(node: &str, overlay: &OverlayStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     for (peer, why) in &overlay.unreachable {
         let cause = format!("no route to pods of {peer}: {why}");

@@ -20,14 +20,14 @@ use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{Context, reported};
 use svcnet_sort::CompactSort as _;
 
-/// Takes a [`HostQuestion`], and returns a [`HostInspection`].
+/// Takes a [`HostQuery`], and returns a [`HostInspection`].
 pub(crate) const HOST: &str = "/inspect/host";
 /// The maximum number of pods to inspect. Each needs a thread that enters its network namespace.
 pub(crate) const PODS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct HostQuestion {
+pub(crate) struct HostQuery {
     /// The pods to inspect, as `namespace/name`.
     pub(crate) pods: BTreeSet<String>,
 }
@@ -126,12 +126,12 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
     let health = ctx.health.clone();
     let data_dir = ctx.data_dir.clone();
 
-    routes.add(HOST, move |question: HostQuestion| {
+    routes.add(HOST, move |query: HostQuery| {
         let roles = health.components();
 
         let mut rtnl = Rtnl::open()?;
         let mut inspection = networks(&mut rtnl)?;
-        inspection.pods = pods(&data_dir, &question.pods);
+        inspection.pods = pods(&data_dir, &query.pods);
 
         // Without the overlay, another program routes the pods' packets.
         if let Some(overlay) = reported::<OverlayStatus>(&roles, "overlay") {
@@ -174,8 +174,8 @@ fn is_ipv6_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-fn pods(data_dir: &Path, wanted: &BTreeSet<String>) -> BTreeMap<String, PodState> {
-    if wanted.is_empty() {
+fn pods(data_dir: &Path, requested: &BTreeSet<String>) -> BTreeMap<String, PodState> {
+    if requested.is_empty() {
         return BTreeMap::new();
     }
 
@@ -183,18 +183,18 @@ fn pods(data_dir: &Path, wanted: &BTreeSet<String>) -> BTreeMap<String, PodState
     let mut leases = svcnet_cni::ipam::leases_of(data_dir);
     leases.compact_sort_by_key(|lease| lease.serial);
 
-    let mut named = BTreeMap::new();
+    let mut leases_by_pod = BTreeMap::new();
     for lease in &leases {
         let Some(pod) = &lease.pod else {
             continue;
         };
         let name = format!("{}/{}", pod.namespace, pod.name);
-        if wanted.contains(&name) {
-            named.insert(name, lease);
+        if requested.contains(&name) {
+            leases_by_pod.insert(name, lease);
         }
     }
 
-    named
+    leases_by_pod
         .into_iter()
         .take(PODS_MAX)
         .filter_map(|(name, lease)| Some((name, PodState::read(&lease.netns, lease.attachment.ifname())?)))

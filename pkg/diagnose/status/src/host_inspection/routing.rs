@@ -28,7 +28,7 @@ const PREFIXES_MAX: usize = 256;
 const EXPLANATIONS_MAX: usize = 24;
 /// The first address of a pod CIDR that a pod can have.
 const FIRST_POD: u32 = 2;
-/// Any source port will do for a rule that selects by destination port.
+/// The source port is arbitrary for a rule that selects by destination port.
 const SOURCE_PORT: u16 = 40_000;
 
 /// The IP protocol, source port and destination port of a flow, as in [`Flow::transport`].
@@ -178,11 +178,11 @@ enum Locality {
 }
 
 /// Another sample of the same family, on this node or on a remote one.
-fn partner<'a>(samples: &[Sample<'a>], of: &Sample<'_>, locality: Locality) -> Option<Sample<'a>> {
+fn peer_sample<'a>(samples: &[Sample<'a>], sample: &Sample<'_>, locality: Locality) -> Option<Sample<'a>> {
     let on_this_node = matches!(locality, Locality::Local);
     samples.iter().copied().find(|other| {
-        other.address.is_ipv6() == of.address.is_ipv6()
-            && other.address != of.address
+        other.address.is_ipv6() == sample.address.is_ipv6()
+            && other.address != sample.address
             && is_local(other.route) == on_this_node
     })
 }
@@ -225,7 +225,7 @@ impl Inspector<'_> {
         command: Option<String>,
         address: Option<IpAddr>,
     ) {
-        let same = self.found.iter_mut().find(|known| {
+        let duplicate = self.found.iter_mut().find(|known| {
             let is_same = match &command {
                 Some(_) => known.command == command,
                 None => known.cause == cause,
@@ -233,7 +233,7 @@ impl Inspector<'_> {
             is_same && known.certainty == certainty
         });
 
-        match same {
+        match duplicate {
             Some(known) => known.addresses.extend(address),
             None => self.found.push(Obstacle {
                 kind,
@@ -266,7 +266,7 @@ impl Inspector<'_> {
         self.found
     }
 
-    fn name(&self, index: u32) -> &str {
+    fn link_name(&self, index: u32) -> &str {
         self.links
             .iter()
             .find(|link| link.index == index)
@@ -350,19 +350,19 @@ impl Inspector<'_> {
 
         for sample in &samples {
             self.check_flow(None, *sample, sample)?;
-            if let Some(local) = partner(&samples, sample, Locality::Local) {
-                self.check_both_ways(sample, local)?;
+            if let Some(local) = peer_sample(&samples, sample, Locality::Local) {
+                self.check_both_directions(sample, local)?;
             }
             if is_local(sample.route)
-                && let Some(remote) = partner(&samples, sample, Locality::Remote)
+                && let Some(remote) = peer_sample(&samples, sample, Locality::Remote)
             {
-                self.check_both_ways(sample, remote)?;
+                self.check_both_directions(sample, remote)?;
             }
         }
         Ok(())
     }
 
-    fn check_both_ways(&mut self, subject: &Sample<'_>, other: Sample<'_>) -> Result<(), rt::Error> {
+    fn check_both_directions(&mut self, subject: &Sample<'_>, other: Sample<'_>) -> Result<(), rt::Error> {
         self.check_flow(Some(other), *subject, subject)?;
         self.check_flow(Some(*subject), other, subject)
     }
@@ -387,19 +387,19 @@ impl Inspector<'_> {
             // WireGuard's rules choose among its links.
             let is_tunnel = !is_local(to.route)
                 && hop.link != link_of(to.route).unwrap_or_default()
-                && OWN_LINKS.contains(&self.name(hop.link));
+                && OWN_LINKS.contains(&self.link_name(hop.link));
             if is_expected || is_tunnel {
                 return Ok(());
             }
         }
 
-        let Some(decision) = self.decide(&flow)? else {
+        let Some(decision) = self.explain_flow(&flow)? else {
             return Ok(());
         };
 
         let is_own = decision.is_svcnet_route() || decision.route.as_ref() == Some(to.route);
         if !is_own {
-            // A rule that selects by source is about the sender.
+            // A rule that selects by source applies to the sender.
             let selects_source = decision
                 .rule
                 .as_ref()
@@ -408,9 +408,9 @@ impl Inspector<'_> {
                 Some(source) if selects_source => source,
                 _ => to.address,
             };
-            self.blame(&decision, Certainty::Certain, address);
+            self.add_route_obstacle(&decision, Certainty::Certain, address);
         } else if lookup == Lookup::Rejected {
-            self.blame_reverse_path(&flow, Certainty::Certain);
+            self.add_reverse_path_obstacle(&flow, Certainty::Certain);
         }
         Ok(())
     }
@@ -474,13 +474,13 @@ impl Inspector<'_> {
         };
 
         let is_neighbour = lan.iter().any(|net| net.contains(&peer));
-        let is_usual =
+        let is_expected =
             hop.is_some_and(|hop| Some(hop.link) == uplink && (hop.gateway.is_none() || !is_neighbour));
-        if !is_usual && let Some(decision) = self.decide(&flow)? {
+        if !is_expected && let Some(decision) = self.explain_flow(&flow)? {
             if decision.rejects() {
-                self.blame(&decision, Certainty::Certain, peer);
+                self.add_route_obstacle(&decision, Certainty::Certain, peer);
             } else if decision.policy_rule().is_some() || is_neighbour {
-                self.blame(&decision, Certainty::Suspected, peer);
+                self.add_route_obstacle(&decision, Certainty::Suspected, peer);
             }
         }
 
@@ -493,7 +493,7 @@ impl Inspector<'_> {
                 ..Flow::to(own)
             };
             if self.rtnl.fib_lookup(&reply)? == Lookup::Rejected {
-                self.blame_reverse_path(&reply, Certainty::Suspected);
+                self.add_reverse_path_obstacle(&reply, Certainty::Suspected);
             }
         }
         Ok(())
@@ -503,17 +503,17 @@ impl Inspector<'_> {
     fn check_rejection(&mut self, address: IpAddr, certainty: Certainty) -> Result<(), rt::Error> {
         let flow = Flow::to(address);
         if self.rtnl.fib_lookup(&flow)? == Lookup::Rejected
-            && let Some(decision) = self.decide(&flow)?
+            && let Some(decision) = self.explain_flow(&flow)?
             && decision.rule.is_some()
             && decision.rejects()
             && !decision.is_svcnet_route()
         {
-            self.blame(&decision, certainty, address);
+            self.add_route_obstacle(&decision, certainty, address);
         }
         Ok(())
     }
 
-    fn decide(&mut self, flow: &Flow) -> Result<Option<Decision>, rt::Error> {
+    fn explain_flow(&mut self, flow: &Flow) -> Result<Option<Decision>, rt::Error> {
         self.explanations += 1;
         if self.explanations > EXPLANATIONS_MAX {
             return Ok(None);
@@ -521,7 +521,7 @@ impl Inspector<'_> {
         self.rtnl.fib_decision(flow).map(Some)
     }
 
-    fn blame(&mut self, decision: &Decision, certainty: Certainty, address: IpAddr) {
+    fn add_route_obstacle(&mut self, decision: &Decision, certainty: Certainty, address: IpAddr) {
         let mut command = decision.delete_command();
         let (kind, cause) = match (decision.policy_rule(), &decision.route) {
             (Some(rule), None) => (
@@ -549,7 +549,7 @@ impl Inspector<'_> {
         self.add(kind, certainty, cause, command, Some(address));
     }
 
-    fn blame_reverse_path(&mut self, flow: &Flow, certainty: Certainty) {
+    fn add_reverse_path_obstacle(&mut self, flow: &Flow, certainty: Certainty) {
         if !flow.destination.is_ipv4() {
             return;
         }
@@ -557,7 +557,7 @@ impl Inspector<'_> {
             return;
         };
 
-        let link = self.name(link);
+        let link = self.link_name(link);
         if let Some(filter) = ReversePathFilter::of(link)
             && filter.is_strict
         {

@@ -1,4 +1,4 @@
-//! Stages each obstacle in a network namespace.
+//! Sets up each obstacle in a network namespace.
 
 use std::process::Command;
 
@@ -33,12 +33,14 @@ fn inspect() -> Vec<Obstacle> {
     obstacles(&mut Rtnl::open().unwrap(), &overlay, &pods, &services).unwrap()
 }
 
-fn on_node(work: impl FnOnce() + Send) {
-    let work = || {
-        shell(NODE);
-        work();
-    };
-    NetNs::unnamed().unwrap().run(work).unwrap();
+fn on_node(test: impl FnOnce() + Send) {
+    let netns = NetNs::unnamed().unwrap();
+    netns
+        .run(|| {
+            shell(NODE);
+            test();
+        })
+        .unwrap();
 }
 
 #[test]
@@ -63,19 +65,23 @@ fn each_obstacle_is_named_with_the_command_that_removes_it() {
         ("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; ip route add 172.30.0.12 dev eth1", ReversePath, Suspected, "rp_filter is 1"),
     ];
 
-    for (fault, kind, certainty, words) in cases {
+    for (fault, kind, certainty, expected) in cases {
         on_node(|| {
             shell(fault);
+
             let found = inspect();
             let obstacle = found
                 .iter()
                 .find(|found| (found.kind, found.certainty) == (kind, certainty));
             let obstacle = obstacle.unwrap_or_else(|| panic!("{fault}: {found:?}"));
-            assert!(obstacle.cause.contains(words), "{fault}: {found:?}");
+            assert!(obstacle.cause.contains(expected), "{fault}: {found:?}");
             assert!(found.len() == 1 || kind == ReversePath, "{fault}: {found:?}");
 
             shell(obstacle.command.as_ref().unwrap());
-            assert!(inspect().iter().all(|left| left.kind != kind), "{fault}");
+            assert!(
+                inspect().iter().all(|remaining| remaining.kind != kind),
+                "{fault}"
+            );
         });
     }
 }
@@ -84,6 +90,7 @@ fn each_obstacle_is_named_with_the_command_that_removes_it() {
 fn a_missing_route_to_a_peer_is_an_obstacle() {
     on_node(|| {
         shell("ip route del 172.30.0.0/24");
+
         let found = inspect();
         let [
             Obstacle {
@@ -96,7 +103,8 @@ fn a_missing_route_to_a_peer_is_an_obstacle() {
         else {
             panic!("{found:?}")
         };
-        assert_eq!((*kind, *certainty), (ObstacleKind::NoRoute, Certainty::Certain));
+        assert_eq!(*kind, ObstacleKind::NoRoute);
+        assert_eq!(*certainty, Certainty::Certain);
         assert_eq!(*addresses, [[172, 30, 0, 12].into()].into());
     });
 }
