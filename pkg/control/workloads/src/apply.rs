@@ -13,7 +13,7 @@ use svcnet_runtime::{ResourceName, WholeObject, lenient};
 
 use crate::kind::{Key, Kind, POD, api_version};
 use crate::operation::{Operation, Plan};
-use crate::scale::{self, message};
+use crate::scale::{self, error_message};
 use crate::view::{Event, WriteKind};
 
 /// Maximum concurrent requests for one object. Batches start at 1 and grow while they succeed (slow start),
@@ -76,7 +76,7 @@ async fn apply_batch(
             }
             Err(error) => {
                 if let Operation::Create { resource, .. } = operation {
-                    let message = message(&error);
+                    let message = error_message(&error);
                     let text = format!("Error creating: {message}");
                     writer.recorder.warning(owner_ref.clone(), "FailedCreate", text);
                     if *resource == POD {
@@ -96,7 +96,7 @@ async fn apply_batch(
 /// its owner. A replacement pod would be deleted right after its creation.
 fn needs_live_owner(operation: &Operation) -> bool {
     match operation {
-        Operation::Confirm => true,
+        Operation::VerifyOwner => true,
         Operation::Create { resource, .. } => *resource == POD || *resource == Kind::ReplicaSet.resource(),
         _ => false,
     }
@@ -122,7 +122,7 @@ async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Eve
             decode(resource, &object.to_string()).map(Some)
         }
         Err(kube::Error::Api(status)) if status.code != 404 => Err(kube::Error::Api(status)),
-        Ok(_) | Err(kube::Error::Api(_)) => Ok(Some(Event::Gone(
+        Ok(_) | Err(kube::Error::Api(_)) => Ok(Some(Event::Deleted(
             resource,
             plan.key.object.clone(),
             plan.uid.clone(),
@@ -181,9 +181,9 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
                 Ok(response) if is_terminating(&response) => {
                     decode(*resource, &response.to_string()).map(Some)
                 }
-                Ok(_) => Ok(Some(Event::Gone(*resource, key.clone(), uid.clone()))),
+                Ok(_) => Ok(Some(Event::Deleted(*resource, key.clone(), uid.clone()))),
                 Err(kube::Error::Api(status)) if status.code == 404 => {
-                    Ok(Some(Event::Gone(*resource, key.clone(), uid.clone())))
+                    Ok(Some(Event::Deleted(*resource, key.clone(), uid.clone())))
                 }
                 Err(error) => Err(error),
             }
@@ -192,8 +192,8 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
             let stored = scale::write(client, target, desired).await?;
             Ok(Some(Event::Scale(target.clone(), Ok(stored))))
         }
-        // These write nothing: `apply` confirms first, and `report` records Events.
-        Operation::Confirm | Operation::Event { .. } => Ok(None),
+        // These write nothing: `apply` verifies the owner first, and `report` records Events.
+        Operation::VerifyOwner | Operation::Event { .. } => Ok(None),
     }
 }
 
@@ -230,7 +230,7 @@ async fn send(
 }
 
 fn decode(resource: ResourceName, json: &str) -> Result<Event, kube::Error> {
-    let event = if let Some(kind) = Kind::named(resource.kind) {
+    let event = if let Some(kind) = Kind::from_name(resource.kind) {
         let object: WholeObject = lenient::from_str(json).map_err(kube::Error::SerdeError)?;
         Event::Stored(kind, Box::new(object), WriteKind::Update)
     } else {
@@ -330,6 +330,7 @@ mod tests {
             let response = http::Response::builder().status(code).body(body).unwrap();
             std::future::ready(Ok::<_, Infallible>(response))
         });
+
         let mut writer = Writer {
             client: kube::Client::new(server, "default"),
             recorder: Recorder::new("test").0,

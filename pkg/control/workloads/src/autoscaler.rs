@@ -89,7 +89,7 @@ fn enforce_limits(
 ) {
     let spec = &autoscaler.spec;
 
-    let (wanted, reason) = match size {
+    let (desired, reason) = match size {
         // A user has scaled the workload to zero, which disables autoscaling.
         0 => (0, None),
         size if size > spec.max_replicas => (spec.max_replicas, Some("above Spec.MaxReplicas")),
@@ -99,7 +99,7 @@ fn enforce_limits(
 
     let mut status = Status {
         current_replicas: size,
-        desired_replicas: wanted,
+        desired_replicas: desired,
         ..autoscaler.status.clone()
     };
 
@@ -109,8 +109,8 @@ fn enforce_limits(
         match earliest {
             Some(earliest) if earliest > now => outcome.requeue_at(earliest),
             _ => {
-                outcome.add(workload.resize(wanted));
-                let message = format!("New size: {wanted}; reason: Current number of replicas {reason}");
+                outcome.add(workload.resize(desired));
+                let message = format!("New size: {desired}; reason: Current number of replicas {reason}");
                 outcome.add(Operation::normal("SuccessfulRescale", message));
                 status.last_scale_time = Some(Time(now));
             }
@@ -135,7 +135,7 @@ fn update_status(autoscaler: &Autoscaler, status: &Status, outcome: &mut Outcome
 
 /// The kind of a target that the controllers watch.
 fn scalable_kind(target: &Target) -> Option<Kind> {
-    Kind::referenced(&target.api_version, &target.kind).filter(|kind| kind.is_scalable())
+    Kind::from_reference(&target.api_version, &target.kind).filter(|kind| kind.is_scalable())
 }
 
 /// The workload to scale, and its current size.
@@ -155,6 +155,10 @@ mod tests {
 
     use super::*;
 
+    fn size(cluster: &Simulation) -> Option<i64> {
+        cluster.get(Kind::Deployment, "web")["spec"]["replicas"].as_i64()
+    }
+
     #[test]
     fn the_size_of_a_workload_stays_between_the_limits() {
         let mut cluster = Simulation::new();
@@ -165,33 +169,35 @@ mod tests {
             Kind::Deployment,
             json!({"metadata": {"name": "web"}, "spec": spec}),
         );
+
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         let spec = json!({"scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 3});
         cluster.create(
             Kind::HorizontalPodAutoscaler,
             json!({"metadata": {"name": "web"}, "spec": spec}),
         );
+
         cluster.settle();
-        let size = |cluster: &Simulation| cluster.get(Kind::Deployment, "web")["spec"]["replicas"].as_i64();
         assert_eq!(size(&cluster), Some(2));
         assert_eq!(
             cluster.get(Kind::HorizontalPodAutoscaler, "web")["status"]["currentReplicas"],
             2
         );
-        for (given, expected) in [(9, 3), (3, 3), (0, 0)] {
-            cluster.wait(15);
+
+        for (replicas, expected) in [(9, 3), (3, 3), (0, 0)] {
+            cluster.advance_clock(15);
             cluster.edit(Kind::Deployment.resource(), "web", |web| {
-                web["spec"]["replicas"] = json!(given)
+                web["spec"]["replicas"] = json!(replicas)
             });
             cluster.settle();
-            assert_eq!(size(&cluster), Some(expected), "{given}");
+            assert_eq!(size(&cluster), Some(expected), "{replicas}");
         }
 
         // A custom kind with the same name is not the built-in one.
         cluster.edit(Kind::HorizontalPodAutoscaler.resource(), "web", |autoscaler| {
             autoscaler["spec"]["scaleTargetRef"]["apiVersion"] = json!("example.org/v1")
         });
-        cluster.wait(15);
+        cluster.advance_clock(15);
         cluster.edit(Kind::Deployment.resource(), "web", |web| {
             web["spec"]["replicas"] = json!(9)
         });

@@ -28,6 +28,13 @@ enum UnknownScale {
     Failed(String),
 }
 
+/// The pod counts that a budget's spec resolves to.
+#[derive(Default)]
+struct ExpectedCounts {
+    pods: i32,
+    healthy: i32,
+}
+
 pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let pods: Vec<&PodView> = view
@@ -36,28 +43,28 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         .filter(|pod| budget.spec.selector.matches(&pod.meta.labels))
         .collect();
 
-    let disrupted_pods = disrupted(budget, &pods, now, &mut outcome);
+    let disrupted_pods = disrupted_pods(budget, &pods, now, &mut outcome);
     let healthy = pods.iter().filter(|pod| {
         !pod.meta.is_terminating && !disrupted_pods.contains_key(&pod.meta.key.name) && pod.is_ready()
     });
     let current_healthy = count::from_len(healthy.count());
 
-    let (expected_pods, desired_healthy, failure) = match expected(view, budget, &pods, &mut outcome) {
-        Ok((expected, desired)) => (expected, desired, None),
+    let (expected, failure) = match expected_counts(view, budget, &pods, &mut outcome) {
+        Ok(expected) => (expected, None),
         Err(UnknownScale::NotReadYet) => return outcome,
-        Err(UnknownScale::Failed(reason)) => (0, 0, Some(reason)),
+        Err(UnknownScale::Failed(reason)) => (ExpectedCounts::default(), Some(reason)),
     };
 
-    let surplus = if expected_pods > 0 {
-        current_healthy.saturating_sub(desired_healthy).max(0)
+    let surplus = if expected.pods > 0 {
+        current_healthy.saturating_sub(expected.healthy).max(0)
     } else {
         0
     };
     let status = Status {
         disruptions_allowed: surplus,
         current_healthy,
-        desired_healthy,
-        expected_pods,
+        desired_healthy: expected.healthy,
+        expected_pods: expected.pods,
         observed_generation: budget.meta.generation,
         disrupted_pods,
         conditions: conditions(budget, surplus > 0, failure.clone(), now),
@@ -65,7 +72,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
 
     if let Some(patch) = difference(&budget.status, &status) {
         // Evictions change the same status, so a plan based on a stale one must not undo them.
-        outcome.add(Operation::exact_status(
+        outcome.add(Operation::conditional_status(
             Kind::PodDisruptionBudget,
             &budget.meta,
             patch,
@@ -80,7 +87,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
 }
 
 /// The evicted pods that have not been deleted yet.
-fn disrupted(
+fn disrupted_pods(
     budget: &Budget,
     pods: &[&PodView],
     now: Timestamp,
@@ -106,31 +113,39 @@ fn disrupted(
     disrupted
 }
 
-/// The expected and the desired healthy pod counts.
-fn expected(
+fn expected_counts(
     view: &View,
     budget: &Budget,
     pods: &[&PodView],
     outcome: &mut Outcome,
-) -> Result<(i32, i32), UnknownScale> {
+) -> Result<ExpectedCounts, UnknownScale> {
     let spec = &budget.spec;
     if let Some(max_unavailable) = &spec.max_unavailable {
-        let scale = scale(view, pods, outcome)?;
-        return Ok((scale, (scale - max_unavailable.of(scale, Rounding::Up)).max(0)));
+        let scale = total_scale(view, pods, outcome)?;
+        return Ok(ExpectedCounts {
+            pods: scale,
+            healthy: (scale - max_unavailable.of(scale, Rounding::Up)).max(0),
+        });
     }
 
     match &spec.min_available {
-        Some(IntOrPercent::Int(min_available)) => Ok((count::from_len(pods.len()), *min_available)),
+        Some(IntOrPercent::Int(min_available)) => Ok(ExpectedCounts {
+            pods: count::from_len(pods.len()),
+            healthy: *min_available,
+        }),
         Some(min_available) => {
-            let scale = scale(view, pods, outcome)?;
-            Ok((scale, min_available.of(scale, Rounding::Up)))
+            let scale = total_scale(view, pods, outcome)?;
+            Ok(ExpectedCounts {
+                pods: scale,
+                healthy: min_available.of(scale, Rounding::Up),
+            })
         }
-        None => Ok((0, 0)),
+        None => Ok(ExpectedCounts::default()),
     }
 }
 
 /// The total scale of the controllers of these pods.
-fn scale(view: &View, pods: &[&PodView], outcome: &mut Outcome) -> Result<i32, UnknownScale> {
+fn total_scale(view: &View, pods: &[&PodView], outcome: &mut Outcome) -> Result<i32, UnknownScale> {
     let mut sizes: BTreeMap<&str, i32> = BTreeMap::new();
     let mut unknown = None;
     for pod in pods {
@@ -227,12 +242,12 @@ fn conditions(
     };
 
     let mut conditions = budget.status.conditions.clone();
-    match conditions.iter_mut().find(|known| known.type_ == new.type_) {
-        Some(known) => {
-            if known.status == new.status {
-                new.last_transition_time = known.last_transition_time.clone();
+    match conditions.iter_mut().find(|existing| existing.type_ == new.type_) {
+        Some(existing) => {
+            if existing.status == new.status {
+                new.last_transition_time = existing.last_transition_time.clone();
             }
-            *known = new;
+            *existing = new;
         }
         None => conditions.push(new),
     }
@@ -241,10 +256,21 @@ fn conditions(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::simulation::Simulation;
+
+    fn counts(cluster: &Simulation) -> [i64; 4] {
+        let status = &cluster.get(Kind::PodDisruptionBudget, "b")["status"];
+        let fields = [
+            "disruptionsAllowed",
+            "currentHealthy",
+            "desiredHealthy",
+            "expectedPods",
+        ];
+        fields.map(|field| status[field].as_i64().unwrap_or_default())
+    }
 
     #[test]
     fn a_budget_follows_the_pods_of_its_controller() {
@@ -257,23 +283,18 @@ mod tests {
             Kind::ReplicaSet,
             json!({"metadata": {"name": "web"}, "spec": spec}),
         );
-        let budget = |share: Value| json!({"metadata": {"name": "b"}, "spec": {"selector": {"matchLabels": labels}, "minAvailable": share}});
-        cluster.create(Kind::PodDisruptionBudget, budget(json!(3)));
+
+        let spec = json!({"selector": {"matchLabels": labels}, "minAvailable": 3});
+        cluster.create(
+            Kind::PodDisruptionBudget,
+            json!({"metadata": {"name": "b"}, "spec": spec}),
+        );
         cluster.run();
-        let counts = |cluster: &Simulation| {
-            let status = &cluster.get(Kind::PodDisruptionBudget, "b")["status"];
-            [
-                "disruptionsAllowed",
-                "currentHealthy",
-                "desiredHealthy",
-                "expectedPods",
-            ]
-            .map(|count| status[count].as_i64().unwrap_or_default())
-        };
         assert_eq!(counts(&cluster), [0, 3, 3, 3]);
-        for (share, expected) in [(json!(2), [1, 3, 2, 3]), (json!("1%"), [2, 3, 1, 3])] {
+
+        for (min_available, expected) in [(json!(2), [1, 3, 2, 3]), (json!("1%"), [2, 3, 1, 3])] {
             cluster.edit(Kind::PodDisruptionBudget.resource(), "b", |budget| {
-                budget["spec"]["minAvailable"] = share
+                budget["spec"]["minAvailable"] = min_available
             });
             cluster.run();
             assert_eq!(counts(&cluster), expected);

@@ -46,7 +46,7 @@ impl Controller<'_> {
         }
 
         if !adoptions.is_empty() {
-            operations.push(Operation::Confirm);
+            operations.push(Operation::VerifyOwner);
             operations.append(&mut adoptions);
         }
 

@@ -93,15 +93,15 @@ impl WorkloadController {
     }
 
     pub(crate) fn observe_at(&mut self, event: Event, now: Timestamp, mark: Mark<'_, Key>) {
-        for changed in self.view.take(event, now) {
+        for changed in self.view.apply(event, now) {
             self.view.count_pod_failures(&changed, now);
-            triggers::affected(&self.view, changed, mark);
+            triggers::mark_affected(&self.view, changed, mark);
         }
     }
 
     pub(crate) fn tick_at(&mut self, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.expire(now) {
-            triggers::affected(&self.view, changed, mark);
+            triggers::mark_affected(&self.view, changed, mark);
         }
         while let Some(key) = self.due.pop_due(now) {
             mark(key);
@@ -115,7 +115,7 @@ impl WorkloadController {
 }
 
 fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> {
-    fn planned<V: Entry>(
+    fn plan_object<V: Entry>(
         view: &View,
         object: Option<&V>,
         plan: fn(&View, &V, Timestamp) -> Outcome,
@@ -128,25 +128,25 @@ fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> 
     let name = &key.object;
     match key.kind {
         Kind::ControllerRevision | Kind::StorageClass => None,
-        Kind::CronJob => planned(view, view.cron_jobs.get(name), cron_job::plan, now),
-        Kind::DaemonSet => planned(view, view.daemon_sets.get(name), daemon_set::plan, now),
-        Kind::Deployment => planned(view, view.deployments.get(name), deployment::plan, now),
-        Kind::HorizontalPodAutoscaler => planned(view, view.autoscalers.get(name), autoscaler::plan, now),
+        Kind::CronJob => plan_object(view, view.cron_jobs.get(name), cron_job::plan, now),
+        Kind::DaemonSet => plan_object(view, view.daemon_sets.get(name), daemon_set::plan, now),
+        Kind::Deployment => plan_object(view, view.deployments.get(name), deployment::plan, now),
+        Kind::HorizontalPodAutoscaler => plan_object(view, view.autoscalers.get(name), autoscaler::plan, now),
         Kind::Job if name.name.is_empty() => {
             Some((String::new(), job::release_orphans(view, &name.namespace)))
         }
-        Kind::Job => planned(view, view.jobs.get(name), job::plan, now),
-        Kind::PersistentVolume => planned(view, view.volumes.get(name), volumes::plan_volume, now),
-        Kind::PersistentVolumeClaim => planned(view, view.claims.get(name), volumes::plan_claim, now),
-        Kind::PodDisruptionBudget => planned(view, view.budgets.get(name), budget::plan, now),
-        Kind::ReplicaSet => planned(view, view.replica_sets.get(name), replica_set::plan, now),
-        Kind::ReplicationController => planned(
+        Kind::Job => plan_object(view, view.jobs.get(name), job::plan, now),
+        Kind::PersistentVolume => plan_object(view, view.volumes.get(name), volumes::plan_volume, now),
+        Kind::PersistentVolumeClaim => plan_object(view, view.claims.get(name), volumes::plan_claim, now),
+        Kind::PodDisruptionBudget => plan_object(view, view.budgets.get(name), budget::plan, now),
+        Kind::ReplicaSet => plan_object(view, view.replica_sets.get(name), replica_set::plan, now),
+        Kind::ReplicationController => plan_object(
             view,
             view.replication_controllers.get(name),
             replica_set::plan,
             now,
         ),
-        Kind::StatefulSet => planned(view, view.stateful_sets.get(name), stateful_set::plan, now),
+        Kind::StatefulSet => plan_object(view, view.stateful_sets.get(name), stateful_set::plan, now),
     }
 }
 
@@ -196,7 +196,7 @@ impl Controller for WorkloadController {
     }
 
     fn next_tick(&self) -> Option<Instant> {
-        let left = self.next_due()?.duration_since(Timestamp::now());
-        Some(Instant::now() + Duration::try_from(left).unwrap_or_default())
+        let delay = self.next_due()?.duration_since(Timestamp::now());
+        Some(Instant::now() + Duration::try_from(delay).unwrap_or_default())
     }
 }

@@ -25,7 +25,7 @@ fn cluster(kind: Kind, mut spec: Value) -> Simulation {
     };
 
     let mut cluster = Simulation::new();
-    cluster.node("n1", json!({}));
+    cluster.set_node("n1", json!({}));
     cluster.create(kind, json!({"metadata": {"name": "web"}, "spec": spec}));
     cluster
 }
@@ -61,12 +61,13 @@ fn a_rollout_with_the_largest_surge_completes() {
         let strategy = json!({"rollingUpdate": {"maxSurge": surge, "maxUnavailable": 0}});
         let mut cluster = cluster(Kind::Deployment, json!({"replicas": 2, "strategy": strategy}));
         cluster.run();
+
         cluster.edit(Kind::Deployment.resource(), "web", |web| {
             web["spec"]["template"]["spec"]["containers"][0]["image"] = json!("v2");
         });
         cluster.run();
 
-        let pods = cluster.all(POD);
+        let pods = cluster.list(POD);
         let images: Vec<_> = pods
             .iter()
             .map(|pod| &pod["spec"]["containers"][0]["image"])
@@ -118,9 +119,10 @@ fn revisions_with_arbitrary_data_are_ignored() {
         cluster.edit(Kind::StatefulSet.resource(), "web", |web| {
             web["status"]["currentRevision"] = json!("odd")
         });
+
         cluster.deliver(usize::MAX);
         cluster.run();
-        assert_eq!(cluster.all(POD)[0]["spec"]["containers"][0]["image"], "v1");
+        assert_eq!(cluster.list(POD)[0]["spec"]["containers"][0]["image"], "v1");
     }
 }
 
@@ -130,7 +132,8 @@ fn revisions_have_the_encoding_of_go_and_older_ones_are_converted_without_a_rest
     for kind in [Kind::DaemonSet, Kind::StatefulSet] {
         let mut cluster = cluster(kind, json!({}));
         cluster.run();
-        let revision = cluster.all(revisions)[0].clone();
+
+        let revision = cluster.list(revisions)[0].clone();
         let mut template = cluster.get(kind, "web")["spec"]["template"].clone();
         template["$patch"] = json!("replace");
         assert_eq!(revision["data"], json!({"spec": {"template": template}}));
@@ -155,8 +158,7 @@ fn revisions_have_the_encoding_of_go_and_older_ones_are_converted_without_a_rest
 /// A kubelet rejects all pending pods at admission.
 fn reject_pods(cluster: &mut Simulation) {
     for name in cluster.pod_names() {
-        let is_named = |pod: &&Value| pod["metadata"]["name"] == name.as_str();
-        let pod = cluster.all(POD).into_iter().find(is_named).unwrap();
+        let pod = cluster.pod(&name);
         if pod["metadata"]["deletionTimestamp"].is_string() {
             cluster.advance_pod(&name);
         } else if pod["status"]["phase"] == "Pending" {
@@ -175,15 +177,15 @@ fn pods_that_a_kubelet_rejects_are_replaced_with_backoff() {
         for _ in 0..300 {
             cluster.settle();
             reject_pods(&mut cluster);
-            cluster.wait(1);
+            cluster.advance_clock(1);
         }
         // The delays double, so five minutes allow about ten attempts.
         let created = writes(&cluster, "create Pod");
         assert!((5..=24).contains(&created), "{kind:?}: {created}");
 
-        cluster.wait(900);
+        cluster.advance_clock(900);
         cluster.run();
-        let pods = cluster.all(POD);
+        let pods = cluster.list(POD);
         let running = pods.iter().filter(|pod| pod["status"]["phase"] == "Running");
         let expected = if matches!(kind, Kind::DaemonSet | Kind::Job) {
             1
@@ -201,7 +203,8 @@ fn an_expired_job_that_a_finalizer_keeps_is_not_planned_in_a_loop() {
         job["metadata"]["finalizers"] = json!(["example.com/keep"])
     });
     cluster.run();
-    cluster.end_pod(&cluster.pod_names()[0], 0);
+
+    cluster.exit_pod(&cluster.pod_names()[0], 0);
     cluster.run();
     assert!(cluster.get(Kind::Job, "web")["metadata"]["deletionTimestamp"].is_string());
 }
@@ -217,9 +220,10 @@ fn autoscalers_that_contradict_each_other_rescale_once_in_each_interval() {
             json!({"metadata": {"name": format!("to-{size}")}, "spec": spec}),
         );
     }
+
     for interval in 1..=3 {
         cluster.run();
         assert!((interval..=2 * interval).contains(&writes(&cluster, "event SuccessfulRescale")));
-        cluster.wait(15);
+        cluster.advance_clock(15);
     }
 }

@@ -71,8 +71,8 @@ impl Kind {
     }
 
     /// The kind of an object reference. `None` for a custom kind, which may have the name of a built-in one.
-    pub(crate) fn referenced(api_version: &str, name: &str) -> Option<Self> {
-        let kind = Self::named(name)?;
+    pub(crate) fn from_reference(api_version: &str, name: &str) -> Option<Self> {
+        let kind = Self::from_name(name)?;
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
         // Older charts use the workloads' former group, `extensions`.
         if ["", "extensions", kind.resource().group].contains(&group) {
@@ -90,7 +90,7 @@ impl Kind {
         )
     }
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.resource().kind == name)
     }
 }

@@ -40,7 +40,7 @@ pub(crate) enum Operation {
     Scale(Target, Scale),
     /// Verifies that the owner is not being deleted, and otherwise aborts the plan. Deleting an object with
     /// the orphan policy leaves orphans, and their watch may be ahead of the owner's.
-    Confirm,
+    VerifyOwner,
     /// An Event for the owner.
     Event {
         is_warning: bool,
@@ -90,7 +90,7 @@ impl Operation {
             resource,
             key: meta.key.to_value(),
             is_status: false,
-            patch: conditional(meta, patch),
+            patch: with_preconditions(meta, patch),
         }
     }
 
@@ -100,7 +100,7 @@ impl Operation {
             resource: kind.resource(),
             key: meta.key.to_value(),
             is_status: true,
-            patch: conditional(meta, json!({"metadata": {"annotations": annotations}})),
+            patch: with_preconditions(meta, json!({"metadata": {"annotations": annotations}})),
         }
     }
 
@@ -108,7 +108,7 @@ impl Operation {
     /// conditions, to which any controller may have added one.
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {
         if status.get("conditions").is_some() {
-            return Self::exact_status(kind, meta, status);
+            return Self::conditional_status(kind, meta, status);
         }
 
         Self::Patch {
@@ -120,12 +120,12 @@ impl Operation {
     }
 
     /// A conditional status write, for a status that others also write.
-    pub(crate) fn exact_status(kind: Kind, meta: &Meta, status: Value) -> Self {
+    pub(crate) fn conditional_status(kind: Kind, meta: &Meta, status: Value) -> Self {
         Self::Patch {
             resource: kind.resource(),
             key: meta.key.to_value(),
             is_status: true,
-            patch: conditional(meta, json!({"status": status})),
+            patch: with_preconditions(meta, json!({"status": status})),
         }
     }
 
@@ -147,7 +147,7 @@ impl Operation {
 }
 
 /// Adds preconditions to a patch, so that the server rejects it if the object has changed.
-fn conditional(meta: &Meta, mut patch: Value) -> Value {
+fn with_preconditions(meta: &Meta, mut patch: Value) -> Value {
     let metadata = &mut patch["metadata"];
     metadata["uid"] = json!(meta.uid);
     metadata["resourceVersion"] = json!(meta.revision.to_string());
@@ -187,7 +187,7 @@ impl fmt::Display for Operation {
             Self::Scale(target, scale) => {
                 write!(f, "scale {} {} to {}", target.kind, target.name, scale.replicas)
             }
-            Self::Confirm => write!(f, "confirm"),
+            Self::VerifyOwner => write!(f, "confirm"),
             Self::Event { reason, message, .. } => write!(f, "event {reason}: {message}"),
         }
     }
@@ -209,7 +209,7 @@ impl Outcome {
     }
 
     pub(crate) fn requeue_at(&mut self, at: Timestamp) {
-        self.requeue_at = Some(self.requeue_at.map_or(at, |known| known.min(at)));
+        self.requeue_at = Some(self.requeue_at.map_or(at, |current| current.min(at)));
     }
 
     /// Requeues the object for when the next of these pods has been ready for `minReadySeconds`.

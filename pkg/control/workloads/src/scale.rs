@@ -131,8 +131,8 @@ pub(crate) fn read_scales(
     let reads = targets.map(move |target| {
         let client = client.clone();
         async move {
-            let result = exchange(&client, &target, None).await;
-            (target, result.map_err(|error| ReadError(message(&error))))
+            let result = request_scale(&client, &target, None).await;
+            (target, result.map_err(|error| ReadError(error_message(&error))))
         }
     });
     reads.buffer_unordered(PARALLEL_MAX)
@@ -146,23 +146,23 @@ pub(crate) async fn write(
 ) -> Result<Scale, kube::Error> {
     let patch =
         json!({"metadata": {"resourceVersion": scale.revision}, "spec": {"replicas": scale.replicas}});
-    exchange(client, target, Some(patch)).await
+    request_scale(client, target, Some(patch)).await
 }
 
 /// The text of an error for users.
-pub(crate) fn message(error: &kube::Error) -> String {
+pub(crate) fn error_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         other => reason(other),
     }
 }
 
-async fn exchange(
+async fn request_scale(
     client: &kube::Client,
     target: &Target,
     patch: Option<Value>,
 ) -> Result<Scale, kube::Error> {
-    let exchanging = async {
+    let response = async {
         let collection = Request::new(collection(client, target).await?);
         let request = match patch {
             Some(patch) => collection.patch_subresource(
@@ -178,7 +178,7 @@ async fn exchange(
             .await
     };
 
-    let Ok(scale) = tokio::time::timeout(TIMEOUT, exchanging).await else {
+    let Ok(scale) = tokio::time::timeout(TIMEOUT, response).await else {
         let reason = format!(
             "no response for the scale of {} {:?} within {} s",
             target.kind,
@@ -285,6 +285,10 @@ fn failure(code: u16, message: &str) -> kube::Error {
 mod tests {
     use super::*;
 
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(1000 + second).unwrap()
+    }
+
     #[test]
     fn a_scale_has_one_read_in_flight_and_at_most_one_per_second() {
         let target = Target {
@@ -293,7 +297,6 @@ mod tests {
             kind: "Fleet".to_string(),
             name: "a".to_string(),
         };
-        let at = |second: i64| Timestamp::from_second(1000 + second).unwrap();
         let mut scales = Scales::default();
 
         assert!(scales.refresh(&target, at(0)).reads_now);

@@ -39,7 +39,7 @@ const ROUNDS_MAX: usize = 200;
 pub(crate) struct Simulation {
     pub(crate) controller: WorkloadController,
     objects: BTreeMap<(&'static str, ObjectKey), Value>,
-    marked: BTreeSet<Key>,
+    queue: BTreeSet<Key>,
     watch: VecDeque<Event>,
     scale_reads: UnboundedReceiver<Target>,
     client: kube::Client,
@@ -50,25 +50,39 @@ pub(crate) struct Simulation {
     /// The operations of all plans.
     pub(crate) log: Vec<String>,
     /// The API refuses new pods.
-    pub(crate) refuses_pods: bool,
+    pub(crate) rejects_pods: bool,
 }
 
-fn path(resource: ResourceName, key: &ObjectKey) -> (&'static str, ObjectKey) {
+fn storage_key(resource: ResourceName, key: &ObjectKey) -> (&'static str, ObjectKey) {
     (resource.plural, key.clone())
 }
 
-/// The status code and the body of a response.
-type Reply = (u16, Value);
+struct Reply {
+    code: u16,
+    body: Value,
+}
+
+impl Reply {
+    fn ok(body: Value) -> Self {
+        Self { code: 200, body }
+    }
+}
+
+/// The target of a request.
+struct Route {
+    resource: ResourceName,
+    /// The name is empty for a collection.
+    key: ObjectKey,
+    has_subresource: bool,
+}
 
 fn failure(code: u16, reason: &str, message: &str) -> Reply {
     let status =
         json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": message});
-    (code, status)
+    Reply { code, body: status }
 }
 
-/// Parses a URL path into the resource, the object (without a name for a collection), and whether it has a
-/// subresource.
-fn route(url_path: &str) -> Option<(ResourceName, ObjectKey, bool)> {
+fn route(url_path: &str) -> Option<Route> {
     let segments: Vec<&str> = url_path.split('/').collect();
     let (["", "api", _, rest @ ..] | ["", "apis", _, _, rest @ ..]) = segments.as_slice() else {
         return None;
@@ -85,7 +99,11 @@ fn route(url_path: &str) -> Option<(ResourceName, ObjectKey, bool)> {
         .chain([POD])
         .find(|resource| resource.plural == plural)?;
     let name = rest.get(1).copied().unwrap_or_default();
-    Some((resource, ObjectKey::new(namespace, name), rest.len() > 2))
+    Some(Route {
+        resource,
+        key: ObjectKey::new(namespace, name),
+        has_subresource: rest.len() > 2,
+    })
 }
 
 impl Simulation {
@@ -94,6 +112,7 @@ impl Simulation {
             .enable_time()
             .build()
             .unwrap();
+
         let (request_sender, requests) = unbounded();
         let service = tower::service_fn(move |request: Request<Body>| {
             let (reply, response) = oneshot::channel::<Response<Body>>();
@@ -110,13 +129,14 @@ impl Simulation {
             requests,
             runtime: Rc::new(runtime),
             objects: BTreeMap::new(),
-            marked: BTreeSet::new(),
+            queue: BTreeSet::new(),
             watch: VecDeque::new(),
             revision: 0,
             now: Timestamp::from_second(1_767_225_600).unwrap(),
             log: Vec::new(),
-            refuses_pods: false,
+            rejects_pods: false,
         };
+
         for kind in Kind::ALL {
             simulation.observe(Event::Watched(kind, Change::Reset(Vec::new())));
         }
@@ -126,17 +146,17 @@ impl Simulation {
     }
 
     fn observe(&mut self, event: Event) {
-        let marked = &mut self.marked;
+        let queue = &mut self.queue;
         self.controller
-            .observe_at(event, self.now, &mut |key| _ = marked.insert(key));
+            .observe_at(event, self.now, &mut |key| _ = queue.insert(key));
     }
 
-    fn stamp(&mut self, object: &mut Value) {
+    fn assign_revision(&mut self, object: &mut Value) {
         self.revision += 1;
         object["metadata"]["resourceVersion"] = json!(self.revision.to_string());
     }
 
-    fn changed(resource: ResourceName, object: &Value, is_deleted: bool) -> Event {
+    fn watch_event(resource: ResourceName, object: &Value, is_deleted: bool) -> Event {
         fn change<K: serde::de::DeserializeOwned>(object: &Value, is_deleted: bool) -> Change<K> {
             let object = Arc::new(serde_json::from_value(object.clone()).unwrap());
             if is_deleted {
@@ -145,28 +165,32 @@ impl Simulation {
                 Change::Apply(object)
             }
         }
-        match Kind::named(resource.kind) {
+
+        match Kind::from_name(resource.kind) {
             Some(kind) => Event::Watched(kind, change(object, is_deleted)),
             None => Event::WatchedPod(change(object, is_deleted)),
         }
     }
 
     fn store(&mut self, resource: ResourceName, mut object: Value) -> Value {
-        self.stamp(&mut object);
+        self.assign_revision(&mut object);
         let key = ObjectKey::new(
             object["metadata"]["namespace"].as_str().unwrap_or_default(),
             object["metadata"]["name"].as_str().unwrap(),
         );
+
         let finalizers = object["metadata"]["finalizers"].as_array().map_or(0, Vec::len);
-        let is_over = object["metadata"]["deletionTimestamp"].is_string() && finalizers == 0;
+        let is_finalized = object["metadata"]["deletionTimestamp"].is_string() && finalizers == 0;
         // A kubelet has to confirm the termination of a bound pod.
-        let is_gone =
-            is_over && (resource != POD || !object["spec"]["nodeName"].is_string() || object["gone"] == true);
-        self.watch.push_back(Self::changed(resource, &object, is_gone));
-        if is_gone {
-            self.objects.remove(&path(resource, &key));
+        let is_removed = is_finalized
+            && (resource != POD || !object["spec"]["nodeName"].is_string() || object["gone"] == true);
+
+        self.watch
+            .push_back(Self::watch_event(resource, &object, is_removed));
+        if is_removed {
+            self.objects.remove(&storage_key(resource, &key));
         } else {
-            self.objects.insert(path(resource, &key), object.clone());
+            self.objects.insert(storage_key(resource, &key), object.clone());
         }
         object
     }
@@ -184,6 +208,7 @@ impl Simulation {
         metadata["uid"] = json!(format!("uid-{:05}", self.revision));
         metadata["creationTimestamp"] = json!(self.now.to_string());
         metadata["generation"] = json!(1);
+
         if metadata["namespace"].is_null() && resource != Kind::PersistentVolume.resource() {
             metadata["namespace"] = json!("default");
         }
@@ -193,11 +218,12 @@ impl Simulation {
         self.store(resource, object)
     }
 
-    pub(crate) fn node(&mut self, name: &str, spec: Value) {
+    pub(crate) fn set_node(&mut self, name: &str, spec: Value) {
         let info = json!({
             "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
             "kubeletVersion": "v1.34.3", "machineID": "", "operatingSystem": "", "osImage": "", "systemUUID": "",
         });
+
         let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": spec,
             "status": {"nodeInfo": info}});
         let node: Node = serde_json::from_value(node).unwrap();
@@ -207,9 +233,10 @@ impl Simulation {
     /// Changes an object as a user.
     pub(crate) fn edit(&mut self, resource: ResourceName, name: &str, change: impl FnOnce(&mut Value)) {
         let key = ObjectKey::new("default", name);
-        let mut object = self.objects[&path(resource, &key)].clone();
+        let mut object = self.objects[&storage_key(resource, &key)].clone();
         let spec = object["spec"].clone();
         change(&mut object);
+
         if object["spec"] != spec {
             object["metadata"]["generation"] = json!(object["metadata"]["generation"].as_i64().unwrap() + 1);
         }
@@ -224,18 +251,32 @@ impl Simulation {
     }
 
     pub(crate) fn get(&self, kind: Kind, name: &str) -> &Value {
-        &self.objects[&path(kind.resource(), &ObjectKey::new("default", name))]
+        &self.objects[&storage_key(kind.resource(), &ObjectKey::new("default", name))]
     }
 
-    pub(crate) fn all(&self, resource: ResourceName) -> Vec<&Value> {
-        let all = self
-            .objects
+    pub(crate) fn list(&self, resource: ResourceName) -> Vec<&Value> {
+        self.objects
             .iter()
-            .filter(|((plural, _), _)| *plural == resource.plural);
-        all.map(|(_, object)| object).collect()
+            .filter(|((plural, _), _)| *plural == resource.plural)
+            .map(|(_, object)| object)
+            .collect()
     }
 
-    /// Lets the watch report some of the changes.
+    pub(crate) fn pod(&self, name: &str) -> &Value {
+        &self.objects[&storage_key(POD, &ObjectKey::new("default", name))]
+    }
+
+    /// The number of pods that are running and not being deleted.
+    pub(crate) fn running_pod_count(&self) -> usize {
+        self.list(POD)
+            .into_iter()
+            .filter(|pod| {
+                pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running"
+            })
+            .count()
+    }
+
+    /// Delivers up to `count` pending watch events to the controller.
     pub(crate) fn deliver(&mut self, count: usize) {
         for _ in 0..count {
             let Some(event) = self.watch.pop_front() else {
@@ -254,10 +295,10 @@ impl Simulation {
             ));
         }
 
-        let marked = &mut self.marked;
+        let queue = &mut self.queue;
         self.controller
-            .tick_at(self.now, &mut |key| _ = marked.insert(key));
-        let Some(key) = self.marked.pop_first() else {
+            .tick_at(self.now, &mut |key| _ = queue.insert(key));
+        let Some(key) = self.queue.pop_first() else {
             return false;
         };
         let Some(plan) = self.controller.plan_at(&key, self.now) else {
@@ -266,7 +307,7 @@ impl Simulation {
 
         self.log.extend(plan.operations.iter().map(Operation::to_string));
         if !self.apply(plan) {
-            self.marked.insert(key);
+            self.queue.insert(key);
         }
         true
     }
@@ -297,36 +338,41 @@ impl Simulation {
             let body = body.collect_bytes().await.unwrap();
             let body = serde_json::from_slice(&body).unwrap_or_default();
 
-            let (code, body) = self.handle(&head.method, head.uri.path(), body);
+            let Reply { code, body } = self.handle(&head.method, head.uri.path(), body);
             let body = Body::from(body.to_string().into_bytes());
             _ = reply.send(Response::builder().status(code).body(body).unwrap());
         }
     }
 
     fn handle(&mut self, method: &Method, url_path: &str, body: Value) -> Reply {
-        let Some((resource, key, is_status)) = route(url_path) else {
+        let Some(Route {
+            resource,
+            key,
+            has_subresource,
+        }) = route(url_path)
+        else {
             return failure(404, "NotFound", "no such resource");
         };
         if method == Method::POST {
             return self.handle_create(resource, body);
         }
 
-        let Some(known) = self.objects.get(&path(resource, &key)).cloned() else {
+        let Some(stored) = self.objects.get(&storage_key(resource, &key)).cloned() else {
             return failure(404, "NotFound", "no such object");
         };
         match *method {
-            Method::PATCH => self.handle_patch(resource, known, &body, is_status),
-            Method::DELETE => self.handle_delete(resource, &key, known, &body),
-            _ => (200, known),
+            Method::PATCH => self.handle_patch(resource, stored, &body, has_subresource),
+            Method::DELETE => self.handle_delete(resource, &key, stored, &body),
+            _ => Reply::ok(stored),
         }
     }
 
     fn handle_create(&mut self, resource: ResourceName, mut object: Value) -> Reply {
-        if resource == POD && self.refuses_pods {
+        if resource == POD && self.rejects_pods {
             return failure(403, "Forbidden", "no more pods");
         }
         let key = ObjectKey::new(meta::namespace(&object), meta::name(&object));
-        if self.objects.contains_key(&path(resource, &key)) {
+        if self.objects.contains_key(&storage_key(resource, &key)) {
             return failure(409, "AlreadyExists", "the name is taken");
         }
 
@@ -334,32 +380,35 @@ impl Simulation {
         let fields = object.as_object_mut().unwrap();
         fields.remove("apiVersion");
         fields.remove("kind");
-        (201, self.insert(resource, object))
+        Reply {
+            code: 201,
+            body: self.insert(resource, object),
+        }
     }
 
     fn handle_patch(
         &mut self,
         resource: ResourceName,
-        known: Value,
+        stored: Value,
         patch: &Value,
         is_status: bool,
     ) -> Reply {
         let revision = &patch["metadata"]["resourceVersion"];
-        if !revision.is_null() && *revision != known["metadata"]["resourceVersion"] {
+        if !revision.is_null() && *revision != stored["metadata"]["resourceVersion"] {
             return failure(409, "Conflict", "the object has been modified");
         }
 
-        let mut object = known.clone();
+        let mut object = stored.clone();
         merge(&mut object, patch);
-        if object == known {
-            return (200, known);
+        if object == stored {
+            return Reply::ok(stored);
         }
 
-        if !is_status && object["spec"] != known["spec"] {
-            let generation = known["metadata"]["generation"].as_i64().unwrap();
+        if !is_status && object["spec"] != stored["spec"] {
+            let generation = stored["metadata"]["generation"].as_i64().unwrap();
             object["metadata"]["generation"] = json!(generation + 1);
         }
-        (200, self.store(resource, object))
+        Reply::ok(self.store(resource, object))
     }
 
     fn handle_delete(
@@ -375,10 +424,10 @@ impl Simulation {
 
         object["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
         let object = self.store(resource, object);
-        if self.objects.contains_key(&path(resource, key)) {
-            (200, object)
+        if self.objects.contains_key(&storage_key(resource, key)) {
+            Reply::ok(object)
         } else {
-            (200, json!({"kind": "Status", "status": "Success"}))
+            Reply::ok(json!({"kind": "Status", "status": "Success"}))
         }
     }
 
@@ -397,7 +446,7 @@ impl Simulation {
         self.log[self.log.len().saturating_sub(20)..].join("\n")
     }
 
-    pub(crate) fn wait(&mut self, seconds: i64) {
+    pub(crate) fn advance_clock(&mut self, seconds: i64) {
         self.now += SignedDuration::from_secs(seconds);
     }
 
@@ -405,9 +454,10 @@ impl Simulation {
     /// deletion.
     pub(crate) fn advance_pod(&mut self, name: &str) {
         let key = ObjectKey::new("default", name);
-        let Some(mut pod) = self.objects.get(&path(POD, &key)).cloned() else {
+        let Some(mut pod) = self.objects.get(&storage_key(POD, &key)).cloned() else {
             return;
         };
+
         if pod["metadata"]["deletionTimestamp"].is_string() {
             if !["Succeeded", "Failed"].contains(&pod["status"]["phase"].as_str().unwrap()) {
                 pod["status"]["phase"] = json!("Failed");
@@ -427,35 +477,38 @@ impl Simulation {
         self.store(POD, pod);
     }
 
+    pub(crate) fn advance_pods(&mut self) {
+        for name in self.pod_names() {
+            self.advance_pod(&name);
+        }
+    }
+
     /// Makes a pod exit with this code.
-    pub(crate) fn end_pod(&mut self, name: &str, exit_code: i32) {
+    pub(crate) fn exit_pod(&mut self, name: &str, exit_code: i32) {
         let now = self.now.to_string();
         self.edit(POD, name, |pod| {
-            let ended = json!({"exitCode": exit_code, "finishedAt": now});
+            let terminated = json!({"exitCode": exit_code, "finishedAt": now});
             pod["spec"]["nodeName"] = json!("n1");
             pod["status"] = json!({
                 "phase": if exit_code == 0 { "Succeeded" } else { "Failed" },
-                "containerStatuses": [{"name": "c", "restartCount": 0, "state": {"terminated": ended}}],
+                "containerStatuses": [{"name": "c", "restartCount": 0, "state": {"terminated": terminated}}],
             });
         });
     }
 
     pub(crate) fn pod_names(&self) -> Vec<String> {
-        let names = self
-            .all(POD)
+        self.list(POD)
             .into_iter()
-            .map(|pod| pod["metadata"]["name"].as_str().unwrap().to_string());
-        names.collect()
+            .map(|pod| pod["metadata"]["name"].as_str().unwrap().to_string())
+            .collect()
     }
 
-    /// Lets kubelets and controllers work until nothing changes.
+    /// Runs the controllers and the kubelets until nothing changes.
     pub(crate) fn run(&mut self) {
         for _ in 0..ROUNDS_MAX {
             self.settle();
             let before = self.revision;
-            for name in self.pod_names() {
-                self.advance_pod(&name);
-            }
+            self.advance_pods();
             if self.revision == before {
                 return;
             }
@@ -473,6 +526,7 @@ fn merge(object: &mut Value, patch: &Value) {
     if !object.is_object() {
         *object = json!({});
     }
+
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix("$deleteFromPrimitiveList/") {
             let removed = value.as_array().unwrap();

@@ -10,7 +10,7 @@ use crate::object::pod::PodView;
 use crate::view::{ObjectChange, View};
 use crate::volumes;
 
-pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(Key)) {
+pub(crate) fn mark_affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(Key)) {
     match changed {
         ObjectChange::Object(key, old_owner) => mark_for_object(view, key, old_owner, mark),
         ObjectChange::Pod(key, old) => {
@@ -57,7 +57,7 @@ fn mark_for_object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut d
 
     // The Job was deleted, or may have been replaced by a new one with its name.
     if key.kind == Kind::Job && new.is_none_or(|job| view.pods.owned_by(&job.uid).next().is_none()) {
-        mark_abandoned_pods(namespace, mark);
+        mark_orphaned_pods(namespace, mark);
     }
     if key.kind.is_scalable() {
         mark_users_of_scale(view, namespace, key.kind.resource().kind, &key.object.name, mark);
@@ -130,8 +130,8 @@ fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
         });
     }
 
-    if job::is_abandoned(view, pod) {
-        mark_abandoned_pods(namespace, mark);
+    if job::is_orphaned(view, pod) {
+        mark_orphaned_pods(namespace, mark);
     }
     for budget in view.budgets.in_namespace(namespace) {
         if budget.spec.selector.matches(&meta.labels) {
@@ -140,7 +140,7 @@ fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
     }
 }
 
-fn mark_abandoned_pods(namespace: &str, mark: &mut dyn FnMut(Key)) {
+fn mark_orphaned_pods(namespace: &str, mark: &mut dyn FnMut(Key)) {
     mark(Key {
         kind: Kind::Job,
         object: ObjectKey::new(namespace, ""),

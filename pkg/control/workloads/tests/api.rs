@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const TEMPLATE: &str = "/spec/template/spec/containers/0/image";
+const IMAGE: &str = "/spec/template/spec/containers/0/image";
 
 struct Cluster {
     client: kube::Client,
@@ -33,6 +33,7 @@ impl Cluster {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
+
         let config = svcnet_apiserver::Config {
             listen: vec!["127.0.0.1:0".parse().unwrap()],
             listen_plain: None,
@@ -54,9 +55,11 @@ impl Cluster {
             admissions: Vec::new(),
             metrics: None,
         };
+
         let server = ApiServer::start(config).await.unwrap();
         let client = server.controller_client();
         tokio::spawn(server.run(stop.clone()));
+
         let context = Context {
             node_name: "server".to_string(),
             informers: Informers::new(client.clone(), None, stop.clone()),
@@ -69,6 +72,7 @@ impl Cluster {
         let work = svcnet_workloads::start(&context);
         context.informers.start();
         tokio::spawn(work);
+
         Self {
             client,
             _stop: stop.drop_guard(),
@@ -81,14 +85,14 @@ impl Cluster {
         Api::namespaced_with(self.client.clone(), "default", &resource)
     }
 
-    async fn create(&self, group: &str, kind: &str, object: Value) {
-        let mut object = object;
+    async fn create(&self, group: &str, kind: &str, mut object: Value) {
         object["apiVersion"] = json!(if group.is_empty() {
             "v1".to_string()
         } else {
             format!("{group}/v1")
         });
         object["kind"] = json!(kind);
+
         let object: DynamicObject = serde_json::from_value(object).unwrap();
         self.api(group, kind)
             .create(&PostParams::default(), &object)
@@ -112,7 +116,7 @@ impl Cluster {
             .unwrap();
     }
 
-    /// Starts pods that wait, with this status.
+    /// Sets this status on all pending pods.
     async fn start_pods(&self, status: &Value) {
         for pod in self.list("", "Pod").await {
             if pod["status"]["phase"] == "Pending" && pod["metadata"]["deletionTimestamp"].is_null() {
@@ -128,7 +132,7 @@ impl Cluster {
     }
 
     /// Starts pods until `check` has a result.
-    async fn until<T>(&self, what: &str, status: &Value, check: impl AsyncFn() -> Option<T>) -> T {
+    async fn wait_for<T>(&self, what: &str, status: &Value, check: impl AsyncFn() -> Option<T>) -> T {
         let begin = Instant::now();
         loop {
             self.start_pods(status).await;
@@ -140,19 +144,26 @@ impl Cluster {
         }
     }
 
+    /// Starts pods as ready until `condition` is true.
+    async fn wait_until(&self, what: &str, condition: impl AsyncFn() -> bool) {
+        let check = async || if condition().await { Some(()) } else { None };
+        self.wait_for(what, &ready(), check).await;
+    }
+
     async fn get(&self, group: &str, kind: &str, name: &str) -> Value {
         serde_json::to_value(self.api(group, kind).get(name).await.unwrap()).unwrap()
     }
 
     async fn images(&self) -> Vec<String> {
         let pods = self.list("", "Pod").await;
-        let image = |pod: &Value| {
-            pod["spec"]["containers"][0]["image"]
-                .as_str()
-                .unwrap()
-                .to_string()
-        };
-        pods.iter().map(image).collect()
+        pods.iter()
+            .map(|pod| {
+                pod["spec"]["containers"][0]["image"]
+                    .as_str()
+                    .unwrap()
+                    .to_string()
+            })
+            .collect()
     }
 }
 
@@ -171,15 +182,19 @@ fn workload(name: &str, extra: &Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-async fn is_complete(cluster: &Cluster, name: &str, image: &str) -> Option<()> {
-    let deployment = cluster.get("apps", "Deployment", name).await;
+/// Whether all pods of a Deployment are available and run this image.
+fn is_rolled_out(deployment: &Value, image: &str) -> bool {
     let status = &deployment["status"];
+    let replicas = &deployment["spec"]["replicas"];
     let counts = ["replicas", "updatedReplicas", "availableReplicas"];
-    let is_counted = counts
-        .iter()
-        .all(|count| status[*count] == deployment["spec"]["replicas"])
-        && status["observedGeneration"] == deployment["metadata"]["generation"];
-    (is_counted && deployment.pointer(TEMPLATE).unwrap() == image).then_some(())
+
+    status["observedGeneration"] == deployment["metadata"]["generation"]
+        && counts.iter().all(|count| status[*count] == *replicas)
+        && deployment.pointer(IMAGE).unwrap() == image
+}
+
+async fn is_complete(cluster: &Cluster, name: &str, image: &str) -> bool {
+    is_rolled_out(&cluster.get("apps", "Deployment", name).await, image)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,10 +204,9 @@ async fn a_deployment_rolls_out_and_back() {
         .create("apps", "Deployment", workload("web", &json!({"replicas": 3})))
         .await;
     cluster
-        .until("three pods", &ready(), async || {
-            is_complete(&cluster, "web", "v1").await
-        })
+        .wait_until("three pods", async || is_complete(&cluster, "web", "v1").await)
         .await;
+
     for image in ["v2", "v1"] {
         let containers = json!([{"name": "c", "image": image}]);
         cluster
@@ -204,13 +218,12 @@ async fn a_deployment_rolls_out_and_back() {
             )
             .await;
         cluster
-            .until("the rollout", &ready(), async || {
-                is_complete(&cluster, "web", image).await
-            })
+            .wait_until("the rollout", async || is_complete(&cluster, "web", image).await)
             .await;
         assert_eq!(cluster.images().await, [image; 3]);
     }
-    // The old ReplicaSet came back.
+
+    // The rollback reused the old ReplicaSet.
     assert_eq!(cluster.list("apps", "ReplicaSet").await.len(), 2);
     let deployment = cluster.get("apps", "Deployment", "web").await;
     assert_eq!(
@@ -227,15 +240,14 @@ async fn deletions_cascade_as_asked() {
         ("foreground", PropagationPolicy::Foreground, 0),
         ("orphan", PropagationPolicy::Orphan, 1),
     ];
-    for (name, policy, left) in policies {
+    for (name, policy, remaining) in policies {
         cluster
             .create("apps", "Deployment", workload(name, &json!({"replicas": 1})))
             .await;
         cluster
-            .until("a pod", &ready(), async || {
-                is_complete(&cluster, name, "v1").await
-            })
+            .wait_until("a pod", async || is_complete(&cluster, name, "v1").await)
             .await;
+
         let params = DeleteParams {
             propagation_policy: Some(policy),
             ..DeleteParams::default()
@@ -246,26 +258,28 @@ async fn deletions_cascade_as_asked() {
             .await
             .unwrap();
         cluster
-            .until(name, &ready(), async || {
+            .wait_until(name, async || {
                 let counts = (
                     cluster.list("apps", "Deployment").await.len(),
                     cluster.list("apps", "ReplicaSet").await.len(),
                     cluster.list("", "Pod").await.len(),
                 );
-                (counts == (0, left, left)).then_some(())
+                counts == (0, remaining, remaining)
             })
             .await;
     }
+
     let set = &cluster.list("apps", "ReplicaSet").await[0];
     assert!(set["metadata"]["ownerReferences"].is_null(), "{set}");
-    // A new Deployment adopts what the old one left.
+
+    // A new Deployment adopts the orphaned ReplicaSet.
     cluster
         .create("apps", "Deployment", workload("orphan", &json!({"replicas": 1})))
         .await;
     cluster
-        .until("adoption", &ready(), async || {
+        .wait_until("adoption", async || {
             let sets = cluster.list("apps", "ReplicaSet").await;
-            (sets.len() == 1 && sets[0]["metadata"]["ownerReferences"][0]["name"] == "orphan").then_some(())
+            sets.len() == 1 && sets[0]["metadata"]["ownerReferences"][0]["name"] == "orphan"
         })
         .await;
 }
@@ -276,17 +290,20 @@ async fn jobs_count_their_pods_and_sets_number_them() {
     let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "v1"}]}});
     let job = json!({"metadata": {"name": "job"}, "spec": {"completions": 3, "parallelism": 2, "template": template}});
     cluster.create("batch", "Job", job).await;
+
     let succeeded = json!({"phase": "Succeeded"});
     let status = cluster
-        .until("the job", &succeeded, async || {
+        .wait_for("the job", &succeeded, async || {
             let status = cluster.get("batch", "Job", "job").await["status"].clone();
-            status["completionTime"].is_string().then_some(status)
+            if status["completionTime"].is_string() {
+                Some(status)
+            } else {
+                None
+            }
         })
         .await;
-    assert_eq!(
-        (&status["succeeded"], &status["failed"]),
-        (&json!(3), &Value::Null)
-    );
+    assert_eq!(status["succeeded"], 3);
+    assert_eq!(status["failed"], Value::Null);
     assert_eq!(status["uncountedTerminatedPods"], json!({}));
 
     cluster
@@ -297,35 +314,32 @@ async fn jobs_count_their_pods_and_sets_number_them() {
         )
         .await;
     cluster
-        .until("the set", &ready(), async || {
+        .wait_until("the set", async || {
             let status = cluster.get("apps", "StatefulSet", "db").await["status"].clone();
-            (status["readyReplicas"] == 2).then_some(())
+            status["readyReplicas"] == 2
         })
         .await;
     assert_eq!(cluster.get("", "Pod", "db-1").await["spec"]["hostname"], "db-1");
 }
 
-/// Whether all Deployments run this image alone.
+/// Whether all Deployments have rolled out this image.
 async fn have_rolled_out(cluster: &Cluster, image: &str) -> bool {
     let deployments = cluster.list("apps", "Deployment").await;
-    deployments.iter().all(|deployment| {
-        let (status, replicas) = (&deployment["status"], &deployment["spec"]["replicas"]);
-        status["observedGeneration"] == deployment["metadata"]["generation"]
-            && ["replicas", "updatedReplicas", "availableReplicas"]
-                .iter()
-                .all(|count| status[*count] == *replicas)
-            && deployment.pointer(TEMPLATE).unwrap() == image
-    })
+    deployments
+        .iter()
+        .all(|deployment| is_rolled_out(deployment, image))
 }
 
-/// The fewest ready pods of any Deployment that are not being deleted: those that its Service leads to.
-async fn fewest_ready(cluster: &Cluster) -> usize {
+/// The lowest number of ready, non-terminating pods in any Deployment: the endpoints of its Service.
+async fn min_ready_pods(cluster: &Cluster) -> usize {
     let mut ready: BTreeMap<String, usize> = BTreeMap::new();
     for pod in cluster.list("", "Pod").await {
         let is_ready = pod["status"]["conditions"][0]["status"] == "True";
         let app = pod["metadata"]["labels"]["app"].as_str().unwrap().to_string();
-        *ready.entry(app).or_default() +=
-            usize::from(is_ready && pod["metadata"]["deletionTimestamp"].is_null());
+        let count = ready.entry(app).or_default();
+        if is_ready && pod["metadata"]["deletionTimestamp"].is_null() {
+            *count += 1;
+        }
     }
     ready.into_values().min().unwrap_or_default()
 }
@@ -339,23 +353,34 @@ async fn deployments_roll_out_while_most_pods_are_ready() {
             .create("apps", "Deployment", workload(name, &json!({"replicas": 10})))
             .await;
     }
-    let rolled_out = async |image: &str| have_rolled_out(&cluster, image).await.then_some(());
     cluster
-        .until("the first pods", &ready(), async || rolled_out("v1").await)
+        .wait_until("the first pods", async || have_rolled_out(&cluster, "v1").await)
         .await;
+
     let containers = json!([{"name": "c", "image": "v2"}]);
     let patch = json!({"spec": {"template": {"spec": {"containers": containers}}}});
     for name in &names {
         cluster.patch("apps", "Deployment", name, patch.clone()).await;
     }
+
     cluster
-        .until("the rollouts", &ready(), async || {
+        .wait_until("the rollouts", async || {
             // A quarter of ten pods may be missing, rounded down.
-            assert!(fewest_ready(&cluster).await >= 8);
-            rolled_out("v2").await
+            assert!(min_ready_pods(&cluster).await >= 8);
+            have_rolled_out(&cluster, "v2").await
         })
         .await;
     assert_eq!(cluster.images().await, vec!["v2"; 40]);
+}
+
+/// The message of the first condition of the ReplicationController `web`, or null. `None` while its status is stale.
+async fn condition_message(cluster: &Cluster) -> Option<Value> {
+    let controller = cluster.get("", "ReplicationController", "web").await;
+    let status = &controller["status"];
+    if status["observedGeneration"] != controller["metadata"]["generation"] {
+        return None;
+    }
+    Some(status["conditions"][0]["message"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -363,18 +388,14 @@ async fn a_quota_that_is_used_up_shows_at_the_controller() {
     let cluster = Cluster::start().await;
     let quota = json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": "2"}}});
     cluster.create("", "ResourceQuota", quota).await;
+
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}});
     let controller = json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "template": template}});
     cluster.create("", "ReplicationController", controller).await;
-    let condition = async || {
-        let controller = cluster.get("", "ReplicationController", "web").await;
-        let status = &controller["status"];
-        (status["observedGeneration"] == controller["metadata"]["generation"])
-            .then(|| status["conditions"][0]["message"].clone())
-    };
+
     let message = cluster
-        .until("the failure", &ready(), async || {
-            condition().await.filter(Value::is_string)
+        .wait_for("the failure", &ready(), async || {
+            condition_message(&cluster).await.filter(Value::is_string)
         })
         .await;
     let message = message.as_str().unwrap();
@@ -382,24 +403,30 @@ async fn a_quota_that_is_used_up_shows_at_the_controller() {
         message.ends_with("exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2"),
         "{message}"
     );
+
     let fewer = json!({"spec": {"replicas": 2}});
     cluster.patch("", "ReplicationController", "web", fewer).await;
     cluster
-        .until("the end of the failure", &ready(), async || {
-            condition().await.filter(Value::is_null)
+        .wait_for("the end of the failure", &ready(), async || {
+            condition_message(&cluster).await.filter(Value::is_null)
         })
         .await;
+
     let used = cluster
-        .until("the status of the quota", &ready(), async || {
+        .wait_for("the status of the quota", &ready(), async || {
             let status = cluster.get("", "ResourceQuota", "few").await["status"].clone();
-            (status["used"]["pods"] == "2").then_some(status)
+            if status["used"]["pods"] == "2" {
+                Some(status)
+            } else {
+                None
+            }
         })
         .await;
     assert_eq!(used["hard"], json!({"pods": "2"}));
 }
 
 /// Defines a kind in the group `example.com`.
-async fn define(cluster: &Cluster, kind: &str, subresources: Value) {
+async fn define_kind(cluster: &Cluster, kind: &str, subresources: Value) {
     let plural = format!("{}s", kind.to_lowercase());
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": subresources});
@@ -417,7 +444,7 @@ async fn define(cluster: &Cluster, kind: &str, subresources: Value) {
 
     let objects = cluster.api("example.com", kind);
     let is_served = async || objects.list(&ListParams::default()).await.ok();
-    cluster.until("the kind is served", &ready(), is_served).await;
+    cluster.wait_for("the kind is served", &ready(), is_served).await;
 }
 
 /// Creates a custom workload with three pods, and a budget for them.
@@ -442,12 +469,16 @@ async fn create_custom_workload(cluster: &Cluster, kind: &str, name: &str) {
     cluster.create("policy", "PodDisruptionBudget", budget).await;
 }
 
-async fn until_budget(cluster: &Cluster, name: &str, field: &str, expected: Value) -> Value {
+async fn wait_for_budget(cluster: &Cluster, name: &str, field: &str, expected: Value) -> Value {
     let check = async || {
         let status = cluster.get("policy", "PodDisruptionBudget", name).await["status"].take();
-        Some(status).filter(|status| status.pointer(field) == Some(&expected))
+        if status.pointer(field) == Some(&expected) {
+            Some(status)
+        } else {
+            None
+        }
     };
-    cluster.until(field, &ready(), check).await
+    cluster.wait_for(field, &ready(), check).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -455,15 +486,15 @@ async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
     let cluster = Cluster::start().await;
     let scale = json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"});
     // The name of a built-in kind, as in OpenKruise.
-    define(&cluster, "StatefulSet", json!({"scale": scale})).await;
-    define(&cluster, "Fleet", json!({})).await;
+    define_kind(&cluster, "StatefulSet", json!({"scale": scale})).await;
+    define_kind(&cluster, "Fleet", json!({})).await;
     create_custom_workload(&cluster, "StatefulSet", "db").await;
     create_custom_workload(&cluster, "Fleet", "unscaled").await;
 
-    let status = until_budget(&cluster, "db", "/disruptionsAllowed", json!(1)).await;
+    let status = wait_for_budget(&cluster, "db", "/disruptionsAllowed", json!(1)).await;
     assert_eq!(status["expectedPods"], 3);
     let failure = json!("fleets.example.com does not implement the scale subresource");
-    let failed = until_budget(&cluster, "unscaled", "/conditions/0/message", failure).await;
+    let failed = wait_for_budget(&cluster, "unscaled", "/conditions/0/message", failure).await;
     assert_eq!(failed["disruptionsAllowed"], 0);
 
     let mut foreign = status["conditions"][0].clone();
@@ -474,6 +505,7 @@ async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
         .patch_status("db", &PatchParams::default(), &patch)
         .await
         .unwrap();
+
     // The version of the reference is not served.
     let target = json!({"apiVersion": "example.com/v1beta1", "kind": "StatefulSet", "name": "db"});
     let spec = json!({"scaleTargetRef": target, "minReplicas": 5, "maxReplicas": 9});
@@ -482,7 +514,7 @@ async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
         .create("autoscaling", "HorizontalPodAutoscaler", autoscaler)
         .await;
 
-    let status = until_budget(&cluster, "db", "/expectedPods", json!(5)).await;
+    let status = wait_for_budget(&cluster, "db", "/expectedPods", json!(5)).await;
     assert_eq!(status["disruptionsAllowed"], 0);
     assert!(
         status["conditions"].as_array().unwrap().contains(&foreign),
@@ -501,6 +533,7 @@ async fn a_stateful_set_adds_and_removes_only_its_own_reference() {
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let claim = json!({"metadata": {"name": "data-db-0", "ownerReferences": [keeper]}, "spec": storage});
     cluster.create("", "PersistentVolumeClaim", claim).await;
+
     let labels = json!({"app": "db"});
     let spec = json!({
         "selector": {"matchLabels": labels}, "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": storage}],
@@ -532,7 +565,9 @@ async fn a_stateful_set_adds_and_removes_only_its_own_reference() {
                 .filter(|all| all.len() == count)
                 .cloned()
         };
-        let owners = cluster.until("the claim has its owners", &ready(), check).await;
+        let owners = cluster
+            .wait_for("the claim has its owners", &ready(), check)
+            .await;
         assert!(owners.contains(&keeper), "{owners:?}");
     }
 }

@@ -26,10 +26,10 @@ pub(crate) fn plan(view: &View, cron: &CronJob, now: Timestamp) -> Outcome {
         return outcome;
     }
 
-    let mut status = observed(cron, &jobs, &mut outcome);
+    let mut status = observed_status(cron, &jobs, &mut outcome);
     if !cron.meta.is_terminating {
-        clean_up(cron, &jobs, &mut outcome);
-        start(view, cron, &jobs, &mut status, now, &mut outcome);
+        prune_history(cron, &jobs, &mut outcome);
+        start_due_job(view, cron, &jobs, &mut status, now, &mut outcome);
     }
 
     if let Some(patch) = difference(&cron.status, &status) {
@@ -51,29 +51,29 @@ fn reference(job: &Job) -> Reference {
 }
 
 /// The status with the currently active Jobs.
-fn observed(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Status {
+fn observed_status(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Status {
     let mut status = cron.status.clone();
-    let finished = status.active.extract_if(.., |known| {
+    let finished = status.active.extract_if(.., |active| {
         !jobs
             .iter()
-            .any(|job| job.meta.uid == known.uid && job.result().is_none())
+            .any(|job| job.meta.uid == active.uid && job.result().is_none())
     });
-    for known in finished {
-        let job = jobs.iter().find(|job| job.meta.uid == known.uid);
+    for active in finished {
+        let job = jobs.iter().find(|job| job.meta.uid == active.uid);
         match job.and_then(|job| job.result()) {
             Some(result) => {
-                let message = format!("Saw completed job: {}, condition: {result}", known.name);
+                let message = format!("Saw completed job: {}, condition: {result}", active.name);
                 outcome.add(Operation::normal("SawCompletedJob", message));
             }
             None => {
-                let message = format!("Active job went missing: {}", known.name);
+                let message = format!("Active job went missing: {}", active.name);
                 outcome.add(Operation::normal("MissingJob", message));
             }
         }
     }
 
     for job in jobs.iter().filter(|job| job.result().is_none()) {
-        if status.active.iter().all(|known| known.uid != job.meta.uid) {
+        if status.active.iter().all(|active| active.uid != job.meta.uid) {
             status.active.push(reference(job));
         }
     }
@@ -89,7 +89,7 @@ fn observed(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Status {
 }
 
 /// Deletes the oldest finished Jobs beyond the limits.
-fn clean_up(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
+fn prune_history(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
     let limits = [
         (true, cron.spec.successful_jobs_history_limit),
         (false, cron.spec.failed_jobs_history_limit),
@@ -118,7 +118,7 @@ fn delete(job: &Job, outcome: &mut Outcome) {
 }
 
 /// Starts the Job that is due, and requeues for the next scheduled time.
-fn start(
+fn start_due_job(
     view: &View,
     cron: &CronJob,
     jobs: &[&Job],

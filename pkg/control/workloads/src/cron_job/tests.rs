@@ -12,6 +12,7 @@ fn cluster(spec: Value) -> Simulation {
         .as_object_mut()
         .unwrap()
         .extend(spec.as_object().unwrap().clone());
+
     let mut cluster = Simulation::new();
     cluster.create(Kind::CronJob, cron);
     cluster.run();
@@ -19,15 +20,15 @@ fn cluster(spec: Value) -> Simulation {
 }
 
 fn jobs(cluster: &Simulation) -> Vec<String> {
-    let names = cluster
-        .all(Kind::Job.resource())
+    cluster
+        .list(Kind::Job.resource())
         .into_iter()
-        .map(|job| job["metadata"]["name"].as_str().unwrap().to_string());
-    names.collect()
+        .map(|job| job["metadata"]["name"].as_str().unwrap().to_string())
+        .collect()
 }
 
-fn pass(cluster: &mut Simulation, minutes: i64) {
-    cluster.wait(minutes * 60);
+fn advance_minutes(cluster: &mut Simulation, minutes: i64) {
+    cluster.advance_clock(minutes * 60);
     cluster.run();
 }
 
@@ -35,21 +36,21 @@ fn pass(cluster: &mut Simulation, minutes: i64) {
 fn jobs_start_by_the_clock_and_old_ones_are_deleted() {
     let mut cluster = cluster(json!({}));
     assert!(jobs(&cluster).is_empty());
+
     for _ in 0..4 {
-        pass(&mut cluster, 5);
+        advance_minutes(&mut cluster, 5);
         for pod in cluster.pod_names() {
-            cluster.end_pod(&pod, 0);
+            cluster.exit_pod(&pod, 0);
         }
         cluster.run();
     }
-    // Minutes since 1970.
+
+    // The suffix is the scheduled time, in minutes since the epoch.
     assert_eq!(jobs(&cluster), ["cron-29453775", "cron-29453780"]);
     let status = &cluster.get(Kind::CronJob, "cron")["status"];
     assert_eq!(status["lastScheduleTime"], "2026-01-01T00:20:00Z");
-    assert_eq!(
-        (&status["lastSuccessfulTime"], &status["active"]),
-        (&json!("2026-01-01T00:20:00Z"), &Value::Null)
-    );
+    assert_eq!(status["lastSuccessfulTime"], "2026-01-01T00:20:00Z");
+    assert_eq!(status["active"], Value::Null);
 }
 
 #[test]
@@ -57,31 +58,30 @@ fn the_concurrency_policy_decides_about_running_jobs() {
     let mut forbid = cluster(json!({"concurrencyPolicy": "Forbid"}));
     let mut replace = cluster(json!({"concurrencyPolicy": "Replace"}));
     let mut allow = cluster(json!({}));
+
     for cluster in [&mut forbid, &mut replace, &mut allow] {
-        pass(cluster, 5);
-        pass(cluster, 5);
+        advance_minutes(cluster, 5);
+        advance_minutes(cluster, 5);
     }
+
     assert_eq!(jobs(&forbid), ["cron-29453765"]);
     assert_eq!(jobs(&replace), ["cron-29453770"]);
     assert_eq!(jobs(&allow), ["cron-29453765", "cron-29453770"]);
-    assert_eq!(
-        allow.get(Kind::CronJob, "cron")["status"]["active"]
-            .as_array()
-            .unwrap()
-            .len(),
-        2
-    );
+    let active = &allow.get(Kind::CronJob, "cron")["status"]["active"];
+    assert_eq!(active.as_array().unwrap().len(), 2);
 }
 
 #[test]
 fn missed_times_start_one_job_within_the_deadline() {
     let mut late = cluster(json!({}));
-    pass(&mut late, 62);
+    advance_minutes(&mut late, 62);
     assert_eq!(jobs(&late), ["cron-29453820"]);
+
     let mut strict = cluster(json!({"startingDeadlineSeconds": 60}));
-    pass(&mut strict, 62);
+    advance_minutes(&mut strict, 62);
     assert!(jobs(&strict).is_empty());
+
     let mut suspended = cluster(json!({"suspend": true}));
-    pass(&mut suspended, 62);
-    assert!(jobs(&suspended).is_empty() && suspended.all(POD).is_empty());
+    advance_minutes(&mut suspended, 62);
+    assert!(jobs(&suspended).is_empty() && suspended.list(POD).is_empty());
 }

@@ -30,7 +30,7 @@ struct NodePods<'a> {
 
 impl<'a> NodePods<'a> {
     /// The pods that are not being deleted.
-    fn alive(&self) -> impl Iterator<Item = &'a PodView> {
+    fn non_terminating(&self) -> impl Iterator<Item = &'a PodView> {
         self.pods.iter().copied().filter(|pod| !pod.meta.is_terminating)
     }
 }
@@ -150,12 +150,12 @@ impl<'a> Rollout<'a> {
             match on_node.placement {
                 Placement::Run if on_node.pods.is_empty() => missing.push(*node),
                 Placement::Remove => {
-                    for pod in on_node.alive() {
+                    for pod in on_node.non_terminating() {
                         outcome.add(Operation::delete_pod(&pod.meta));
                     }
                 }
                 Placement::Run | Placement::Keep => {
-                    for pod in on_node.alive().filter(|pod| pod.is_finished()) {
+                    for pod in on_node.non_terminating().filter(|pod| pod.is_finished()) {
                         self.replace_finished(node, pod, outcome);
                     }
                     self.delete_surplus(on_node, may_surge, outcome);
@@ -172,16 +172,16 @@ impl<'a> Rollout<'a> {
     fn delete_surplus(&self, on_node: &NodePods<'_>, may_surge: bool, outcome: &mut Outcome) {
         let mut has_old = false;
         let mut has_new = false;
-        for pod in on_node.alive().filter(|pod| !pod.is_finished()) {
-            let is_taken = if may_surge && self.is_updated(pod) {
+        for pod in on_node.non_terminating().filter(|pod| !pod.is_finished()) {
+            let has_pod = if may_surge && self.is_updated(pod) {
                 &mut has_new
             } else {
                 &mut has_old
             };
-            if *is_taken {
+            if *has_pod {
                 outcome.add(Operation::delete_pod(&pod.meta));
             }
-            *is_taken = true;
+            *has_pod = true;
         }
     }
 
@@ -264,7 +264,7 @@ impl<'a> Rollout<'a> {
             .values()
             .filter(|on_node| on_node.placement == Placement::Run || !on_node.pods.is_empty())
         {
-            match on_node.alive().next() {
+            match on_node.non_terminating().next() {
                 None => missing += 1,
                 Some(pod) if !self.is_available(pod) => {
                     missing += 1;
@@ -290,8 +290,8 @@ impl<'a> Rollout<'a> {
         let mut candidates = Vec::new();
 
         for (node, on_node) in by_node {
-            let old = on_node.alive().find(|pod| !self.is_updated(pod));
-            let new = on_node.alive().find(|pod| self.is_updated(pod));
+            let old = on_node.non_terminating().find(|pod| !self.is_updated(pod));
+            let new = on_node.non_terminating().find(|pod| self.is_updated(pod));
             match (old, new) {
                 (Some(old), Some(new)) if self.is_available(new) => {
                     outcome.add(Operation::delete_pod(&old.meta))

@@ -5,6 +5,7 @@ use crate::simulation::Simulation;
 
 const SETS: Kind = Kind::DaemonSet;
 const IMAGE: &str = "/spec/template/spec/containers/0/image";
+const TARGET_NODE: &str = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
 
 fn set(update: Value) -> Value {
     json!({"metadata": {"name": "log"}, "spec": {
@@ -15,7 +16,7 @@ fn set(update: Value) -> Value {
 fn cluster(update: Value) -> Simulation {
     let mut cluster = Simulation::new();
     for name in ["n1", "n2", "n3"] {
-        cluster.node(name, json!({}));
+        cluster.set_node(name, json!({}));
     }
     cluster.create(SETS, set(update));
     cluster.run();
@@ -24,29 +25,52 @@ fn cluster(update: Value) -> Simulation {
 
 /// `NODE:IMAGE` of each pod.
 fn pods(cluster: &Simulation) -> Vec<String> {
-    let text = |pod: &Value| {
+    let mut pods = Vec::new();
+    for pod in cluster.list(POD) {
+        let node = pod["spec"]["nodeName"].as_str().unwrap_or("-");
         let image = pod["spec"]["containers"][0]["image"].as_str().unwrap();
-        format!("{}:{image}", pod["spec"]["nodeName"].as_str().unwrap_or("-"))
-    };
-    let mut pods: Vec<String> = cluster.all(POD).into_iter().map(text).collect();
+        pods.push(format!("{node}:{image}"));
+    }
+
     pods.sort();
     pods
+}
+
+fn taint(effect: &str) -> Value {
+    json!({"taints": [{"key": "own", "effect": effect}]})
+}
+
+fn set_image(cluster: &mut Simulation, image: &str) {
+    cluster.edit(SETS.resource(), "log", |set| {
+        *set.pointer_mut(IMAGE).unwrap() = json!(image)
+    });
+}
+
+/// The name of the first pod whose node affinity selects `node`.
+fn pod_for_node(cluster: &Simulation, node: &str) -> String {
+    let pod = cluster
+        .list(POD)
+        .into_iter()
+        .find(|pod| pod.pointer(TARGET_NODE) == Some(&json!(node)))
+        .unwrap();
+    pod["metadata"]["name"].as_str().unwrap().to_string()
 }
 
 #[test]
 fn each_suitable_node_has_a_pod() {
     let mut cluster = cluster(json!({}));
     assert_eq!(pods(&cluster), ["n1:v1", "n2:v1", "n3:v1"]);
-    let taint = |effect: &str| json!({"taints": [{"key": "own", "effect": effect}]});
-    cluster.node("n2", taint("NoSchedule"));
-    cluster.node("n3", taint("NoExecute"));
-    cluster.node("n4", taint("NoSchedule"));
-    cluster.node(
+
+    cluster.set_node("n2", taint("NoSchedule"));
+    cluster.set_node("n3", taint("NoExecute"));
+    cluster.set_node("n4", taint("NoSchedule"));
+    cluster.set_node(
         "n5",
         json!({"taints": [{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]}),
     );
     cluster.run();
     assert_eq!(pods(&cluster), ["n1:v1", "n2:v1", "n5:v1"]);
+
     let status = &cluster.get(SETS, "log")["status"];
     let counts = [
         "desiredNumberScheduled",
@@ -60,41 +84,29 @@ fn each_suitable_node_has_a_pod() {
 #[test]
 fn updates_replace_as_many_pods_as_may_be_unavailable() {
     let mut cluster = cluster(json!({"maxUnavailable": 1, "maxSurge": 0}));
-    cluster.edit(SETS.resource(), "log", |set| {
-        *set.pointer_mut(IMAGE).unwrap() = json!("v2")
-    });
+    set_image(&mut cluster, "v2");
+
     for _ in 0..100 {
         cluster.settle();
-        let working = cluster.all(POD).into_iter().filter(|pod| {
-            pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running"
-        });
-        assert!(working.count() >= 2);
-        cluster
-            .pod_names()
-            .iter()
-            .for_each(|name| cluster.advance_pod(name));
+        assert!(cluster.running_pod_count() >= 2);
+        cluster.advance_pods();
     }
+
     assert_eq!(pods(&cluster), ["n1:v2", "n2:v2", "n3:v2"]);
-    assert_eq!(cluster.all(Kind::ControllerRevision.resource()).len(), 2);
+    assert_eq!(cluster.list(Kind::ControllerRevision.resource()).len(), 2);
 }
 
 #[test]
 fn a_surge_keeps_all_nodes_served() {
     let mut cluster = cluster(json!({"maxUnavailable": 0, "maxSurge": 1}));
-    cluster.edit(SETS.resource(), "log", |set| {
-        *set.pointer_mut(IMAGE).unwrap() = json!("v2")
-    });
+    set_image(&mut cluster, "v2");
+
     for _ in 0..100 {
         cluster.settle();
-        let served = cluster.all(POD).into_iter().filter(|pod| {
-            pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running"
-        });
-        assert!(served.count() >= 3);
-        cluster
-            .pod_names()
-            .iter()
-            .for_each(|name| cluster.advance_pod(name));
+        assert!(cluster.running_pod_count() >= 3);
+        cluster.advance_pods();
     }
+
     assert_eq!(pods(&cluster), ["n1:v2", "n2:v2", "n3:v2"]);
 }
 
@@ -102,35 +114,29 @@ fn a_surge_keeps_all_nodes_served() {
 fn pods_that_keep_failing_are_replaced_ever_later() {
     let mut cluster = cluster(json!({}));
     let mut waits = Vec::new();
+
     for _ in 0..5 {
-        let names = cluster.pod_names();
-        let first = |name: &&String| {
-            let pod = cluster
-                .all(POD)
-                .into_iter()
-                .find(|pod| pod["metadata"]["name"] == name.as_str())
-                .unwrap();
-            pod.pointer("/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0")
-                == Some(&json!("n1"))
-        };
-        let name = names.iter().find(first).unwrap().clone();
-        cluster.end_pod(&name, 1);
+        let name = pod_for_node(&cluster, "n1");
+        cluster.exit_pod(&name, 1);
+
         let mut waited = 0;
         loop {
             cluster.settle();
-            let is_deleted = cluster.all(POD).into_iter().all(|pod| {
+            let is_deleted = cluster.list(POD).into_iter().all(|pod| {
                 pod["metadata"]["name"] != name.as_str() || pod["metadata"]["deletionTimestamp"].is_string()
             });
             if is_deleted {
                 break;
             }
-            cluster.wait(1);
+            cluster.advance_clock(1);
             waited += 1;
         }
+
         waits.push(waited);
         cluster.advance_pod(&name);
         cluster.settle();
     }
+
     assert_eq!(waits, [0, 1, 2, 4, 8]);
 }
 
@@ -142,7 +148,8 @@ fn pods_follow_the_labels_of_nodes() {
     });
     cluster.run();
     assert!(pods(&cluster).is_empty());
-    cluster.node("n4", json!({}));
+
+    cluster.set_node("n4", json!({}));
     cluster.run();
     assert_eq!(pods(&cluster), ["n4:v1"]);
 }
@@ -150,26 +157,21 @@ fn pods_follow_the_labels_of_nodes() {
 #[test]
 fn a_rollback_restarts_no_pod_that_has_the_template() {
     let mut cluster = cluster(json!({"maxUnavailable": 1, "maxSurge": 0}));
-    let set_image = |cluster: &mut Simulation, image: &str| {
-        cluster.edit(SETS.resource(), "log", |set| {
-            *set.pointer_mut(IMAGE).unwrap() = json!(image)
-        });
-    };
+
     set_image(&mut cluster, "bad");
-    // The first pod ends, and its successor does not start.
+    // The first pod terminates, and its replacement does not start.
     cluster.settle();
-    cluster
-        .pod_names()
-        .iter()
-        .for_each(|name| cluster.advance_pod(name));
+    cluster.advance_pods();
     cluster.settle();
+
     let old: Vec<String> = cluster
-        .all(POD)
+        .list(POD)
         .into_iter()
         .filter(|pod| pod["spec"]["containers"][0]["image"] == "v1")
         .map(|pod| pod["metadata"]["name"].as_str().unwrap().to_string())
         .collect();
     assert_eq!(old.len(), 2);
+
     set_image(&mut cluster, "v1");
     cluster.run();
     assert_eq!(pods(&cluster), ["n1:v1", "n2:v1", "n3:v1"]);
@@ -180,8 +182,9 @@ fn a_rollback_restarts_no_pod_that_has_the_template() {
 fn a_revision_that_a_user_adds_restarts_no_pod() {
     let mut cluster = cluster(json!({"maxUnavailable": 1, "maxSurge": 0}));
     let revisions = Kind::ControllerRevision;
-    let first = cluster.all(revisions.resource())[0].clone();
+    let first = cluster.list(revisions.resource())[0].clone();
     let names = cluster.pod_names();
+
     let mut copy = first.clone();
     copy["metadata"] = json!({
         "name": "log-copy", "ownerReferences": first["metadata"]["ownerReferences"],
@@ -190,15 +193,16 @@ fn a_revision_that_a_user_adds_restarts_no_pod() {
     cluster.create(revisions, copy);
     cluster.run();
     assert_eq!(cluster.pod_names(), names);
-    assert_eq!(cluster.all(revisions.resource()).len(), 2);
+    assert_eq!(cluster.list(revisions.resource()).len(), 2);
+
     // The next template gets the next number.
     cluster.delete(revisions.resource(), first["metadata"]["name"].as_str().unwrap());
-    cluster.edit(SETS.resource(), "log", |set| {
-        *set.pointer_mut(IMAGE).unwrap() = json!("v2")
-    });
+    set_image(&mut cluster, "v2");
     cluster.run();
-    let numbers = cluster.all(revisions.resource()).into_iter();
-    let mut numbers: Vec<_> = numbers
+
+    let mut numbers: Vec<_> = cluster
+        .list(revisions.resource())
+        .into_iter()
         .map(|revision| revision["revision"].as_i64().unwrap())
         .collect();
     numbers.sort_unstable();

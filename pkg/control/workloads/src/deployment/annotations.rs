@@ -25,29 +25,32 @@ const NOT_COPIED: [&str; 7] = [
 const HISTORY_LENGTH_MAX: usize = 2000;
 
 pub(super) fn revision(set: &ReplicaSet) -> i64 {
-    set.meta.number(REVISION).unwrap_or_default()
+    set.meta.numeric_annotation(REVISION).unwrap_or_default()
 }
 
 /// The desired annotations of the newest ReplicaSet that differ from those of `known`, which is `None` for a
 /// new one.
-pub(super) fn copied(deployment: &Deployment, known: Option<&Meta>, revision: i64) -> Map<String, Value> {
+pub(super) fn changes(deployment: &Deployment, existing: Option<&Meta>, revision: i64) -> Map<String, Value> {
     let mut changed = Map::new();
     for (name, value) in deployment.meta.annotations.iter() {
-        let current = known.and_then(|meta| meta.annotation(name));
+        let current = existing.and_then(|meta| meta.annotation(name));
         if !NOT_COPIED.contains(&name.as_str()) && current != Some(value) {
             changed.insert(name.clone(), json!(value));
         }
     }
 
-    let before = known.and_then(|meta| meta.number(REVISION));
-    if before.is_none_or(|before| before < revision) {
+    let previous = existing.and_then(|meta| meta.numeric_annotation(REVISION));
+    if previous.is_none_or(|previous| previous < revision) {
         changed.insert(REVISION.to_string(), json!(revision.to_string()));
         // The Deployment was rolled back to this ReplicaSet.
-        if let Some(before) = before {
-            let history = known
+        if let Some(previous) = previous {
+            let history = existing
                 .and_then(|meta| meta.annotation(REVISION_HISTORY))
                 .filter(|history| !history.is_empty());
-            changed.insert(REVISION_HISTORY.to_string(), json!(history_with(history, before)));
+            changed.insert(
+                REVISION_HISTORY.to_string(),
+                json!(history_with(history, previous)),
+            );
         }
     }
     changed
@@ -69,21 +72,21 @@ fn history_with(history: Option<&str>, revision: i64) -> String {
 /// The annotations that distinguish a later change of `replicas` from a rollout.
 pub(super) fn sizes(deployment: &Deployment) -> Map<String, Value> {
     let replicas = deployment.spec.replicas;
-    let most = desired::total_max(&deployment.spec);
+    let total_max = desired::total_max(&deployment.spec);
     Map::from_iter([
         (DESIRED_REPLICAS.to_string(), json!(replicas.to_string())),
-        (MAX_REPLICAS.to_string(), json!(most.to_string())),
+        (MAX_REPLICAS.to_string(), json!(total_max.to_string())),
     ])
 }
 
 pub(super) fn desired_replicas(set: &ReplicaSet) -> Option<i32> {
     set.meta
-        .number(DESIRED_REPLICAS)
+        .numeric_annotation(DESIRED_REPLICAS)
         .and_then(|number| i32::try_from(number).ok())
 }
 
 pub(super) fn max_replicas(set: &ReplicaSet) -> Option<i32> {
     set.meta
-        .number(MAX_REPLICAS)
+        .numeric_annotation(MAX_REPLICAS)
         .and_then(|number| i32::try_from(number).ok())
 }

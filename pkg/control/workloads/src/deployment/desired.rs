@@ -5,7 +5,7 @@
 
 use svcnet_sort::CompactSort as _;
 
-use crate::object::count::{RolloutLimits, Rounding, saturated};
+use crate::object::count::{RolloutLimits, Rounding, saturate};
 use crate::object::deployment::Spec;
 
 /// The size of a ReplicaSet.
@@ -62,25 +62,25 @@ fn replicas(sizes: &[Size]) -> Vec<i64> {
 }
 
 /// The size of the newest ReplicaSet: as large as `maxSurge` permits, given the old ones.
-pub(super) fn scaled_up(spec: &Spec, new: Size, old: &[Size]) -> i32 {
+pub(super) fn scale_up(spec: &Spec, new: Size, old: &[Size]) -> i32 {
     if spec.recreates() || new.replicas >= spec.replicas {
         return spec.replicas;
     }
 
     let permitted = i64::from(spec.replicas) + i64::from(limits(spec).max_surge) - total(old);
-    saturated(permitted).clamp(new.replicas, spec.replicas)
+    saturate(permitted).clamp(new.replicas, spec.replicas)
 }
 
 /// The sizes of the old ReplicaSets, oldest first, so that enough pods stay available. Unavailable pods are
 /// removed first.
-pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
+pub(super) fn scale_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
     let available_min = i64::from(spec.replicas) - i64::from(limits(spec).max_unavailable);
     let mut sizes = replicas(old);
     let mut surplus = total(old) + new.available() - available_min;
 
     if surplus > 0 {
-        for (size, known) in sizes.iter_mut().zip(old) {
-            let unavailable = (*size - known.available()).min(*size).clamp(0, surplus);
+        for (size, current) in sizes.iter_mut().zip(old) {
+            let unavailable = (*size - current.available()).min(*size).clamp(0, surplus);
             *size -= unavailable;
             surplus -= unavailable;
         }
@@ -94,12 +94,12 @@ pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
         }
     }
 
-    sizes.into_iter().map(saturated).collect()
+    sizes.into_iter().map(saturate).collect()
 }
 
 /// Proportional scaling: the sizes of all ReplicaSets after the user scaled the Deployment during a rollout.
 /// `sizes` lists the ReplicaSets with pods, newest last. `pods` is the Deployment's previous number of pods.
-pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
+pub(super) fn scale_proportionally(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     let total_max = if spec.replicas > 0 {
         i64::from(total_max(spec))
     } else {
@@ -130,7 +130,7 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     if let Some(first) = order.first() {
         scaled[*first] = (scaled[*first] + remaining).max(0);
     }
-    scaled.into_iter().map(saturated).collect()
+    scaled.into_iter().map(saturate).collect()
 }
 
 /// A ReplicaSet's share of a change in the Deployment's size.

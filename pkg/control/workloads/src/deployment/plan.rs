@@ -103,7 +103,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     if spec.paused || (is_scaled && (active.len() == 1 || !spec.recreates())) {
         scale(deployment, &sets, &active, &mut outcome);
         if spec.paused {
-            clean_up(deployment, &sets, &mut outcome);
+            prune_history(deployment, &sets, &mut outcome);
         }
         progress.write(&sets, SyncMode::Scaling, &mut outcome);
         return outcome;
@@ -119,7 +119,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     }
 
     if outcome.operations.len() == before && status::is_complete(deployment, &deployment.status) {
-        clean_up(deployment, &sets, &mut outcome);
+        prune_history(deployment, &sets, &mut outcome);
     }
     progress.write(&sets, SyncMode::Rollout, &mut outcome);
     outcome
@@ -135,7 +135,7 @@ fn sync_revision(
 ) -> bool {
     let Some(new) = sets.new else { return true };
     let next = sets.next_revision();
-    let changed = annotations::copied(deployment, Some(&new.meta), next);
+    let changed = annotations::changes(deployment, Some(&new.meta), next);
     if !changed.is_empty() || new.spec.min_ready_seconds != deployment.spec.min_ready_seconds {
         let patch = json!({
             "metadata": {"annotations": changed},
@@ -154,7 +154,7 @@ fn sync_revision(
             changed,
         ));
     }
-    progress.found(&new.meta.key.name);
+    progress.record_found(&new.meta.key.name);
     true
 }
 
@@ -177,16 +177,16 @@ fn create(
         .is_some()
     {
         // The name is taken by a ReplicaSet with another template or owner.
-        progress.collided();
+        progress.record_collision();
         return;
     }
 
     let template = spec.template.with_label(LABEL_HASH, &hash);
     let mut selector = spec.raw_selector();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
-    let replicas = desired::scaled_up(spec, Size::default(), &sizes(&sets.old));
+    let replicas = desired::scale_up(spec, Size::default(), &sizes(&sets.old));
     let revision = sets.next_revision();
-    let mut annotations = annotations::copied(deployment, None, revision);
+    let mut annotations = annotations::changes(deployment, None, revision);
     annotations.extend(annotations::sizes(deployment));
 
     let object = json!({
@@ -203,9 +203,9 @@ fn create(
 
     outcome.add(Operation::create(Kind::ReplicaSet, object));
     if replicas > 0 {
-        outcome.add(scaled_event(&name, 0, replicas));
+        outcome.add(scaling_event(&name, 0, replicas));
     }
-    progress.created(&name);
+    progress.record_created(&name);
 }
 
 /// One step of a rolling update: first the new ReplicaSet grows, then the old ones shrink.
@@ -213,13 +213,13 @@ fn rolling_update(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet]
     let spec = &deployment.spec;
     let old_sizes = sizes(old);
 
-    let scaled_up = desired::scaled_up(spec, size(new), &old_sizes);
+    let scaled_up = desired::scale_up(spec, size(new), &old_sizes);
     if scaled_up != new.spec.replicas {
         resize(deployment, new, scaled_up, outcome);
         return;
     }
 
-    for (set, replicas) in old.iter().zip(desired::scaled_down(spec, size(new), &old_sizes)) {
+    for (set, replicas) in old.iter().zip(desired::scale_down(spec, size(new), &old_sizes)) {
         if replicas != set.spec.replicas {
             resize(deployment, set, replicas, outcome);
         }
@@ -285,7 +285,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
             }
         }
     } else if !spec.recreates() {
-        let scaled = desired::proportional(spec, &sizes(active), deployment.status.replicas);
+        let scaled = desired::scale_proportionally(spec, &sizes(active), deployment.status.replicas);
         for (set, replicas) in active.iter().zip(scaled) {
             resize(deployment, set, replicas, outcome);
         }
@@ -304,18 +304,18 @@ fn resize(deployment: &Deployment, set: &ReplicaSet, replicas: i32, outcome: &mu
     let patch = json!({"metadata": {"annotations": recorded}, "spec": {"replicas": replicas}});
     outcome.add(Operation::patch(Kind::ReplicaSet.resource(), &set.meta, patch));
     if before != replicas {
-        outcome.add(scaled_event(&set.meta.key.name, before, replicas));
+        outcome.add(scaling_event(&set.meta.key.name, before, replicas));
     }
 }
 
-fn scaled_event(name: &str, before: i32, after: i32) -> Operation {
+fn scaling_event(name: &str, before: i32, after: i32) -> Operation {
     let direction = if after > before { "up" } else { "down" };
     let message = format!("Scaled {direction} replica set {name} from {before} to {after}");
     Operation::normal("ScalingReplicaSet", message)
 }
 
 /// Deletes the ReplicaSets beyond `revisionHistoryLimit`.
-fn clean_up(deployment: &Deployment, sets: &Sets<'_>, outcome: &mut Outcome) {
+fn prune_history(deployment: &Deployment, sets: &Sets<'_>, outcome: &mut Outcome) {
     let Some(limit) = deployment.spec.revision_history_limit() else {
         return;
     };

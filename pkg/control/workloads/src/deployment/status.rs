@@ -20,7 +20,7 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
 /// The number of terminating pods. It is `None` while a ReplicaSet has a status from an earlier release,
 /// which lacks the count.
-fn terminating(sets: &Sets<'_>) -> Option<i32> {
+fn terminating_replicas(sets: &Sets<'_>) -> Option<i32> {
     let counts: Option<Vec<i32>> = sets
         .all()
         .filter(|set| set.status.observed_generation != 0)
@@ -97,7 +97,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    pub(super) fn created(&mut self, name: &str) {
+    pub(super) fn record_created(&mut self, name: &str) {
         self.created = Some(name.to_string());
         if self.deployment.spec.progress_deadline_seconds().is_some() {
             let message = format!("Created new replica set \"{name}\"");
@@ -105,7 +105,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    pub(super) fn found(&mut self, name: &str) {
+    pub(super) fn record_found(&mut self, name: &str) {
         let is_known = status::find(&self.conditions, PROGRESSING).is_some();
         if self.deployment.spec.progress_deadline_seconds().is_some() && !is_known {
             let message = format!("Found new replica set \"{name}\"");
@@ -114,14 +114,14 @@ impl<'a> Progress<'a> {
     }
 
     /// Records a name collision, so that the next name has another hash.
-    pub(super) fn collided(&mut self) {
+    pub(super) fn record_collision(&mut self) {
         self.collision_count = Some(self.collision_count.unwrap_or_default().saturating_add(1));
     }
 
     /// Adds the status update to the plan.
     pub(super) fn write(mut self, sets: &Sets<'_>, mode: SyncMode, outcome: &mut Outcome) {
         let deployment = self.deployment;
-        let mut new = self.counted(sets);
+        let mut new = self.count_replicas(sets);
 
         if mode == SyncMode::Rollout {
             self.conditions = std::mem::take(&mut new.conditions);
@@ -138,7 +138,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    fn counted(&mut self, sets: &Sets<'_>) -> Status {
+    fn count_replicas(&mut self, sets: &Sets<'_>) -> Status {
         let available = sum(sets, |set| set.status.available_replicas);
         let spec = &self.deployment.spec;
         let has_minimum = available >= spec.replicas - desired::limits(spec).max_unavailable;
@@ -166,7 +166,7 @@ impl<'a> Progress<'a> {
             unavailable_replicas: sum(sets, |set| set.spec.replicas)
                 .saturating_sub(available)
                 .max(0),
-            terminating_replicas: terminating(sets),
+            terminating_replicas: terminating_replicas(sets),
             conditions: std::mem::take(&mut self.conditions),
             collision_count: self.collision_count,
         }

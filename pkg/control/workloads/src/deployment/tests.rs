@@ -22,7 +22,7 @@ fn set_image(cluster: &mut Simulation, image: &str) {
     });
 }
 
-fn spec(cluster: &mut Simulation, field: &str, value: Value) {
+fn set_spec(cluster: &mut Simulation, field: &str, value: Value) {
     cluster.edit(Kind::Deployment.resource(), "web", |web| {
         web["spec"][field] = value
     });
@@ -51,7 +51,7 @@ fn terminating_pods_are_counted_until_they_are_gone() {
 
 /// `IMAGE:REVISION:REPLICAS` of each ReplicaSet, by revision.
 fn sets(cluster: &Simulation) -> Vec<String> {
-    let mut sets: Vec<_> = cluster.all(Kind::ReplicaSet.resource());
+    let mut sets: Vec<_> = cluster.list(Kind::ReplicaSet.resource());
     sets.sort_by_key(|set| {
         set["metadata"]["annotations"][REVISION]
             .as_str()
@@ -59,16 +59,16 @@ fn sets(cluster: &Simulation) -> Vec<String> {
             .parse::<i32>()
             .unwrap()
     });
-    let text = |set: &&Value| {
-        let image = set
-            .pointer("/spec/template/spec/containers/0/image")
-            .unwrap()
+
+    let mut summaries = Vec::new();
+    for set in sets {
+        let image = set["spec"]["template"]["spec"]["containers"][0]["image"]
             .as_str()
             .unwrap();
         let revision = set["metadata"]["annotations"][REVISION].as_str().unwrap();
-        format!("{image}:{revision}:{}", set["spec"]["replicas"])
-    };
-    sets.iter().map(text).collect()
+        summaries.push(format!("{image}:{revision}:{}", set["spec"]["replicas"]));
+    }
+    summaries
 }
 
 fn condition(cluster: &Simulation, type_: &str) -> String {
@@ -92,6 +92,7 @@ fn a_rollout_has_revisions_that_return() {
     cluster.create(Kind::Deployment, deployment(3, json!("25%"), json!("25%")));
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:3"]);
+
     let status = &cluster.get(Kind::Deployment, "web")["status"];
     let counts = [
         "replicas",
@@ -106,7 +107,8 @@ fn a_rollout_has_revisions_that_return() {
     );
     assert_eq!(condition(&cluster, "Available"), "True MinimumReplicasAvailable");
     assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
-    let set = cluster.all(Kind::ReplicaSet.resource())[0];
+
+    let set = cluster.list(Kind::ReplicaSet.resource())[0];
     let hash = set["metadata"]["labels"]["pod-template-hash"].as_str().unwrap();
     assert_eq!(set["metadata"]["name"], format!("web-{hash}"));
     assert_eq!(
@@ -118,13 +120,14 @@ fn a_rollout_has_revisions_that_return() {
         "first"
     );
     assert_eq!(
-        cluster.all(POD)[0]["metadata"]["labels"]["pod-template-hash"],
+        cluster.list(POD)[0]["metadata"]["labels"]["pod-template-hash"],
         hash
     );
 
     set_image(&mut cluster, "v2");
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:3"]);
+
     // `kubectl rollout undo` restores the template.
     set_image(&mut cluster, "v1");
     cluster.run();
@@ -133,15 +136,17 @@ fn a_rollout_has_revisions_that_return() {
         cluster.get(Kind::Deployment, "web")["metadata"]["annotations"][REVISION],
         "3"
     );
-    let returned = cluster
-        .all(Kind::ReplicaSet.resource())
+
+    let restored = cluster
+        .list(Kind::ReplicaSet.resource())
         .into_iter()
         .find(|set| set["spec"]["replicas"] == 3)
         .unwrap();
     assert_eq!(
-        returned["metadata"]["annotations"]["deployment.kubernetes.io/revision-history"],
+        restored["metadata"]["annotations"]["deployment.kubernetes.io/revision-history"],
         "1"
     );
+
     for image in ["v3", "v4"] {
         set_image(&mut cluster, image);
         cluster.run();
@@ -159,28 +164,20 @@ fn the_writes_of_a_rollout() {
     cluster.create(Kind::Deployment, deployment(2, json!(1), json!(0)));
     cluster.run();
     cluster.log.clear();
+
     set_image(&mut cluster, "v2");
     cluster.run();
-    let events = cluster
+
+    let sets = cluster.list(Kind::ReplicaSet.resource());
+    let old_index = sets.iter().position(|set| set["spec"]["replicas"] == 0).unwrap();
+    let old_name = sets[old_index]["metadata"]["name"].as_str().unwrap();
+    let new_name = sets[1 - old_index]["metadata"]["name"].as_str().unwrap();
+
+    let events: Vec<String> = cluster
         .log
         .iter()
-        .filter_map(|line| line.strip_prefix("event ScalingReplicaSet: "));
-    let hashes: Vec<String> = cluster
-        .all(Kind::ReplicaSet.resource())
-        .into_iter()
-        .map(|set| set["metadata"]["name"].as_str().unwrap().to_string())
-        .collect();
-    let old = cluster
-        .all(Kind::ReplicaSet.resource())
-        .iter()
-        .position(|set| set["spec"]["replicas"] == 0)
-        .unwrap();
-    let events: Vec<String> = events
-        .map(|event| {
-            event
-                .replace(&hashes[old], "OLD")
-                .replace(&hashes[1 - old], "NEW")
-        })
+        .filter_map(|line| line.strip_prefix("event ScalingReplicaSet: "))
+        .map(|event| event.replace(old_name, "OLD").replace(new_name, "NEW"))
         .collect();
     assert_eq!(
         events,
@@ -200,13 +197,16 @@ fn recreation_waits_for_the_end_of_the_old_pods() {
     object["spec"]["strategy"] = json!({"type": "Recreate"});
     cluster.create(Kind::Deployment, object);
     cluster.run();
+
     set_image(&mut cluster, "v2");
     cluster.settle();
     assert_eq!(sets(&cluster), ["v1:1:0"]);
+
     let first = cluster.pod_names()[0].clone();
     cluster.advance_pod(&first);
     cluster.settle();
     assert_eq!(sets(&cluster), ["v1:1:0"]);
+
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:2"]);
 }
@@ -216,13 +216,15 @@ fn a_paused_rollout_is_only_scaled() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(2, json!(1), json!(0)));
     cluster.run();
-    spec(&mut cluster, "paused", json!(true));
+
+    set_spec(&mut cluster, "paused", json!(true));
     set_image(&mut cluster, "v2");
-    spec(&mut cluster, "replicas", json!(4));
+    set_spec(&mut cluster, "replicas", json!(4));
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:4"]);
     assert_eq!(condition(&cluster, "Progressing"), "Unknown DeploymentPaused");
-    spec(&mut cluster, "paused", json!(false));
+
+    set_spec(&mut cluster, "paused", json!(false));
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:4"]);
     assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
@@ -233,11 +235,13 @@ fn a_pause_writes_no_new_surge() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(3, json!(2), json!(0)));
     cluster.run();
+
     let strategy = json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 2}});
-    spec(&mut cluster, "strategy", strategy);
-    spec(&mut cluster, "paused", json!(true));
+    set_spec(&mut cluster, "strategy", strategy);
+    set_spec(&mut cluster, "paused", json!(true));
     cluster.run();
-    let set = cluster.all(Kind::ReplicaSet.resource()).remove(0);
+
+    let set = cluster.list(Kind::ReplicaSet.resource()).remove(0);
     let recorded = &set["metadata"]["annotations"]["deployment.kubernetes.io/max-replicas"];
     assert_eq!(recorded, "5");
 }
@@ -247,13 +251,18 @@ fn a_rollout_without_pods_names_its_replica_set() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(0, json!(1), json!(0)));
     cluster.run();
+
     let status = &cluster.get(Kind::Deployment, "web")["status"];
     let messages = status["conditions"].as_array().into_iter().flatten();
     let messages: Vec<_> = messages
         .filter_map(|condition| condition["message"].as_str())
         .collect();
-    let is_named = |message: &&str| message.starts_with("ReplicaSet \"web-");
-    assert!(messages.iter().any(is_named), "{messages:?}");
+    assert!(
+        messages
+            .iter()
+            .any(|message| message.starts_with("ReplicaSet \"web-")),
+        "{messages:?}"
+    );
 }
 
 #[test]
@@ -266,12 +275,14 @@ fn a_rollout_without_progress_fails_after_its_deadline() {
         condition(&cluster, "Available"),
         "False MinimumReplicasUnavailable"
     );
-    cluster.wait(602);
+
+    cluster.advance_clock(602);
     cluster.settle();
     assert_eq!(
         condition(&cluster, "Progressing"),
         "False ProgressDeadlineExceeded"
     );
+
     cluster.run();
     assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
 }
@@ -281,15 +292,19 @@ fn a_rollout_that_is_scaled_keeps_its_proportions() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(10, json!(3), json!(2)));
     cluster.run();
+
     set_image(&mut cluster, "v2");
     cluster.settle();
     assert_eq!(sets(&cluster), ["v1:1:8", "v2:2:5"]);
-    spec(&mut cluster, "replicas", json!(15));
+
+    set_spec(&mut cluster, "replicas", json!(15));
     cluster.settle();
     assert_eq!(sets(&cluster), ["v1:1:11", "v2:2:7"]);
-    spec(&mut cluster, "replicas", json!(30));
+
+    set_spec(&mut cluster, "replicas", json!(30));
     cluster.settle();
     assert_eq!(sets(&cluster), ["v1:1:20", "v2:2:13"]);
+
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:30"]);
 }
@@ -299,9 +314,11 @@ fn a_rollout_that_is_stuck_can_be_overtaken() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(1, json!(1), json!(0)));
     cluster.run();
+
     set_image(&mut cluster, "bad");
     cluster.settle();
     assert_eq!(sets(&cluster), ["v1:1:1", "bad:2:1"]);
+
     set_image(&mut cluster, "v3");
     cluster.run();
     assert_eq!(sets(&cluster), ["v1:1:0", "bad:2:0", "v3:3:1"]);
@@ -321,18 +338,20 @@ fn an_adopted_replica_set_is_an_old_revision() {
     cluster.create(Kind::ReplicaSet, set);
     cluster.run();
     cluster.log.clear();
+
     let mut object = deployment(1, json!("25%"), json!("25%"));
     object["spec"]["revisionHistoryLimit"] = json!(0);
     cluster.create(Kind::Deployment, object);
     cluster.run();
+
     let next = (revision + 1).to_string();
     assert_eq!(
         cluster.get(Kind::Deployment, "web")["metadata"]["annotations"][REVISION],
         next
     );
-    assert_eq!(cluster.all(Kind::ReplicaSet.resource()).len(), 1);
-    let is_creation = |line: &&String| line.starts_with("create Pod");
-    assert_eq!(cluster.log.iter().filter(is_creation).count(), 1);
+    assert_eq!(cluster.list(Kind::ReplicaSet.resource()).len(), 1);
+    let pod_creations = cluster.log.iter().filter(|line| line.starts_with("create Pod"));
+    assert_eq!(pod_creations.count(), 1);
 }
 
 #[test]
@@ -340,15 +359,17 @@ fn a_taken_name_gets_another_hash() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(1, json!(1), json!(0)));
     cluster.run();
-    let name = cluster.all(Kind::ReplicaSet.resource())[0]["metadata"]["name"]
+    let name = cluster.list(Kind::ReplicaSet.resource())[0]["metadata"]["name"]
         .as_str()
         .unwrap()
         .to_string();
+
     let mut cluster = Simulation::new();
     let other = json!({"metadata": {"name": name, "labels": {}}, "spec": {"replicas": 0, "template": {}}});
     cluster.create(Kind::ReplicaSet, other);
     cluster.create(Kind::Deployment, deployment(1, json!(1), json!(0)));
     cluster.run();
+
     assert_eq!(
         cluster.get(Kind::Deployment, "web")["status"]["collisionCount"],
         1
@@ -363,31 +384,40 @@ fn is_available(pod: &Value) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 30, max_shrink_iters: 100, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever happens first, a rollout has neither too many pods nor too few that are available.
+    /// In any order of events, a rollout respects `maxSurge` and `maxUnavailable`.
     #[test]
     fn rollouts_stay_within_their_limits(
-        (replicas, surge, unavailable) in (1..6_i32, 0..3_i32, 0..3_i32),
+        replicas in 1..6_i32,
+        surge in 0..3_i32,
+        unavailable in 0..3_i32,
         actions in prop::collection::vec((0..8_u8, 0..9_usize), 1..60),
     ) {
         prop_assume!(surge + unavailable > 0);
         let mut cluster = Simulation::new();
         cluster.create(Kind::Deployment, deployment(replicas, json!(surge), json!(unavailable)));
         cluster.run();
+
         for (action, number) in actions {
             match action {
                 0 => set_image(&mut cluster, &format!("v{number}")),
                 1 | 2 => cluster.deliver(number),
-                3 | 4 => _ = cluster.pod_names().get(number).map(|pod| cluster.advance_pod(pod)),
+                3 | 4 => {
+                    if let Some(pod) = cluster.pod_names().get(number) {
+                        cluster.advance_pod(pod);
+                    }
+                }
                 _ => _ = cluster.step(),
             }
-            let alive = cluster.all(POD).into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-            prop_assert!(alive.count() <= usize::try_from(replicas + surge).unwrap(), "too many pods");
-            let available = cluster.all(POD).into_iter().filter(|pod| is_available(pod)).count();
+
+            let non_terminating = cluster.list(POD).into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+            prop_assert!(non_terminating.count() <= usize::try_from(replicas + surge).unwrap(), "too many pods");
+            let available = cluster.list(POD).into_iter().filter(|pod| is_available(pod)).count();
             prop_assert!(available >= usize::try_from(replicas - unavailable).unwrap_or_default(), "too few pods");
         }
+
         set_image(&mut cluster, "last");
         cluster.run();
-        let images = cluster.all(POD).into_iter().map(|pod| pod["spec"]["containers"][0]["image"].as_str().unwrap());
+        let images = cluster.list(POD).into_iter().map(|pod| pod["spec"]["containers"][0]["image"].as_str().unwrap());
         prop_assert_eq!(images.collect::<Vec<_>>(), vec!["last"; usize::try_from(replicas).unwrap()]);
     }
 }

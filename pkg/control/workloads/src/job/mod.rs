@@ -9,4 +9,4 @@ mod pod_counts;
 mod pods;
 #[cfg(test)]
 mod tests;
-pub(crate) use plan::{is_abandoned, plan, release_orphans};
+pub(crate) use plan::{is_orphaned, plan, release_orphans};

@@ -32,7 +32,7 @@ const REASON_MAX_FAILED_INDEXES: &str = "MaxFailedIndexesExceeded";
 const REASON_FAILED_INDEXES: &str = "FailedIndexes";
 
 /// Whether a pod has the finalizer of a Job that no longer exists.
-pub(crate) fn is_abandoned(view: &View, pod: &PodView) -> bool {
+pub(crate) fn is_orphaned(view: &View, pod: &PodView) -> bool {
     if !has_finalizer(pod) {
         return false;
     }
@@ -51,7 +51,7 @@ pub(crate) fn release_orphans(view: &View, namespace: &str) -> Outcome {
     let orphans = view
         .pods
         .in_namespace(namespace)
-        .filter(|pod| is_abandoned(view, pod));
+        .filter(|pod| is_orphaned(view, pod));
     Outcome {
         operations: orphans.map(remove_finalizer).collect(),
         ..Outcome::default()
@@ -81,15 +81,15 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
         status.start_time = Some(Time(now));
     }
 
-    let mut work = Outcome::default();
+    let mut pod_changes = Outcome::default();
     if let Some(target) = &target {
         status::set(&mut status.conditions, target.clone());
         for pod in claimed.iter().filter(|pod| pod.is_active()) {
-            work.add(Operation::delete_pod(&pod.meta));
+            pod_changes.add(Operation::delete_pod(&pod.meta));
         }
     } else if !job.meta.is_terminating {
         suspend_or_resume(job, &mut status, now, &mut outcome);
-        manage(job, &claimed, &counts, now, &mut work);
+        manage_pods(job, &claimed, &counts, now, &mut pod_changes);
     }
 
     counts.write(job, &mut status);
@@ -109,8 +109,8 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     for pod in &counts.counted {
         outcome.add(remove_finalizer(pod));
     }
-    outcome.operations.append(&mut work.operations);
-    if let Some(at) = work.requeue_at {
+    outcome.operations.append(&mut pod_changes.operations);
+    if let Some(at) = pod_changes.requeue_at {
         outcome.requeue_at(at);
     }
     outcome
@@ -156,8 +156,8 @@ fn target_condition(
     outcome: &mut Outcome,
 ) -> Option<Condition> {
     let spec = &job.spec;
-    if let Some(known) = job.first_true_condition([SUCCESS_CRITERIA_MET, FAILURE_TARGET]) {
-        return Some(known.clone());
+    if let Some(existing) = job.first_true_condition([SUCCESS_CRITERIA_MET, FAILURE_TARGET]) {
+        return Some(existing.clone());
     }
 
     let counts = PodCounts::of(job, pods, false);
@@ -195,7 +195,9 @@ fn target_condition(
     }
 
     if spec.is_indexed()
-        && let Some(rule) = spec.success_policy.met_by(&counts.succeeded_indexes, completions)
+        && let Some(rule) = spec
+            .success_policy
+            .matching_rule(&counts.succeeded_indexes, completions)
     {
         let message = format!("Matched rules at index {rule}");
         return Some(condition(SUCCESS_CRITERIA_MET, "SuccessPolicy", message, now));
@@ -225,10 +227,10 @@ fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
         return false;
     }
 
-    let alive = pods
+    let unfinished = pods
         .iter()
         .filter(|pod| matches!(pod.phase, Phase::Running | Phase::Pending));
-    let restarts = count::sum(alive.map(|pod| pod.restarts_total));
+    let restarts = count::sum(unfinished.map(|pod| pod.restarts_total));
     restarts >= job.spec.backoff_limit.max(1)
 }
 
@@ -252,11 +254,11 @@ fn suspend_or_resume(job: &Job, status: &mut Status, now: Timestamp, outcome: &m
 }
 
 /// Creates and deletes pods to reach the desired number.
-fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, outcome: &mut Outcome) {
+fn manage_pods(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, outcome: &mut Outcome) {
     let spec = &job.spec;
     let active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
     let count = count::from_len(active.len());
-    let wanted = match spec.completions {
+    let desired = match spec.completions {
         _ if spec.suspend => 0,
         None if counts.succeeded > 0 => count,
         None => spec.parallelism.max(0),
@@ -285,7 +287,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
         }
     }
 
-    let surplus = usize::try_from((count - wanted).min(BURST)).unwrap_or_default();
+    let surplus = usize::try_from((count - desired).min(BURST)).unwrap_or_default();
     if surplus > 0 || !duplicates.is_empty() {
         kept.compact_sort_by_key(|pod| {
             (
@@ -295,8 +297,11 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
                 std::cmp::Reverse(pod.meta.created),
             )
         });
-        let more = surplus.saturating_sub(duplicates.len());
-        for pod in duplicates.into_iter().chain(kept.into_iter().take(more)) {
+        let remaining_surplus = surplus.saturating_sub(duplicates.len());
+        for pod in duplicates
+            .into_iter()
+            .chain(kept.into_iter().take(remaining_surplus))
+        {
             // Without the finalizer, the Job does not count it as failed.
             outcome.add(remove_finalizer(pod));
             outcome.add(Operation::delete_pod(&pod.meta));
@@ -309,7 +314,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     } else {
         0
     };
-    let missing = wanted - count - stopping;
+    let missing = desired - count - stopping;
     if missing <= 0 {
         return;
     }
@@ -388,13 +393,13 @@ fn finish(target: &Condition, status: &mut Status, now: Timestamp, outcome: &mut
 
 /// Maps a reason to a static string, as Events require.
 fn failure_reason(reason: &str) -> &'static str {
-    let known = [
+    let reasons = [
         REASON_POD_FAILURE_POLICY,
         REASON_BACKOFF_LIMIT,
         REASON_DEADLINE,
         REASON_MAX_FAILED_INDEXES,
     ];
-    known
+    reasons
         .into_iter()
         .find(|known| *known == reason)
         .unwrap_or(REASON_FAILED_INDEXES)

@@ -31,7 +31,7 @@ pub(super) fn has_failed(job: &Job, pod: &PodView) -> bool {
 
 /// The completion index, if it is valid for the Job.
 pub(super) fn index_of(job: &Job, pod: &PodView) -> Option<i32> {
-    let index = i32::try_from(pod.meta.number(ANNOTATION_INDEX)?).ok()?;
+    let index = i32::try_from(pod.meta.numeric_annotation(ANNOTATION_INDEX)?).ok()?;
     if index < 0 || index >= job.spec.completions.unwrap_or_default() {
         return None;
     }
@@ -40,7 +40,10 @@ pub(super) fn index_of(job: &Job, pod: &PodView) -> Option<i32> {
 
 /// How often the index has failed, including this pod.
 pub(super) fn failures(job: &Job, pod: &PodView) -> i32 {
-    let recorded = pod.meta.number(ANNOTATION_FAILURES).unwrap_or_default();
+    let recorded = pod
+        .meta
+        .numeric_annotation(ANNOTATION_FAILURES)
+        .unwrap_or_default();
     let recorded = i32::try_from(recorded).unwrap_or(i32::MAX);
     if has_failed(job, pod) {
         recorded.saturating_add(1)

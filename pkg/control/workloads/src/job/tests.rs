@@ -14,14 +14,15 @@ fn cluster(spec: Value) -> Simulation {
         .as_object_mut()
         .unwrap()
         .extend(spec.as_object().unwrap().clone());
+
     let mut cluster = Simulation::new();
     cluster.create(JOBS, job);
     cluster.run();
     cluster
 }
 
-fn running(cluster: &Simulation) -> Vec<String> {
-    let pods = cluster.all(POD).into_iter().filter(|pod| {
+fn active_pods(cluster: &Simulation) -> Vec<String> {
+    let pods = cluster.list(POD).into_iter().filter(|pod| {
         pod["metadata"]["deletionTimestamp"].is_null()
             && ["Pending", "Running"]
                 .iter()
@@ -31,38 +32,70 @@ fn running(cluster: &Simulation) -> Vec<String> {
         .collect()
 }
 
-/// Succeeded, failed, and the types of the true conditions.
-fn result(cluster: &Simulation) -> (i64, i64, Vec<String>) {
-    let status = &cluster.get(JOBS, "job")["status"];
-    let count = |field: &str| status[field].as_i64().unwrap_or_default();
-    let conditions = status["conditions"].as_array().into_iter().flatten();
-    let conditions = conditions.filter(|condition| condition["status"] == "True");
-    let types = conditions.map(|condition| condition["type"].as_str().unwrap().to_string());
-    (count("succeeded"), count("failed"), types.collect())
+#[derive(Debug, PartialEq)]
+struct JobResult {
+    succeeded: i64,
+    failed: i64,
+    /// The types of the conditions that are true.
+    conditions: Vec<String>,
 }
 
-fn types(types: &[&str]) -> Vec<String> {
-    types.iter().map(|type_| (*type_).to_string()).collect()
+impl JobResult {
+    fn new(succeeded: i64, failed: i64, conditions: &[&str]) -> Self {
+        Self {
+            succeeded,
+            failed,
+            conditions: conditions.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+fn result(cluster: &Simulation) -> JobResult {
+    let status = &cluster.get(JOBS, "job")["status"];
+    let conditions = status["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|condition| condition["status"] == "True")
+        .map(|condition| condition["type"].as_str().unwrap().to_string())
+        .collect();
+
+    JobResult {
+        succeeded: status["succeeded"].as_i64().unwrap_or_default(),
+        failed: status["failed"].as_i64().unwrap_or_default(),
+        conditions,
+    }
+}
+
+fn exit_code_rule(action: &str, code: i32) -> Value {
+    json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}})
+}
+
+/// The exit code of a pod, such that odd indexes fail.
+fn fail_odd_index(index: usize) -> i32 {
+    i32::from(index % 2 == 1)
 }
 
 #[test]
 fn a_job_is_complete_when_enough_pods_have_succeeded() {
     let mut cluster = cluster(json!({"parallelism": 2, "completions": 3}));
-    assert_eq!(running(&cluster).len(), 2);
+    assert_eq!(active_pods(&cluster).len(), 2);
     assert_eq!(cluster.get(JOBS, "job")["status"]["ready"], 2);
+
     for _ in 0..3 {
-        let pod = running(&cluster)[0].clone();
-        cluster.end_pod(&pod, 0);
+        let pod = active_pods(&cluster)[0].clone();
+        cluster.exit_pod(&pod, 0);
         cluster.run();
     }
+
     assert_eq!(
         result(&cluster),
-        (3, 0, types(&["SuccessCriteriaMet", "Complete"]))
+        JobResult::new(3, 0, &["SuccessCriteriaMet", "Complete"])
     );
-    assert_eq!(cluster.all(POD).len(), 3);
+    assert_eq!(cluster.list(POD).len(), 3);
     assert!(
         cluster
-            .all(POD)
+            .list(POD)
             .iter()
             .all(|pod| pod["metadata"]["finalizers"] == json!([]))
     );
@@ -73,23 +106,28 @@ fn a_job_is_complete_when_enough_pods_have_succeeded() {
 fn failed_pods_are_replaced_ever_later_until_the_limit() {
     let mut cluster = cluster(json!({"backoffLimit": 2}));
     let mut waits = Vec::new();
+
     for _ in 0..2 {
-        let pod = running(&cluster)[0].clone();
-        cluster.end_pod(&pod, 1);
+        let pod = active_pods(&cluster)[0].clone();
+        cluster.exit_pod(&pod, 1);
         cluster.run();
         let mut waited = 0;
-        while running(&cluster).is_empty() {
-            cluster.wait(1);
+        while active_pods(&cluster).is_empty() {
+            cluster.advance_clock(1);
             cluster.run();
             waited += 1;
         }
         waits.push(waited);
     }
     assert_eq!(waits, [10, 20]);
-    let pod = running(&cluster)[0].clone();
-    cluster.end_pod(&pod, 1);
+
+    let pod = active_pods(&cluster)[0].clone();
+    cluster.exit_pod(&pod, 1);
     cluster.run();
-    assert_eq!(result(&cluster), (0, 3, types(&["FailureTarget", "Failed"])));
+    assert_eq!(
+        result(&cluster),
+        JobResult::new(0, 3, &["FailureTarget", "Failed"])
+    );
     let failed = &cluster.get(JOBS, "job")["status"]["conditions"][1];
     assert_eq!(failed["reason"], "BackoffLimitExceeded");
 }
@@ -97,7 +135,8 @@ fn failed_pods_are_replaced_ever_later_until_the_limit() {
 #[test]
 fn each_index_runs_once() {
     let mut cluster = cluster(json!({"parallelism": 3, "completions": 4, "completionMode": "Indexed"}));
-    let pod = cluster.all(POD)[0];
+    let pod = cluster.list(POD)[0];
+
     assert_eq!(
         pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"],
         "0"
@@ -107,13 +146,14 @@ fn each_index_runs_once() {
         pod["spec"]["containers"][0]["env"][0]["name"],
         "JOB_COMPLETION_INDEX"
     );
-    while let Some(pod) = running(&cluster).first().cloned() {
-        cluster.end_pod(&pod, 0);
+
+    while let Some(pod) = active_pods(&cluster).first().cloned() {
+        cluster.exit_pod(&pod, 0);
         cluster.run();
     }
     assert_eq!(
         result(&cluster),
-        (4, 0, types(&["SuccessCriteriaMet", "Complete"]))
+        JobResult::new(4, 0, &["SuccessCriteriaMet", "Complete"])
     );
     assert_eq!(cluster.get(JOBS, "job")["status"]["completedIndexes"], "0-3");
 }
@@ -122,30 +162,33 @@ fn each_index_runs_once() {
 fn an_index_may_fail_alone() {
     let mut cluster = cluster(json!({
         "parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 1}));
-    while let Some(pod) = running(&cluster).first().cloned() {
-        cluster.end_pod(&pod, i32::from(pod.starts_with("job-1-")));
+
+    while let Some(pod) = active_pods(&cluster).first().cloned() {
+        cluster.exit_pod(&pod, i32::from(pod.starts_with("job-1-")));
         cluster.run();
-        cluster.wait(600);
+        cluster.advance_clock(600);
         cluster.run();
     }
-    assert_eq!(result(&cluster), (1, 2, types(&["FailureTarget", "Failed"])));
-    let status = &cluster.get(JOBS, "job")["status"];
+
     assert_eq!(
-        (&status["completedIndexes"], &status["failedIndexes"]),
-        (&json!("0"), &json!("1"))
+        result(&cluster),
+        JobResult::new(1, 2, &["FailureTarget", "Failed"])
     );
+    let status = &cluster.get(JOBS, "job")["status"];
+    assert_eq!(status["completedIndexes"], "0");
+    assert_eq!(status["failedIndexes"], "1");
 }
 
 #[test]
 fn a_failed_index_stays_failed_when_its_pod_reports_success_later() {
     let mut cluster = cluster(json!({
         "parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 0}));
-    let pod = running(&cluster)
+    let pod = active_pods(&cluster)
         .into_iter()
         .find(|pod| pod.starts_with("job-0-"))
         .unwrap();
     for exit_code in [1, 0] {
-        cluster.end_pod(&pod, exit_code);
+        cluster.exit_pod(&pod, exit_code);
         cluster.run();
     }
 
@@ -156,19 +199,23 @@ fn a_failed_index_stays_failed_when_its_pod_reports_success_later() {
 
 #[test]
 fn policies_decide_about_failures() {
-    let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
-    let policy = json!({"rules": [rule("Ignore", 7), rule("FailJob", 42)]});
+    let policy = json!({"rules": [exit_code_rule("Ignore", 7), exit_code_rule("FailJob", 42)]});
     let mut cluster = cluster(json!({"backoffLimit": 0, "podFailurePolicy": policy}));
-    let pod = running(&cluster)[0].clone();
-    cluster.end_pod(&pod, 7);
+
+    let pod = active_pods(&cluster)[0].clone();
+    cluster.exit_pod(&pod, 7);
     cluster.run();
-    cluster.wait(10);
+    cluster.advance_clock(10);
     cluster.run();
-    assert_eq!(result(&cluster), (0, 0, types(&[])));
-    let pod = running(&cluster)[0].clone();
-    cluster.end_pod(&pod, 42);
+    assert_eq!(result(&cluster), JobResult::new(0, 0, &[]));
+
+    let pod = active_pods(&cluster)[0].clone();
+    cluster.exit_pod(&pod, 42);
     cluster.run();
-    assert_eq!(result(&cluster), (0, 1, types(&["FailureTarget", "Failed"])));
+    assert_eq!(
+        result(&cluster),
+        JobResult::new(0, 1, &["FailureTarget", "Failed"])
+    );
     let message = format!(
         "Container c for pod default/{pod} failed with exit code 42 matching FailJob rule at index 1"
     );
@@ -181,62 +228,72 @@ fn policies_decide_about_failures() {
 #[test]
 fn jobs_end_at_their_deadline_and_are_deleted_later() {
     let mut cluster = cluster(json!({"activeDeadlineSeconds": 60, "ttlSecondsAfterFinished": 30}));
-    cluster.wait(61);
+    cluster.advance_clock(61);
+
     cluster.run();
-    assert_eq!(result(&cluster), (0, 1, types(&["FailureTarget", "Failed"])));
-    cluster.wait(31);
+    assert_eq!(
+        result(&cluster),
+        JobResult::new(0, 1, &["FailureTarget", "Failed"])
+    );
+
+    cluster.advance_clock(31);
     cluster.run();
-    assert!(cluster.all(JOBS.resource()).is_empty());
+    assert!(cluster.list(JOBS.resource()).is_empty());
 }
 
 #[test]
 fn a_suspended_job_has_no_pods() {
     let mut cluster = cluster(json!({"suspend": true}));
-    assert_eq!(
-        (cluster.all(POD).len(), result(&cluster)),
-        (0, (0, 0, types(&["Suspended"])))
-    );
+    assert_eq!(cluster.list(POD).len(), 0);
+    assert_eq!(result(&cluster), JobResult::new(0, 0, &["Suspended"]));
+
     cluster.edit(JOBS.resource(), "job", |job| {
         job["spec"]["suspend"] = json!(false)
     });
     cluster.run();
-    assert_eq!(
-        (running(&cluster).len(), result(&cluster)),
-        (1, (0, 0, types(&[])))
-    );
+    assert_eq!(active_pods(&cluster).len(), 1);
+    assert_eq!(result(&cluster), JobResult::new(0, 0, &[]));
+
     cluster.edit(JOBS.resource(), "job", |job| job["spec"]["suspend"] = json!(true));
     cluster.run();
-    assert_eq!(
-        (cluster.all(POD).len(), result(&cluster)),
-        (0, (0, 0, types(&["Suspended"])))
-    );
+    assert_eq!(cluster.list(POD).len(), 0);
+    assert_eq!(result(&cluster), JobResult::new(0, 0, &["Suspended"]));
     assert_eq!(cluster.get(JOBS, "job")["status"]["startTime"], Value::Null);
 }
 
 #[test]
 fn pods_outlive_no_job() {
     let mut cluster = cluster(json!({}));
+
     cluster.delete(JOBS.resource(), "job");
-    let pod = running(&cluster)[0].clone();
+    let pod = active_pods(&cluster)[0].clone();
     cluster.delete(POD, &pod);
+
     cluster.run();
-    assert!(cluster.all(POD).is_empty());
+    assert!(cluster.list(POD).is_empty());
 }
 
-/// Ends the running pods, in the order of their names, until none is left. `exit_code` depends on the index.
-fn finish(cluster: &mut Simulation, exit_code: fn(usize) -> i32) {
-    while let Some(pod) = running(cluster).first().cloned() {
+/// Runs a Job with four indexes and these additional fields until no pod is left. Odd indexes fail.
+fn run_indexed_job(overrides: Value) -> Simulation {
+    let mut spec = json!({
+        "parallelism": 1, "completions": 4, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 1});
+    spec.as_object_mut()
+        .unwrap()
+        .extend(overrides.as_object().unwrap().clone());
+    let mut cluster = cluster(spec);
+
+    while let Some(pod) = active_pods(&cluster).first().cloned() {
         let index = pod.split('-').nth(1).unwrap().parse().unwrap();
-        cluster.end_pod(&pod, exit_code(index));
+        cluster.exit_pod(&pod, fail_odd_index(index));
         cluster.run();
-        cluster.wait(600);
+        cluster.advance_clock(600);
         cluster.run();
     }
+    cluster
 }
 
 #[test]
 fn a_success_policy_ends_a_job_before_all_indexes_have_run() {
-    let odd_fails = |index: usize| i32::from(index % 2 == 1);
     for (rule, completions, completed) in [
         (json!({"succeededCount": 2}), 2, "0,1"),
         (json!({"succeededIndexes": "0"}), 5, "0"),
@@ -245,21 +302,27 @@ fn a_success_policy_ends_a_job_before_all_indexes_have_run() {
     ] {
         let mut cluster = cluster(json!({
             "parallelism": 2, "completions": completions, "completionMode": "Indexed", "successPolicy": {"rules": [rule]}}));
-        // Each round ends all pods that run, so that no index that keeps failing holds the others up.
-        while let pods @ [_, ..] = running(&cluster).as_slice() {
+
+        // Each round terminates all running pods, so that an index that keeps failing does not block the others.
+        while let pods @ [_, ..] = active_pods(&cluster).as_slice() {
             for pod in pods {
                 let index = pod.split('-').nth(1).unwrap().parse().unwrap();
-                let code = if completions == 2 { 0 } else { odd_fails(index) };
-                cluster.end_pod(pod, code);
+                let code = if completions == 2 {
+                    0
+                } else {
+                    fail_odd_index(index)
+                };
+                cluster.exit_pod(pod, code);
             }
             cluster.run();
-            cluster.wait(600);
+            cluster.advance_clock(600);
             cluster.run();
         }
+
         let status = &cluster.get(JOBS, "job")["status"];
         assert_eq!(
-            result(&cluster).2,
-            types(&["SuccessCriteriaMet", "Complete"]),
+            result(&cluster).conditions,
+            ["SuccessCriteriaMet", "Complete"],
             "{rule}"
         );
         assert_eq!(status["conditions"][0]["reason"], "SuccessPolicy");
@@ -271,32 +334,21 @@ fn a_success_policy_ends_a_job_before_all_indexes_have_run() {
 
 #[test]
 fn indexes_that_failed_end_a_job_as_asked() {
-    let indexed = |more: Value| {
-        let mut spec = json!({
-            "parallelism": 1, "completions": 4, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 1});
-        spec.as_object_mut()
-            .unwrap()
-            .extend(more.as_object().unwrap().clone());
-        let mut cluster = cluster(spec);
-        finish(&mut cluster, |index| i32::from(index % 2 == 1));
+    let no_retries = json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 0});
+    let fail_index = json!({"podFailurePolicy": {"rules": [exit_code_rule("FailIndex", 1)]}});
+
+    for (overrides, completed, failed, failed_pods) in [
+        (json!({}), "0,2", "1,3", 4),
+        (no_retries, "0", "1", 1),
+        (fail_index, "0,2", "1,3", 2),
+    ] {
+        let cluster = run_indexed_job(overrides);
+
         let status = &cluster.get(JOBS, "job")["status"];
-        let text = |field: &str| status[field].as_str().unwrap().to_string();
-        (
-            text("completedIndexes"),
-            text("failedIndexes"),
-            result(&cluster).1,
-        )
-    };
-    let expect = |completed: &str, failed: &str, pods: i64| (completed.to_string(), failed.to_string(), pods);
-    assert_eq!(indexed(json!({})), expect("0,2", "1,3", 4));
-    let at_once = json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 0});
-    assert_eq!(indexed(at_once), expect("0", "1", 1));
-    let exit = json!({"operator": "In", "values": [1]});
-    let rule = json!({"rules": [{"action": "FailIndex", "onExitCodes": exit}]});
-    assert_eq!(
-        indexed(json!({"podFailurePolicy": rule})),
-        expect("0,2", "1,3", 2)
-    );
+        assert_eq!(status["completedIndexes"], completed);
+        assert_eq!(status["failedIndexes"], failed);
+        assert_eq!(result(&cluster).failed, failed_pods);
+    }
 }
 
 #[test]
@@ -305,45 +357,45 @@ fn disruptions_do_not_count_if_the_policy_ignores_them() {
     let rule = json!({"action": "Ignore", "onPodConditions": [condition]});
     let mut cluster = cluster(json!({
         "backoffLimit": 0, "podReplacementPolicy": "Failed", "podFailurePolicy": {"rules": [rule]}}));
-    let pod = running(&cluster)[0].clone();
+
+    let pod = active_pods(&cluster)[0].clone();
     cluster.edit(POD, &pod, |pod| {
         pod["status"]["conditions"] = json!([condition]);
     });
     cluster.delete(POD, &pod);
     cluster.run();
-    cluster.wait(600);
+    cluster.advance_clock(600);
     cluster.run();
-    let next = running(&cluster)[0].clone();
+
+    let next = active_pods(&cluster)[0].clone();
     assert_ne!(next, pod);
-    cluster.end_pod(&next, 0);
+    cluster.exit_pod(&next, 0);
     cluster.run();
     assert_eq!(
         result(&cluster),
-        (1, 0, types(&["SuccessCriteriaMet", "Complete"]))
+        JobResult::new(1, 0, &["SuccessCriteriaMet", "Complete"])
     );
 }
 
 #[test]
 fn orphans_are_adopted_and_counted_and_others_released() {
     let mut cluster = cluster(json!({"parallelism": 2, "completions": 2}));
-    let pods = running(&cluster);
+    let pods = active_pods(&cluster);
+
     cluster.edit(POD, &pods[0], |pod| {
         pod["metadata"]["ownerReferences"] = Value::Null
     });
     cluster.run();
-    let pod = |cluster: &Simulation, name: &str| {
-        let mut all = cluster.all(POD).into_iter();
-        all.find(|pod| pod["metadata"]["name"] == name).unwrap()["metadata"].clone()
-    };
-    assert_eq!(pod(&cluster, &pods[0])["ownerReferences"][0]["name"], "job");
+    let adopted = &cluster.pod(&pods[0])["metadata"];
+    assert_eq!(adopted["ownerReferences"][0]["name"], "job");
+
     cluster.edit(POD, &pods[1], |pod| pod["metadata"]["labels"] = json!({}));
     cluster.run();
-    let released = pod(&cluster, &pods[1]);
-    assert_eq!(
-        (&released["ownerReferences"], &released["finalizers"]),
-        (&Value::Null, &json!([]))
-    );
-    cluster.end_pod(&pods[0], 0);
+    let released = &cluster.pod(&pods[1])["metadata"];
+    assert_eq!(released["ownerReferences"], Value::Null);
+    assert_eq!(released["finalizers"], json!([]));
+
+    cluster.exit_pod(&pods[0], 0);
     cluster.run();
-    assert_eq!(result(&cluster).0, 1);
+    assert_eq!(result(&cluster).succeeded, 1);
 }

@@ -55,10 +55,10 @@ pub(crate) fn of_pods(pods: &[&PodView], is_counted: &dyn Fn(&PodView) -> bool) 
 
 /// A saturating sum. Users and nodes can write any number into a spec or a status.
 pub(crate) fn sum(counts: impl IntoIterator<Item = i32>) -> i32 {
-    saturated(counts.into_iter().map(i64::from).sum())
+    saturate(counts.into_iter().map(i64::from).sum())
 }
 
-pub(crate) fn saturated(count: i64) -> i32 {
+pub(crate) fn saturate(count: i64) -> i32 {
     i32::try_from(count).unwrap_or(if count < 0 { i32::MIN } else { i32::MAX })
 }
 
@@ -69,12 +69,13 @@ mod tests {
     #[test]
     fn percentages_round_as_asked() {
         let quarter = IntOrPercent::Percent("25%".to_string());
-        assert_eq!(
-            (quarter.of(10, Rounding::Up), quarter.of(10, Rounding::Down)),
-            (3, 2)
-        );
-        assert_eq!((quarter.of(0, Rounding::Up), quarter.of(4, Rounding::Up)), (0, 1));
+        assert_eq!(quarter.of(10, Rounding::Up), 3);
+        assert_eq!(quarter.of(10, Rounding::Down), 2);
+        assert_eq!(quarter.of(0, Rounding::Up), 0);
+        assert_eq!(quarter.of(4, Rounding::Up), 1);
+
         assert_eq!(IntOrPercent::Int(5).of(2, Rounding::Up), 5);
+
         let huge = IntOrPercent::Percent(format!("{}%", i64::MAX));
         assert_eq!(huge.of(10, Rounding::Up), i32::MAX);
     }

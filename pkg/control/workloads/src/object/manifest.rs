@@ -12,15 +12,15 @@ pub(crate) struct Manifest {
 impl Manifest {
     /// An object with the labels, annotations and `spec` of a template.
     pub(crate) fn new(template: Value, namespace: &str) -> Self {
-        Self::inheriting(template, namespace, &["labels", "annotations"])
+        Self::from_template(template, namespace, &["labels", "annotations"])
     }
 
     /// Like [`Self::new`], with the template's finalizers.
     pub(crate) fn with_finalizers(template: Value, namespace: &str) -> Self {
-        Self::inheriting(template, namespace, &["labels", "annotations", "finalizers"])
+        Self::from_template(template, namespace, &["labels", "annotations", "finalizers"])
     }
 
-    fn inheriting(mut template: Value, namespace: &str, fields: &[&str]) -> Self {
+    fn from_template(mut template: Value, namespace: &str, fields: &[&str]) -> Self {
         let mut metadata = match template.get_mut("metadata").map(Value::take) {
             Some(Value::Object(metadata)) => metadata,
             _ => Map::new(),

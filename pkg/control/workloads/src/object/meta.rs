@@ -79,7 +79,7 @@ impl Meta {
     }
 
     /// The number in an annotation.
-    pub(crate) fn number(&self, annotation: &str) -> Option<i64> {
+    pub(crate) fn numeric_annotation(&self, annotation: &str) -> Option<i64> {
         self.annotation(annotation)?.parse().ok()
     }
 }
@@ -108,7 +108,7 @@ impl Owner {
     }
 
     pub(crate) fn built_in_kind(&self) -> Option<Kind> {
-        Kind::referenced(&self.api_version, &self.kind)
+        Kind::from_reference(&self.api_version, &self.kind)
     }
 }
 

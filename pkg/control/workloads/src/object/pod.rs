@@ -192,7 +192,9 @@ impl PodView {
     }
 
     pub(crate) fn deletion_cost(&self) -> i64 {
-        self.meta.number(ANNOTATION_DELETION_COST).unwrap_or_default()
+        self.meta
+            .numeric_annotation(ANNOTATION_DELETION_COST)
+            .unwrap_or_default()
     }
 }
 

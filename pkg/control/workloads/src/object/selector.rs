@@ -29,10 +29,10 @@ impl Selector {
 
 impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Some(given) = Option::<meta::LabelSelector>::deserialize(deserializer)? else {
+        let Some(raw) = Option::<meta::LabelSelector>::deserialize(deserializer)? else {
             return Ok(Self(None));
         };
-        let selector = LabelSelector::try_from(&given).map_err(D::Error::custom)?;
+        let selector = LabelSelector::try_from(&raw).map_err(D::Error::custom)?;
 
         // Cloning drops the spare capacity, which is most of the original's memory.
         Ok(Self(Some(selector.clone())))

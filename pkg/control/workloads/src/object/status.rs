@@ -134,6 +134,7 @@ mod tests {
         set(&mut conditions, condition(true, "A", 2));
         set(&mut conditions, condition(true, "B", 3));
         assert_eq!(conditions, [condition(true, "B", 1)]);
+
         set(&mut conditions, condition(false, "B", 4));
         assert_eq!(conditions, [condition(false, "B", 4)]);
     }

@@ -31,7 +31,7 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
         None
     };
     let desired = Status {
-        terminating_replicas: terminating(set, &claimed),
+        terminating_replicas: terminating_replicas(set, &claimed),
         ..desired_status(set, &active, create_failure.map(String::as_str), now)
     };
     if let Some(patch) = difference(&set.status, &desired) {
@@ -47,7 +47,7 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     outcome
 }
 
-fn terminating(set: &ReplicaSet, pods: &[&PodView]) -> Option<i32> {
+fn terminating_replicas(set: &ReplicaSet, pods: &[&PodView]) -> Option<i32> {
     if set.spec.kind != Kind::ReplicaSet {
         return None;
     }
@@ -75,7 +75,7 @@ fn scale(view: &View, set: &ReplicaSet, active: &[&PodView], now: Timestamp, out
         }
     } else if active.len() > desired {
         let surplus = (active.len() - desired).min(BURST);
-        let related = related(view, set);
+        let related = related_pods(view, set);
         for pod in pods_to_delete(active.to_vec(), &related, surplus, now) {
             outcome.add(Operation::delete_pod(&pod.meta));
         }
@@ -92,7 +92,7 @@ fn new_pod(set: &ReplicaSet) -> serde_json::Value {
 }
 
 /// The active pods of all ReplicaSets of the same owner.
-fn related<'a>(view: &'a View, set: &ReplicaSet) -> Vec<&'a PodView> {
+fn related_pods<'a>(view: &'a View, set: &ReplicaSet) -> Vec<&'a PodView> {
     let sets: Vec<&str> = match &set.meta.owner {
         Some(owner) => view
             .replica_sets

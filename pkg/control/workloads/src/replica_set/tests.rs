@@ -22,6 +22,10 @@ fn scale(cluster: &mut Simulation, name: &str, replicas: i32) {
     });
 }
 
+fn first_pod_owners(cluster: &Simulation) -> Value {
+    cluster.list(POD)[0]["metadata"]["ownerReferences"].clone()
+}
+
 #[test]
 fn pods_are_created_counted_and_replaced() {
     let mut cluster = Simulation::new();
@@ -31,14 +35,17 @@ fn pods_are_created_counted_and_replaced() {
         "replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2, "terminatingReplicas": 0,
         "observedGeneration": 1});
     assert_eq!(cluster.get(SETS, "web")["status"], status);
+
     let pods = cluster.pod_names();
-    let pod = cluster.all(POD)[0];
+    let pod = cluster.list(POD)[0];
     assert_eq!(pod["metadata"]["ownerReferences"][0]["name"], "web");
     assert_eq!(pod["metadata"]["ownerReferences"][0]["apiVersion"], "apps/v1");
+
     cluster.delete(POD, &pods[0]);
     cluster.run();
     assert_eq!(cluster.pod_names().len(), 2);
     assert!(!cluster.pod_names().contains(&pods[0]));
+
     scale(&mut cluster, "web", 0);
     cluster.run();
     assert_eq!(
@@ -54,12 +61,13 @@ fn replication_controllers_select_by_their_labels() {
         "replicas": 3, "selector": {"app": "old"}, "template": template("old")}});
     cluster.create(Kind::ReplicationController, controller);
     cluster.run();
+
     assert_eq!(
         cluster.get(Kind::ReplicationController, "old")["status"]["readyReplicas"],
         3
     );
     assert_eq!(
-        cluster.all(POD)[0]["metadata"]["ownerReferences"][0]["kind"],
+        cluster.list(POD)[0]["metadata"]["ownerReferences"][0]["kind"],
         "ReplicationController"
     );
 }
@@ -74,16 +82,13 @@ fn orphans_are_adopted_and_others_released() {
     cluster.create(SETS, set("web", 1));
     cluster.run();
     assert_eq!(cluster.pod_names(), ["orphan"]);
+
     cluster.edit(POD, "orphan", |pod| {
         pod["metadata"]["labels"]["app"] = json!("other")
     });
     cluster.run();
     assert_eq!(cluster.pod_names().len(), 2);
-    let orphan = cluster
-        .all(POD)
-        .into_iter()
-        .find(|pod| pod["metadata"]["name"] == "orphan")
-        .unwrap();
+    let orphan = cluster.pod("orphan");
     assert!(orphan["metadata"]["ownerReferences"].is_null(), "{orphan}");
 }
 
@@ -93,7 +98,7 @@ fn a_set_that_is_being_deleted_adopts_nothing() {
     cluster.create(SETS, set("web", 1));
     cluster.run();
     let pod = cluster.pod_names().remove(0);
-    let owners = |cluster: &Simulation| cluster.all(POD)[0]["metadata"]["ownerReferences"].clone();
+
     // `kubectl delete --cascade=orphan`, while the controller knows only of the pod's change.
     cluster.edit(POD, &pod, |pod| pod["metadata"]["ownerReferences"] = json!([]));
     cluster.edit(SETS.resource(), "web", |set| {
@@ -102,29 +107,31 @@ fn a_set_that_is_being_deleted_adopts_nothing() {
     });
     cluster.deliver(1);
     cluster.step();
-    assert_eq!(owners(&cluster), json!([]));
+    assert_eq!(first_pod_owners(&cluster), json!([]));
+
     cluster.run();
-    assert_eq!(owners(&cluster), json!([]));
+    assert_eq!(first_pod_owners(&cluster), json!([]));
 }
 
 #[test]
 fn a_refusal_is_in_the_status_until_pods_can_be_created() {
     let mut cluster = Simulation::new();
-    cluster.refuses_pods = true;
+    cluster.rejects_pods = true;
     cluster.create(SETS, set("web", 1));
     for _ in 0..20 {
         cluster.deliver(1);
         cluster.step();
     }
+
     let condition = &cluster.get(SETS, "web")["status"]["conditions"][0];
-    assert_eq!(
-        (&condition["type"], &condition["message"]),
-        (&json!("ReplicaFailure"), &json!("no more pods"))
-    );
+    assert_eq!(condition["type"], "ReplicaFailure");
+    assert_eq!(condition["message"], "no more pods");
+
     scale(&mut cluster, "web", 0);
     cluster.run();
     assert!(cluster.get(SETS, "web")["status"]["conditions"].is_null());
-    cluster.refuses_pods = false;
+
+    cluster.rejects_pods = false;
     scale(&mut cluster, "web", 2);
     cluster.run();
     assert!(cluster.get(SETS, "web")["status"]["conditions"].is_null());
@@ -136,10 +143,12 @@ fn pods_that_are_not_ready_are_deleted_first() {
     cluster.create(SETS, set("web", 3));
     cluster.run();
     let pods = cluster.pod_names();
+
     cluster.edit(POD, &pods[1], |pod| pod["status"]["conditions"] = json!([]));
     scale(&mut cluster, "web", 2);
     cluster.run();
     assert_eq!(cluster.pod_names(), [pods[0].clone(), pods[2].clone()]);
+
     let cost = "controller.kubernetes.io/pod-deletion-cost";
     cluster.edit(POD, &pods[2], |pod| {
         pod["metadata"]["annotations"] = json!({cost: "-1"})
@@ -152,26 +161,34 @@ fn pods_that_are_not_ready_are_deleted_first() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 30, max_shrink_iters: 100, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// However late the watch is, there are never more pods than the set ever asked for.
+    /// However much the watch lags, the number of pods never exceeds the highest `replicas` so far.
     #[test]
     fn a_slow_watch_creates_no_surplus(actions in prop::collection::vec((0..5_u8, 0..6_i32), 1..40)) {
         let mut cluster = Simulation::new();
         cluster.create(SETS, set("web", 0));
-        let (mut most, mut replicas) = (0, 0);
+        let mut replicas_max = 0;
+        let mut replicas = 0;
+
         for (action, number) in actions {
             match action {
                 0 => {
                     replicas = number;
-                    most = most.max(number);
+                    replicas_max = replicas_max.max(number);
                     scale(&mut cluster, "web", number);
                 }
                 1 => cluster.deliver(usize::try_from(number).unwrap()),
-                2 => _ = cluster.pod_names().get(usize::try_from(number).unwrap()).map(|pod| cluster.advance_pod(pod)),
+                2 => {
+                    if let Some(pod) = cluster.pod_names().get(usize::try_from(number).unwrap()) {
+                        cluster.advance_pod(pod);
+                    }
+                }
                 _ => _ = cluster.step(),
             }
-            let alive = cluster.all(POD).into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-            prop_assert!(alive.count() <= usize::try_from(most).unwrap());
+
+            let non_terminating = cluster.list(POD).into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+            prop_assert!(non_terminating.count() <= usize::try_from(replicas_max).unwrap());
         }
+
         cluster.run();
         prop_assert_eq!(cluster.pod_names().len(), usize::try_from(replicas).unwrap());
     }

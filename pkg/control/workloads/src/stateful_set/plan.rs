@@ -184,11 +184,11 @@ impl Rollout<'_> {
 
     /// Deletes pods beyond `replicas`, highest ordinal first. Returns false while an update has to wait.
     fn scale_down(&self, outcome: &mut Outcome) -> bool {
-        let wanted = self.set.spec.ordinals();
+        let desired = self.set.spec.ordinals();
         let surplus: Vec<_> = self
             .pods
             .iter()
-            .filter(|(ordinal, _)| !wanted.contains(ordinal))
+            .filter(|(ordinal, _)| !desired.contains(ordinal))
             .collect();
         for (ordinal, pod) in &surplus {
             pods::update_claim_owners(self.view, self.set, **ordinal, &pod.meta, outcome);

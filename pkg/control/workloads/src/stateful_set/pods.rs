@@ -99,7 +99,7 @@ fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = PodClaim<'_>>
 }
 
 /// The template's volumes, with claim volumes replacing any of the same name.
-fn volumes(set: &StatefulSet, ordinal: i32, given: &[Value]) -> Value {
+fn volumes(set: &StatefulSet, ordinal: i32, template_volumes: &[Value]) -> Value {
     let mut volumes = Vec::new();
     let mut names = HashSet::new();
     for claim in claims(set, ordinal) {
@@ -109,7 +109,7 @@ fn volumes(set: &StatefulSet, ordinal: i32, given: &[Value]) -> Value {
         names.insert(claim.volume_name);
     }
 
-    for volume in given {
+    for volume in template_volumes {
         let name = volume.get("name").and_then(Value::as_str);
         if name.is_none_or(|name| !names.contains(name)) {
             volumes.push(volume.clone());

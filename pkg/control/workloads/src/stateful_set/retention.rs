@@ -64,8 +64,8 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
 
     let patch = if !is_present && let Some(desired) = desired {
         // The reference may be missing because the set is being deleted with the policy `Orphan`.
-        outcome.add(Operation::Confirm);
-        let order = after_others(set, &pod.key.name, claim, &desired);
+        outcome.add(Operation::VerifyOwner);
+        let order = append_order(set, &pod.key.name, claim, &desired);
         changes.push(desired);
         json!({"metadata": {"ownerReferences": changes, "$setElementOrder/ownerReferences": order}})
     } else if !changes.is_empty() {
@@ -80,7 +80,7 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
 }
 
 /// The order that appends a reference, as Kubernetes does. A patch without an order would prepend it.
-fn after_others(set: &StatefulSet, pod: &str, claim: &Claim, added: &Value) -> Value {
+fn append_order(set: &StatefulSet, pod: &str, claim: &Claim, added: &Value) -> Value {
     let mut order: Vec<Value> = claim
         .owners
         .iter()
@@ -137,7 +137,7 @@ mod tests {
 
     const CLAIM: &str = "data-db-0";
 
-    fn running(when_scaled: &str, when_deleted: &str) -> Simulation {
+    fn cluster(when_scaled: &str, when_deleted: &str) -> Simulation {
         let labels = json!({"app": "db"});
         let mut cluster = Simulation::new();
         let spec = json!({
@@ -187,7 +187,7 @@ mod tests {
             ("Delete", "Retain", true, ["keeper", "keeper"]),
             ("Delete", "Delete", true, ["keeper", "keeper"]),
         ] {
-            let mut cluster = running(when_scaled, when_deleted);
+            let mut cluster = cluster(when_scaled, when_deleted);
             let keeper = json!({
                 "apiVersion": "example.com/v1", "kind": "Backup", "name": "keeper", "uid": "k", "controller": is_controller,
             });
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn the_claim_of_an_earlier_set_is_left_alone() {
-        let mut cluster = running("Delete", "Delete");
+        let mut cluster = cluster("Delete", "Delete");
         let earlier = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "earlier"});
 
         set_owner(&mut cluster, earlier.clone());
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn an_orphaned_claim_is_not_adopted_while_the_watch_of_its_set_is_behind() {
-        let mut cluster = running("Retain", "Delete");
+        let mut cluster = cluster("Retain", "Delete");
         cluster.edit(Kind::PersistentVolumeClaim.resource(), CLAIM, |claim| {
             claim["metadata"]["ownerReferences"] = json!([]);
         });
@@ -227,12 +227,12 @@ mod tests {
         }
 
         assert_eq!(owners(&cluster), "");
-        assert!(cluster.log.contains(&Operation::Confirm.to_string()));
+        assert!(cluster.log.contains(&Operation::VerifyOwner.to_string()));
     }
 
     #[test]
     fn a_pod_waits_until_the_claim_of_its_predecessor_is_deleted() {
-        let mut cluster = running("Delete", "Retain");
+        let mut cluster = cluster("Delete", "Retain");
         scale(&mut cluster, 0);
         scale(&mut cluster, 1);
         assert!(cluster.pod_names().is_empty());

@@ -4,6 +4,7 @@ use crate::kind::{Kind, POD};
 use crate::simulation::Simulation;
 
 const SETS: Kind = Kind::StatefulSet;
+const IMAGE: &str = "/spec/template/spec/containers/0/image";
 
 fn set(replicas: i32) -> Value {
     json!({"metadata": {"name": "db"}, "spec": {
@@ -21,14 +22,14 @@ fn edit(cluster: &mut Simulation, path: &str, value: Value) {
 
 /// `NAME:IMAGE` of each pod.
 fn pods(cluster: &Simulation) -> Vec<String> {
-    let text = |pod: &Value| {
+    let mut pods = Vec::new();
+    for pod in cluster.list(POD) {
+        let name = pod["metadata"]["name"].as_str().unwrap();
         let image = pod["spec"]["containers"][0]["image"].as_str().unwrap();
-        format!("{}:{image}", pod["metadata"]["name"].as_str().unwrap())
-    };
-    cluster.all(POD).into_iter().map(text).collect()
+        pods.push(format!("{name}:{image}"));
+    }
+    pods
 }
-
-const IMAGE: &str = "/spec/template/spec/containers/0/image";
 
 #[test]
 fn pods_start_and_end_in_order() {
@@ -36,22 +37,23 @@ fn pods_start_and_end_in_order() {
     cluster.create(SETS, set(2));
     cluster.settle();
     assert_eq!(pods(&cluster), ["db-0:v1"]);
+
     cluster.run();
     assert_eq!(pods(&cluster), ["db-0:v1", "db-1:v1"]);
-    let pod = cluster.all(POD)[1];
-    let revision = cluster.all(Kind::ControllerRevision.resource())[0]["metadata"]["name"].clone();
+
+    let pod = cluster.list(POD)[1];
+    let revision = cluster.list(Kind::ControllerRevision.resource())[0]["metadata"]["name"].clone();
     assert_eq!(
         pod["metadata"]["labels"],
         json!({
         "app": "db", "apps.kubernetes.io/pod-index": "1", "controller-revision-hash": revision,
         "statefulset.kubernetes.io/pod-name": "db-1"})
     );
-    assert_eq!(
-        (&pod["spec"]["hostname"], &pod["spec"]["subdomain"]),
-        (&json!("db-1"), &json!("db"))
-    );
+    assert_eq!(pod["spec"]["hostname"], "db-1");
+    assert_eq!(pod["spec"]["subdomain"], "db");
     let volume = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data-db-1"}}]);
     assert_eq!(pod["spec"]["volumes"], volume);
+
     let status = &cluster.get(SETS, "db")["status"];
     assert_eq!(
         *status,
@@ -59,14 +61,19 @@ fn pods_start_and_end_in_order() {
         "observedGeneration": 1, "replicas": 2, "readyReplicas": 2, "availableReplicas": 2, "currentReplicas": 2,
         "updatedReplicas": 2, "currentRevision": revision, "updateRevision": revision, "collisionCount": 0})
     );
+
     edit(&mut cluster, "/spec/replicas", json!(0));
     cluster.settle();
-    let ending = |pod: &&&Value| pod["metadata"]["deletionTimestamp"].is_string();
-    assert_eq!(cluster.all(POD).iter().filter(ending).count(), 1);
+    let terminating = cluster
+        .list(POD)
+        .into_iter()
+        .filter(|pod| pod["metadata"]["deletionTimestamp"].is_string());
+    assert_eq!(terminating.count(), 1);
+
     cluster.run();
     assert_eq!(pods(&cluster).len(), 0);
     assert_eq!(
-        cluster.all(Kind::PersistentVolumeClaim.resource()).len(),
+        cluster.list(Kind::PersistentVolumeClaim.resource()).len(),
         2,
         "claims stay"
     );
@@ -77,6 +84,7 @@ fn updates_stop_at_the_partition_and_can_be_undone() {
     let mut cluster = Simulation::new();
     cluster.create(SETS, set(3));
     cluster.run();
+
     edit(
         &mut cluster,
         "/spec/updateStrategy/rollingUpdate/partition",
@@ -86,18 +94,19 @@ fn updates_stop_at_the_partition_and_can_be_undone() {
     cluster.run();
     assert_eq!(pods(&cluster), ["db-0:v1", "db-1:v2", "db-2:v2"]);
     let status = &cluster.get(SETS, "db")["status"];
-    assert_eq!(
-        (&status["currentReplicas"], &status["updatedReplicas"]),
-        (&json!(1), &json!(2))
-    );
-    // A pod below the partition comes back with its own template.
+    assert_eq!(status["currentReplicas"], 1);
+    assert_eq!(status["updatedReplicas"], 2);
+
+    // A pod below the partition is recreated with the old template.
     cluster.delete(POD, "db-0");
     cluster.run();
     assert_eq!(pods(&cluster)[0], "db-0:v1");
+
     edit(&mut cluster, IMAGE, json!("v1"));
     cluster.run();
     assert_eq!(pods(&cluster), ["db-0:v1", "db-1:v1", "db-2:v1"]);
-    let revisions = cluster.all(Kind::ControllerRevision.resource());
+
+    let revisions = cluster.list(Kind::ControllerRevision.resource());
     let mut numbers: Vec<_> = revisions
         .iter()
         .map(|revision| revision["revision"].as_i64().unwrap())
@@ -114,6 +123,7 @@ fn parallel_sets_start_at_once() {
     cluster.create(SETS, object);
     cluster.settle();
     assert_eq!(pods(&cluster).len(), 3);
+
     edit(&mut cluster, IMAGE, json!("v2"));
     cluster.run();
     assert_eq!(pods(&cluster), ["db-0:v2", "db-1:v2", "db-2:v2"]);
@@ -124,20 +134,20 @@ fn an_update_replaces_one_pod_at_a_time() {
     let mut cluster = Simulation::new();
     cluster.create(SETS, set(3));
     cluster.run();
+
     edit(&mut cluster, IMAGE, json!("v2"));
     loop {
         cluster.settle();
-        let names = cluster.pod_names();
-        let before = pods(&cluster);
-        let ready = cluster.all(POD).into_iter().filter(|pod| {
-            pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running"
-        });
-        assert!(ready.count() >= 2);
-        if before == ["db-0:v2", "db-1:v2", "db-2:v2"] {
+        assert!(cluster.running_pod_count() >= 2);
+        if pods(&cluster) == ["db-0:v2", "db-1:v2", "db-2:v2"] {
             return;
         }
-        names.iter().for_each(|name| cluster.advance_pod(name));
+        cluster.advance_pods();
     }
+}
+
+fn claim_owner<'a>(cluster: &'a Simulation, claim: &str) -> &'a Value {
+    &cluster.get(Kind::PersistentVolumeClaim, claim)["metadata"]["ownerReferences"][0]["name"]
 }
 
 #[test]
@@ -148,15 +158,12 @@ fn claims_follow_the_retention_policy() {
         json!({"whenScaled": "Delete", "whenDeleted": "Retain"});
     cluster.create(SETS, object);
     cluster.run();
+
     edit(&mut cluster, "/spec/replicas", json!(1));
     cluster.run();
-    let owner = |name: &str| {
-        cluster.get(Kind::PersistentVolumeClaim, name)["metadata"]["ownerReferences"][0]["name"].clone()
-    };
-    assert_eq!(
-        (owner("data-db-0"), owner("data-db-1")),
-        (Value::Null, json!("db-1"))
-    );
+
+    assert!(claim_owner(&cluster, "data-db-0").is_null());
+    assert_eq!(claim_owner(&cluster, "data-db-1"), "db-1");
 }
 
 fn set_ready(cluster: &mut Simulation, name: &str, is_ready: bool) {
@@ -175,10 +182,12 @@ fn scaling_halts_while_a_pod_is_not_ready_unless_the_set_is_parallel() {
         object["spec"]["podManagementPolicy"] = json!(policy);
         cluster.create(SETS, object);
         cluster.run();
+
         set_ready(&mut cluster, "db-0", false);
         edit(&mut cluster, "/spec/replicas", json!(3));
         cluster.run();
         assert_eq!(pods(&cluster).len(), if is_parallel { 3 } else { 1 });
+
         set_ready(&mut cluster, "db-0", true);
         cluster.run();
         assert_eq!(pods(&cluster).len(), 3);
@@ -189,6 +198,7 @@ fn scaling_halts_while_a_pod_is_not_ready_unless_the_set_is_parallel() {
         edit(&mut cluster, "/spec/replicas", json!(0));
         cluster.run();
         assert_eq!(pods(&cluster).len(), if is_parallel { 0 } else { 3 });
+
         if !is_parallel {
             for name in ["db-0", "db-1", "db-2"] {
                 set_ready(&mut cluster, name, true);
@@ -204,13 +214,13 @@ fn a_failed_pod_is_replaced_under_its_name() {
     let mut cluster = Simulation::new();
     cluster.create(SETS, set(1));
     cluster.run();
-    let uid = cluster.all(POD)[0]["metadata"]["uid"].clone();
-    cluster.end_pod("db-0", 1);
+    let uid = cluster.list(POD)[0]["metadata"]["uid"].clone();
+
+    cluster.exit_pod("db-0", 1);
     cluster.run();
-    let pod = cluster.all(POD)[0];
-    assert_eq!(
-        (&pod["metadata"]["name"], &pod["status"]["phase"]),
-        (&json!("db-0"), &json!("Running"))
-    );
+
+    let pod = cluster.list(POD)[0];
+    assert_eq!(pod["metadata"]["name"], "db-0");
+    assert_eq!(pod["status"]["phase"], "Running");
     assert_ne!(pod["metadata"]["uid"], uid);
 }

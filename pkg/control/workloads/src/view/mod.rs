@@ -39,7 +39,7 @@ pub(crate) enum Event {
     Stored(Kind, Box<WholeObject>, WriteKind),
     StoredPod(Box<Pod>, WriteKind),
     /// The server no longer has the object with this uid.
-    Gone(ResourceName, ObjectKey, String),
+    Deleted(ResourceName, ObjectKey, String),
     /// Why the last pod creation for an object failed, if it did.
     CreateFailure(Key, Option<String>),
     Scale(Target, ScaleResult),
@@ -128,13 +128,13 @@ macro_rules! with_objects {
 
 impl View {
     /// Applies an event, and returns what changed.
-    pub(crate) fn take(&mut self, event: Event, now: Timestamp) -> Vec<ObjectChange> {
+    pub(crate) fn apply(&mut self, event: Event, now: Timestamp) -> Vec<ObjectChange> {
         match event {
             Event::Watched(kind, change) => with_objects!([&mut] self, kind, |objects| {
-                let changes = take(objects, change, of_object, now);
-                changes.into_iter().map(|(key, old)| changed(kind, key, old)).collect()
+                let changes = apply_change(objects, change, of_object, now);
+                changes.into_iter().map(|(key, old)| object_change(kind, key, old)).collect()
             }),
-            Event::WatchedPod(change) => take(&mut self.pods, change, PodView::of, now)
+            Event::WatchedPod(change) => apply_change(&mut self.pods, change, PodView::of, now)
                 .into_iter()
                 .map(|(key, old)| ObjectChange::Pod(key, old.map(Box::new)))
                 .collect(),
@@ -149,7 +149,7 @@ impl View {
             Event::Stored(kind, object, write) => with_objects!([&mut] self, kind, |objects| {
                 let key = ObjectKey::of(&object.metadata);
                 match store(objects, &key, of_object(&object), write, now) {
-                    Some(old) => vec![changed(kind, key, old)],
+                    Some(old) => vec![object_change(kind, key, old)],
                     None => Vec::new(),
                 }
             }),
@@ -160,10 +160,10 @@ impl View {
                     None => Vec::new(),
                 }
             }
-            Event::Gone(resource, key, uid) => match Kind::named(resource.kind) {
+            Event::Deleted(resource, key, uid) => match Kind::from_name(resource.kind) {
                 Some(kind) => with_objects!([&mut] self, kind, |objects| {
                     match objects.delete(&key, &uid) {
-                        Some(old) => vec![changed(kind, key, Some(old))],
+                        Some(old) => vec![object_change(kind, key, Some(old))],
                         None => Vec::new(),
                     }
                 }),
@@ -172,7 +172,7 @@ impl View {
                     None => Vec::new(),
                 },
             },
-            Event::Scale(target, result) => self.take_scale(target, result),
+            Event::Scale(target, result) => self.apply_scale(target, result),
             Event::CreateFailure(key, message) => {
                 // Compare only the presence, because each message contains a different generated name.
                 let differs = message.is_some() != self.create_failures.contains_key(&key);
@@ -190,7 +190,7 @@ impl View {
         }
     }
 
-    fn take_scale(&mut self, target: Target, result: ScaleResult) -> Vec<ObjectChange> {
+    fn apply_scale(&mut self, target: Target, result: ScaleResult) -> Vec<ObjectChange> {
         if self.scales.store(target.clone(), result) {
             vec![ObjectChange::Scale(target)]
         } else {
@@ -263,7 +263,7 @@ impl View {
         if has_recovered {
             self.pod_failures.forget(controller, slot);
         } else {
-            self.pod_failures.failed(controller, slot, now);
+            self.pod_failures.record_failure(controller, slot, now);
         }
     }
 
@@ -275,14 +275,14 @@ impl View {
         let mut all = Vec::new();
         for kind in Kind::ALL {
             with_objects!([&mut] self, kind, |objects| {
-                for key in objects.expired(now) {
+                for key in objects.take_expired(now) {
                     let old = objects.remove(&key);
-                    all.push(changed(kind, key, old));
+                    all.push(object_change(kind, key, old));
                 }
             });
         }
 
-        for key in self.pods.expired(now) {
+        for key in self.pods.take_expired(now) {
             let old = self.pods.remove(&key).map(Box::new);
             all.push(ObjectChange::Pod(key, old));
         }
@@ -298,7 +298,7 @@ impl View {
     }
 }
 
-fn changed<V: Entry>(kind: Kind, object: ObjectKey, old: Option<V>) -> ObjectChange {
+fn object_change<V: Entry>(kind: Kind, object: ObjectKey, old: Option<V>) -> ObjectChange {
     ObjectChange::Object(
         Key { kind, object },
         old.and_then(|old| old.meta().owner.as_deref().cloned()),
@@ -313,13 +313,13 @@ fn store<V: Entry>(
     now: Timestamp,
 ) -> Option<Option<V>> {
     match write {
-        WriteKind::Create => objects.created(key, object, now),
+        WriteKind::Create => objects.apply_created(key, object, now),
         WriteKind::Update => objects.apply(key, object),
     }
 }
 
 /// Applies a change, and returns the changed objects with their previous states.
-fn take<K: kube::Resource, V: Entry>(
+fn apply_change<K: kube::Resource, V: Entry>(
     objects: &mut Objects<V>,
     change: Change<K>,
     reduce: fn(&K) -> V,
@@ -343,7 +343,7 @@ fn take<K: kube::Resource, V: Entry>(
         Change::Reset(all) => {
             let listed: BTreeSet<ObjectKey> = all.iter().map(|object| ObjectKey::of(object.meta())).collect();
             let mut changes = Vec::new();
-            for key in objects.missing(&listed, now) {
+            for key in objects.missing_from(&listed, now) {
                 let old = objects.remove(&key);
                 changes.push((key, old));
             }

@@ -56,16 +56,16 @@ impl<V: Entry> Objects<V> {
         }
 
         self.unconfirmed.retain(|(_, unconfirmed)| unconfirmed != key);
-        let known = self.get(key);
-        if known.is_some_and(|known| known == &object || is_older(meta, known.meta())) {
+        let existing = self.get(key);
+        if existing.is_some_and(|existing| existing == &object || is_older(meta, existing.meta())) {
             return None;
         }
 
         // Most changes keep the owner, and so leave the indexes as they are.
-        if let Some(known) = self.entries.get_mut(key)
-            && known.meta().owner == meta.owner
+        if let Some(existing) = self.entries.get_mut(key)
+            && existing.meta().owner == meta.owner
         {
-            return Some(Some(std::mem::replace(&mut **known, object)));
+            return Some(Some(std::mem::replace(&mut **existing, object)));
         }
 
         let shared = SharedKey::of(key);
@@ -84,7 +84,7 @@ impl<V: Entry> Objects<V> {
     }
 
     /// Stores the response to a creation.
-    pub(crate) fn created(&mut self, key: &ObjectKey, object: V, now: Timestamp) -> Option<Option<V>> {
+    pub(crate) fn apply_created(&mut self, key: &ObjectKey, object: V, now: Timestamp) -> Option<Option<V>> {
         self.created.push((now, key.clone()));
         self.apply(key, object)
     }
@@ -98,7 +98,7 @@ impl<V: Entry> Objects<V> {
     }
 
     /// The objects that a complete list no longer has.
-    pub(crate) fn missing(&mut self, listed: &BTreeSet<ObjectKey>, now: Timestamp) -> Vec<ObjectKey> {
+    pub(crate) fn missing_from(&mut self, listed: &BTreeSet<ObjectKey>, now: Timestamp) -> Vec<ObjectKey> {
         self.is_synced = true;
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
 
@@ -115,7 +115,7 @@ impl<V: Entry> Objects<V> {
     }
 
     /// The created objects that the watch did not report in time.
-    pub(crate) fn expired(&mut self, now: Timestamp) -> Vec<ObjectKey> {
+    pub(crate) fn take_expired(&mut self, now: Timestamp) -> Vec<ObjectKey> {
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
         self.created.shrink_to_fit();
 
@@ -176,9 +176,9 @@ impl<V: Entry> Objects<V> {
 }
 
 /// Whether a state of the same object was written before another one.
-fn is_older(meta: &Meta, known: &Meta) -> bool {
-    match (meta.revision.number(), known.revision.number()) {
-        (Some(revision), Some(known_revision)) => meta.uid == known.uid && revision < known_revision,
+fn is_older(meta: &Meta, existing: &Meta) -> bool {
+    match (meta.revision.number(), existing.revision.number()) {
+        (Some(revision), Some(existing_revision)) => meta.uid == existing.uid && revision < existing_revision,
         _ => false,
     }
 }
@@ -229,11 +229,13 @@ mod tests {
     fn a_list_from_before_a_creation_does_not_remove_the_new_object() {
         let mut objects = Objects::default();
         objects.apply(&key("old"), object("o", 1, None));
+
         let now = Timestamp::UNIX_EPOCH;
-        objects.created(&key("new"), object("n", 2, None), now);
-        assert_eq!(objects.missing(&BTreeSet::new(), now), [key("old")]);
-        assert!(objects.expired(now).is_empty());
-        assert_eq!(objects.expired(now + GRACE), [key("new")]);
+        objects.apply_created(&key("new"), object("n", 2, None), now);
+
+        assert_eq!(objects.missing_from(&BTreeSet::new(), now), [key("old")]);
+        assert!(objects.take_expired(now).is_empty());
+        assert_eq!(objects.take_expired(now + GRACE), [key("new")]);
         assert!(objects.created.is_empty());
     }
 
@@ -242,22 +244,18 @@ mod tests {
         let mut objects = Objects::default();
         objects.apply(&key("a"), object("a", 1, Some("x")));
         objects.apply(&key("b"), object("b", 1, None));
+
         assert_eq!(objects.owned_by("x").count(), 1);
         assert_eq!(objects.orphans_in("ns").count(), 1);
         assert_eq!(objects.orphans_in("n").count(), 0);
+
         objects.apply(&key("a"), object("a", 2, None));
-        assert_eq!(
-            (objects.owned_by("x").count(), objects.orphans_in("ns").count()),
-            (0, 2)
-        );
+        assert_eq!(objects.owned_by("x").count(), 0);
+        assert_eq!(objects.orphans_in("ns").count(), 2);
         assert!(objects.by_owner.is_empty());
+
         objects.remove(&key("a"));
-        assert_eq!(
-            (
-                objects.orphans_in("ns").count(),
-                objects.in_namespace("ns").count()
-            ),
-            (1, 1)
-        );
+        assert_eq!(objects.orphans_in("ns").count(), 1);
+        assert_eq!(objects.in_namespace("ns").count(), 1);
     }
 }

@@ -50,7 +50,7 @@ impl Series {
 }
 
 impl PodFailures {
-    pub(crate) fn failed(&mut self, controller: &Meta, slot: Option<&str>, now: Timestamp) {
+    pub(crate) fn record_failure(&mut self, controller: &Meta, slot: Option<&str>, now: Timestamp) {
         let series = self.series(controller, slot);
         // Pods that fail during the delay were created before it, so they belong to the same attempt.
         if series.and_then(Series::retry_at).is_some_and(|at| at > now) {

@@ -28,12 +28,12 @@ pub(crate) fn plan_claim(view: &View, claim: &Claim, _now: Timestamp) -> Outcome
     if claim.spec.volume_name.is_empty() {
         find_volume(view, claim, &mut outcome);
     } else {
-        follow_named_volume(view, claim, &mut outcome);
+        bind_named_volume(view, claim, &mut outcome);
     }
     outcome
 }
 
-fn follow_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
+fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     let name = &claim.spec.volume_name;
     let was_bound = matches!(claim.spec.phase, Phase::Bound | Phase::Lost);
     let Some(volume) = view.volumes.get(&ObjectKey::new("", name)) else {
@@ -122,12 +122,12 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
             ));
         }
         _ => {
-            let lack = if name.is_empty() {
+            let cause = if name.is_empty() {
                 "no storage class is set"
             } else {
                 "its storage class has no provisioner"
             };
-            let message = format!("no persistent volumes available for this claim and {lack}");
+            let message = format!("no persistent volumes available for this claim and {cause}");
             outcome.add(Operation::normal(
                 "FailedBinding",
                 message + &rejected_volumes(view, claim),

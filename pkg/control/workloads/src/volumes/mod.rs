@@ -147,9 +147,36 @@ pub(crate) fn mark_unbound_claims(view: &View, mark: &mut dyn FnMut(Key)) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
     use crate::kind::POD;
     use crate::simulation::Simulation;
+
+    fn volume_phase(cluster: &Simulation) -> &Value {
+        &cluster.list(Kind::PersistentVolume.resource())[0]["status"]["phase"]
+    }
+
+    /// Creates a claim for the node `n1`, and runs the controllers.
+    fn provision(cluster: &mut Simulation, name: &str) {
+        let metadata = json!({"name": name, "annotations": {"volume.kubernetes.io/selected-node": "n1"}});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        cluster.create(
+            Kind::PersistentVolumeClaim,
+            json!({"metadata": metadata, "spec": spec}),
+        );
+        cluster.run();
+    }
+
+    /// The `hostPath` of a claim's volume.
+    fn host_path<'a>(cluster: &'a Simulation, claim: &str) -> &'a Value {
+        let volume = cluster
+            .list(Kind::PersistentVolume.resource())
+            .into_iter()
+            .find(|volume| volume["spec"]["claimRef"]["name"] == claim)
+            .unwrap();
+        &volume["spec"]["hostPath"]
+    }
 
     #[test]
     fn a_bound_claim_reports_the_attributes_class_of_its_volume() {
@@ -170,55 +197,35 @@ mod tests {
 
     #[test]
     fn the_directory_of_a_deleted_claim_stays_while_a_pod_uses_it() {
-        let (claims, volumes) = (
-            Kind::PersistentVolumeClaim.resource(),
-            Kind::PersistentVolume.resource(),
-        );
         let mut cluster = Simulation::new();
-        cluster.node("n1", json!({}));
+        cluster.set_node("n1", json!({}));
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
         cluster.create(
             Kind::PersistentVolumeClaim,
             json!({"metadata": {"name": "data"}, "spec": spec}),
         );
+
         let mount = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
         let pod = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}], "volumes": mount});
         cluster.insert(POD, json!({"metadata": {"name": "db"}, "spec": pod}));
         cluster.run();
-        let phase = |cluster: &Simulation| cluster.all(volumes)[0]["status"]["phase"].clone();
-        assert_eq!(phase(&cluster), "Bound");
+        assert_eq!(volume_phase(&cluster), "Bound");
 
-        cluster.delete(claims, "data");
-        cluster.wait(60);
+        cluster.delete(Kind::PersistentVolumeClaim.resource(), "data");
+        cluster.advance_clock(60);
         cluster.run();
-        assert_eq!(phase(&cluster), "Bound");
+        assert_eq!(volume_phase(&cluster), "Bound");
 
-        cluster.end_pod("db", 0);
-        cluster.wait(60);
+        cluster.exit_pod("db", 0);
+        cluster.advance_clock(60);
         cluster.run();
-        assert_eq!(phase(&cluster), "Released");
+        assert_eq!(volume_phase(&cluster), "Released");
     }
 
     #[test]
     fn a_new_volume_follows_the_storage_path_and_waits_for_an_agent_that_creates_it() {
         let mut cluster = Simulation::new();
-        cluster.node("n1", json!({}));
-        let provision = |cluster: &mut Simulation, name: &str| {
-            let metadata = json!({"name": name, "annotations": {"volume.kubernetes.io/selected-node": "n1"}});
-            let spec =
-                json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-            cluster.create(
-                Kind::PersistentVolumeClaim,
-                json!({"metadata": metadata, "spec": spec}),
-            );
-            cluster.run();
-        };
-        let host_path = |cluster: &Simulation, claim: &str| {
-            let mut volumes = cluster.all(Kind::PersistentVolume.resource()).into_iter();
-            let volume = volumes.find(|volume| volume["spec"]["claimRef"]["name"] == claim);
-            let found = &volume.unwrap()["spec"]["hostPath"];
-            (found["path"].as_str().unwrap().to_string(), found["type"].clone())
-        };
+        cluster.set_node("n1", json!({}));
         provision(&mut cluster, "old");
 
         let view = &mut cluster.controller.view;
@@ -230,11 +237,14 @@ mod tests {
         let long = "n".repeat(253);
         provision(&mut cluster, &long);
 
-        let (path, path_type) = host_path(&cluster, "old");
+        let old = host_path(&cluster, "old");
+        let path = old["path"].as_str().unwrap();
         assert!(path.starts_with("/var/lib/svcnet-volumes/pvc-"), "{path}");
-        assert_eq!(path_type, "DirectoryOrCreate");
-        let (path, path_type) = host_path(&cluster, &long);
+        assert_eq!(old["type"], "DirectoryOrCreate");
+
+        let new = host_path(&cluster, &long);
+        let path = new["path"].as_str().unwrap();
         assert_eq!(path.strip_prefix("/mnt/disk/").map(str::len), Some(255), "{path}");
-        assert_eq!(path_type, "Directory");
+        assert_eq!(new["type"], "Directory");
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn create_class(client: &kube::Client) {
 
 pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outcome) {
     let is_built_in = class.provisioner == BUILT_IN_PROVISIONER;
-    if is_built_in && let Some(reason) = unsupported(claim) {
+    if is_built_in && let Some(reason) = unsupported_reason(claim) {
         let message = format!("the class {} provisions empty directories: {reason}", class.name);
         return outcome.add(Operation::warning("ProvisioningFailed", message));
     }
@@ -59,7 +59,7 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
             select_node(claim, consumer)
         }
         None if class.waits_for_consumer => Operation::normal("WaitForFirstConsumer", WAITING.to_string()),
-        None if is_built_in => match emptiest_node(view, class) {
+        None if is_built_in => match least_used_node(view, class) {
             Some(node) => select_node(claim, Some(node)),
             None => {
                 let message = format!(
@@ -78,7 +78,7 @@ fn select_node(claim: &Claim, node: Option<&str>) -> Operation {
     annotate(claim, json!({ANNOTATION_SELECTED_NODE: node}))
 }
 
-fn unsupported(claim: &Claim) -> Option<&'static str> {
+fn unsupported_reason(claim: &Claim) -> Option<&'static str> {
     if claim.spec.storage.is_block {
         Some("use volumeMode Filesystem")
     } else if claim.spec.selector.is_some() {
@@ -91,7 +91,7 @@ fn unsupported(claim: &Claim) -> Option<&'static str> {
 }
 
 /// For `volumeBindingMode: Immediate`: of the nodes that any pod may use, the one with the fewest claims.
-fn emptiest_node<'a>(view: &'a View, class: &Class) -> Option<&'a str> {
+fn least_used_node<'a>(view: &'a View, class: &Class) -> Option<&'a str> {
     view.nodes
         .iter()
         .filter(|(key, node)| {
@@ -146,14 +146,14 @@ fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operatio
     );
 
     // A kubelet would create the directory writable only by root, so it must wait for the agent.
-    let known = view.nodes.get(&ObjectKey::new("", node));
-    let path_type = if known.is_some_and(|known| known.creates_volumes) {
+    let node_view = view.nodes.get(&ObjectKey::new("", node));
+    let path_type = if node_view.is_some_and(|node_view| node_view.creates_volumes) {
         "Directory"
     } else {
         "DirectoryOrCreate"
     };
 
-    let hostname = known.and_then(|known| known.labels.get(LABEL_HOSTNAME));
+    let hostname = node_view.and_then(|node_view| node_view.labels.get(LABEL_HOSTNAME));
     let affinity =
         json!({"key": LABEL_HOSTNAME, "operator": "In", "values": [hostname.map_or(node, String::as_str)]});
     let storage = &claim.spec.storage;

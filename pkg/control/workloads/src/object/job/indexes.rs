@@ -69,7 +69,7 @@ impl Indexes {
     }
 
     /// The number of indexes in both sets.
-    pub(crate) fn common(&self, other: &Self) -> i32 {
+    pub(crate) fn intersection_len(&self, other: &Self) -> i32 {
         other.len() - (self.union(other).len() - self.len())
     }
 }
@@ -102,7 +102,10 @@ mod tests {
             assert_eq!(Indexes::parse(text, 100).to_string(), text);
         }
         assert_eq!(Indexes::parse("0-9", 3).to_string(), "0-2");
-        assert_eq!(Indexes::parse("0-9", 3).common(&Indexes::parse("2-5", 9)), 1);
+        assert_eq!(
+            Indexes::parse("0-9", 3).intersection_len(&Indexes::parse("2-5", 9)),
+            1
+        );
     }
 
     #[test]
@@ -113,11 +116,11 @@ mod tests {
             indexes.complement(i32::MAX).collect::<Vec<_>>(),
             [5, 6, i32::MAX - 1]
         );
-        assert_eq!(indexes.common(&indexes), i32::MAX - 3);
+        assert_eq!(indexes.intersection_len(&indexes), i32::MAX - 3);
 
-        [5, i32::MAX - 1, 6]
-            .into_iter()
-            .for_each(|index| indexes.insert(index));
+        for index in [5, i32::MAX - 1, 6] {
+            indexes.insert(index);
+        }
         assert_eq!(indexes.len(), i32::MAX);
         assert_eq!(indexes.to_string(), "0-2147483646");
     }

@@ -132,17 +132,17 @@ pub(crate) struct SuccessRule {
 
 impl SuccessPolicy {
     /// The rule that the succeeded indexes satisfy.
-    pub(crate) fn met_by(&self, succeeded: &Indexes, completions: i32) -> Option<usize> {
+    pub(crate) fn matching_rule(&self, succeeded: &Indexes, completions: i32) -> Option<usize> {
         self.rules.iter().position(|rule| {
             let listed = rule
                 .succeeded_indexes
                 .as_ref()
                 .map(|text| Indexes::parse(text, completions));
-            let (done, all) = match &listed {
-                Some(listed) => (listed.common(succeeded), listed.len()),
+            let (count, total) = match &listed {
+                Some(listed) => (listed.intersection_len(succeeded), listed.len()),
                 None => (succeeded.len(), completions),
             };
-            done >= rule.succeeded_count.unwrap_or(all)
+            count >= rule.succeeded_count.unwrap_or(total)
         })
     }
 }
