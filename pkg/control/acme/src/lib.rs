@@ -86,11 +86,11 @@ pub fn start(config: &Arc<Config>, context: &Context) -> BoxFuture<'static, ()> 
 
     let context = context.clone();
     Box::pin(async move {
-        let both = futures::future::join(
+        let tasks = futures::future::join(
             controller.run(events),
             event_writer.write(context.client.clone(), None),
         );
-        context.shutdown.run_until_cancelled(both).await;
+        context.shutdown.run_until_cancelled(tasks).await;
         Feature::default().report(&context.health, COMPONENT);
     })
 }
@@ -126,7 +126,7 @@ impl Controller {
             let paused_until = Instant::now() + COLLECT_INTERVAL_MIN;
             let mut next = None;
             if let Some(requests) = &requests {
-                self.forget_outdated_failures(&requests.by_secret);
+                self.prune_failures(&requests.by_secret);
                 self.report(requests);
                 next = requests
                     .by_secret
@@ -182,7 +182,7 @@ impl Controller {
         }
     }
 
-    fn forget_outdated_failures(&mut self, requests: &BTreeMap<ObjectKey, Request>) {
+    fn prune_failures(&mut self, requests: &BTreeMap<ObjectKey, Request>) {
         let server = &self.config.server;
         let needed: BTreeMap<String, &Request> = requests
             .iter()
@@ -198,11 +198,11 @@ impl Controller {
     }
 
     fn due_at(&self, secret: &ObjectKey, request: &Request) -> i64 {
-        let delayed = self
+        let retry_at = self
             .failures
             .get(&secret.to_string())
             .map_or(0, |failure| failure.next_attempt_at(now()));
-        renew_at(self.view.issued.get(secret), &request.hosts, &self.config.server).max(delayed)
+        renew_at(self.view.issued.get(secret), &request.hosts, &self.config.server).max(retry_at)
     }
 
     async fn order(&mut self, secret: &ObjectKey, request: &Request, events: &mut Events<Event>) {
@@ -274,11 +274,11 @@ impl Controller {
     }
 
     fn problems<'a>(&'a self, requests: &'a Requests) -> Vec<ObjectProblem<'a>> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         for (object_ref, reason) in &requests.skipped {
             let remedy = "correct it, or remove the annotation kubernetes.io/tls-acme";
             let problem = problem(ProblemId::AcmeSkipped, object_ref, reason, remedy);
-            found.push(ObjectProblem {
+            problems.push(ObjectProblem {
                 object: object_ref,
                 problem,
                 times: String::new(),
@@ -302,15 +302,15 @@ impl Controller {
                 }
                 times += &format!("; next attempt at {}", time(failure.retry_at));
             }
-            found.push(ObjectProblem {
+            problems.push(ObjectProblem {
                 object: &request.object_ref,
                 problem: problem(id, &request.object_ref, &cause, remedy),
                 times,
             });
         }
 
-        found.truncate(PROBLEMS_MAX);
-        found
+        problems.truncate(PROBLEMS_MAX);
+        problems
     }
 
     fn report(&mut self, requests: &Requests) {

@@ -72,7 +72,7 @@ impl Objects {
 
         self.send(request)
             .await
-            .map_err(|error| error.during(&format!("write the Secret {key}")))?;
+            .map_err(|error| error.into_order_error(&format!("write the Secret {key}")))?;
         Ok(())
     }
 
@@ -110,7 +110,9 @@ impl Objects {
         if written.as_ref().is_err_and(RequestError::is_not_found) {
             written = self.send(maps.create(&params, body)).await;
         }
-        written.map_err(|error| error.during(&format!("write the ConfigMap {NAMESPACE}/{CONFIG_MAP}")))?;
+        written.map_err(|error| {
+            error.into_order_error(&format!("write the ConfigMap {NAMESPACE}/{CONFIG_MAP}"))
+        })?;
         Ok(())
     }
 
@@ -125,7 +127,7 @@ impl Objects {
         match self.send(request).await {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.during(&format!("read {plural} {key}"))),
+            Err(error) => Err(error.into_order_error(&format!("read {plural} {key}"))),
         }
     }
 
@@ -146,7 +148,7 @@ impl RequestError {
     }
 
     /// Converts it to the error of an order. `action` completes "cannot ...".
-    fn during(self, action: &str) -> Error {
+    fn into_order_error(self, action: &str) -> Error {
         let (cause, reason) = match self {
             Self::Failed(kube::Error::Api(status)) if is_refusal(status.code) => {
                 (Cause::Refused, status.message)

@@ -17,7 +17,7 @@ use crate::https::Https;
 use crate::objects::{Challenge, Failures, Objects, WriteMode};
 use crate::plan::{Cause, Error, renew_at};
 use crate::secret::Secret;
-use crate::view::{Hosts, Issued};
+use crate::view::{Certificate, Hosts};
 
 const ACCOUNT_SECRET: &str = "svcnet-acme-account";
 /// The time for all ingresses to see the challenges.
@@ -39,9 +39,9 @@ pub(crate) struct Order {
 }
 
 pub(crate) enum Outcome {
-    Issued(Issued),
+    Issued(Certificate),
     /// The Secret was already up to date, but the watch had not reported that yet.
-    Current(Issued),
+    Current(Certificate),
 }
 
 /// Whether an order may use the account that is stored in the cluster.
@@ -50,6 +50,12 @@ enum AccountPolicy {
     Reuse,
     /// The CA no longer knows the stored account.
     Replace,
+}
+
+/// A certificate chain and its private key, in PEM.
+struct CertifiedKey {
+    chain: String,
+    key: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,7 +74,7 @@ impl Order {
                 "it exists, and svcnet does not manage it",
             ));
         }
-        if let Some(issued) = existing.as_ref().and_then(Issued::of)
+        if let Some(issued) = existing.as_ref().and_then(Certificate::of)
             && self.is_current(&issued, now)
         {
             return Ok(Outcome::Current(issued));
@@ -85,9 +91,10 @@ impl Order {
 
         let https = Https::new(&self.config.roots)
             .map_err(|error| Error::new(Cause::Unavailable, error.to_string()))?;
-        let (chain, key) = tokio::time::timeout(ORDER_TIMEOUT, self.obtain(&https))
-            .await
-            .map_err(|_| Error::new(Cause::Refused, "the CA did not complete the order in time"))??;
+        let CertifiedKey { chain, key } =
+            tokio::time::timeout(ORDER_TIMEOUT, self.obtain(&https))
+                .await
+                .map_err(|_| Error::new(Cause::Refused, "the CA did not complete the order in time"))??;
 
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
         let mut attempts = 1;
@@ -109,7 +116,7 @@ impl Order {
         Ok(Outcome::Issued(issued))
     }
 
-    fn is_current(&self, issued: &Issued, now: i64) -> bool {
+    fn is_current(&self, issued: &Certificate, now: i64) -> bool {
         renew_at(Some(issued), &self.hosts, &self.config.server) > now
     }
 
@@ -120,7 +127,7 @@ impl Order {
         secret
     }
 
-    async fn store(&self, chain: &str, key: &str) -> Result<Issued, Error> {
+    async fn store(&self, chain: &str, key: &str) -> Result<Certificate, Error> {
         let existing = self.objects.secret(&self.secret).await?;
         if existing.as_ref().is_some_and(|secret| !secret.is_managed()) {
             return Err(Error::new(
@@ -130,7 +137,7 @@ impl Order {
         }
 
         let secret = self.secret_with(existing, chain, key);
-        let issued = Issued::of(&secret)
+        let issued = Certificate::of(&secret)
             .ok_or_else(|| Error::new(Cause::Refused, "the CA returned an invalid certificate"))?;
         self.objects
             .write_secret(&self.secret, &secret, WriteMode::Persist)
@@ -138,8 +145,8 @@ impl Order {
         Ok(issued)
     }
 
-    /// Returns the chain and its new private key, in PEM.
-    async fn obtain(&self, https: &Https) -> Result<(String, String), Error> {
+    /// Orders a certificate for a new private key.
+    async fn obtain(&self, https: &Https) -> Result<CertifiedKey, Error> {
         let mut order = self.new_order(https).await?;
         self.validate(&mut order, https).await?;
 
@@ -153,7 +160,7 @@ impl Order {
             .poll_certificate(&POLLING)
             .await
             .map_err(|error| classify(error, https))?;
-        Ok((chain, key))
+        Ok(CertifiedKey { chain, key })
     }
 
     async fn new_order(&self, https: &Https) -> Result<instant_acme::Order, Error> {
@@ -246,7 +253,7 @@ async fn challenges(
     order: &mut instant_acme::Order,
     action: ChallengeAction,
 ) -> Result<Vec<Challenge>, instant_acme::Error> {
-    let mut all = Vec::new();
+    let mut pending = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
@@ -257,7 +264,7 @@ async fn challenges(
         let mut challenge = authorization
             .challenge(ChallengeType::Http01)
             .ok_or(instant_acme::Error::Unsupported("HTTP-01"))?;
-        all.push(Challenge {
+        pending.push(Challenge {
             token: challenge.token.clone(),
             response: challenge.key_authorization().as_str().to_string(),
         });
@@ -266,7 +273,7 @@ async fn challenges(
         }
     }
 
-    Ok(all)
+    Ok(pending)
 }
 
 /// Finds the reason for a failed validation in the authorizations, because the order itself often lacks it.

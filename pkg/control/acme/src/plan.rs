@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::view::{Hosts, Issued};
+use crate::view::{Certificate, Hosts};
 
 const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
@@ -115,7 +115,7 @@ fn nth_or_last(delays: &[i64], index: usize) -> i64 {
 }
 
 /// When a Secret needs a new certificate: when a third of the lifetime remains, as Let's Encrypt recommends.
-pub(crate) fn renew_at(issued: Option<&Issued>, hosts: &Hosts, server: &str) -> i64 {
+pub(crate) fn renew_at(issued: Option<&Certificate>, hosts: &Hosts, server: &str) -> i64 {
     match issued {
         Some(issued) if issued.hosts.is_superset(hosts) && issued.server == server => {
             issued.not_after - (issued.not_after - issued.not_before) / 3
@@ -134,12 +134,13 @@ mod tests {
 
     #[test]
     fn a_certificate_is_renewed_in_time_and_for_new_hosts_or_another_ca() {
-        let issued = Issued {
+        let issued = Certificate {
             hosts: hosts(&["a", "b"]),
             server: "ca".to_string(),
             not_before: 1000,
             not_after: 1090,
         };
+
         assert_eq!(renew_at(Some(&issued), &hosts(&["a"]), "ca"), 1060);
         assert_eq!(renew_at(Some(&issued), &hosts(&["a", "c"]), "ca"), 0);
         assert_eq!(renew_at(Some(&issued), &hosts(&["a"]), "staging"), 0);
@@ -147,9 +148,15 @@ mod tests {
 
     #[test]
     fn no_hour_has_five_failed_validations_even_between_outages() {
-        let (mut failure, mut now, mut refused) = (None, 0, Vec::new());
+        let mut failure = None;
+        let mut now = 0;
+        let mut refused = Vec::new();
+
         for cause in [Cause::Refused, Cause::Unavailable].into_iter().cycle().take(60) {
-            refused.extend((cause == Cause::Refused).then_some(now));
+            if cause == Cause::Refused {
+                refused.push(now);
+            }
+
             let next = Failure::new(
                 &Error::new(cause, ""),
                 &hosts(&["a"]),
@@ -159,6 +166,7 @@ mod tests {
             );
             now = failure.insert(next).retry_at;
         }
+
         assert!(
             refused.windows(5).all(|five| five[4] - five[0] > HOUR),
             "{refused:?}"
@@ -178,10 +186,9 @@ mod tests {
                 ..Error::new(Cause::RateLimited, "")
             };
             let failure = Failure::new(&error, &hosts(&["a"]), "ca", None, 100);
-            assert_eq!(
-                (failure.next_attempt_at(100), failure.next_attempt_at(99)),
-                (expected, 99)
-            );
+
+            assert_eq!(failure.next_attempt_at(100), expected);
+            assert_eq!(failure.next_attempt_at(99), 99);
         }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct View {
     gateways: Index<Requester>,
     classes: Classes,
     names: Tracker,
-    pub(crate) issued: Index<Issued>,
+    pub(crate) issued: Index<Certificate>,
 }
 
 /// The certificate requests of all objects, limited to the hosts that each object is entitled to.
@@ -80,7 +80,7 @@ pub(crate) struct Request {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Issued {
+pub(crate) struct Certificate {
     pub(crate) hosts: Hosts,
     pub(crate) server: String,
     /// Seconds since the epoch.
@@ -137,7 +137,7 @@ impl View {
             Event::Secret(change) => self
                 .issued
                 .take(change, |secret| {
-                    Issued::of(&Secret(serde_json::to_value(secret).ok()?))
+                    Certificate::of(&Secret(serde_json::to_value(secret).ok()?))
                 })
                 .len(),
             Event::IngressClass(change) => self.classes.observe_ingress_classes(change),
@@ -270,7 +270,7 @@ impl Requester {
             );
         }
 
-        Some(requester.or_skipped("spec.tls is empty: list the hosts and a secretName there"))
+        Some(requester.skip_if_empty("spec.tls is empty: list the hosts and a secretName there"))
     }
 
     fn of_gateway(object: &DynamicObject) -> Option<Self> {
@@ -287,7 +287,7 @@ impl Requester {
             requester.add_listener(&format!("spec.listeners[{index}]"), listener, namespace);
         }
 
-        Some(requester.or_skipped("no listener has tls.certificateRefs: add one, with a hostname"))
+        Some(requester.skip_if_empty("no listener has tls.certificateRefs: add one, with a hostname"))
     }
 
     fn add_listener(&mut self, path: &str, listener: Listener<'_>, namespace: &str) {
@@ -333,7 +333,7 @@ impl Requester {
         self.skipped.push(format!("{path}: {reason}"));
     }
 
-    fn or_skipped(mut self, reason: &str) -> Self {
+    fn skip_if_empty(mut self, reason: &str) -> Self {
         if self.secrets.is_empty() && self.skipped.is_empty() {
             self.skipped.push(reason.to_string());
         }
@@ -341,7 +341,7 @@ impl Requester {
     }
 }
 
-impl Issued {
+impl Certificate {
     /// `None` for a Secret that svcnet does not manage, or whose content is damaged.
     pub(crate) fn of(secret: &Secret) -> Option<Self> {
         if !secret.is_managed() || !secret.has_private_key() {
@@ -377,7 +377,15 @@ mod tests {
 
     use super::*;
 
-    fn with_classes() -> View {
+    fn annotated_meta(name: &str) -> Value {
+        json!({"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}})
+    }
+
+    fn listener(secret: Value) -> Value {
+        json!({"hostname": "b.test", "tls": {"certificateRefs": [secret]}})
+    }
+
+    fn view_with_classes() -> View {
         let mut view = View::default();
         for (name, controller) in [
             ("nginx", "k8s.io/ingress-nginx"),
@@ -389,6 +397,7 @@ mod tests {
                 from_value(class).unwrap(),
             ))));
         }
+
         let class = json!({"metadata": {"name": "svcnet"}, "spec": {"controllerName": "svcnet.io/gateway"}});
         view.observe(Event::GatewayClass(Change::Apply(Arc::new(
             from_value(class).unwrap(),
@@ -398,7 +407,7 @@ mod tests {
 
     #[test]
     fn other_classes_and_hosts_of_others_get_no_certificate() {
-        let mut view = with_classes();
+        let mut view = view_with_classes();
         for (name, class) in [
             ("held", "nginx"),
             ("missing", "missing"),
@@ -421,6 +430,7 @@ mod tests {
             "pending" => Err(HostError::Pending),
             _ => Ok(()),
         });
+
         assert_eq!(
             Vec::from_iter(requests.by_secret.keys()),
             [&ObjectKey::new("a", "own")]
@@ -453,25 +463,23 @@ mod tests {
 
     #[test]
     fn objects_share_a_secret_and_impossible_requests_are_reported() {
-        let meta =
-            |name: &str| json!({"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}});
         let tls = json!([{"hosts": ["a.test"], "secretName": "shared"}, {"hosts": ["*.a.test"], "secretName": "wild"}]);
-        let ingress = json!({"metadata": meta("web"), "spec": {"ingressClassName": "nginx", "tls": tls}});
-        let mut delegated =
-            json!({"metadata": meta("other"), "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]}});
+        let ingress =
+            json!({"metadata": annotated_meta("web"), "spec": {"ingressClassName": "nginx", "tls": tls}});
+
+        let mut delegated = json!({"metadata": annotated_meta("other"), "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]}});
         delegated["metadata"]["annotations"]["cert-manager.io/issuer"] = "ca".into();
-        let listener = |secret: Value| json!({"hostname": "b.test", "tls": {"certificateRefs": [secret]}});
+
         let listeners = [
             listener(json!({"name": "shared"})),
             listener(json!({"name": "x", "namespace": "kube-system"})),
         ];
-        let gateway =
-            json!({"metadata": meta("gw"), "spec": {"gatewayClassName": "svcnet", "listeners": listeners}});
+        let gateway = json!({"metadata": annotated_meta("gw"), "spec": {"gatewayClassName": "svcnet", "listeners": listeners}});
 
-        let mut view = with_classes();
+        let mut view = view_with_classes();
         view.observe(Event::Ingress(Change::Reset(
             [ingress, delegated]
-                .map(|one| Arc::new(from_value(one).unwrap()))
+                .map(|object| Arc::new(from_value(object).unwrap()))
                 .into(),
         )));
         view.observe(Event::Gateway(Change::Apply(Arc::new(
@@ -487,6 +495,7 @@ mod tests {
             Vec::from_iter(requests.values().flat_map(|request| &request.hosts)),
             ["a.test", "b.test"]
         );
+
         let paths = skipped
             .iter()
             .map(|(_, reason)| reason.split(':').next().unwrap());
