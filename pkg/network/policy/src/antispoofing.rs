@@ -173,7 +173,7 @@ impl AntiSpoofing {
         let mut batch = Batch::new();
         let current = match self.current.take() {
             Some(current) => current,
-            None if holds(socket, &desired)? => desired.clone(),
+            None if matches_kernel(socket, &desired)? => desired.clone(),
             None => {
                 batch.remove_table(&table());
                 ruleset().create(&mut batch);
@@ -197,7 +197,7 @@ impl AntiSpoofing {
             return Ok(true);
         };
 
-        let is_intact = holds(socket, current)?;
+        let is_intact = matches_kernel(socket, current)?;
         if !is_intact {
             self.current = None;
         }
@@ -205,7 +205,7 @@ impl AntiSpoofing {
     }
 }
 
-fn holds(socket: &mut Socket, desired: &Contents) -> Result<bool, Error> {
+fn matches_kernel(socket: &mut Socket, desired: &Contents) -> Result<bool, Error> {
     let sets = ["links", "macs", "addresses", "addresses6", "targets6"];
     Ok(ruleset().holds(socket, |_| false)? && socket.contents(&table(), &sets)? == *desired)
 }

@@ -9,7 +9,7 @@ use svcnet_netlink::nft::{
 };
 
 use crate::desired::{Content, Element, Entry};
-use crate::layout::{self, RELAYS, drops, map, pods, selves, table};
+use crate::layout::{self, RELAYS, drops, map, pods, self_pairs, table};
 use crate::model::Direction;
 use crate::plan::{Operation, Plan};
 
@@ -37,6 +37,7 @@ fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
             }
         }
         Operation::DeleteChain(chain) => batch.delete_chain(&table, chain),
+
         Operation::Hook(direction) => {
             batch.add_chain(&table, &layout::base(*direction));
             batch.add_set(&table, &layout::drops_set(family, *direction));
@@ -47,20 +48,23 @@ fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
                 batch.add_rule(&table, &rule);
             }
         }
+
         Operation::Unhook(direction) => {
             batch.flush_chain(&table, map(*direction));
             batch.delete_chain(&table, map(*direction));
             batch.flush_chain(&table, drops(*direction));
             batch.delete_set(&table, drops(*direction));
         }
+
         Operation::Isolate(direction, address) => {
             add_key(batch, &table, pods(*direction), Concat::new().ip(*address));
-            add_key(batch, &table, selves(*direction), layout::self_key(*address));
+            add_key(batch, &table, self_pairs(*direction), layout::self_key(*address));
         }
         Operation::Unisolate(direction, address) => {
             delete_key(batch, &table, pods(*direction), Concat::new().ip(*address));
-            delete_key(batch, &table, selves(*direction), layout::self_key(*address));
+            delete_key(batch, &table, self_pairs(*direction), layout::self_key(*address));
         }
+
         Operation::Map(direction, address, chain) => {
             let key = Concat::new().ip(*address);
             let verdict = Verdict::Jump(chain.to_string());
@@ -112,7 +116,7 @@ pub fn rebuild(socket: &mut Socket, families: &[Family], plan: &Plan) -> Result<
 /// Whether the kernel has exactly these entries.
 pub fn holds(socket: &mut Socket, families: &[Family], entries: &BTreeSet<Entry>) -> Result<bool, Error> {
     for family in families {
-        if !Contents::desired(*family, entries).is_in(socket, *family)? {
+        if !Contents::desired(*family, entries).matches_kernel(socket, *family)? {
             return Ok(false);
         }
     }
@@ -205,7 +209,7 @@ impl<'a> Contents<'a> {
         }
     }
 
-    fn is_in(&self, socket: &mut Socket, family: Family) -> Result<bool, Error> {
+    fn matches_kernel(&self, socket: &mut Socket, family: Family) -> Result<bool, Error> {
         let table = table(family);
         if !layout::ruleset(family).holds(socket, |chain| self.chains.contains_key(chain))? {
             return Ok(false);
@@ -238,13 +242,13 @@ impl<'a> Contents<'a> {
         }
 
         let names: BTreeSet<String> = socket.sets(&table)?.into_iter().collect();
-        // The elements of `selves` are derived from the elements of `pods`.
-        let selves = Direction::BOTH.map(selves);
+        // The elements of `self_pairs` are derived from the elements of `pods`.
+        let self_pairs = Direction::BOTH.map(self_pairs);
         let desired: BTreeSet<&str> = self
             .sets
             .keys()
             .chain(&self.uncompared_sets)
-            .chain(&selves)
+            .chain(&self_pairs)
             .copied()
             .collect();
         if !names.iter().map(String::as_str).eq(desired) {

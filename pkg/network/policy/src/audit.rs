@@ -10,7 +10,7 @@ use crate::verdict::{ConnectionEnd, Denied, Target, Verdict};
 use crate::view::View;
 
 /// The maximum number of clients listed in a line.
-const NAMED_MAX: usize = 6;
+const LISTED_CLIENTS_MAX: usize = 6;
 
 /// An open connection, after address translation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,10 +36,15 @@ pub struct Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.from.iter().take(NAMED_MAX).map(String::as_str).collect();
+        let names: Vec<&str> = self
+            .from
+            .iter()
+            .take(LISTED_CLIENTS_MAX)
+            .map(String::as_str)
+            .collect();
         write!(f, "{}", names.join(", "))?;
-        if self.from.len() > NAMED_MAX {
-            write!(f, " and {} more", self.from.len() - NAMED_MAX)?;
+        if self.from.len() > LISTED_CLIENTS_MAX {
+            write!(f, " and {} more", self.from.len() - LISTED_CLIENTS_MAX)?;
         }
 
         let policies: Vec<String> = self.policies.iter().map(ToString::to_string).collect();
@@ -188,22 +193,30 @@ mod tests {
     use crate::model::Policy;
     use crate::view::PodFacts;
 
+    fn pod(name: &str, address: &str) -> (ObjectKey, PodFacts) {
+        let facts = PodFacts {
+            labels: [("app".to_string(), name.to_string())].into(),
+            addresses: vec![address.parse().unwrap()],
+            ..PodFacts::default()
+        };
+        (ObjectKey::new("default", name), facts)
+    }
+
+    fn policy(name: &str, spec: &serde_json::Value) -> (ObjectKey, Policy) {
+        let object = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let (policy, _) = Policy::parse("default", &object).unwrap();
+        (ObjectKey::new("default", name), policy)
+    }
+
+    fn flow(from: &str, to: &str) -> Flow {
+        Flow {
+            from: from.parse().unwrap(),
+            to: to.parse().unwrap(),
+            protocol: 6,
+        }
+    }
+
     fn view(policies: &[(&str, serde_json::Value)]) -> View {
-        let pod = |name: &str, address: &str| {
-            let facts = PodFacts {
-                labels: [("app".to_string(), name.to_string())].into(),
-                addresses: vec![address.parse().unwrap()],
-                ..PodFacts::default()
-            };
-            (ObjectKey::new("default", name), facts)
-        };
-        let policy = |(name, spec): &(&str, serde_json::Value)| {
-            let object = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
-            (
-                ObjectKey::new("default", *name),
-                Policy::parse("default", &object).unwrap().0,
-            )
-        };
         View {
             namespaces: [("default".to_string(), Default::default())].into(),
             pods: [
@@ -212,7 +225,7 @@ mod tests {
                 pod("spy", "10.0.0.3"),
             ]
             .into(),
-            policies: policies.iter().map(policy).collect(),
+            policies: policies.iter().map(|(name, spec)| policy(name, spec)).collect(),
         }
     }
 
@@ -222,12 +235,14 @@ mod tests {
             "podSelector": {"matchLabels": {"app": "web"}},
             "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "till"}}}], "ports": [{"port": 80}]}],
         });
-        let (before, after) = (view(&[]), view(&[("only-till", spec)]));
+        let before = view(&[]);
+        let after = view(&[("only-till", spec)]);
         let ports = [(
             ObjectKey::new("default", "web"),
             vec![(Protocol::Tcp, 80), (Protocol::Tcp, 9100)],
         )]
         .into();
+
         let lines: Vec<String> = pairs(&before, &after, &ports)
             .iter()
             .map(ToString::to_string)
@@ -240,11 +255,7 @@ mod tests {
             ]
         );
         assert_eq!(pairs(&after, &after, &ports), []);
-        let flow = |from: &str, to: &str| Flow {
-            from: from.parse().unwrap(),
-            to: to.parse().unwrap(),
-            protocol: 6,
-        };
+
         let open = [
             flow("10.0.0.2:40000", "10.0.0.1:80"),
             flow("10.0.0.3:40000", "10.0.0.1:80"),

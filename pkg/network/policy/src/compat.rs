@@ -23,13 +23,14 @@ impl crate::userspace::Evaluator {
     #[deprecated = "use `ConnectionPolicy::decide` with `Client::Pod`"]
     pub fn evaluate_pod(
         &self,
-        (client, facts): (&ObjectKey, &PodFacts),
+        client: (&ObjectKey, &PodFacts),
         address: IpAddr,
         endpoint: SocketAddr,
         protocol: Protocol,
     ) -> PolicyDecision {
+        let (key, facts) = client;
         let pod = HostNetworkPod {
-            key: client.clone(),
+            key: key.clone(),
             labels: facts.labels.clone(),
             addresses: vec![address],
         };

@@ -284,7 +284,7 @@ fn peer_matches(
     if !blocks.is_empty() {
         let v4 = ranges::union(Family::Ip, &blocks);
         let v6 = ranges::union(Family::Ip6, &blocks);
-        let name = hashed("blocks", &format!("{v4:?} {v6:?}"));
+        let name = hashed_name("blocks", &format!("{v4:?} {v6:?}"));
         let texts: Vec<String> = blocks.iter().map(ToString::to_string).collect();
         matches.push((
             PeerMatch::In(name.clone()),
@@ -326,14 +326,17 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
         }
 
         ranges::merge(&mut numbers);
-        let texts: Vec<String> = numbers.iter().copied().map(format_port_range).collect();
+        let texts: Vec<String> = numbers
+            .iter()
+            .map(|&(first, last)| format_port_range(first, last))
+            .collect();
         let text = texts.join(",");
         let comment = format!(", {protocol} {text}");
         match numbers[..] {
             [] => {}
             [(first, last)] => matches.push((PortsMatch::Range(protocol, first, last), comment)),
             _ => {
-                let name = hashed("ports", &text);
+                let name = hashed_name("ports", &text);
                 matches.push((PortsMatch::In(protocol, name.clone()), comment));
                 let content = Content::Ports(numbers);
                 entries.insert(Entry::Set(Arc::new(SetSpec { name, content })));
@@ -349,7 +352,7 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
     matches
 }
 
-fn format_port_range((first, last): (u16, u16)) -> String {
+fn format_port_range(first: u16, last: u16) -> String {
     if first == last {
         first.to_string()
     } else {
@@ -406,7 +409,7 @@ fn isolate(
         [chain] => chain.clone(),
         _ => {
             chains.compact_sort();
-            let name = hashed(&format!("{}-all", chain_prefix(direction)), &chains.join(" "));
+            let name = hashed_name(&format!("{}-all", chain_prefix(direction)), &chains.join(" "));
             let rules = chains.into_iter().map(RuleSpec::Jump).collect();
             entries.insert(Entry::Chain(Arc::new(ChainSpec {
                 name: name.clone(),
@@ -436,11 +439,11 @@ pub fn chain_name(direction: Direction, policy: &ObjectKey) -> Name {
     }
 
     // Names of objects are ASCII.
-    hashed(full.get(..NAME_LENGTH_MAX - 17).unwrap_or_default(), &full)
+    hashed_name(full.get(..NAME_LENGTH_MAX - 17).unwrap_or_default(), &full)
 }
 
 pub fn selector_name(selector: &PodSelector) -> Name {
-    hashed("pods", &selector.to_string())
+    hashed_name("pods", &selector.to_string())
 }
 
 fn port_name(protocol: Protocol, name: &str) -> Name {
@@ -448,7 +451,7 @@ fn port_name(protocol: Protocol, name: &str) -> Name {
 }
 
 /// `PREFIX-` and 16 hexadecimal digits of the content's hash.
-fn hashed(prefix: &str, content: &str) -> Name {
+fn hashed_name(prefix: &str, content: &str) -> Name {
     let mut name = format!("{prefix}-");
     for byte in Sha256::digest(content.as_bytes()).iter().take(8) {
         _ = write!(name, "{byte:02x}");

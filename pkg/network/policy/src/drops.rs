@@ -177,17 +177,24 @@ fn decode(family: Family, direction: Direction, element: ObservedElement<'_>) ->
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_log_is_bounded_and_expires() {
-        let denial = |port| Denial {
+    fn denial(port: u16) -> Denial {
+        Denial {
             client: [10, 0, 0, 1].into(),
             is_from_ingress: false,
             server: ([10, 0, 0, 2], port).into(),
             protocol: Protocol::Tcp,
             direction: Direction::Ingress,
-        };
-        let (log, start) = (DenialLog::default(), Instant::now());
-        (0..2000).for_each(|port| log.record(denial(port), start));
+        }
+    }
+
+    #[test]
+    fn the_log_is_bounded_and_expires() {
+        let log = DenialLog::default();
+        let start = Instant::now();
+
+        for port in 0..2000 {
+            log.record(denial(port), start);
+        }
         assert_eq!(log.recent(start).len(), DROPS_MAX as usize);
 
         // A full log still refreshes its entries, and has room again when the others expire.

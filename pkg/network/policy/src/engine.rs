@@ -40,11 +40,11 @@ pub struct Engine {
     entries_by_policy: HashMap<ObjectKey, Vec<Entry>>,
     entries_by_node: HashMap<String, Vec<Entry>>,
     /// The base chains of the last plan.
-    hooked: BTreeSet<BaseChain>,
+    base_chains: BTreeSet<BaseChain>,
     /// Entries that have changed since the last plan, and whether they existed then.
-    touched: HashMap<Entry, bool>,
+    dirty_entries: HashMap<Entry, bool>,
     /// Addresses whose isolation has changed since the last plan, with their isolation then.
-    touched_addresses: HashMap<IsolatedAddress, Option<Isolation>>,
+    dirty_addresses: HashMap<IsolatedAddress, Option<Isolation>>,
 }
 
 impl Engine {
@@ -59,9 +59,9 @@ impl Engine {
             entries_by_pod: HashMap::new(),
             entries_by_policy: HashMap::new(),
             entries_by_node: HashMap::new(),
-            hooked: BTreeSet::new(),
-            touched: HashMap::new(),
-            touched_addresses: HashMap::new(),
+            base_chains: BTreeSet::new(),
+            dirty_entries: HashMap::new(),
+            dirty_addresses: HashMap::new(),
         }
     }
 
@@ -113,7 +113,7 @@ impl Engine {
         self.entries_by_node.shrink_if_sparse();
 
         let mut delta = Delta::default();
-        for (entry, existed) in mem::take(&mut self.touched) {
+        for (entry, existed) in mem::take(&mut self.dirty_entries) {
             match (existed, self.entries.contains(&entry)) {
                 (false, true) => delta.added.push(entry),
                 (true, false) => delta.removed.push(entry),
@@ -121,7 +121,7 @@ impl Engine {
             }
         }
 
-        for (target, previous) in mem::take(&mut self.touched_addresses) {
+        for (target, previous) in mem::take(&mut self.dirty_addresses) {
             let isolation = self.isolation(target);
             if previous != isolation {
                 delta
@@ -130,23 +130,23 @@ impl Engine {
             }
         }
 
-        let hooked = self.isolating();
-        let previous = mem::replace(&mut self.hooked, hooked);
-        delta.hooked = &self.hooked - &previous;
-        delta.unhooked = &previous - &self.hooked;
+        let hooked = self.required_base_chains();
+        let previous = mem::replace(&mut self.base_chains, hooked);
+        delta.hooked = &self.base_chains - &previous;
+        delta.unhooked = &previous - &self.base_chains;
 
         Plan::of_delta(delta, &self.families)
     }
 
     /// A plan for empty tables.
     pub fn take_all(&mut self) -> Plan {
-        self.touched = HashMap::new();
-        self.touched_addresses = HashMap::new();
-        self.hooked = self.isolating();
+        self.dirty_entries = HashMap::new();
+        self.dirty_addresses = HashMap::new();
+        self.base_chains = self.required_base_chains();
 
         let mut delta = Delta {
             added: self.shared_entries().cloned().collect(),
-            hooked: self.hooked.clone(),
+            hooked: self.base_chains.clone(),
             ..Delta::default()
         };
         for target in self.isolated_addresses() {
@@ -158,12 +158,12 @@ impl Engine {
     }
 
     /// Whether there was a base chain at the last plan.
-    pub(crate) fn is_hooked(&self, family: Family, direction: Direction) -> bool {
-        self.hooked.contains(&(family, direction))
+    pub(crate) fn has_base_chain(&self, family: Family, direction: Direction) -> bool {
+        self.base_chains.contains(&(family, direction))
     }
 
     /// The families and directions in which an address is isolated.
-    fn isolating(&self) -> BTreeSet<BaseChain> {
+    fn required_base_chains(&self) -> BTreeSet<BaseChain> {
         let lowest_addresses = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -215,10 +215,10 @@ impl Engine {
 
         if let Entry::Isolated(direction, address, chain) = entry {
             let target = IsolatedAddress { direction, address };
-            self.touch_address(target);
+            self.mark_address_dirty(target);
             self.isolated.insert((target, chain));
         } else {
-            self.touched.entry(entry).or_insert(false);
+            self.dirty_entries.entry(entry).or_insert(false);
         }
     }
 
@@ -232,16 +232,16 @@ impl Engine {
                 direction: *direction,
                 address: *address,
             };
-            self.touch_address(target);
+            self.mark_address_dirty(target);
             self.isolated.remove(&(target, chain.clone()));
         } else {
-            self.touched.entry(entry.clone()).or_insert(true);
+            self.dirty_entries.entry(entry.clone()).or_insert(true);
         }
     }
 
-    fn touch_address(&mut self, target: IsolatedAddress) {
+    fn mark_address_dirty(&mut self, target: IsolatedAddress) {
         let isolation = self.isolation(target);
-        self.touched_addresses.entry(target).or_insert(isolation);
+        self.dirty_addresses.entry(target).or_insert(isolation);
     }
 
     /// Replaces the entries that a pod, policy or node contributes.
@@ -414,7 +414,7 @@ impl Engine {
     /// [`release`](Self::release).
     pub fn hold(&mut self, addresses: &[IpAddr]) {
         for address in addresses {
-            self.view.write().held.add(*address);
+            self.view.write().quarantined.add(*address);
             for direction in Direction::BOTH {
                 self.add(Entry::Isolated(direction, *address, None));
             }
@@ -423,7 +423,7 @@ impl Engine {
 
     pub fn release(&mut self, addresses: &[IpAddr]) {
         for address in addresses {
-            self.view.write().held.remove(address);
+            self.view.write().quarantined.remove(address);
             for direction in Direction::BOTH {
                 self.remove(&Entry::Isolated(direction, *address, None));
             }

@@ -79,7 +79,7 @@ pub(crate) fn pods(direction: Direction) -> &'static str {
 }
 
 /// The set of isolated addresses, each paired with itself.
-pub(crate) fn selves(direction: Direction) -> &'static str {
+pub(crate) fn self_pairs(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "ingress-selves",
         Direction::Egress => "egress-selves",
@@ -196,13 +196,13 @@ pub fn ruleset(family: Family) -> Ruleset {
     for direction in [Direction::Egress, Direction::Ingress] {
         let pods = pods(direction);
         let map = map(direction);
-        let selves = selves(direction);
+        let self_pairs = self_pairs(direction);
         let [own, other] = address_fields(direction);
         let both = [Field::OriginalSaddr, Field::ReplySaddr];
 
         ruleset = ruleset
             .set(Set::of(pods, address(family)).comment("isolated pods of this node"))
-            .set(Set::of(selves, two_addresses(family)).comment("isolated pods, each with itself"))
+            .set(Set::of(self_pairs, two_addresses(family)).comment("isolated pods, each with itself"))
             .set(
                 Set::map(map, address(family), MapOf::Verdict)
                     .comment("isolated pod : chain of its policies"),
@@ -229,7 +229,7 @@ pub fn ruleset(family: Family) -> Ruleset {
                 .accept()
                 .comment("from the pod's own node"),
             Rule::new(pods)
-                .in_set(family, &both, selves)
+                .in_set(family, &both, self_pairs)
                 .accept()
                 .comment("from the pod to itself"),
             Rule::new(pods).jump(drops(direction)).comment("record the drop"),
@@ -286,7 +286,7 @@ pub(crate) fn element_key(element: Element) -> Concat {
     element.port.map_or(key, |port| key.port(port))
 }
 
-/// The element of [`selves`] for an address.
+/// The element of [`self_pairs`] for an address.
 pub(crate) fn self_key(address: IpAddr) -> Concat {
     Concat::new().ip(address).ip(address)
 }

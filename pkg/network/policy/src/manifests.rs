@@ -28,7 +28,7 @@ pub struct Manifests {
 
 /// Reads a manifest, and fails where `kubectl apply` would. `namespace` is the default for policies.
 pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
-    let mut found = Manifests::default();
+    let mut manifests = Manifests::default();
     for object in manifest::objects(text)? {
         let version = object.api_version().to_string();
         let kind = object.kind().to_string();
@@ -38,7 +38,7 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
         match (known, kind.as_str()) {
             (Some(known), KIND) => {
                 let value = object.check(known, namespace)?;
-                found.policies.push(policy(known, &value)?);
+                manifests.policies.push(policy(known, &value)?);
             }
             (Some(known), "Namespace") => {
                 let value = object.check(known, "")?;
@@ -48,18 +48,18 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
                     .and_then(|labels| BTreeMap::deserialize(labels).ok())
                     .unwrap_or_default();
                 labels.insert(LABEL_NAME.to_string(), name.clone());
-                found.namespaces.insert(name, labels);
+                manifests.namespaces.insert(name, labels);
             }
             _ if kind.eq_ignore_ascii_case(KIND) && ["networking.k8s.io", "extensions"].contains(&group) => {
                 bail!(
                     "no matches for kind \"{kind}\" in version \"{version}\": NetworkPolicies are of version {VERSION}"
                 );
             }
-            _ => *found.skipped.entry(kind).or_default() += 1,
+            _ => *manifests.skipped.entry(kind).or_default() += 1,
         }
     }
 
-    Ok(found)
+    Ok(manifests)
 }
 
 fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {
@@ -72,14 +72,14 @@ fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {
 
     // The API server accepts some invalid policies, which are rejected here.
     let (policy, problems) =
-        Policy::parse(&key.namespace, &object).map_err(|problem| invalid(&key, &problem))?;
+        Policy::parse(&key.namespace, &object).map_err(|problem| invalid_policy(&key, &problem))?;
     match problems.first() {
-        Some(problem) => Err(invalid(&key, problem)),
+        Some(problem) => Err(invalid_policy(&key, problem)),
         None => Ok((key, policy)),
     }
 }
 
-fn invalid(key: &ObjectKey, problem: &ParseError) -> anyhow::Error {
+fn invalid_policy(key: &ObjectKey, problem: &ParseError) -> anyhow::Error {
     anyhow!("the NetworkPolicy {key}: {problem}")
 }
 
@@ -126,31 +126,39 @@ spec: {podSelector: {matchLabels: {app: back}}, ingress: []}
 
     #[test]
     fn a_chart_is_audited_with_its_namespaces() {
-        let read = read(CHART, "default").unwrap();
-        assert_eq!(read.policies[0].0, ObjectKey::new("shop", "back"));
-        assert_eq!(read.skipped, [("Service".to_string(), 1)].into());
-        assert_eq!(read.namespaces["shop"]["team"], "shop");
+        let manifests = read(CHART, "default").unwrap();
+        assert_eq!(manifests.policies[0].0, ObjectKey::new("shop", "back"));
+        assert_eq!(manifests.skipped, [("Service".to_string(), 1)].into());
+        assert_eq!(manifests.namespaces["shop"]["team"], "shop");
+
         let mut view = View::default();
-        read.apply_to(&mut view).unwrap();
-        assert_eq!((view.policies.len(), view.namespaces.len()), (1, 1));
+        manifests.apply_to(&mut view).unwrap();
+        assert_eq!(view.policies.len(), 1);
+        assert_eq!(view.namespaces.len(), 1);
+    }
+
+    /// The error of reading a manifest and applying it to an empty cluster.
+    fn error_of(text: &str) -> String {
+        match read(text, "default") {
+            Ok(manifests) => manifests.apply_to(&mut View::default()).unwrap_err().to_string(),
+            Err(error) => error.to_string(),
+        }
     }
 
     #[test]
     fn errors_are_those_of_the_server() {
-        let refusal = |text: &str| match read(text, "default") {
-            Ok(read) => read.apply_to(&mut View::default()).unwrap_err().to_string(),
-            Err(error) => error.to_string(),
-        };
         let policy = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: a}\nspec: {podSelector: {}}\n";
-        assert_eq!(refusal(policy), "namespaces \"default\" not found");
+        assert_eq!(error_of(policy), "namespaces \"default\" not found");
+
         let older = policy.replace("networking.k8s.io/v1", "extensions/v1beta1");
         assert!(
-            refusal(&older)
+            error_of(&older)
                 .starts_with("no matches for kind \"NetworkPolicy\" in version \"extensions/v1beta1\"")
         );
+
         assert!(
-            refusal(&policy.replace("NetworkPolicy", "networkpolicy")).starts_with("no matches for kind")
+            error_of(&policy.replace("NetworkPolicy", "networkpolicy")).starts_with("no matches for kind")
         );
-        assert!(refusal(&policy.replace("{name: a}", "{}")).contains("name or generateName is required"));
+        assert!(error_of(&policy.replace("{name: a}", "{}")).contains("name or generateName is required"));
     }
 }

@@ -131,15 +131,18 @@ mod tests {
 
     #[test]
     fn a_chart_is_audited_before_its_namespace_exists() {
-        let (mut before, mut ports) = (View::default(), BTreeMap::new());
+        let mut before = View::default();
+        let mut ports = BTreeMap::new();
         let manifests = manifests::read(CHART, "shop").unwrap();
         let mut target = Target {
             view: &mut before,
             ports: &mut ports,
             networks: &["10.244.0.0/24".parse().unwrap()],
         };
+
         let added = target.add_new_namespaces(&manifests, CHART, "shop").unwrap();
         assert_eq!(added, [("shop".to_string(), 3)].into());
+
         // The pods of an existing namespace are known.
         assert_eq!(
             target.add_new_namespaces(&manifests, CHART, "shop").unwrap(),

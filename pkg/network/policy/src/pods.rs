@@ -21,14 +21,14 @@ pub(crate) struct Pods {
     /// The attachments, by link name.
     pub(crate) attached: BTreeMap<String, Attachment>,
     /// Links of pods whose labels are unknown. All their traffic is denied.
-    held: BTreeSet<String>,
+    quarantined: BTreeSet<String>,
 }
 
 impl Pods {
     /// The pod that must exist in the API before it may start.
-    pub(crate) fn missing(&self, link: &str) -> Option<&ObjectKey> {
+    pub(crate) fn missing_pod(&self, link: &str) -> Option<&ObjectKey> {
         let pod = self.attached.get(link)?.pod.as_ref()?;
-        if !self.held.contains(link) || pod.late {
+        if !self.quarantined.contains(link) || pod.late {
             return None;
         }
         Some(&pod.key)
@@ -64,7 +64,7 @@ impl Pods {
             return;
         };
 
-        if self.held.remove(link) {
+        if self.quarantined.remove(link) {
             engine.release(&attachment.addresses);
         }
         if let Some(pod) = attachment.pod {
@@ -96,11 +96,11 @@ impl Pods {
                         facts.addresses.push(*address);
                     }
                 }
-                if self.held.remove(&attachment.link) {
+                if self.quarantined.remove(&attachment.link) {
                     engine.release(&attachment.addresses);
                 }
-            } else if !self.held.contains(&attachment.link) {
-                self.held.insert(attachment.link.clone());
+            } else if !self.quarantined.contains(&attachment.link) {
+                self.quarantined.insert(attachment.link.clone());
                 engine.hold(&attachment.addresses);
             }
         }

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     fn net() -> impl Strategy<Value = IpNet> {
-        // Few addresses, so that exceptions meet, including both ends of the address space.
+        // Few addresses, so that exceptions overlap, including at both ends of the address space.
         (
             prop_oneof![Just(0u32), Just(0xffff_ff00), Just(0x0a00_0000)],
             any::<u8>(),
@@ -106,13 +106,15 @@ mod tests {
             let blocks: Vec<Block> = blocks.into_iter().map(|(net, except)| Block { net, except }).collect();
             let ranges = union(Family::Ip, &blocks.iter().collect::<Vec<_>>());
             let address = IpAddr::V4(Ipv4Addr::from_bits(probe.0 | u32::from(probe.1)));
-            let meant = blocks.iter().any(|b| {
-                b.net.contains(&address) && !b.except.iter().any(|e| e.contains(&address))
+
+            let expected = blocks.iter().any(|block| {
+                block.net.contains(&address) && !block.except.iter().any(|net| net.contains(&address))
             });
-            let n = number(address);
-            prop_assert_eq!(ranges.iter().any(|(first, last)| (*first..=*last).contains(&n)), meant);
+            let is_in_ranges = ranges.iter().any(|(first, last)| (*first..=*last).contains(&number(address)));
+            prop_assert_eq!(is_in_ranges, expected);
+
             prop_assert!(ranges.iter().all(|(first, last)| first <= last));
-            prop_assert!(ranges.windows(2).all(|w| w[0].1 + 1 < w[1].0));
+            prop_assert!(ranges.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0));
         }
     }
 
@@ -124,6 +126,7 @@ mod tests {
         };
         assert_eq!(union(Family::Ip6, &[&all]), [(0, u128::MAX)]);
         assert_eq!(union(Family::Ip, &[&all]), []);
+
         let half = Block {
             net: "::/0".parse().unwrap(),
             except: vec!["8000::/1".parse().unwrap()],

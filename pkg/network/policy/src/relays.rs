@@ -7,7 +7,7 @@ use svcnet_model::{ingress_node, proxy_mode};
 
 /// The networks of another node whose relays are accepted. Empty if the node has neither relays nor an
 /// ingress, or if the networks are outside a verified cluster CIDR.
-pub(crate) fn accepted(node: &Node, range: Option<&CidrList>) -> Vec<PodCidr> {
+pub(crate) fn accepted_networks(node: &Node, range: Option<&CidrList>) -> Vec<PodCidr> {
     if !proxy_mode::relays(node) && !ingress_node::serves(node) {
         return Vec::new();
     }
@@ -23,35 +23,42 @@ mod tests {
 
     use super::*;
 
+    fn node_with_mode(mode: &str) -> Node {
+        let message = format!("services are implemented by {mode}");
+        let object = json!({
+            "spec": {"podCIDR": "10.244.2.0/24", "podCIDRs": ["10.244.2.0/24", "198.51.100.0/24"]},
+            "status": {"conditions": [{"type": "ProxyMode", "status": "True", "message": message}]},
+        });
+        serde_json::from_value(object).unwrap()
+    }
+
+    fn node_with_ingress(status: &str) -> Node {
+        let object = json!({
+            "spec": {"podCIDR": "10.244.2.0/24"},
+            "status": {"conditions": [{"type": "IngressServing", "status": status}]},
+        });
+        serde_json::from_value(object).unwrap()
+    }
+
+    fn networks_in_mode(mode: &str, range: Option<&CidrList>) -> Vec<String> {
+        let networks = accepted_networks(&node_with_mode(mode), range);
+        networks.iter().map(ToString::to_string).collect()
+    }
+
     #[test]
     fn only_relays_in_the_pod_range_are_accepted() {
-        let node = |mode: &str| -> Node {
-            let message = format!("services are implemented by {mode}");
-            let object = json!({
-                "spec": {"podCIDR": "10.244.2.0/24", "podCIDRs": ["10.244.2.0/24", "198.51.100.0/24"]},
-                "status": {"conditions": [{"type": "ProxyMode", "status": "True", "message": message}]},
-            });
-            serde_json::from_value(object).unwrap()
-        };
         let range: CidrList = "10.244.0.0/16".parse().unwrap();
-        let of = |mode, range| -> Vec<String> {
-            let networks = accepted(&node(mode), range);
-            networks.iter().map(ToString::to_string).collect()
-        };
-        assert_eq!(of("nftables", None), [""; 0]);
-        assert_eq!(of("userspace", None), ["10.244.2.0/24", "198.51.100.0/24"]);
-        assert_eq!(of("userspace", Some(&range)), ["10.244.2.0/24"]);
-        assert_eq!(accepted(&Node::default(), None), []);
-        let ingress = |status: &str| -> Node {
-            let object = json!({
-                "spec": {"podCIDR": "10.244.2.0/24"},
-                "status": {"conditions": [{"type": "IngressServing", "status": status}]},
-            });
-            serde_json::from_value(object).unwrap()
-        };
-        assert_eq!(accepted(&ingress("False"), None), []);
+        assert_eq!(networks_in_mode("nftables", None), [""; 0]);
         assert_eq!(
-            accepted(&ingress("True"), None),
+            networks_in_mode("userspace", None),
+            ["10.244.2.0/24", "198.51.100.0/24"]
+        );
+        assert_eq!(networks_in_mode("userspace", Some(&range)), ["10.244.2.0/24"]);
+
+        assert_eq!(accepted_networks(&Node::default(), None), []);
+        assert_eq!(accepted_networks(&node_with_ingress("False"), None), []);
+        assert_eq!(
+            accepted_networks(&node_with_ingress("True"), None),
             ["10.244.2.0/24".parse().unwrap()]
         );
     }

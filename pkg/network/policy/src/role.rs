@@ -29,7 +29,7 @@ use crate::pods::Pods;
 use crate::tables::Tables;
 use crate::userspace::Evaluator;
 use crate::view::Labels;
-use crate::{Config, former_flows, relays};
+use crate::{Config, relays, stale_flows};
 
 /// How long a pod's start may wait for its labels and for the kernel. kubelet retries.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ pub struct PolicyRole {
     is_restored: bool,
     attachments_changed: bool,
     reported_no_bridge_tables: bool,
-    starting: Vec<PendingAttach>,
+    pending_attaches: Vec<PendingAttach>,
     /// Whether a failure to delete connections was logged.
     has_flow_failure: bool,
 }
@@ -145,7 +145,7 @@ impl PolicyRole {
             is_restored: false,
             attachments_changed: false,
             reported_no_bridge_tables: false,
-            starting: Vec::new(),
+            pending_attaches: Vec::new(),
             has_flow_failure: false,
         })
     }
@@ -190,15 +190,15 @@ impl PolicyRole {
 /// so that the policy thread can sleep.
 async fn poll_generation(mut socket: Socket, changed: Arc<Notify>) -> Infallible {
     let mut ticks = svcnet_runtime::ticks::every(Duration::from_secs(1));
-    let mut known = None;
+    let mut previous = None;
     loop {
         ticks.tick().await;
         let generation = socket.generation().ok();
-        if generation.is_none() || generation != known {
+        if generation.is_none() || generation != previous {
             changed.notify_one();
         }
         if generation.is_some() {
-            known = generation;
+            previous = generation;
         }
     }
 }
@@ -208,7 +208,7 @@ impl Reconciler for PolicyRole {
     const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
     async fn next(&mut self) -> Option<Trigger> {
-        let deadline = self.starting.iter().map(|pod| pod.deadline).min();
+        let deadline = self.pending_attaches.iter().map(|pod| pod.deadline).min();
         let is_listed = self.is_listed();
         tokio::select! {
             Some(change) = self.namespace_changes.recv() => self.observe_namespaces(change),
@@ -220,7 +220,7 @@ impl Reconciler for PolicyRole {
             Some(request) = self.requests.recv() => self.handle_request(request),
             () = self.ruleset_changed.notified(), if is_listed => return Some(self.check()),
             () = if_any(deadline.map(sleep_until)) => {
-                self.expire();
+                self.expire_attaches();
                 return Some(Trigger::Nothing);
             }
         }
@@ -239,18 +239,21 @@ impl Reconciler for PolicyRole {
 
     async fn sync(&mut self) -> Result<(), SyncError> {
         let start = Instant::now();
-        let operations = self.tables.sync(&mut self.socket, &mut self.engine);
-        let changed = operations.and_then(|operations| Ok((operations, self.sync_antispoofing()?)));
         let failures = metrics::counter!("svcnet_policy_sync_failures_total");
-        let (operations, pins) = changed.inspect_err(|_| failures.increment(1))?;
+        let operations = self
+            .tables
+            .sync(&mut self.socket, &mut self.engine)
+            .inspect_err(|_| failures.increment(1))?;
+        let antispoofing_changes = self.sync_antispoofing().inspect_err(|_| failures.increment(1))?;
 
-        if operations + pins > 0 {
-            metrics::counter!("svcnet_policy_operations_total").increment((operations + pins) as u64);
+        let total = operations + antispoofing_changes;
+        if total > 0 {
+            metrics::counter!("svcnet_policy_operations_total").increment(total as u64);
             metrics::histogram!("svcnet_policy_sync_duration_seconds").record(start.elapsed());
             let elapsed_ms = milliseconds(start.elapsed());
             tracing::info!(
                 plan.ops = operations,
-                pins,
+                pins = antispoofing_changes,
                 elapsed_ms,
                 "NetworkPolicies programmed"
             );
@@ -258,7 +261,7 @@ impl Reconciler for PolicyRole {
 
         self.report();
         if self.is_restored {
-            self.release_starting();
+            self.complete_attaches();
         }
         Ok(())
     }
@@ -296,9 +299,9 @@ impl PolicyRole {
 
     fn observe_policies(&mut self, change: Change<NetworkPolicy>) {
         self.has_policies |= matches!(change, Change::Reset(_));
-        let known: Vec<ObjectKey> = self.engine.view().policies.keys().cloned().collect();
+        let previous: Vec<ObjectKey> = self.engine.view().policies.keys().cloned().collect();
 
-        for (key, object) in change.into_updates(known) {
+        for (key, object) in change.into_updates(previous) {
             let Some(object) = object else {
                 self.engine.set_policy(&key, None);
                 continue;
@@ -325,7 +328,7 @@ impl PolicyRole {
             if node.metadata.name.as_ref() == Some(&self.node) {
                 Some(pod_cidrs(node))
             } else {
-                Some(relays::accepted(node, self.range.as_ref()))
+                Some(relays::accepted_networks(node, self.range.as_ref()))
             }
         });
 
@@ -342,10 +345,10 @@ impl PolicyRole {
     }
 
     /// Lets the pods start whose policies the kernel enforces.
-    fn release_starting(&mut self) {
+    fn complete_attaches(&mut self) {
         let ready: Vec<PendingAttach> = self
-            .starting
-            .extract_if(.., |pod| self.pods.missing(&pod.link).is_none())
+            .pending_attaches
+            .extract_if(.., |pod| self.pods.missing_pod(&pod.link).is_none())
             .collect();
 
         let isolated: Vec<IpAddr> = ready
@@ -355,7 +358,7 @@ impl PolicyRole {
             .filter(|address| self.engine.is_isolated(*address))
             .collect();
         // A kernel may lack the netlink interface of conntrack, which must not keep pods from starting.
-        if let Err(error) = former_flows::delete(&mut self.socket, &isolated)
+        if let Err(error) = stale_flows::delete(&mut self.socket, &isolated)
             && !self.has_flow_failure
         {
             self.has_flow_failure = true;
@@ -373,7 +376,7 @@ impl PolicyRole {
         match request {
             Request::Attach(attachment, result) => {
                 let is_new = !self.pods.attached.contains_key(&attachment.link);
-                self.starting.push(PendingAttach {
+                self.pending_attaches.push(PendingAttach {
                     link: attachment.link.clone(),
                     new_addresses: if is_new {
                         attachment.addresses.clone()
@@ -435,12 +438,12 @@ impl PolicyRole {
     }
 
     /// Fails the start of pods that have waited too long.
-    fn expire(&mut self) {
+    fn expire_attaches(&mut self) {
         let now = Instant::now();
         let is_listed = self.is_listed();
 
-        for pod in self.starting.extract_if(.., |pod| pod.deadline <= now) {
-            let error = match self.pods.missing(&pod.link) {
+        for pod in self.pending_attaches.extract_if(.., |pod| pod.deadline <= now) {
+            let error = match self.pods.missing_pod(&pod.link) {
                 _ if !is_listed => AttachError::NotListed,
                 Some(missing) => AttachError::UnknownPod(missing.clone()),
                 None => AttachError::NotProgrammed,

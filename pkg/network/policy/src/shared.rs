@@ -20,7 +20,7 @@ pub struct IndexedView {
     /// The pods at each address. Two pods may briefly share an address when one replaces the other.
     pods_at: HashMap<IpAddr, BTreeSet<ObjectKey>>,
     /// Addresses of pods that the API does not know yet.
-    pub(crate) held: RefCounts<IpAddr>,
+    pub(crate) quarantined: RefCounts<IpAddr>,
     /// A version number that changes whenever the view does.
     pub(crate) version: u64,
 }
@@ -42,8 +42,8 @@ impl IndexedView {
         }
     }
 
-    pub(crate) fn is_held(&self, address: IpAddr) -> bool {
-        self.held.contains(&address)
+    pub(crate) fn is_quarantined(&self, address: IpAddr) -> bool {
+        self.quarantined.contains(&address)
     }
 
     /// Sets a namespace; `None` removes it.

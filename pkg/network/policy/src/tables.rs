@@ -97,7 +97,7 @@ impl Tables {
     fn has_first_rules(&self, socket: &mut Socket, engine: &Engine) -> Result<bool, Error> {
         for family in &self.families {
             for direction in [Direction::Egress, Direction::Ingress] {
-                if engine.is_hooked(*family, direction)
+                if engine.has_base_chain(*family, direction)
                     && !has_rule_count(socket, *family, map(direction), BASE_RULE_COUNT)?
                 {
                     return Ok(false);

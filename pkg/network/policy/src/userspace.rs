@@ -132,12 +132,12 @@ impl Evaluator {
 impl ConnectionPolicy for Evaluator {
     fn decide(&self, client: Client<'_>, endpoint: SocketAddr, protocol: Protocol) -> PolicyDecision {
         let view = self.0.view.read();
-        if !self.0.is_listed.load(Ordering::Acquire) || view.is_held(endpoint.ip()) {
+        if !self.0.is_listed.load(Ordering::Acquire) || view.is_quarantined(endpoint.ip()) {
             return PolicyDecision::Denied;
         }
 
         let pod = match client {
-            Client::Address(address) if view.is_held(address) => return PolicyDecision::Denied,
+            Client::Address(address) if view.is_quarantined(address) => return PolicyDecision::Denied,
             Client::Address(address) => {
                 return self.evaluate_in(&view, client, view.end_at(address), endpoint, protocol);
             }
@@ -184,8 +184,8 @@ mod tests {
     use crate::engine::Engine;
     use crate::model::{ObjectKey, Policy};
 
-    const NEAR: &str = "10.244.1.2";
-    const FAR: &str = "10.244.2.2";
+    const LOCAL_POD: &str = "10.244.1.2";
+    const REMOTE_POD: &str = "10.244.2.2";
     const RELAY: &str = "10.244.1.255";
 
     fn ip(text: &str) -> IpAddr {
@@ -195,7 +195,7 @@ mod tests {
     fn engine() -> Engine {
         let mut engine = Engine::new(&[Family::Ip]);
         engine.set_namespace("default", Some([].into()));
-        for (name, address) in [("near", NEAR), ("far", FAR)] {
+        for (name, address) in [("near", LOCAL_POD), ("far", REMOTE_POD)] {
             let facts = PodFacts {
                 labels: [("app".to_string(), name.to_string())].into(),
                 addresses: vec![ip(address)],
@@ -220,46 +220,75 @@ mod tests {
         evaluator.decide(client, SocketAddr::new(ip(endpoint), 80), Protocol::Tcp)
     }
 
+    /// Evaluates a connection from a pod on the host's network.
+    fn evaluate_pod(evaluator: &Evaluator, client: &ObjectKey, to: &str) -> PolicyDecision {
+        let endpoint = SocketAddr::new(ip(to), 80);
+        let client = HostNetworkPod {
+            key: client.clone(),
+            labels: BTreeMap::new(),
+            addresses: vec![ip("192.0.2.1")],
+        };
+        evaluator.decide(Client::Pod(&client), endpoint, Protocol::Tcp)
+    }
+
     #[test]
     fn both_ends_are_evaluated_and_other_nodes_see_the_relay_address() {
         let mut engine = engine();
         let evaluator = Evaluator::new(engine.shared_view());
         evaluator.set_networks(&["10.244.1.0/24".parse().unwrap()]);
         assert_eq!(
-            evaluate(&evaluator, NEAR, FAR),
+            evaluate(&evaluator, LOCAL_POD, REMOTE_POD),
             PolicyDecision::Denied,
             "nothing is listed yet"
         );
+
         evaluator.publish();
         let relayed = PolicyDecision::Allowed {
             from: Some(ip(RELAY)),
         };
-        let plain = PolicyDecision::Allowed { from: None };
-        assert_eq!(evaluate(&evaluator, NEAR, FAR), relayed);
+        let direct = PolicyDecision::Allowed { from: None };
+        assert_eq!(evaluate(&evaluator, LOCAL_POD, REMOTE_POD), relayed);
         assert_eq!(
-            evaluate(&evaluator, "192.0.2.1", NEAR),
-            plain,
+            evaluate(&evaluator, "192.0.2.1", LOCAL_POD),
+            direct,
             "pods accept their own node"
         );
-        assert_eq!(evaluate(&evaluator, NEAR, "10.244.2.9"), plain, "not a known pod");
+        assert_eq!(
+            evaluate(&evaluator, LOCAL_POD, "10.244.2.9"),
+            direct,
+            "not a known pod"
+        );
+
         isolate(
             &mut engine,
             "far",
             &json!({"ingress": [{"from": [{"ipBlock": {"cidr": "10.244.1.2/32"}}]}]}),
         );
-        assert_eq!(evaluate(&evaluator, NEAR, FAR), relayed);
-        assert_eq!(evaluate(&evaluator, "192.0.2.1", FAR), PolicyDecision::Denied);
+        assert_eq!(evaluate(&evaluator, LOCAL_POD, REMOTE_POD), relayed);
+        assert_eq!(
+            evaluate(&evaluator, "192.0.2.1", REMOTE_POD),
+            PolicyDecision::Denied
+        );
+
         isolate(
             &mut engine,
             "near",
             &json!({"policyTypes": ["Egress"], "egress": [{"ports": [{"port": 443}]}]}),
         );
-        assert_eq!(evaluate(&evaluator, NEAR, FAR), PolicyDecision::Denied);
-        assert_eq!(evaluate(&evaluator, NEAR, NEAR), plain, "a pod reaches itself");
-        engine.hold(&[ip(NEAR)]);
-        assert_eq!(evaluate(&evaluator, NEAR, NEAR), PolicyDecision::Denied);
-        engine.release(&[ip(NEAR)]);
-        assert_eq!(evaluate(&evaluator, NEAR, NEAR), plain);
+        assert_eq!(
+            evaluate(&evaluator, LOCAL_POD, REMOTE_POD),
+            PolicyDecision::Denied
+        );
+        assert_eq!(
+            evaluate(&evaluator, LOCAL_POD, LOCAL_POD),
+            direct,
+            "a pod reaches itself"
+        );
+
+        engine.hold(&[ip(LOCAL_POD)]);
+        assert_eq!(evaluate(&evaluator, LOCAL_POD, LOCAL_POD), PolicyDecision::Denied);
+        engine.release(&[ip(LOCAL_POD)]);
+        assert_eq!(evaluate(&evaluator, LOCAL_POD, LOCAL_POD), direct);
     }
 
     #[test]
@@ -269,39 +298,44 @@ mod tests {
         evaluator.set_networks(&["10.244.1.0/24".parse().unwrap()]);
         evaluator.publish();
         engine.set_namespace("edge", Some([("zone".to_string(), "edge".to_string())].into()));
+
         let client = ObjectKey::new("edge", "controller");
         let from_edge =
             json!({"ingress": [{"from": [{"namespaceSelector": {"matchLabels": {"zone": "edge"}}}]}]});
-        let ask = |client: &ObjectKey, to: &str| {
-            let endpoint = SocketAddr::new(ip(to), 80);
-            let client = HostNetworkPod {
-                key: client.clone(),
-                labels: BTreeMap::new(),
-                addresses: vec![ip("192.0.2.1")],
-            };
-            evaluator.decide(Client::Pod(&client), endpoint, Protocol::Tcp)
-        };
         let other = ObjectKey::new("default", "other");
+
         isolate(&mut engine, "near", &from_edge);
         isolate(&mut engine, "far", &from_edge);
-        assert_eq!(ask(&client, NEAR), PolicyDecision::Allowed { from: None });
+        assert_eq!(
+            evaluate_pod(&evaluator, &client, LOCAL_POD),
+            PolicyDecision::Allowed { from: None }
+        );
         let relayed = PolicyDecision::Allowed {
             from: Some(ip(RELAY)),
         };
-        assert_eq!(ask(&client, FAR), relayed);
-        assert_eq!(ask(&other, NEAR), PolicyDecision::Denied);
+        assert_eq!(evaluate_pod(&evaluator, &client, REMOTE_POD), relayed);
+        assert_eq!(
+            evaluate_pod(&evaluator, &other, LOCAL_POD),
+            PolicyDecision::Denied
+        );
+
         isolate(
             &mut engine,
             "near",
             &json!({"ingress": [{"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]}]}),
         );
         assert_eq!(
-            ask(&client, NEAR),
+            evaluate_pod(&evaluator, &client, LOCAL_POD),
             PolicyDecision::Allowed { from: None },
             "by its address"
         );
+
         isolate(&mut engine, "near", &json!({"ingress": []}));
-        assert_eq!(ask(&client, NEAR), PolicyDecision::Denied, "also on its own node");
+        assert_eq!(
+            evaluate_pod(&evaluator, &client, LOCAL_POD),
+            PolicyDecision::Denied,
+            "also on its own node"
+        );
     }
 
     #[test]
@@ -310,15 +344,19 @@ mod tests {
         let evaluator = Evaluator::new(engine.shared_view());
         evaluator.publish();
         isolate(&mut engine, "far", &json!({"ingress": []}));
-        assert_eq!(evaluate(&evaluator, NEAR, FAR), PolicyDecision::Denied);
+        assert_eq!(
+            evaluate(&evaluator, LOCAL_POD, REMOTE_POD),
+            PolicyDecision::Denied
+        );
+
         let facts = PodFacts {
-            addresses: vec![ip(FAR)],
+            addresses: vec![ip(REMOTE_POD)],
             ..PodFacts::default()
         };
         engine.set_pod(&ObjectKey::new("default", "successor"), Some(facts));
         engine.set_pod(&ObjectKey::new("default", "far"), None);
         assert!(matches!(
-            evaluate(&evaluator, NEAR, FAR),
+            evaluate(&evaluator, LOCAL_POD, REMOTE_POD),
             PolicyDecision::Allowed { .. }
         ));
     }
@@ -328,11 +366,14 @@ mod tests {
         let mut engine = engine();
         let evaluator = Evaluator::new(engine.shared_view());
         let mut changes = evaluator.changes();
+
         evaluator.publish();
         assert!(changes.has_changed().unwrap());
         changes.borrow_and_update();
+
         evaluator.publish();
         assert!(!changes.has_changed().unwrap(), "nothing is new");
+
         isolate(&mut engine, "far", &json!({"ingress": []}));
         evaluator.publish();
         assert!(changes.has_changed().unwrap());

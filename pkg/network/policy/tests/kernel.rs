@@ -1,4 +1,4 @@
-//! The role in a network namespace: what the kernel holds, what nft prints, and repair after changes by other
+//! Runs the role in a network namespace: the kernel's tables, nft's output, and repair after changes by other
 //! programs.
 #![allow(
     clippy::unwrap_used,
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A role that runs in a namespace with the given objects.
-struct Running {
+struct RunningRole {
     namespaces: mpsc::Sender<Change<Namespace>>,
     pods: mpsc::Sender<Change<Pod>>,
     policies: mpsc::Sender<Change<NetworkPolicy>>,
@@ -42,13 +42,16 @@ struct Running {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Running {
+impl RunningRole {
     fn start(ns: &NetNs) -> Self {
         let (namespaces, from_namespaces) = mpsc::channel(64);
         let (pods, from_pods) = mpsc::channel(64);
         let (policies, from_policies) = mpsc::channel(64);
-        let (health, shutdown) = (Health::default(), CancellationToken::new());
-        let (its_health, its_shutdown) = (health.clone(), shutdown.clone());
+        let health = Health::default();
+        let shutdown = CancellationToken::new();
+
+        let role_health = health.clone();
+        let role_shutdown = shutdown.clone();
         let ns = NetNs::open_path(ns.path()).unwrap();
         let (sender, handles) = std::sync::mpsc::channel();
         let thread = thread::spawn(move || {
@@ -58,14 +61,15 @@ impl Running {
                 .build()
                 .unwrap();
             runtime.block_on(async {
-                let nowhere = kube::Config::new("http://127.0.0.1:9".parse().unwrap());
-                let client = kube::Client::try_from(nowhere).unwrap();
+                let unreachable = kube::Config::new("http://127.0.0.1:9".parse().unwrap());
+                let client = kube::Client::try_from(unreachable).unwrap();
+
                 let context = Context {
                     node_name: "n1".to_string(),
-                    informers: Informers::new(client.clone(), None, its_shutdown.clone()),
+                    informers: Informers::new(client.clone(), None, role_shutdown.clone()),
                     client,
-                    health: its_health,
-                    shutdown: its_shutdown,
+                    health: role_health,
+                    shutdown: role_shutdown,
                     data_dir: "/nonexistent".into(),
                     run_dir: "/nonexistent".into(),
                 };
@@ -73,12 +77,14 @@ impl Running {
                     families: vec![Family::Ip, Family::Ip6],
                     relays: false,
                 };
+
                 let role =
                     PolicyRole::fed(&config, &context, from_namespaces, from_pods, from_policies).unwrap();
                 sender.send((role.attacher(), role.evaluator())).unwrap();
                 role.run().await.unwrap();
             });
         });
+
         let (attacher, evaluator) = handles.recv().unwrap();
         Self {
             namespaces,
@@ -92,7 +98,8 @@ impl Running {
         }
     }
 
-    fn all(self, namespaces: &[Value], pods: &[Value], policies: &[Value]) -> Self {
+    /// Sends the initial lists, and waits until the role is ready.
+    fn with_objects(self, namespaces: &[Value], pods: &[Value], policies: &[Value]) -> Self {
         self.namespaces
             .blocking_send(Change::Reset(objects(namespaces)))
             .unwrap();
@@ -100,30 +107,36 @@ impl Running {
         self.policies
             .blocking_send(Change::Reset(objects(policies)))
             .unwrap();
+
         let health = self.health.clone();
-        until("the role is ready", || health.report().0);
+        wait_until("the role is ready", || health.report().0);
         self
+    }
+
+    fn apply_pod(&self, pod: &Value) {
+        self.pods.blocking_send(Change::Apply(object(pod))).unwrap();
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningRole {
     fn drop(&mut self) {
         self.shutdown.cancel();
-        let ended = self.thread.take().unwrap().join();
-        assert!(ended.is_ok() || thread::panicking());
+        let result = self.thread.take().unwrap().join();
+        assert!(result.is_ok() || thread::panicking());
     }
+}
+
+fn object<K: serde::de::DeserializeOwned>(value: &Value) -> Arc<K> {
+    Arc::new(serde_json::from_value(value.clone()).unwrap())
 }
 
 fn objects<K: serde::de::DeserializeOwned>(values: &[Value]) -> Vec<Arc<K>> {
-    values
-        .iter()
-        .map(|value| Arc::new(serde_json::from_value(value.clone()).unwrap()))
-        .collect()
+    values.iter().map(object).collect()
 }
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let begin = Instant::now();
-    while !holds() {
+    while !condition() {
         assert!(begin.elapsed() < DEADLINE, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(20));
     }
@@ -137,6 +150,19 @@ fn run(ns: &NetNs, command: &str) -> (bool, String) {
         (output.status.success(), text)
     })
     .unwrap()
+}
+
+fn nft_list(ns: &NetNs, object: &str) -> String {
+    run(ns, &format!("nft list {object}")).1
+}
+
+/// The first line of the IPv4 table's listing, with the handle that changes when the table is rebuilt.
+fn table_handle(ns: &NetNs) -> String {
+    run(ns, "nft -a list table ip svcnet-policy | head -1").1
+}
+
+fn base_chain_count(listing: &str) -> usize {
+    listing.matches("hook postrouting priority filter").count()
 }
 
 fn pod(name: &str, labels: &Value, addresses: &[&str], node: &str) -> Value {
@@ -193,7 +219,8 @@ fn namespace() -> OwnedNetNs {
 fn nft_prints_what_the_kernel_holds() {
     let ns = namespace();
     let [namespaces, pods, policies] = cluster();
-    let _running = Running::start(&ns).all(&namespaces, &pods, &policies);
+    let _running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+
     let (ok, text) = run(
         &ns,
         "nft list table ip svcnet-policy && nft -j list ruleset | jq -e .nftables > /dev/null",
@@ -219,6 +246,7 @@ fn nft_prints_what_the_kernel_holds() {
     ] {
         assert!(text.contains(line), "{line}\n{text}");
     }
+
     let (ok, text) = run(&ns, "nft list table ip6 svcnet-policy");
     assert!(
         ok && text.contains("elements = { fd00::/64 }") && text.contains("fd00::1 : jump in/default/web"),
@@ -226,11 +254,19 @@ fn nft_prints_what_the_kernel_holds() {
     );
 }
 
+fn send_denied_datagrams() {
+    for (from, to) in [("0.0.0.0:0", "10.0.0.1:53"), ("[::]:0", "[fd00::1]:54")] {
+        _ = UdpSocket::bind(from).unwrap().send_to(b"x", to);
+    }
+}
+
 #[test]
 fn denied_connections_are_reported_with_their_policies() {
-    let (ns, peer) = (namespace(), namespace());
+    let ns = namespace();
+    let peer = namespace();
     let [namespaces, pods, policies] = cluster();
-    let running = Running::start(&ns).all(&namespaces, &pods, &policies);
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+
     // The node forwards what a client sends to the pod `web`.
     let (ok, text) = run(
         &ns,
@@ -258,14 +294,10 @@ fn denied_connections_are_reported_with_their_policies() {
             .evaluator
             .decide(client, "10.0.0.1:80".parse().unwrap(), Protocol::Tcp);
     }
+
     let mut lines = Vec::new();
-    until("both families have a drop", || {
-        let send = || {
-            for (from, to) in [("0.0.0.0:0", "10.0.0.1:53"), ("[::]:0", "[fd00::1]:54")] {
-                _ = std::net::UdpSocket::bind(from).unwrap().send_to(b"x", to);
-            }
-        };
-        peer.run(send).unwrap();
+    wait_until("both families have a drop", || {
+        peer.run(send_denied_datagrams).unwrap();
         let recent = ns.run(|| running.evaluator.recent_drops()).unwrap().unwrap();
         lines.clear();
         for flow in recent.drops {
@@ -277,6 +309,7 @@ fn denied_connections_are_reported_with_their_policies() {
         }
         lines.len() >= 3
     });
+
     assert_eq!(
         lines,
         [
@@ -287,11 +320,10 @@ fn denied_connections_are_reported_with_their_policies() {
     );
 
     // Recorded drops are no reason to rebuild the table, and do not break a saved ruleset.
-    let handle = || run(&ns, "nft -a list table ip svcnet-policy | head -1").1;
-    let first = handle();
+    let first = table_handle(&ns);
     drop(running);
-    drop(Running::start(&ns).all(&namespaces, &pods, &policies));
-    assert_eq!(handle(), first);
+    drop(RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies));
+    assert_eq!(table_handle(&ns), first);
     let (ok, text) = run(
         &ns,
         "saved=$(nft list ruleset) && printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
@@ -304,16 +336,18 @@ fn denied_connections_are_reported_with_their_policies() {
 fn a_saved_ruleset_loads_again() {
     let ns = namespace();
     let [namespaces, pods, policies] = cluster();
-    let running = Running::start(&ns).all(&namespaces, &pods, &policies);
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+
     let addresses = ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap());
     running.attacher.restore(vec![Attachment {
         addresses: addresses.to_vec(),
         ..attachment("web", None, "10.0.0.1")
     }]);
-    until("frames of the pod are checked", || {
+    wait_until("frames of the pod are checked", || {
         let (_, text) = run(&ns, "nft list set bridge svcnet-policy targets6");
         text.contains("veth-web")
     });
+
     let (ok, text) = run(
         &ns,
         "saved=$(nft list ruleset) && printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
@@ -325,14 +359,16 @@ fn a_saved_ruleset_loads_again() {
 fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
     let ns = namespace();
     let [namespaces, pods, policies] = cluster();
-    let running = Running::start(&ns).all(&namespaces, &pods, &policies);
-    let handle = || run(&ns, "nft -a list table ip svcnet-policy | head -1").1;
-    let listing = || run(&ns, "nft list ruleset").1;
-    let (first, whole) = (handle(), listing());
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    let first = table_handle(&ns);
+    let complete = nft_list(&ns, "ruleset");
+
     drop(running);
-    assert_eq!(handle(), first, "the table stays when the role ends");
-    let running = Running::start(&ns).all(&namespaces, &pods, &policies);
-    assert_eq!(handle(), first, "intact tables are not rebuilt");
+    assert_eq!(table_handle(&ns), first, "the table stays when the role ends");
+
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    assert_eq!(table_handle(&ns), first, "intact tables are not rebuilt");
+
     for change in [
         "nft flush ruleset",
         "nft flush table ip6 svcnet-policy",
@@ -346,29 +382,36 @@ fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
     ] {
         let (ok, text) = run(&ns, change);
         assert!(ok, "{change}: {text}");
-        assert_ne!(listing(), whole, "{change}");
-        until(change, || listing() == whole);
+        assert_ne!(nft_list(&ns, "ruleset"), complete, "{change}");
+        wait_until(change, || nft_list(&ns, "ruleset") == complete);
     }
+
     // Base chains exist only while they isolate a pod.
-    let bases = |text: &str| text.matches("hook postrouting priority filter").count();
-    assert_eq!(bases(&whole), 4, "each way in both families:\n{whole}");
+    assert_eq!(
+        base_chain_count(&complete),
+        4,
+        "each way in both families:\n{complete}"
+    );
+
     // A new pod is one element more in each set. A deleted policy leaves nothing behind.
     let till2 = pod("till2", &json!({"app": "till"}), &["10.0.1.2"], "n2");
-    let [till2] = objects(&[till2]).try_into().ok().unwrap();
-    running.pods.blocking_send(Change::Apply(till2)).unwrap();
-    until("till2 is there", || listing().contains("10.0.1.2"));
-    for gone in &policies {
-        let [gone] = objects(std::slice::from_ref(gone)).try_into().ok().unwrap();
-        running.policies.blocking_send(Change::Delete(gone)).unwrap();
+    running.apply_pod(&till2);
+    wait_until("till2 is there", || nft_list(&ns, "ruleset").contains("10.0.1.2"));
+
+    for policy in &policies {
+        running
+            .policies
+            .blocking_send(Change::Delete(object(policy)))
+            .unwrap();
     }
-    until("nothing of the policies is left", || {
-        let text = listing();
+    wait_until("nothing of the policies is left", || {
+        let text = nft_list(&ns, "ruleset");
         !text.contains("default")
             && !text.contains("pods-")
             && !text.contains("timeout")
             && !text.contains("10.0.")
             && text.contains("egress-pods")
-            && bases(&text) == 0
+            && base_chain_count(&text) == 0
     });
 }
 
@@ -389,42 +432,39 @@ fn attachment(name: &str, uid: Option<&str>, address: &str) -> Attachment {
 fn a_late_pod_starts_and_cannot_communicate_until_the_api_knows_it() {
     let ns = namespace();
     let [namespaces, _, policies] = cluster();
-    let running = Running::start(&ns).all(&namespaces, &[], &policies);
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &[], &policies);
     running.attacher.restore(Vec::new());
-    let list = |set: &str| run(&ns, &format!("nft list {set}")).1;
+
     let mut late = attachment("late", Some("uid-of-runtime"), "10.0.0.9");
     if let Some(pod) = &mut late.pod {
         pod.late = true;
     }
     running.attacher.attach(late).unwrap();
-    let held = |set: &str| list(&format!("set ip svcnet-policy {set}")).contains("10.0.0.9");
-    assert!(held("ingress-pods") && held("egress-pods"));
-    let knows = || {
+    let is_in_set = |set: &str| nft_list(&ns, &format!("set ip svcnet-policy {set}")).contains("10.0.0.9");
+    assert!(is_in_set("ingress-pods") && is_in_set("egress-pods"));
+    let has_pod = || {
         running
             .attacher
             .knows(&ObjectKey::new("default", "late"), "uid-of-runtime")
     };
-    assert!(!knows());
+    assert!(!has_pod());
 
     // The object that the CNI daemon creates has a uid of its own, and gets the runtime's once its labels are
     // complete.
-    let mut made = pod("late", &json!({}), &["10.0.0.9"], "n1");
-    let send = |value: &Value| {
-        let [object] = objects(std::slice::from_ref(value)).try_into().ok().unwrap();
-        running.pods.blocking_send(Change::Apply(object)).unwrap();
-    };
-    send(&made);
-    made["metadata"]["labels"] = json!({"app": "web"});
-    made["metadata"]["annotations"] = json!({"svcnet.io/runtime-uid": "uid-of-runtime"});
-    send(&made);
-    until("its policy is in force", || {
-        list("map ip svcnet-policy ingress").contains("10.0.0.9 : jump in/default/web")
+    let mut created = pod("late", &json!({}), &["10.0.0.9"], "n1");
+    running.apply_pod(&created);
+    created["metadata"]["labels"] = json!({"app": "web"});
+    created["metadata"]["annotations"] = json!({"svcnet.io/runtime-uid": "uid-of-runtime"});
+    running.apply_pod(&created);
+    wait_until("its policy is in force", || {
+        nft_list(&ns, "map ip svcnet-policy ingress").contains("10.0.0.9 : jump in/default/web")
     });
-    assert!(knows());
-    made["metadata"]["labels"] = json!({"app": "free"});
-    send(&made);
-    until("no policy is about it", || {
-        !held("ingress-pods") && !held("egress-pods")
+    assert!(has_pod());
+
+    created["metadata"]["labels"] = json!({"app": "free"});
+    running.apply_pod(&created);
+    wait_until("no policy is about it", || {
+        !is_in_set("ingress-pods") && !is_in_set("egress-pods")
     });
 }
 
@@ -433,23 +473,22 @@ fn a_pod_is_isolated_before_it_starts() {
     let ns = namespace();
     let [namespaces, _, policies] = cluster();
     let mut pending = pod("web", &json!({"app": "web"}), &[], "n1");
-    let running = Running::start(&ns).all(&namespaces, &[pending.clone()], &policies);
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &[pending.clone()], &policies);
     running.attacher.restore(Vec::new());
-    let list = |set: &str| run(&ns, &format!("nft list {set}")).1;
 
     // The API knows the pod, but not its address.
-    let knows = |name: &str, uid: &str| running.attacher.knows(&ObjectKey::new("default", name), uid);
-    assert!(knows("web", "uid-web") && !knows("web", "uid-earlier") && !knows("late", "uid-late"));
+    let has_pod = |name: &str, uid: &str| running.attacher.knows(&ObjectKey::new("default", name), uid);
+    assert!(has_pod("web", "uid-web") && !has_pod("web", "uid-earlier") && !has_pod("late", "uid-late"));
     running
         .attacher
         .attach(attachment("web", Some("uid-web"), "10.0.0.1"))
         .unwrap();
-    let chains = list("map ip svcnet-policy ingress");
+    let chains = nft_list(&ns, "map ip svcnet-policy ingress");
     assert!(chains.contains("10.0.0.1 : jump in/default/web"), "{chains}");
-    let pinned = list("set bridge svcnet-policy addresses");
+    let addresses = nft_list(&ns, "set bridge svcnet-policy addresses");
     assert!(
-        pinned.contains("\"veth-web\" . 0a:58:0a:00:00:01 . 10.0.0.1"),
-        "{pinned}"
+        addresses.contains("\"veth-web\" . 0a:58:0a:00:00:01 . 10.0.0.1"),
+        "{addresses}"
     );
 
     // Without a MAC address, source addresses are not checked.
@@ -458,47 +497,46 @@ fn a_pod_is_isolated_before_it_starts() {
         ..attachment("any", None, "10.0.0.8")
     };
     running.attacher.attach(free).unwrap();
-    assert!(!list("set bridge svcnet-policy links").contains("veth-any"));
+    assert!(!nft_list(&ns, "set bridge svcnet-policy links").contains("veth-any"));
 
     // The API does not know this pod, which may not communicate until then.
     let attacher = running.attacher.clone();
     let waiting = thread::spawn(move || attacher.attach(attachment("late", Some("uid-late"), "10.0.0.9")));
-    until("the late pod is held", || {
-        list("set ip svcnet-policy egress-pods").contains("10.0.0.9")
+    wait_until("the late pod is held", || {
+        nft_list(&ns, "set ip svcnet-policy egress-pods").contains("10.0.0.9")
     });
-    assert!(!list("map ip svcnet-policy egress").contains("10.0.0.9") && !waiting.is_finished());
+    assert!(!nft_list(&ns, "map ip svcnet-policy egress").contains("10.0.0.9") && !waiting.is_finished());
+
     // An earlier pod of the same name does not count.
     let mut late = pod("late", &json!({"app": "web"}), &[], "n1");
     late["metadata"]["uid"] = json!("uid-earlier");
-    let send = |value: &Value| {
-        let [object] = objects(std::slice::from_ref(value)).try_into().ok().unwrap();
-        running.pods.blocking_send(Change::Apply(object)).unwrap();
-    };
-    send(&late);
+    running.apply_pod(&late);
     late["metadata"]["uid"] = json!("uid-late");
-    send(&late);
+    running.apply_pod(&late);
     assert_eq!(waiting.join().unwrap(), Ok(()));
-    assert!(list("map ip svcnet-policy egress").contains("10.0.0.9 : jump out/default/web"));
+    assert!(nft_list(&ns, "map ip svcnet-policy egress").contains("10.0.0.9 : jump out/default/web"));
 
     // A pod that the API never knows has no labels, and no policy applies to it.
     running
         .attacher
         .attach(attachment("podman", None, "10.0.0.20"))
         .unwrap();
-    assert!(!list("set ip svcnet-policy ingress-pods").contains("10.0.0.20"));
+    assert!(!nft_list(&ns, "set ip svcnet-policy ingress-pods").contains("10.0.0.20"));
 
     // A pod stays isolated when its object is deleted before it has terminated.
     pending["metadata"]["deletionTimestamp"] = json!("2026-11-26T12:00:00Z");
-    let [object] = objects(&[pending]).try_into().ok().unwrap();
-    running.pods.blocking_send(Change::Delete(object)).unwrap();
+    running
+        .pods
+        .blocking_send(Change::Delete(object(&pending)))
+        .unwrap();
     running
         .attacher
         .attach(attachment("podman", None, "10.0.0.20"))
         .unwrap();
-    assert!(list("map ip svcnet-policy ingress").contains("10.0.0.1 : jump in/default/web"));
+    assert!(nft_list(&ns, "map ip svcnet-policy ingress").contains("10.0.0.1 : jump in/default/web"));
     running.attacher.detach("veth-web");
-    until("the address is released", || {
-        !list("ruleset").contains("10.0.0.1 ")
+    wait_until("the address is released", || {
+        !nft_list(&ns, "ruleset").contains("10.0.0.1 ")
     });
 
     // A pod that the API does not know in time is refused, with the reason.
@@ -509,7 +547,32 @@ fn a_pod_is_isolated_before_it_starts() {
         refused,
         Err(AttachError::UnknownPod(ObjectKey::new("default", "nobody")))
     );
-    until("nothing is left of it", || !list("ruleset").contains("10.0.0.30"));
+    wait_until("nothing is left of it", || {
+        !nft_list(&ns, "ruleset").contains("10.0.0.30")
+    });
+}
+
+/// Creates five UDP flows, four of which involve an address of the pod `web`.
+fn create_flows(ns: &NetNs) {
+    for (from, to) in [
+        ("10.0.0.1", "10.0.0.2"),
+        ("10.0.0.2", "10.0.0.1"),
+        ("10.0.0.2", "10.0.0.3"),
+        ("fd00::1", "fd00::2"),
+        ("fd00::2", "fd00::1"),
+    ] {
+        let socket = ns.run(|| UdpSocket::bind((from, 7000))).unwrap().unwrap();
+        socket.send_to(b"x", (to, 7001)).unwrap();
+    }
+}
+
+/// The numbers of UDP conntrack entries for IPv4 and IPv6.
+fn flow_counts(ns: &NetNs) -> [usize; 2] {
+    let mut socket = ns.run(Socket::open).unwrap().unwrap();
+    [Family::Ip, Family::Ip6].map(|family| {
+        let entries = conntrack::list(&mut socket, family, conntrack::UDP, |_| true);
+        entries.unwrap().len()
+    })
 }
 
 #[test]
@@ -517,7 +580,7 @@ fn an_isolated_pod_inherits_no_connection_of_its_address() {
     let ns = namespace();
     let [namespaces, _, policies] = cluster();
     let pending = pod("web", &json!({"app": "web"}), &[], "n1");
-    let running = Running::start(&ns).all(&namespaces, &[pending], &policies);
+    let running = RunningRole::start(&ns).with_objects(&namespaces, &[pending], &policies);
     running.attacher.restore(Vec::new());
     running
         .attacher
@@ -527,35 +590,16 @@ fn an_isolated_pod_inherits_no_connection_of_its_address() {
         ip address add fd00::1 dev lo nodad && ip address add fd00::2 dev lo nodad";
     assert!(run(&ns, setup).0);
 
-    let send = || {
-        for (from, to) in [
-            ("10.0.0.1", "10.0.0.2"),
-            ("10.0.0.2", "10.0.0.1"),
-            ("10.0.0.2", "10.0.0.3"),
-            ("fd00::1", "fd00::2"),
-            ("fd00::2", "fd00::1"),
-        ] {
-            let socket = ns.run(|| UdpSocket::bind((from, 7000))).unwrap().unwrap();
-            socket.send_to(b"x", (to, 7001)).unwrap();
-        }
-    };
-    let flows = || {
-        let mut socket = ns.run(Socket::open).unwrap().unwrap();
-        [Family::Ip, Family::Ip6].map(|family| {
-            let listed = conntrack::list(&mut socket, family, conntrack::UDP, |_| true);
-            listed.unwrap().len()
-        })
-    };
     let mut web = attachment("web", Some("uid-web"), "10.0.0.1");
     web.addresses.push("fd00::1".parse().unwrap());
 
-    send();
-    assert_eq!(flows(), [3, 2]);
+    create_flows(&ns);
+    assert_eq!(flow_counts(&ns), [3, 2]);
     running.attacher.attach(web.clone()).unwrap();
-    assert_eq!(flows(), [1, 0]);
+    assert_eq!(flow_counts(&ns), [1, 0]);
 
     // The repair of its link attaches a running pod again.
-    send();
+    create_flows(&ns);
     running.attacher.attach(web).unwrap();
-    assert_eq!(flows(), [3, 2]);
+    assert_eq!(flow_counts(&ns), [3, 2]);
 }

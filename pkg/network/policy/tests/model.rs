@@ -43,6 +43,7 @@ impl Tables {
         for (family, op) in &plan.ops {
             self.families.entry(*family).or_default().apply(op);
         }
+
         // A base chain exists only while it isolates an address.
         for table in self.families.values() {
             let isolating: BTreeSet<_> = table.isolated.iter().map(|(direction, _)| *direction).collect();
@@ -52,15 +53,15 @@ impl Tables {
 }
 
 impl Table {
-    fn is_referred(&self, name: &Name) -> bool {
-        let rules = self.chains.values().flatten();
-        rules.into_iter().any(|rule| match rule {
+    fn is_referenced(&self, name: &Name) -> bool {
+        let is_in_rule = self.chains.values().flatten().any(|rule| match rule {
             RuleSpec::Jump(to) => to == name,
             RuleSpec::Accept { peer, port, .. } => {
                 *peer == PeerMatch::In(name.clone())
                     || matches!(port, PortsMatch::In(_, set) | PortsMatch::Named(_, set) if set == name)
             }
-        }) || self.chain_of.values().any(|chain| chain == name)
+        });
+        is_in_rule || self.chain_of.values().any(|chain| chain == name)
     }
 
     fn apply(&mut self, op: &Operation) {
@@ -92,44 +93,56 @@ impl Table {
                         }
                     }
                 }
+
                 let rules = self.chains.get_mut(&chain.name).unwrap();
                 assert!(rules.is_empty(), "{op}");
                 rules.clone_from(&chain.rules);
             }
-            Operation::Hook(d) => assert!(self.hooked.insert(*d), "{op}"),
-            Operation::Unhook(d) => assert!(self.hooked.remove(d), "{op}"),
-            Operation::Unmap(d, a) => assert!(self.chain_of.remove(&(*d, *a)).is_some(), "{op}"),
-            Operation::Unisolate(d, a) => assert!(self.isolated.remove(&(*d, *a)), "{op}"),
-            Operation::Isolate(d, a) => assert!(self.isolated.insert((*d, *a)), "{op}"),
-            Operation::Map(d, a, chain) => {
+            Operation::Hook(direction) => assert!(self.hooked.insert(*direction), "{op}"),
+            Operation::Unhook(direction) => assert!(self.hooked.remove(direction), "{op}"),
+            Operation::Unmap(direction, address) => {
+                assert!(self.chain_of.remove(&(*direction, *address)).is_some(), "{op}")
+            }
+            Operation::Unisolate(direction, address) => {
+                assert!(self.isolated.remove(&(*direction, *address)), "{op}")
+            }
+            Operation::Isolate(direction, address) => {
+                assert!(self.isolated.insert((*direction, *address)), "{op}")
+            }
+            Operation::Map(direction, address, chain) => {
                 assert!(self.chains.contains_key(chain), "{op}");
-                assert!(self.chain_of.insert((*d, *a), chain.clone()).is_none(), "{op}");
+                assert!(
+                    self.chain_of
+                        .insert((*direction, *address), chain.clone())
+                        .is_none(),
+                    "{op}"
+                );
             }
             Operation::DeleteChain(chain) => {
-                assert!(!self.is_referred(chain), "{op}");
+                assert!(!self.is_referenced(chain), "{op}");
                 assert_eq!(self.chains.remove(chain), Some(Vec::new()), "{op}");
             }
             Operation::DeleteElement(set, element) => {
                 assert!(self.sets.get_mut(set).unwrap().1.remove(element), "{op}");
             }
             Operation::DeleteSet(set) => {
-                assert!(!self.is_referred(set), "{op}");
+                assert!(!self.is_referenced(set), "{op}");
                 self.sets.remove(set).unwrap();
             }
         }
     }
 
-    /// As the base chains do for a packet of that connection.
-    fn passes(&self, from: IpAddr, to: IpAddr, target: Target) -> bool {
+    /// Evaluates a packet of a connection as the base chains do.
+    fn allows(&self, from: IpAddr, to: IpAddr, target: Target) -> bool {
         [(Direction::Egress, from), (Direction::Ingress, to)]
             .into_iter()
-            .all(|place| {
-                !self.hooked.contains(&place.0)
-                    || !self.isolated.contains(&place)
+            .all(|key| {
+                !self.hooked.contains(&key.0)
+                    || !self.isolated.contains(&key)
                     || from == to
                     || self
                         .chain_of
-                        .get(&place)
+                        .get(&key)
                         .is_some_and(|chain| self.accepts(chain, from, to, target))
             })
     }
@@ -148,41 +161,41 @@ impl Table {
                 } else {
                     to
                 };
-                self.is_peer(peer, other) && self.is_port(port, to, target)
+                self.matches_peer(peer, other) && self.matches_port(port, to, target)
             }
         })
     }
 
-    fn is_peer(&self, peer: &PeerMatch, address: IpAddr) -> bool {
+    fn matches_peer(&self, peer: &PeerMatch, address: IpAddr) -> bool {
         let PeerMatch::In(set) = peer else { return true };
         let (spec, elements) = &self.sets[set];
         match (&spec.content, address) {
-            (Content::Blocks(ranges, _), IpAddr::V4(a)) => {
-                let number = u128::from(a.to_bits());
+            (Content::Blocks(ranges, _), IpAddr::V4(address)) => {
+                let number = u128::from(address.to_bits());
                 ranges
                     .iter()
                     .any(|(first, last)| (*first..=*last).contains(&number))
             }
-            (Content::Blocks(_, ranges), IpAddr::V6(a)) => ranges
+            (Content::Blocks(_, ranges), IpAddr::V6(address)) => ranges
                 .iter()
-                .any(|(first, last)| (*first..=*last).contains(&a.to_bits())),
+                .any(|(first, last)| (*first..=*last).contains(&address.to_bits())),
             _ => elements.contains(&Element { address, port: None }),
         }
     }
 
-    fn is_port(&self, port: &PortsMatch, to: IpAddr, target: Target) -> bool {
-        let is = |protocol: &Protocol| target.protocol == Some(*protocol);
+    fn matches_port(&self, port: &PortsMatch, to: IpAddr, target: Target) -> bool {
+        let is_protocol = |protocol: &Protocol| target.protocol == Some(*protocol);
         match port {
             PortsMatch::Any => true,
-            PortsMatch::Protocol(protocol) => is(protocol),
+            PortsMatch::Protocol(protocol) => is_protocol(protocol),
             PortsMatch::Range(protocol, first, last) => {
-                is(protocol) && (*first..=*last).contains(&target.port)
+                is_protocol(protocol) && (*first..=*last).contains(&target.port)
             }
             PortsMatch::In(protocol, set) => {
                 let Content::Ports(ranges) = &self.sets[set].0.content else {
                     return false;
                 };
-                is(protocol)
+                is_protocol(protocol)
                     && ranges
                         .iter()
                         .any(|(first, last)| (*first..=*last).contains(&target.port))
@@ -192,7 +205,7 @@ impl Table {
                     address: to,
                     port: Some(target.port),
                 };
-                is(protocol) && self.sets[set].1.contains(&element)
+                is_protocol(protocol) && self.sets[set].1.contains(&element)
             }
         }
     }
@@ -310,10 +323,15 @@ fn pod() -> impl Strategy<Value = PodFacts> {
     })
 }
 
+fn namespace() -> impl Strategy<Value = &'static str> {
+    select(vec!["x", "y"])
+}
+
+fn address() -> impl Strategy<Value = IpAddr> {
+    select(vec!["10.0.0.1", "10.0.0.2", "fd00::3"]).prop_map(|text| text.parse::<IpAddr>().unwrap())
+}
+
 fn change() -> impl Strategy<Value = Change> {
-    let namespace = || select(vec!["x", "y"]);
-    let address =
-        || select(vec!["10.0.0.1", "10.0.0.2", "fd00::3"]).prop_map(|a| a.parse::<IpAddr>().unwrap());
     prop_oneof![
         1 => (namespace(), prop::option::weighted(0.8, label()))
             .prop_map(|(n, labels)| Change::Namespace(n.to_string(), labels)),
@@ -329,7 +347,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 /// Whether two pods have the same address, so that packets cannot be attributed.
-fn is_shared(engine: &Engine) -> bool {
+fn has_shared_address(engine: &Engine) -> bool {
     let mut seen = BTreeSet::new();
     let view = engine.view();
     let mut addresses = view.pods.values().flat_map(|pod| &pod.addresses);
@@ -353,16 +371,21 @@ fn desired(view: &View) -> BTreeSet<Entry> {
     policies.chain(pods).collect()
 }
 
-fn check(engine: &Engine, tables: &Tables, held: &BTreeMap<IpAddr, usize>) -> Result<(), TestCaseError> {
+fn check(
+    engine: &Engine,
+    tables: &Tables,
+    quarantined: &BTreeMap<IpAddr, usize>,
+) -> Result<(), TestCaseError> {
     let known = engine.view();
     let view: &View = &known;
-    if is_shared(engine) {
+    if has_shared_address(engine) {
         return Ok(());
     }
+
     let mut addresses: Vec<IpAddr> = (1..10u8).map(|n| IpAddr::from([10, 0, 0, n])).collect();
     addresses.extend((1..10).map(|n| format!("fd00::{n}").parse::<IpAddr>().unwrap()));
     addresses.push("192.0.2.1".parse().unwrap());
-    let end = |address: IpAddr| -> ConnectionEnd<'_> { view.end(address) };
+
     for from in &addresses {
         for to in addresses.iter().filter(|to| to.is_ipv6() == from.is_ipv6()) {
             for (protocol, port) in [
@@ -374,16 +397,19 @@ fn check(engine: &Engine, tables: &Tables, held: &BTreeMap<IpAddr, usize>) -> Re
             ] {
                 let target = Target { protocol, port };
                 // Other nodes isolate their own pods.
-                let wanted = match is_allowed_here(view, end(*from), end(*to), target) {
-                    _ if from == to => true,
-                    _ if held.contains_key(from) || held.contains_key(to) => false,
-                    allowed => allowed,
+                let expected = if from == to {
+                    true
+                } else if quarantined.contains_key(from) || quarantined.contains_key(to) {
+                    false
+                } else {
+                    is_allowed_here(view, view.end(*from), view.end(*to), target)
                 };
+
                 let empty = Table::default();
                 let table = tables.families.get(&Family::of(*from)).unwrap_or(&empty);
                 prop_assert_eq!(
-                    table.passes(*from, *to, target),
-                    wanted,
+                    table.allows(*from, *to, target),
+                    expected,
                     "{} -> {} {:?}\n{:#?}",
                     from,
                     to,
@@ -396,9 +422,12 @@ fn check(engine: &Engine, tables: &Tables, held: &BTreeMap<IpAddr, usize>) -> Re
     Ok(())
 }
 
+fn is_local(end: ConnectionEnd<'_>) -> bool {
+    end.pod.is_some_and(|(_, pod)| pod.local)
+}
+
 /// Whether this node alone allows a connection. Other nodes isolate their own pods.
 fn is_allowed_here(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>, target: Target) -> bool {
-    let is_local = |end: ConnectionEnd<'_>| end.pod.is_some_and(|(_, pod)| pod.local);
     let Verdict::Denied(denied) = view.evaluate(from, to, target) else {
         return true;
     };
@@ -407,12 +436,11 @@ fn is_allowed_here(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>, 
         Direction::Ingress => !is_local(to),
         // Another node denies the egress. This one may still deny the ingress.
         Direction::Egress => {
-            let mut without = view.clone();
-            without
-                .policies
-                .values_mut()
-                .for_each(|policy| policy.egress = None);
-            !is_local(to) || without.evaluate(from, to, target).is_allowed()
+            let mut ingress_only = view.clone();
+            for policy in ingress_only.policies.values_mut() {
+                policy.egress = None;
+            }
+            !is_local(to) || ingress_only.evaluate(from, to, target).is_allowed()
         }
     }
 }
@@ -424,38 +452,43 @@ proptest! {
     fn the_tables_allow_what_the_policies_allow(all in prop::collection::vec(change(), 1..25)) {
         let mut engine = Engine::new(&BOTH);
         let mut tables = Tables::default();
-        let mut held: BTreeMap<IpAddr, usize> = BTreeMap::new();
+        let mut quarantined: BTreeMap<IpAddr, usize> = BTreeMap::new();
+
         for change in all {
             match change {
                 Change::Namespace(name, labels) => engine.set_namespace(&name, labels),
                 Change::Pod(key, pod) => engine.set_pod(&key, pod),
                 Change::Policy(key, policy) => engine.set_policy(&key, policy),
                 Change::Hold(address) => {
-                    *held.entry(address).or_default() += 1;
+                    *quarantined.entry(address).or_default() += 1;
                     engine.hold(&[address]);
                 }
                 Change::Release(address) => {
-                    let Some(count) = held.get_mut(&address) else { continue };
+                    let Some(count) = quarantined.get_mut(&address) else { continue };
                     *count -= 1;
                     if *count == 0 {
-                        held.remove(&address);
+                        quarantined.remove(&address);
                     }
                     engine.release(&[address]);
                 }
             }
+
             tables.apply(&engine.take_plan());
             prop_assert!(engine.take_plan().is_empty());
-            check(&engine, &tables, &held)?;
+            check(&engine, &tables, &quarantined)?;
         }
-        if held.is_empty() && !is_shared(&engine) {
+
+        if quarantined.is_empty() && !has_shared_address(&engine) {
             prop_assert_eq!(engine.entries(), desired(&engine.view()));
         }
-        // The same from scratch.
+
+        // A full rebuild yields the same tables.
         let mut rebuilt = Tables::default();
         rebuilt.apply(&engine.take_all());
         for family in BOTH {
-            let (one, other) = (tables.families.remove(&family), rebuilt.families.remove(&family));
-            prop_assert_eq!(one.unwrap_or_default(), other.unwrap_or_default());
+            let incremental = tables.families.remove(&family).unwrap_or_default();
+            let full = rebuilt.families.remove(&family).unwrap_or_default();
+            prop_assert_eq!(incremental, full);
         }
     }
 }
@@ -472,42 +505,44 @@ fn web_policy() -> Policy {
     Policy::parse("default", &object).unwrap().0
 }
 
-#[test]
-fn plans_are_readable() {
-    let mut engine = Engine::new(&[Family::Ip]);
-    let pod = |labels: &str, address: &str, local| PodFacts {
-        labels: [("app".to_string(), labels.to_string())].into(),
+fn app_pod(app: &str, address: &str, local: bool) -> PodFacts {
+    PodFacts {
+        labels: [("app".to_string(), app.to_string())].into(),
         addresses: vec![address.parse().unwrap()],
         local,
         ..PodFacts::default()
-    };
+    }
+}
+
+/// The hash in the name of the first set `pods-HASH` in a plan.
+fn pod_set_hash(plan: &str) -> String {
+    let after_prefix = plan.split("pods-").nth(1).unwrap();
+    after_prefix.split_whitespace().next().unwrap().to_string()
+}
+
+#[test]
+fn plans_are_readable() {
+    let mut engine = Engine::new(&[Family::Ip]);
     engine.set_namespace("default", Some(BTreeMap::new()));
     engine.set_pod(
         &ObjectKey::new("default", "web"),
-        Some(pod("web", "10.0.0.1", true)),
+        Some(app_pod("web", "10.0.0.1", true)),
     );
     engine.set_pod(
         &ObjectKey::new("default", "till"),
-        Some(pod("till", "10.0.0.2", false)),
+        Some(app_pod("till", "10.0.0.2", false)),
     );
     assert!(
         engine.take_plan().is_empty(),
         "without a policy there is nothing to hold"
     );
+
     let policy = web_policy();
     let key = ObjectKey::new("default", "web");
     engine.set_policy(&key, Some(policy));
+
     let text = engine.take_plan().to_string();
-    let hash = |text: &str| {
-        text.split("pods-")
-            .nth(1)
-            .unwrap()
-            .split_whitespace()
-            .next()
-            .unwrap()
-            .to_string()
-    };
-    let pods = hash(&text);
+    let pods = pod_set_hash(&text);
     assert!(
         text.contains(&format!("ip + pods-{pods} 10.0.0.2\n"))
             && text.contains("ip + chain in/default/web\n"),
@@ -524,16 +559,19 @@ fn plans_are_readable() {
         text.contains("ip + ingress-pods 10.0.0.1\nip + ingress 10.0.0.1 : in/default/web\n"),
         "{text}"
     );
+
     // Another pod with the same labels is one element.
     engine.set_pod(
         &ObjectKey::new("default", "till2"),
-        Some(pod("till", "10.0.0.3", false)),
+        Some(app_pod("till", "10.0.0.3", false)),
     );
     assert_eq!(
         engine.take_plan().to_string(),
         format!("ip + pods-{pods} 10.0.0.3\n")
     );
+
     engine.set_policy(&key, None);
+
     let text = engine.take_plan().to_string();
     assert!(
         text.starts_with("ip - rules of in/default/web\n")
