@@ -25,7 +25,7 @@ const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId, start: &Component) {
     let leases = Api::<Lease>::namespaced(client, NAMESPACE_NODE_LEASE);
     let mut guard = CloneGuard::new(host);
-    let mut taken = None;
+    let mut logged = None;
 
     loop {
         let state = match timeout(FIRST_TIMEOUT, leases.get_opt(node)).await {
@@ -39,12 +39,12 @@ pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId,
                 "waiting for the Lease of node {node:?} to expire: another host used this name"
             )),
             Owner::Other(host) => {
-                let found = NameTaken::new(node, host.as_ref());
-                start.not_ready(found.to_string());
-                if taken.as_ref() != Some(&found) {
-                    tracing::warn!("waiting: {found}");
+                let conflict = NameTaken::new(node, host.as_ref());
+                start.not_ready(conflict.to_string());
+                if logged.as_ref() != Some(&conflict) {
+                    tracing::warn!("waiting: {conflict}");
                 }
-                taken = Some(found);
+                logged = Some(conflict);
             }
         }
 
@@ -112,14 +112,13 @@ mod tests {
 
     const OTHER: &str = "b m2 192.0.2.12";
 
-    /// The results for answers at these seconds.
-    fn owners(answers: &[(u64, LeaseState)]) -> Vec<Owner> {
+    /// The owner after each of these observations, which are given with their time in seconds.
+    fn owners(observations: &[(u64, LeaseState)]) -> Vec<Owner> {
         let mut guard = CloneGuard::new("a m1 192.0.2.11".parse().unwrap());
         let start = Instant::now();
-        let at = |second: &u64| start + Duration::from_secs(*second);
-        answers
+        observations
             .iter()
-            .map(|(second, state)| guard.owner(state.clone(), at(second)))
+            .map(|(second, state)| guard.owner(state.clone(), start + Duration::from_secs(*second)))
             .collect()
     }
 
@@ -143,7 +142,8 @@ mod tests {
     #[test]
     fn a_clone_waits_while_the_server_restarts() {
         use Owner::{ThisHost, Unknown};
-        let lost = owners(&[
+
+        let after_restarts = owners(&[
             (0, renewed(1)),
             (2, renewed(3)),
             (3, LeaseState::Missing),
@@ -154,11 +154,12 @@ mod tests {
             (81, LeaseState::Missing),
         ]);
         assert_eq!(
-            lost,
+            after_restarts,
             [Unknown, other(), Unknown, other(), Unknown, Unknown, ThisHost]
         );
+
         // No server can renew a Lease for half a minute.
-        let away = owners(&[
+        let after_outage = owners(&[
             (0, renewed(1)),
             (2, renewed(3)),
             (3, LeaseState::Unavailable),
@@ -166,6 +167,9 @@ mod tests {
             (34, renewed(3)),
             (35, renewed(35)),
         ]);
-        assert_eq!(away, [Unknown, other(), Unknown, Unknown, Unknown, other()]);
+        assert_eq!(
+            after_outage,
+            [Unknown, other(), Unknown, Unknown, Unknown, other()]
+        );
     }
 }

@@ -8,7 +8,7 @@ use crate::plan::Operation;
 const COMPONENT: &str = "node-updates";
 const REMEDY: &str = "make the policy admit the update, or delete its binding";
 
-pub(crate) struct Denied {
+pub(crate) struct Denial {
     pub(crate) operation: Operation,
     /// The server's message, which identifies the policy and its binding.
     pub(crate) message: String,
@@ -28,9 +28,9 @@ impl Denials {
     }
 
     /// Replaces the reported denials with those of the last sync.
-    pub(crate) fn report(&mut self, node: &str, denied: &[Denied]) {
+    pub(crate) fn report(&mut self, node: &str, denied: &[Denial]) {
         let mut problems = Vec::new();
-        for Denied { operation, message } in denied {
+        for Denial { operation, message } in denied {
             let cause = format!("the agent of {node} cannot update its Node ({operation}): {message}");
             problems.push(Problem::new(
                 ProblemId::NodeUpdateDenied,

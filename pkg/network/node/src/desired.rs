@@ -193,10 +193,11 @@ mod tests {
     fn addresses_come_in_the_given_order_and_the_name_last() {
         let ips = ["172.30.0.11".parse().unwrap(), "fd00::11".parse().unwrap()];
         let node = desired("n1", &ips, &Machine::default());
+
         let addresses: Vec<String> = node
             .addresses
             .iter()
-            .map(|(kind, a)| format!("{} {a}", kind.as_str()))
+            .map(|(type_, address)| format!("{} {address}", type_.as_str()))
             .collect();
         assert_eq!(
             addresses,

@@ -76,15 +76,15 @@ pub(crate) async fn run(
             continue;
         }
 
-        let beat = async {
+        let renewal = async {
             if has_kubelet {
                 heartbeat.hand_over().await
             } else {
-                heartbeat.beat().await
+                heartbeat.renew_or_acquire().await
             }
         };
-        let beat = timeout(RENEW_TIMEOUT, beat).await;
-        let has_succeeded = matches!(beat, Ok(Ok(_)));
+        let renewal = timeout(RENEW_TIMEOUT, renewal).await;
+        let has_succeeded = matches!(renewal, Ok(Ok(_)));
         is_handed_over = has_kubelet && has_succeeded;
 
         if has_kubelet {
@@ -97,8 +97,8 @@ pub(crate) async fn run(
             heartbeat.overlap.end();
         }
 
-        let (found, failure) = match beat {
-            Ok(Ok(found)) => (Some(found), None),
+        let (new_owner, failure) = match renewal {
+            Ok(Ok(new_owner)) => (Some(new_owner), None),
             // If the server has no Leases, other hosts cannot be detected, and the Node is registered anyway.
             Ok(Err(error @ kube::Error::Api(_))) if *owner.borrow() == Owner::Unknown => {
                 (Some(Owner::ThisHost), Some(reason(&error)))
@@ -118,25 +118,25 @@ pub(crate) async fn run(
             }
         }
 
-        if let Some(found) = found
-            && found != *owner.borrow()
+        if let Some(new_owner) = new_owner
+            && new_owner != *owner.borrow()
         {
-            owner.send_replace(found);
+            owner.send_replace(new_owner);
         }
     }
 }
 
 impl Heartbeat<'_> {
-    async fn beat(&mut self) -> Result<Owner, kube::Error> {
+    async fn renew_or_acquire(&mut self) -> Result<Owner, kube::Error> {
         // Take the version: after an error, the Lease may or may not have been written.
         if let Some(version) = self.version.take() {
             match self.renew(&version).await {
                 Ok(()) => {
-                    self.ownership.renewed();
+                    self.ownership.record_renewal();
                     return Ok(Owner::ThisHost);
                 }
                 Err(kube::Error::Api(status)) if status.code == 409 && self.overlap.is_possible() => {}
-                Err(kube::Error::Api(status)) if status.code == 409 => self.ownership.overwritten(),
+                Err(kube::Error::Api(status)) if status.code == 409 => self.ownership.record_foreign_write(),
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => return Err(error),
             }

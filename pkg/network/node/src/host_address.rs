@@ -24,8 +24,8 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The addresses of `--node-ip`, or else the address of the chosen interface, as soon as it has one.
-pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice) -> NodeIps {
-    if let Some(ips) = given {
+pub async fn node_ips(start: &Component, configured: Option<NodeIps>, choice: &Choice) -> NodeIps {
+    if let Some(ips) = configured {
         return ips;
     }
 
@@ -122,19 +122,22 @@ mod tests {
             ip link set lo up
             ip address add 10.0.2.15/24 dev eth0 && ip route add default via 10.0.2.2
             ip address add 192.168.56.12/24 dev eth1";
-        let made = netns.run(|| std::process::Command::new("sh").args(["-ec", script]).status());
-        assert!(made.unwrap().unwrap().success());
+        let status = netns.run(|| std::process::Command::new("sh").args(["-ec", script]).status());
+        assert!(status.unwrap().unwrap().success());
+
         let mut rt = Rtnl::open_in(&netns).unwrap();
-        let mut is_beside = |server: &str, own: &str| {
-            let (server, own) = (server.parse().unwrap(), own.parse().unwrap());
+        let mut is_other_link = |server: &str, own: &str| {
+            let server = server.parse().unwrap();
+            let own = own.parse().unwrap();
             rt.run(|mut rt| async move { is_on_another_link(&mut rt, server, own).await.unwrap() })
         };
-        assert!(is_beside("192.168.56.11", "10.0.2.15"));
-        assert!(!is_beside("192.168.56.11", "192.168.56.12"));
-        assert!(!is_beside("203.0.113.1", "10.0.2.15"));
-        // Its own address: the server's is another machine's with the same one.
-        assert!(!is_beside("10.0.2.15", "10.0.2.15"));
-        assert!(!is_beside("10.0.2.15", "192.168.56.12"));
+
+        assert!(is_other_link("192.168.56.11", "10.0.2.15"));
+        assert!(!is_other_link("192.168.56.11", "192.168.56.12"));
+        assert!(!is_other_link("203.0.113.1", "10.0.2.15"));
+        // This host has the server's address too, so the server is not reachable on any link.
+        assert!(!is_other_link("10.0.2.15", "10.0.2.15"));
+        assert!(!is_other_link("10.0.2.15", "192.168.56.12"));
     }
 
     #[tokio::test]
@@ -142,6 +145,7 @@ mod tests {
         let health = svcnet_runtime::Health::default();
         let start = health.component("start");
         has_addresses(&start, &["127.0.0.1".parse().unwrap()]).await;
+
         // Documentation only (RFC 5737): no host has it.
         let absent = ["203.0.113.1".parse().unwrap()];
         let wait = has_addresses(&start, &absent);

@@ -36,7 +36,7 @@ pub struct HostAddresses {
 
 /// The addresses that the Node lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Listed {
+struct NodeAddresses {
     in_status: Vec<IpAddr>,
     annotation: String,
 }
@@ -81,9 +81,9 @@ impl HostAddresses {
         let watch_node = async {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, name) {
-                    let listed = node.map(Listed::of);
-                    if *observed.borrow() != listed {
-                        observed.send_replace(listed);
+                    let observed_addresses = node.map(NodeAddresses::of);
+                    if *observed.borrow() != observed_addresses {
+                        observed.send_replace(observed_addresses);
                     }
                 }
             }
@@ -171,7 +171,7 @@ fn is_relevant(address: &Address, cluster_links: &[u32]) -> bool {
     !ip.is_loopback() && !is_link_local && !cluster_links.contains(&address.link)
 }
 
-impl Listed {
+impl NodeAddresses {
     fn of(node: &Node) -> Self {
         Self {
             in_status: node::addresses(node).collect(),
@@ -182,15 +182,15 @@ impl Listed {
     }
 }
 
-fn patch(own: &BTreeSet<IpAddr>, listed: &Listed) -> Option<Value> {
+fn patch(own: &BTreeSet<IpAddr>, observed_addresses: &NodeAddresses) -> Option<Value> {
     let others: Vec<String> = own
         .iter()
-        .filter(|address| !listed.in_status.contains(address))
+        .filter(|address| !observed_addresses.in_status.contains(address))
         .take(NODE_ADDRESSES_MAX)
         .map(ToString::to_string)
         .collect();
     let text = others.join(",");
-    if text == listed.annotation {
+    if text == observed_addresses.annotation {
         return None;
     }
 
@@ -209,17 +209,17 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn at(rtnl: &mut Rtnl, link: &str, net: &str) -> Address {
+    fn link_address(rtnl: &mut Rtnl, link: &str, net: &str) -> Address {
         Address {
             link: rtnl.link(link).unwrap().unwrap().index,
             net: net.parse().unwrap(),
         }
     }
 
-    async fn becomes(found: &mut watch::Receiver<Option<BTreeSet<IpAddr>>>, texts: &[&str]) {
-        let changed = tokio::time::timeout(Duration::from_secs(60), found.changed());
+    async fn expect_addresses(receiver: &mut watch::Receiver<Option<BTreeSet<IpAddr>>>, texts: &[&str]) {
+        let changed = tokio::time::timeout(Duration::from_secs(60), receiver.changed());
         changed.await.unwrap().unwrap();
-        assert_eq!(*found.borrow_and_update(), Some(addresses(texts)));
+        assert_eq!(*receiver.borrow_and_update(), Some(addresses(texts)));
     }
 
     #[test]
@@ -230,6 +230,7 @@ mod tests {
         for link in ["eth0", IPVS_LINK, BRIDGE_NAME] {
             rtnl.add_bridge(link, None, None).unwrap();
         }
+
         for (link, net) in [
             ("eth0", "172.30.0.11/24"),
             ("eth0", "172.30.0.21/24"),
@@ -239,30 +240,31 @@ mod tests {
             (IPVS_LINK, "172.30.0.240/32"),
             (BRIDGE_NAME, "10.244.0.1/24"),
         ] {
-            let address = at(&mut rtnl, link, net);
+            let address = link_address(&mut rtnl, link, net);
             rtnl.replace_address(address).unwrap();
         }
+
         for net in ["172.30.0.10/32", "fd30::10/128"] {
-            let of_api = at(&mut rtnl, "eth0", net);
-            rtnl.lease_address(of_api, 600).unwrap();
+            let virtual_address = link_address(&mut rtnl, "eth0", net);
+            rtnl.lease_address(virtual_address, 600).unwrap();
         }
 
         let cluster_dns = [IpAddr::from([10, 96, 0, 10])];
         let desired = watch::Sender::new(None);
-        let mut found = desired.subscribe();
+        let mut receiver = desired.subscribe();
         let steps = async {
-            becomes(&mut found, &["172.30.0.11", "172.30.0.21", "fd30::11"]).await;
+            expect_addresses(&mut receiver, &["172.30.0.11", "172.30.0.21", "fd30::11"]).await;
 
-            let added = at(&mut rtnl, "lo", "192.0.2.1/32");
+            let added = link_address(&mut rtnl, "lo", "192.0.2.1/32");
             rtnl.replace_address(added).unwrap();
-            becomes(
-                &mut found,
+            expect_addresses(
+                &mut receiver,
                 &["172.30.0.11", "172.30.0.21", "192.0.2.1", "fd30::11"],
             )
             .await;
 
             rtnl.delete_address(added).unwrap();
-            becomes(&mut found, &["172.30.0.11", "172.30.0.21", "fd30::11"]).await;
+            expect_addresses(&mut receiver, &["172.30.0.11", "172.30.0.21", "fd30::11"]).await;
         };
         let both = async {
             tokio::select! {
@@ -280,22 +282,22 @@ mod tests {
 
     #[test]
     fn the_annotation_has_only_what_the_status_lacks() {
-        let mut listed = Listed {
+        let mut observed_addresses = NodeAddresses {
             in_status: vec![IpAddr::from([172, 30, 0, 11])],
             annotation: String::new(),
         };
         let one = addresses(&["172.30.0.11"]);
         let three = addresses(&["172.30.0.11", "172.30.0.21", "fd30::11"]);
-        assert_eq!(patch(&one, &listed), None);
+        assert_eq!(patch(&one, &observed_addresses), None);
         assert_eq!(
-            patch(&three, &listed).unwrap()["metadata"]["annotations"],
+            patch(&three, &observed_addresses).unwrap()["metadata"]["annotations"],
             json!({ANNOTATION_HOST_ADDRESSES: "172.30.0.21,fd30::11"})
         );
 
-        listed.annotation = "172.30.0.21,fd30::11".to_string();
-        assert_eq!(patch(&three, &listed), None);
+        observed_addresses.annotation = "172.30.0.21,fd30::11".to_string();
+        assert_eq!(patch(&three, &observed_addresses), None);
         assert_eq!(
-            patch(&one, &listed).unwrap()["metadata"]["annotations"],
+            patch(&one, &observed_addresses).unwrap()["metadata"]["annotations"],
             json!({ANNOTATION_HOST_ADDRESSES: null})
         );
     }

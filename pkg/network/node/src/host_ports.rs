@@ -21,16 +21,16 @@ const PORTS_MAX: usize = 1000;
 pub(crate) fn read(ledger: &Ledger) -> Result<String, listeners::Error> {
     let listeners = listeners::list()?;
     let range = std::fs::read_to_string(EPHEMERAL).unwrap_or_default();
-    Ok(text(
+    Ok(format_ports(
         &listeners,
         &own_sockets(),
-        ephemeral(&range),
-        &recorded(ledger),
+        parse_port_range(&range),
+        &ledger_ports(ledger),
     ))
 }
 
 /// The ports that are reserved for a program, or held by an object other than as a node port.
-fn recorded(ledger: &Ledger) -> BTreeSet<u16> {
+fn ledger_ports(ledger: &Ledger) -> BTreeSet<u16> {
     let mut ports: BTreeSet<u16> = ledger
         .reservations()
         .iter()
@@ -44,7 +44,7 @@ fn recorded(ledger: &Ledger) -> BTreeSet<u16> {
     ports
 }
 
-fn text(
+fn format_ports(
     listeners: &BTreeSet<Listener>,
     own: &BTreeSet<u32>,
     ephemeral: Option<(u16, u16)>,
@@ -61,7 +61,7 @@ fn text(
         }
     }
 
-    // Tenants can hold many ports, which must not crowd out those of programs.
+    // Tenants can hold many ports, which must not displace those of programs.
     for port in recorded.range(NODE_PORTS).chain(recorded.range(PORT_MIN..)) {
         if ports.len() < PORTS_MAX {
             ports.insert(*port);
@@ -92,7 +92,7 @@ fn socket_inode(descriptor: &Path) -> Option<u32> {
         .ok()
 }
 
-fn ephemeral(text: &str) -> Option<(u16, u16)> {
+fn parse_port_range(text: &str) -> Option<(u16, u16)> {
     let mut numbers = text.split_whitespace().map(|n| n.parse().ok());
     Some((numbers.next()??, numbers.next()??))
 }
@@ -101,13 +101,16 @@ fn ephemeral(text: &str) -> Option<(u16, u16)> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn lasting_ports_of_other_programs_are_listed_once() {
-        let listener = |protocol, port, inode| Listener {
+    fn listener(protocol: Protocol, port: u16, inode: u32) -> Listener {
+        Listener {
             protocol,
             port,
             inode,
-        };
+        }
+    }
+
+    #[test]
+    fn lasting_ports_of_other_programs_are_listed_once() {
         let all = BTreeSet::from([
             listener(Protocol::Tcp, 22, 1),
             listener(Protocol::Tcp, 30080, 2),
@@ -117,19 +120,23 @@ mod tests {
             listener(Protocol::Udp, 8472, 0),
             listener(Protocol::Tcp, 40001, 6),
         ]);
+
         assert_eq!(
-            text(
+            format_ports(
                 &all,
                 &BTreeSet::from([4]),
-                ephemeral("32768\t60999\n"),
+                parse_port_range("32768\t60999\n"),
                 &[80, 30022].into()
             ),
             "30022,30080,40001"
         );
+
         assert_eq!(
-            text(&BTreeSet::new(), &BTreeSet::new(), None, &BTreeSet::new()),
+            format_ports(&BTreeSet::new(), &BTreeSet::new(), None, &BTreeSet::new()),
             ""
         );
-        assert_eq!((ephemeral(""), ephemeral("1 x")), (None, None));
+
+        assert_eq!(parse_port_range(""), None);
+        assert_eq!(parse_port_range("1 x"), None);
     }
 }

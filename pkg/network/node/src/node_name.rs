@@ -51,16 +51,17 @@ impl NodeName {
 mod tests {
     use super::*;
 
+    fn choose(given: Option<&str>, former: Option<&str>, has_pods: bool) -> String {
+        let name = NodeName {
+            given: given.map(str::to_string),
+            host: "pantry".to_string(),
+            former: former.map(str::to_string),
+        };
+        name.choose(|| has_pods)
+    }
+
     #[test]
     fn a_renamed_host_keeps_its_node_while_pods_run() {
-        let choose = |given: Option<&str>, former: Option<&str>, has_pods| {
-            let name = NodeName {
-                given: given.map(str::to_string),
-                host: "pantry".to_string(),
-                former: former.map(str::to_string),
-            };
-            name.choose(|| has_pods)
-        };
         assert_eq!(choose(Some("n1"), None, true), "n1");
         assert_eq!(choose(None, Some("n1"), false), "n1");
         assert_eq!(choose(Some("pantry"), Some("n1"), true), "n1");

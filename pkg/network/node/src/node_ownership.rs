@@ -72,12 +72,12 @@ impl NodeOwnership {
     }
 
     /// Records that no other writer changed the Lease between two of our renewals.
-    pub(crate) fn renewed(&mut self) {
+    pub(crate) fn record_renewal(&mut self) {
         self.foreign_writes = 0;
     }
 
     /// Records that the Lease has changed since our last renewal.
-    pub(crate) fn overwritten(&mut self) {
+    pub(crate) fn record_foreign_write(&mut self) {
         self.foreign_writes += 1;
     }
 
@@ -141,6 +141,7 @@ mod tests {
     fn a_lease_of_this_host_or_of_an_earlier_version_is_taken() {
         let now = Instant::now();
         let mut ownership = NodeOwnership::new(host("a m1 192.0.2.11"));
+
         assert_eq!(
             ownership.owner(renewal(Some("b m1 192.0.2.7"), 1), now, DURATION),
             Owner::ThisHost
@@ -150,13 +151,16 @@ mod tests {
 
     #[test]
     fn a_second_host_with_the_same_name_is_refused_while_the_first_one_runs() {
-        let (start, other) = (Instant::now(), "b m2 192.0.2.12");
+        let start = Instant::now();
+        let other = "b m2 192.0.2.12";
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut ownership = NodeOwnership::new(host("a m1 192.0.2.11"));
+
         assert_eq!(
             ownership.owner(renewal(Some(other), 1), start, DURATION),
             Owner::Unknown
         );
+
         let other_host = Owner::Other(Some(host(other)));
         assert_eq!(
             ownership.owner(renewal(Some(other), 3), after(2), DURATION),
@@ -166,7 +170,8 @@ mod tests {
             ownership.owner(renewal(Some(other), 3), after(4), DURATION),
             other_host
         );
-        // It has stopped.
+
+        // The other host has stopped renewing.
         assert_eq!(
             ownership.owner(renewal(Some(other), 3), after(9), DURATION),
             Owner::ThisHost
@@ -177,10 +182,12 @@ mod tests {
     fn a_replaced_host_is_waited_for_until_its_lease_expires() {
         let start = Instant::now();
         let mut ownership = NodeOwnership::new(host("a m1 -"));
+
         assert_eq!(
             ownership.owner(renewal(Some("b m2 -"), 1), start, DURATION),
             Owner::Unknown
         );
+
         let later = start + DURATION + Duration::from_secs(1);
         assert_eq!(
             ownership.owner(renewal(Some("b m2 -"), 1), later, DURATION),
@@ -192,13 +199,15 @@ mod tests {
     fn an_agent_that_does_not_sign_is_noticed_by_its_writes() {
         let now = Instant::now();
         let mut ownership = NodeOwnership::new(host("a m1 -"));
-        // It leaves our signature in the Lease. One write may be kubectl.
-        ownership.overwritten();
+
+        // An older agent keeps this host's annotation in the Lease. A single write may come from kubectl.
+        ownership.record_foreign_write();
         assert_eq!(
             ownership.owner(renewal(Some("a m1 -"), 1), now, DURATION),
             Owner::ThisHost
         );
-        ownership.overwritten();
+
+        ownership.record_foreign_write();
         assert_eq!(
             ownership.owner(renewal(Some("a m1 -"), 3), now, DURATION),
             Owner::Other(None)
@@ -209,13 +218,14 @@ mod tests {
     fn single_foreign_writes_do_no_harm() {
         let now = Instant::now();
         let mut ownership = NodeOwnership::new(host("a m1 -"));
+
         for _ in 0..5 {
-            ownership.overwritten();
+            ownership.record_foreign_write();
             assert_eq!(
                 ownership.owner(renewal(Some("a m1 -"), 1), now, DURATION),
                 Owner::ThisHost
             );
-            ownership.renewed();
+            ownership.record_renewal();
         }
     }
 }

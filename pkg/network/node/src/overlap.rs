@@ -61,9 +61,10 @@ mod tests {
     #[tokio::test]
     async fn the_keeper_renews_until_the_next_process_does_so_steadily() {
         let dir = tempfile::tempdir().unwrap();
-        let (grace, drain) = (Duration::from_secs(600), Duration::ZERO);
-        let [old, new] =
-            [(); 2].map(|()| Keeper::new(dir.path(), Timeouts { grace, drain }).handover(Part::Lease));
+        let grace = Duration::from_secs(600);
+        let drain = Duration::ZERO;
+        let old = Keeper::new(dir.path(), Timeouts { grace, drain }).handover(Part::Lease);
+        let new = Keeper::new(dir.path(), Timeouts { grace, drain }).handover(Part::Lease);
         assert!(!Overlap::at_start(Some(&new)).is_possible());
         old.offer(&[]);
 
@@ -72,6 +73,7 @@ mod tests {
             overlap.record_renewal(has_succeeded);
             assert!(overlap.is_possible() && new.has_predecessor());
         }
+
         overlap.record_renewal(true);
         assert!(!overlap.is_possible());
         assert_eq!(old.released().await, Release::Taken);

@@ -107,8 +107,8 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
         ops.push(Operation::Label(missing));
     }
 
-    let nothing = NodeStatus::default();
-    let status = node.status.as_ref().unwrap_or(&nothing);
+    let empty = NodeStatus::default();
+    let status = node.status.as_ref().unwrap_or(&empty);
     let mut outdated = Vec::new();
     if !has_addresses(desired, status) {
         outdated.push(StatusPart::Addresses);
@@ -200,7 +200,7 @@ mod tests {
     use crate::apply::{object, status};
     use crate::desired::{Machine, desired};
 
-    fn wanted() -> DesiredNode {
+    fn desired_node() -> DesiredNode {
         let machine = Machine {
             kernel_version: "6.1".to_string(),
             ..Machine::default()
@@ -208,30 +208,39 @@ mod tests {
         desired("n1", &["172.30.0.11".parse().unwrap()], &machine)
     }
 
+    fn with_host_ports(ports: &str) -> DesiredNode {
+        DesiredNode {
+            host_ports: Some(ports.to_string()),
+            ..desired_node()
+        }
+    }
+
     #[test]
     fn nothing_is_written_to_a_node_that_is_right() {
-        let node = object(&wanted(), Timestamp::UNIX_EPOCH);
-        assert_eq!(plan(&wanted(), Some(&node)), Plan::default());
-        assert_eq!(plan(&wanted(), None).to_string(), "register");
+        let node = object(&desired_node(), Timestamp::UNIX_EPOCH);
+        assert_eq!(plan(&desired_node(), Some(&node)), Plan::default());
+        assert_eq!(plan(&desired_node(), None).to_string(), "register");
     }
 
     #[test]
     fn foreign_fields_stay_and_ours_are_repaired() {
-        let mut node = object(&wanted(), Timestamp::UNIX_EPOCH);
+        let mut node = object(&desired_node(), Timestamp::UNIX_EPOCH);
         node.metadata
             .labels
             .as_mut()
             .unwrap()
             .insert("zone".to_string(), "a".to_string());
-        assert_eq!(plan(&wanted(), Some(&node)), Plan::default());
+        assert_eq!(plan(&desired_node(), Some(&node)), Plan::default());
+
         node.metadata.labels.as_mut().unwrap().remove("kubernetes.io/os");
-        let moved = desired("n1", &["172.30.0.99".parse().unwrap()], &wanted().machine);
+        let moved = desired("n1", &["172.30.0.99".parse().unwrap()], &desired_node().machine);
         assert_eq!(
             plan(&moved, Some(&node)).to_string(),
             "label kubernetes.io/os=linux; write status addresses"
         );
+
         node.status = None;
-        let all = plan(&wanted(), Some(&node)).to_string();
+        let all = plan(&desired_node(), Some(&node)).to_string();
         assert_eq!(
             all,
             "label kubernetes.io/os=linux; write status addresses,machine,ready"
@@ -240,48 +249,49 @@ mod tests {
 
     #[test]
     fn ports_in_use_are_annotated() {
-        let mut node = object(&wanted(), Timestamp::UNIX_EPOCH);
-        let with = |ports: &str| DesiredNode {
-            host_ports: Some(ports.to_string()),
-            ..wanted()
-        };
-        assert_eq!(plan(&with(""), Some(&node)), Plan::default());
+        let mut node = object(&desired_node(), Timestamp::UNIX_EPOCH);
+        assert_eq!(plan(&with_host_ports(""), Some(&node)), Plan::default());
         assert_eq!(
-            plan(&with("30080"), Some(&node)).to_string(),
+            plan(&with_host_ports("30080"), Some(&node)).to_string(),
             "annotate host ports 30080"
         );
+
         node.metadata.annotations = Some([(ANNOTATION_HOST_PORTS.to_string(), "30080".to_string())].into());
-        assert_eq!(plan(&with("30080"), Some(&node)), Plan::default());
+        assert_eq!(plan(&with_host_ports("30080"), Some(&node)), Plan::default());
         assert_eq!(
-            plan(&with(""), Some(&node)).to_string(),
+            plan(&with_host_ports(""), Some(&node)).to_string(),
             "annotate host ports none"
         );
+
         // Unknown ports are not the same as none.
-        assert_eq!(plan(&wanted(), Some(&node)), Plan::default());
+        assert_eq!(plan(&desired_node(), Some(&node)), Plan::default());
     }
 
     #[test]
     fn a_node_of_a_kubelet_only_gets_annotations() {
-        let mut node = object(&wanted(), Timestamp::UNIX_EPOCH);
+        let mut node = object(&desired_node(), Timestamp::UNIX_EPOCH);
         let status = node.status.as_mut().unwrap();
         status.node_info.as_mut().unwrap().kubelet_version = "v1.34.3".to_string();
         status.addresses = None;
         status.conditions = None;
         node.metadata.labels = None;
-        assert_eq!(plan(&wanted(), Some(&node)), Plan::default());
+        assert_eq!(plan(&desired_node(), Some(&node)), Plan::default());
+
         let ports = DesiredNode {
             host_ports: Some("10250".to_string()),
-            ..wanted()
+            ..desired_node()
         };
         assert_eq!(plan(&ports, Some(&node)).to_string(), "annotate host ports 10250");
+
         let certificate = DesiredNode {
             kubelet_certificate: Some("ab".to_string()),
-            ..wanted()
+            ..desired_node()
         };
         assert_eq!(
             plan(&certificate, Some(&node)).to_string(),
             "annotate the kubelet's certificate ab"
         );
+
         node.metadata.annotations =
             Some([(ANNOTATION_KUBELET_CERTIFICATE.to_string(), "ab".to_string())].into());
         assert_eq!(plan(&certificate, Some(&node)), Plan::default());
@@ -289,10 +299,11 @@ mod tests {
 
     #[test]
     fn a_node_that_runs_pods_names_their_port() {
-        let mut desired = wanted();
+        let mut desired = desired_node();
         let mut node = object(&desired, Timestamp::UNIX_EPOCH);
         desired.machine.runs_pods = true;
         assert_eq!(plan(&desired, Some(&node)).to_string(), "write status machine");
+
         node.status = Some(status(&desired, Timestamp::UNIX_EPOCH));
         assert_eq!(plan(&desired, Some(&node)), Plan::default());
         assert!(svcnet_model::read::node::has_kubelet(&node));
@@ -302,31 +313,39 @@ mod tests {
 
     #[test]
     fn readiness_that_the_controller_took_is_left_to_it() {
-        let mut node = object(&wanted(), Timestamp::UNIX_EPOCH);
+        let mut node = object(&desired_node(), Timestamp::UNIX_EPOCH);
         let condition = &mut node.status.as_mut().unwrap().conditions.as_mut().unwrap()[0];
         condition.status = "Unknown".to_string();
         condition.reason = Some("NodeStatusUnknown".to_string());
-        assert_eq!(plan(&wanted(), Some(&node)), Plan::default());
+        assert_eq!(plan(&desired_node(), Some(&node)), Plan::default());
+
         node.status.as_mut().unwrap().conditions = None;
-        assert_eq!(plan(&wanted(), Some(&node)).to_string(), "write status ready");
+        assert_eq!(
+            plan(&desired_node(), Some(&node)).to_string(),
+            "write status ready"
+        );
     }
 
     #[test]
     fn a_node_whose_packets_do_not_pass_is_not_ready() {
-        let mut node = object(&wanted(), Timestamp::UNIX_EPOCH);
+        let mut node = object(&desired_node(), Timestamp::UNIX_EPOCH);
         let faulty = DesiredNode {
             fault: Some("a firewall drops them".to_string()),
-            ..wanted()
+            ..desired_node()
         };
         assert_eq!(plan(&faulty, Some(&node)).to_string(), "write status ready");
+
         node.status = Some(status(&faulty, Timestamp::UNIX_EPOCH));
         assert_eq!(plan(&faulty, Some(&node)), Plan::default());
-        assert_eq!(plan(&wanted(), Some(&node)).to_string(), "write status ready");
+        assert_eq!(
+            plan(&desired_node(), Some(&node)).to_string(),
+            "write status ready"
+        );
     }
 
     #[test]
     fn the_status_is_complete() {
-        let text = serde_json::to_string_pretty(&status(&wanted(), Timestamp::UNIX_EPOCH)).unwrap();
+        let text = serde_json::to_string_pretty(&status(&desired_node(), Timestamp::UNIX_EPOCH)).unwrap();
         for part in ["172.30.0.11", "\"KubeletReady\"", "v1.36.0+svcnet", "\"6.1\""] {
             assert!(text.contains(part), "{part} in {text}");
         }

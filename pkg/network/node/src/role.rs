@@ -24,7 +24,7 @@ use svcnet_runtime::{
 use tokio::sync::{mpsc, watch};
 
 use crate::apply::apply;
-use crate::denials::{Denials, Denied};
+use crate::denials::{Denial, Denials};
 use crate::desired::{DesiredNode, Machine, desired, fault, is_managed_by_kubelet};
 use crate::kubelet_certificate::KubeletCertificate;
 use crate::node_ownership::Owner;
@@ -96,7 +96,7 @@ impl NodeRole {
                 is_listed: false,
                 node: None,
                 holders: AddressHolders::default(),
-                taken: None,
+                conflict: None,
                 desired: desired(name, &config.node_ips, &config.machine),
                 pod_networks: config.pod_networks,
                 certificate: KubeletCertificate::default(),
@@ -191,8 +191,8 @@ struct Registration {
     node: Option<Arc<Node>>,
     /// The addresses of all Nodes.
     holders: AddressHolders,
-    /// The result of [`Self::taken_address`] at the last sync.
-    taken: Option<String>,
+    /// The result of [`Self::address_conflict`] at the last sync.
+    conflict: Option<String>,
     desired: DesiredNode,
     pod_networks: fn() -> Vec<IpNet>,
     certificate: KubeletCertificate,
@@ -212,7 +212,7 @@ impl Reconciler for Registration {
 
     async fn next(&mut self) -> Option<Trigger> {
         tokio::select! {
-            change = self.changes.recv() => Some(self.take(change?)),
+            change = self.changes.recv() => Some(self.observe(change?)),
             Ok(()) = self.owner.changed() => Some(Trigger::SyncWithin(Duration::ZERO)),
             address = if_any(self.follow.as_mut().map(Follow::next)) => {
                 let desired = desired(&self.desired.name, &[address], &self.desired.machine);
@@ -234,8 +234,8 @@ impl Reconciler for Registration {
     async fn sync(&mut self) -> Result<(), SyncError> {
         let owner = self.owner.borrow().clone();
         if let Owner::Other(host) = owner {
-            let taken = NameTaken::new(&self.desired.name, host.as_ref());
-            return Err(SyncError::Failed(taken.to_string()));
+            let conflict = NameTaken::new(&self.desired.name, host.as_ref());
+            return Err(SyncError::Failed(conflict.to_string()));
         }
 
         if self.node.is_none() {
@@ -245,9 +245,9 @@ impl Reconciler for Registration {
         let address = self.desired.internal_ips().first().copied();
         self.desired.kubelet_certificate = self.certificate.hash(self.node.as_deref(), address).await;
         // A new Node must not be ready even briefly, so this does not wait for the condition.
-        self.taken = self.taken_address();
+        self.conflict = self.address_conflict();
         self.desired.fault = self
-            .taken
+            .conflict
             .clone()
             .or_else(|| self.node.as_deref().and_then(fault));
 
@@ -288,7 +288,7 @@ impl Reconciler for Registration {
 impl Registration {
     /// Applies a plan, and returns the updates that admission policies have denied. They do not affect
     /// readiness, and the next sync retries them. The denial of an essential operation is an error.
-    async fn write(&mut self, plan: Plan) -> Result<Vec<Denied>, kube::Error> {
+    async fn write(&mut self, plan: Plan) -> Result<Vec<Denial>, kube::Error> {
         let mut applied = Plan::default();
         let mut denied = Vec::new();
         for operation in plan.0 {
@@ -299,7 +299,7 @@ impl Registration {
                 }
                 Err(kube::Error::Api(status)) if !operation.is_essential() && is_policy_denial(&status) => {
                     let message = status.message;
-                    denied.push(Denied { operation, message });
+                    denied.push(Denial { operation, message });
                 }
                 Err(error) => {
                     if matches!(&error, kube::Error::Api(status) if matches!(status.code, 404 | 409)) {
@@ -341,7 +341,7 @@ impl Registration {
     }
 
     /// Why the node cannot be ready: another one registered its address first.
-    fn taken_address(&self) -> Option<String> {
+    fn address_conflict(&self) -> Option<String> {
         let node = &self.desired.name;
         let shared = self.holders.shared_with(node, &self.desired.internal_ips())?;
         if !shared.is_taken_from(node) {
@@ -354,7 +354,7 @@ impl Registration {
         node.metadata.name.as_ref() == Some(&self.desired.name)
     }
 
-    fn take(&mut self, change: Change<Node>) -> Trigger {
+    fn observe(&mut self, change: Change<Node>) -> Trigger {
         self.holders.take(&change);
         self.node = match change {
             Change::Reset(nodes) => {
@@ -363,7 +363,7 @@ impl Registration {
             }
             Change::Apply(node) if self.is_own(&node) => Some(node),
             Change::Delete(node) if self.is_own(&node) => None,
-            Change::Apply(_) | Change::Delete(_) if self.taken != self.taken_address() => {
+            Change::Apply(_) | Change::Delete(_) if self.conflict != self.address_conflict() => {
                 return Trigger::Sync;
             }
             Change::Apply(_) | Change::Delete(_) => return Trigger::Nothing,

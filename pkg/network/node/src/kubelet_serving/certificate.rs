@@ -50,7 +50,7 @@ impl Certificate {
         Some(Self {
             der: block.contents.clone(),
             subject: subject.unwrap_or_default().to_string(),
-            names: names.filter_map(text).collect(),
+            names: names.filter_map(format_name).collect(),
             start: parsed.validity().not_before.timestamp(),
             end: parsed.validity().not_after.timestamp(),
         })
@@ -97,7 +97,7 @@ impl Certificate {
     }
 }
 
-fn text(name: &GeneralName<'_>) -> Option<String> {
+fn format_name(name: &GeneralName<'_>) -> Option<String> {
     let address = match *name {
         GeneralName::DNSName(name) => return Some(name.to_string()),
         GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(bytes) {

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use self::certificate::Certificate;
 pub use self::renewal::Renewal;
-use self::renewal::{Desired, Renewer};
+use self::renewal::{DesiredCertificate, Renewer};
 
 /// Where a kubelet without a configured certificate looks for one, and otherwise generates one.
 const DEFAULT_DIRECTORY: &str = "/var/lib/kubelet/pki";
@@ -50,7 +50,7 @@ pub async fn configure(
     let mut renewer = Renewer::new(node, data_dir, kubeconfig);
     _ = timeout(
         START_TIMEOUT,
-        renewer.check(&Desired::new(addresses.iter().copied())),
+        renewer.check(&DesiredCertificate::new(addresses.iter().copied())),
     )
     .await;
     Ok(config)
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    fn place(directory: &Path, subject: &str) -> String {
+    fn write_default_pair(directory: &Path, subject: &str) -> String {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, subject);
@@ -127,7 +127,7 @@ mod tests {
     fn the_kubelet_always_has_a_certificate_to_start_with() {
         let dir = tempfile::tempdir().unwrap();
         let file = path(dir.path());
-        let configured = || {
+        let run_configure = || {
             let config = configure_with(json!({"maxPods": 1}), dir.path(), "n1", dir.path()).unwrap();
             assert_eq!(
                 config,
@@ -136,29 +136,29 @@ mod tests {
             fs::read_to_string(&file).unwrap()
         };
 
-        let first = configured();
-        assert_eq!(configured(), first);
+        let first = run_configure();
+        assert_eq!(run_configure(), first);
 
         fs::write(&file, &first[..first.len() - 40]).unwrap();
-        assert!(Certificate::parse(configured().as_bytes()).is_some());
+        assert!(Certificate::parse(run_configure().as_bytes()).is_some());
 
         fs::remove_file(&file).unwrap();
-        let generated = place(dir.path(), "n1@1767225600");
-        assert!(configured().starts_with(&generated));
+        let generated = write_default_pair(dir.path(), "n1@1767225600");
+        assert!(run_configure().starts_with(&generated));
     }
 
     #[test]
     fn a_certificate_of_the_user_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let configured =
+        let run_configure =
             |config: &Value| configure_with(config.clone(), dir.path(), "n1", dir.path()).unwrap();
         for config in [json!({"tlsCertFile": "/a"}), json!({"serverTLSBootstrap": true})] {
-            configured(&json!({}));
-            assert_eq!(configured(&config), config);
+            run_configure(&json!({}));
+            assert_eq!(run_configure(&config), config);
             assert!(!path(dir.path()).exists());
         }
 
-        place(dir.path(), "n1.example");
-        assert_eq!(configured(&json!({})), json!({}));
+        write_default_pair(dir.path(), "n1.example");
+        assert_eq!(run_configure(&json!({})), json!({}));
     }
 }

@@ -32,6 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 /// Also the interval of requests while the server omits a name, or issues no certificates.
 const RETRY_MAX: Duration = Duration::from_secs(5 * 60);
+
 /// The annotation follows a reload within a minute, so a difference that lasts this long is real.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
@@ -47,7 +48,7 @@ pub struct Renewal {
 
 /// The addresses that the kubelet's certificate must cover, besides the node's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Desired {
+pub(super) struct DesiredCertificate {
     addresses: BTreeSet<IpAddr>,
     /// The fingerprint of the certificate that the kubelet serves at its address.
     served: Option<String>,
@@ -93,7 +94,7 @@ impl Renewal {
         let follow_node = async {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, name) {
-                    let latest = node.and_then(Desired::of);
+                    let latest = node.and_then(DesiredCertificate::of);
                     if *desired.borrow() != latest {
                         desired.send_replace(latest);
                     }
@@ -107,7 +108,7 @@ impl Renewal {
     }
 }
 
-impl Desired {
+impl DesiredCertificate {
     pub(super) fn new(addresses: impl Iterator<Item = IpAddr>) -> Self {
         Self {
             addresses: addresses.map(|address| address.to_canonical()).collect(),
@@ -144,7 +145,7 @@ impl Renewer {
         }
     }
 
-    async fn run(&mut self, mut desired: watch::Receiver<Option<Desired>>) {
+    async fn run(&mut self, mut desired: watch::Receiver<Option<DesiredCertificate>>) {
         loop {
             let latest = desired.borrow_and_update().clone();
             let delay = match latest {
@@ -159,7 +160,7 @@ impl Renewer {
     }
 
     /// Returns the time until the next check.
-    pub(super) async fn check(&mut self, desired: &Desired) -> Duration {
+    pub(super) async fn check(&mut self, desired: &DesiredCertificate) -> Duration {
         if !self.path.exists() {
             return CHECK_INTERVAL;
         }
@@ -173,7 +174,7 @@ impl Renewer {
         }
     }
 
-    async fn renew_if_due(&mut self, desired: &Desired) -> anyhow::Result<Duration> {
+    async fn renew_if_due(&mut self, desired: &DesiredCertificate) -> anyhow::Result<Duration> {
         let authority = self.authority().await?;
         let current = Certificate::read(&self.path)
             .filter(|current| current.is_issued_by(&authority, &self.node) && !due_in(current).is_zero());
@@ -241,7 +242,11 @@ impl Renewer {
     }
 
     /// Returns `None` if the server is of an earlier release.
-    async fn request(&self, key: &KeyPair, desired: &Desired) -> anyhow::Result<Option<CertificateResponse>> {
+    async fn request(
+        &self,
+        key: &KeyPair,
+        desired: &DesiredCertificate,
+    ) -> anyhow::Result<Option<CertificateResponse>> {
         let csr = CertificateParams::default().serialize_request(key)?.pem()?;
         let request = http::Request::post(ENDPOINT)
             .header(http::header::CONTENT_TYPE, "application/json")

@@ -99,12 +99,12 @@ impl LoadBalancerPorts {
             observed: self.observed.subscribe(),
         };
         let keep = part.keep(context.client.clone(), &context.node_name, patch);
-        let both = async { tokio::join!(keep, self.follow(&arbiter, &desired)) };
+        let both = async { tokio::join!(keep, self.run_claims(&arbiter, &desired)) };
         context.shutdown.run_until_cancelled(both).await;
         Ok(())
     }
 
-    async fn follow(mut self, arbiter: &Arbiter, desired: &watch::Sender<Option<Grants>>) {
+    async fn run_claims(mut self, arbiter: &Arbiter, desired: &watch::Sender<Option<Grants>>) {
         let mut events = WaitingEvents::start(&self.context);
         let mut decisions = arbiter.subscribe();
         let mut due: Option<Instant> = None;
@@ -124,8 +124,8 @@ impl LoadBalancerPorts {
             };
 
             if is_changed {
-                let soon = Instant::now() + DEBOUNCE;
-                due = Some(due.map_or(soon, |due| soon.min(due)));
+                let debounced = Instant::now() + DEBOUNCE;
+                due = Some(due.map_or(debounced, |due| debounced.min(due)));
             }
         }
     }
@@ -153,10 +153,10 @@ impl LoadBalancerPorts {
     async fn observe(&mut self) -> bool {
         let name = self.context.node_name.as_str();
         tokio::select! {
-            Some(change) = self.services.recv() => self.view.take_services(change, self.has_load_balancers),
-            Some(change) = self.slices.recv() => self.view.take_slices(change, name),
+            Some(change) = self.services.recv() => self.view.observe_services(change, self.has_load_balancers),
+            Some(change) = self.slices.recv() => self.view.observe_slices(change, name),
             Some(change) = if_any(self.pods.as_mut().map(mpsc::Receiver::recv)) => {
-                self.view.take_pods(change, name)
+                self.view.observe_pods(change, name)
             }
             Some(change) = self.nodes.recv() => {
                 let Some(node) = one_node(&change, name) else {

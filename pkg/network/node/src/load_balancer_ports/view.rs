@@ -25,7 +25,7 @@ pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 const NODE_PORTS_MAX: usize = 100;
 /// The TCP ports that are reserved for the first 400 Gateway listeners, which cannot use other ports.
 const GATEWAY_PORTS: RangeInclusive<u16> = 11_000..=11_399;
-/// Makes a Service from before the upgrade answer on all addresses of the nodes.
+/// Exposes a Service from before the upgrade on all addresses of the nodes.
 const ANNOTATION_ALL_ADDRESSES: &str = "svcnet.io/all-node-addresses";
 
 #[derive(Default)]
@@ -73,21 +73,21 @@ struct Candidate<'a> {
 }
 
 impl View {
-    /// Applies a change. Like the other `take_` methods, it returns whether the claims or grants may change.
-    pub(super) fn take_services(&mut self, change: Change<Service>, has_load_balancers: bool) -> bool {
+    /// Applies a change. Like the other `observe_` methods, it returns whether the claims or grants may change.
+    pub(super) fn observe_services(&mut self, change: Change<Service>, has_load_balancers: bool) -> bool {
         let is_list = matches!(change, Change::Reset(_));
         let ports = self.node_ports.take(change.clone(), node_ports);
         let has_new_requests = has_load_balancers && !self.requests.take(change, request).is_empty();
         is_list || has_new_requests || !ports.is_empty()
     }
 
-    pub(super) fn take_slices(&mut self, change: Change<EndpointSlice>, node: &str) -> bool {
+    pub(super) fn observe_slices(&mut self, change: Change<EndpointSlice>, node: &str) -> bool {
         let is_list = matches!(change, Change::Reset(_));
         let updates = self.local_slices.take(change, |slice| local_service(slice, node));
         is_list || (!updates.is_empty() && !self.requests.is_empty())
     }
 
-    pub(super) fn take_pods(&mut self, change: Change<Pod>, node: &str) -> bool {
+    pub(super) fn observe_pods(&mut self, change: Change<Pod>, node: &str) -> bool {
         let is_list = matches!(change, Change::Reset(_));
         let updates = self.pods.take(change, |pod| host_ports(pod, node));
         is_list || !updates.is_empty()
@@ -377,9 +377,12 @@ fn local_service(slice: &EndpointSlice, node: &str) -> Option<Box<str>> {
 mod tests {
     use super::*;
 
+    fn tcp(number: u16) -> Port {
+        Port(number, Protocol::Tcp)
+    }
+
     #[test]
     fn a_service_that_exceeds_the_limit_claims_only_what_it_holds() {
-        let tcp = |number| Port(number, Protocol::Tcp);
         let mut view = View::default();
         for (name, created, ports) in [
             ("many", 1, 1..=u16::MAX),
@@ -403,6 +406,7 @@ mod tests {
             &Ledger::default(),
             &published_grants,
         );
+
         let ports: Vec<Vec<Port>> = claims
             .into_iter()
             .map(|claim| Vec::from_iter(claim.ports))

@@ -235,7 +235,7 @@ mod tests {
         fs::metadata(path).unwrap().mode() & 0o7777
     }
 
-    fn make(path: &Path, mode: u32) {
+    fn create_with_mode(path: &Path, mode: u32) {
         fs::create_dir(path).unwrap();
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     }
@@ -248,7 +248,8 @@ mod tests {
 
         assert_eq!(prepare(dir.path(), &volume).unwrap().access, Access::OnlyRoot);
 
-        assert_eq!((mode(&parent), mode(&volume)), (0o700, 0o777));
+        assert_eq!(mode(&parent), 0o700);
+        assert_eq!(mode(&volume), 0o777);
         assert_eq!(
             Record::read(dir.path()).unwrap().parents[&parent],
             Origin::Created
@@ -260,27 +261,27 @@ mod tests {
     fn directories_of_a_kubelet_are_corrected_unless_they_have_data() {
         let dir = tempfile::tempdir().unwrap();
         let parent = dir.path().join("volumes");
-        let at = |name: &str| parent.join(name);
         let victim = dir.path().join("victim");
-        make(&parent, 0o755);
-        make(&victim, 0o755);
+        create_with_mode(&parent, 0o755);
+        create_with_mode(&victim, 0o755);
         for name in ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-3_link"] {
-            make(&at(name), 0o755);
+            create_with_mode(&parent.join(name), 0o755);
         }
-        make(&at("pvc-4_private"), 0o700);
-        fs::write(at("pvc-2_used/file"), "").unwrap();
-        symlink(&victim, at("pvc-3_link/config")).unwrap();
-        symlink(&victim, at("pvc-5_replaced")).unwrap();
+        create_with_mode(&parent.join("pvc-4_private"), 0o700);
+        fs::write(parent.join("pvc-2_used/file"), "").unwrap();
+        symlink(&victim, parent.join("pvc-3_link/config")).unwrap();
+        symlink(&victim, parent.join("pvc-5_replaced")).unwrap();
 
         for name in ["pvc-1_new", "pvc-2_used", "pvc-3_link", "pvc-4_private"] {
-            prepare(dir.path(), &at(name)).unwrap();
+            prepare(dir.path(), &parent.join(name)).unwrap();
         }
-        assert!(prepare(dir.path(), &at("pvc-5_replaced")).is_err());
+        assert!(prepare(dir.path(), &parent.join("pvc-5_replaced")).is_err());
 
-        let modes =
-            ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-4_private"].map(|name| mode(&at(name)));
+        let modes = ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-4_private"]
+            .map(|name| mode(&parent.join(name)));
         assert_eq!(modes, [0o777, 0o777, 0o755, 0o700]);
-        assert_eq!((mode(&parent), mode(&victim)), (0o700, 0o755));
+        assert_eq!(mode(&parent), 0o700);
+        assert_eq!(mode(&victim), 0o755);
         let origin = Record::read(dir.path()).unwrap().parents[&parent];
         assert_eq!(origin, Origin::Existed { mode: 0o755 });
     }
@@ -291,16 +292,17 @@ mod tests {
         let media = dir.path().join("media");
         let public = dir.path().join("public");
         let link = dir.path().join("link");
-        make(&media, 0o755);
-        make(&media.join("photos"), 0o755);
-        make(&public, 0o1777);
+        create_with_mode(&media, 0o755);
+        create_with_mode(&media.join("photos"), 0o755);
+        create_with_mode(&public, 0o1777);
         symlink(&media, &link).unwrap();
 
         for parent in [&media, &public, &link] {
             let access = prepare(dir.path(), &parent.join("pvc-1_a_b"));
             assert_eq!(access.unwrap().access, Access::OtherUsers);
         }
-        assert_eq!((mode(&media), mode(&public)), (0o755, 0o1777));
+        assert_eq!(mode(&media), 0o755);
+        assert_eq!(mode(&public), 0o1777);
 
         assert!(prepare(dir.path(), &media.join("photos")).is_err());
         assert!(parent_of(Path::new("/etc/pvc-1_a_b")).is_err());
@@ -321,7 +323,7 @@ mod tests {
         assert!(!parent.exists());
         assert_eq!(Record::read(dir.path()).unwrap().volumes.len(), 1);
 
-        make(&parent, 0o700);
+        create_with_mode(&parent, 0o700);
         assert!(prepare(dir.path(), &volume).unwrap().is_recreated);
         assert!(!prepare(dir.path(), &volume).unwrap().is_recreated);
     }
@@ -330,7 +332,7 @@ mod tests {
     fn the_parent_of_another_user_is_not_private() {
         let dir = tempfile::tempdir().unwrap();
         let parent = dir.path().join("volumes");
-        make(&parent, 0o700);
+        create_with_mode(&parent, 0o700);
         std::os::unix::fs::chown(&parent, Some(999), None).unwrap();
 
         let prepared = prepare(dir.path(), &parent.join("pvc-1_a_b")).unwrap();
@@ -351,7 +353,7 @@ mod tests {
     fn a_restored_parent_is_made_private() {
         let dir = tempfile::tempdir().unwrap();
         let parent = dir.path().join("volumes");
-        make(&parent, 0o755);
+        create_with_mode(&parent, 0o755);
         record(dir.path(), &parent.join("pvc-1_a_b")).unwrap();
         assert!(
             Record::read(dir.path())

@@ -34,21 +34,21 @@ pub(super) async fn delete_released(
             continue;
         }
 
-        let shown = path.display().to_string();
+        let display_path = path.display().to_string();
         let dir = data_dir.to_path_buf();
         let must_stop = must_stop.clone();
         match spawn_blocking(move || delete_directory(&dir, &path, must_stop)).await {
             Ok(Ok(())) => {
-                tracing::info!(path = shown, "deleted the directory of a deleted claim");
+                tracing::info!(path = display_path, "deleted the directory of a deleted claim");
                 // An older server refuses this, and deletes the volume itself after a delay.
                 if let Err(error) = delete_volume(client, volume).await {
-                    tracing::debug!(path = shown, %error, "cannot delete the volume of a deleted directory");
+                    tracing::debug!(path = display_path, %error, "cannot delete the volume of a deleted directory");
                 }
             }
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
             Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => return,
             Ok(Err(error)) => {
-                tracing::warn!(path = shown, %error, "cannot delete the directory of a deleted claim")
+                tracing::warn!(path = display_path, %error, "cannot delete the directory of a deleted claim")
             }
             Err(_) => return,
         }
@@ -109,6 +109,10 @@ mod tests {
         })
     }
 
+    fn volume_object(phase: &str, policy: &str) -> WholeObject {
+        serde_json::from_value(volume("pvc-1", phase, policy, "/d/pvc-1_a_b")).unwrap()
+    }
+
     /// An API whose volumes are named after their phases, and the paths that were deleted.
     fn api(parent: &'static str) -> (kube::Client, Arc<Mutex<Vec<String>>>) {
         let deleted = Arc::new(Mutex::new(Vec::new()));
@@ -154,16 +158,13 @@ mod tests {
     #[test]
     fn a_directory_goes_with_its_released_volume_alone() {
         let path = Path::new("/d/pvc-1_a_b");
-        let object = |phase: &str, policy: &str| -> WholeObject {
-            serde_json::from_value(volume("pvc-1", phase, policy, "/d/pvc-1_a_b")).unwrap()
-        };
-        let released = object("Released", "Delete");
+        let released = volume_object("Released", "Delete");
 
         assert!(can_delete(&released, "n1", path));
         assert!(!can_delete(&released, "n2", path), "a copy of a split claim");
         assert!(!can_delete(&released, "n1", Path::new("/d/pvc-1_a_c")));
-        assert!(!can_delete(&object("Released", "Retain"), "n1", path));
-        assert!(!can_delete(&object("Bound", "Delete"), "n1", path));
+        assert!(!can_delete(&volume_object("Released", "Retain"), "n1", path));
+        assert!(!can_delete(&volume_object("Bound", "Delete"), "n1", path));
         assert!(!can_delete(&WholeObject::default(), "n1", path));
     }
 }
