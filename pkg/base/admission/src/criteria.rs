@@ -181,18 +181,18 @@ impl Rule {
         }
 
         match name {
-            Some(name) => self.names.iter().any(|own| own == name),
+            Some(name) => self.names.iter().any(|listed| listed == name),
             None => if_unnamed == UnknownName::Matches,
         }
     }
 }
 
-fn covers(pattern: &str, wanted: &str) -> bool {
-    pattern == "*" || pattern == wanted
+fn covers(pattern: &str, value: &str) -> bool {
+    pattern == "*" || pattern == value
 }
 
-fn any_covers(patterns: &[String], wanted: &str) -> bool {
-    patterns.iter().any(|pattern| covers(pattern, wanted))
+fn any_covers(patterns: &[String], value: &str) -> bool {
+    patterns.iter().any(|pattern| covers(pattern, value))
 }
 
 fn rules(source: &Value, name: &str) -> Vec<Rule> {

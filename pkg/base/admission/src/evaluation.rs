@@ -110,7 +110,7 @@ impl<'a> Scope<'a> {
         (result, budget.result_bytes())
     }
 
-    fn compute(&self, name: &str, expression: &Expression) -> Result<Value<'a>, EvalError> {
+    fn evaluate_variable(&self, name: &str, expression: &Expression) -> Result<Value<'a>, EvalError> {
         let program = expression.program.as_ref().map_err(|error| {
             EvalError::new(format!("composited variable {name:?} fails to compile: {error}"))
         })?;
@@ -124,7 +124,7 @@ impl<'a> Scope<'a> {
         })
     }
 
-    fn own_resource(&self) -> AccessRequest {
+    fn request_resource(&self) -> AccessRequest {
         let attributes = &self.inputs.request.attributes;
         AccessRequest {
             group: attributes.resource.group.to_string(),
@@ -148,7 +148,7 @@ impl<'a> Activation<'a> for Scope<'a> {
             "namespaceObject" => inputs.namespace,
             "authorizer" => return Some(Value::authorizer(inputs.authorizer)),
             "authorizer.requestResource" => {
-                return Some(Value::resource_check(inputs.authorizer, self.own_resource()));
+                return Some(Value::resource_check(inputs.authorizer, self.request_resource()));
             }
             "variables" => return Some(Value::lazy(self.this.upgrade()?)),
             _ => return None,
@@ -170,15 +170,15 @@ impl<'a> Fields<'a> for Scope<'a> {
         let Some(index) = self.variables.iter().rposition(|variable| variable.name == name) else {
             return Ok(None);
         };
-        if let Some(known) = &self.values.borrow()[index] {
-            return known.clone().map(Some);
+        if let Some(cached) = &self.values.borrow()[index] {
+            return cached.clone().map(Some);
         }
 
         // A variable can refer to itself through `dyn(variables)`. Cache an error first to stop that recursion.
         let cycle = EvalError::new(format!("composited variable {name:?} depends on itself"));
         self.values.borrow_mut()[index] = Some(Err(cycle));
 
-        let value = self.compute(name, &self.variables[index].expression);
+        let value = self.evaluate_variable(name, &self.variables[index].expression);
         self.values.borrow_mut()[index] = Some(value.clone());
         value.map(Some)
     }

@@ -94,12 +94,12 @@ impl Compiler {
             self.env = with_variables(&env, &fields);
             let expression = self.compile(variable.text("expression"), Purpose::Variable);
             let declared = match &expression.program {
-                Ok(program) => widened(program.result_type(), 0),
+                Ok(program) => widen(program.result_type(), 0),
                 Err(_) => Type::Dyn,
             };
 
             let name = variable.text("name");
-            fields.retain(|(known, _)| known != name);
+            fields.retain(|(existing, _)| existing != name);
             fields.push((name.to_string(), declared));
             compiled.push(Variable {
                 name: name.to_string(),
@@ -172,11 +172,11 @@ fn with_variables(env: &Env, fields: &[(String, Type)]) -> Env {
 
 /// The declared type of a variable with this result type. As in Kubernetes, everything but scalars, lists and
 /// maps becomes `dyn`. The depth is limited because each variable can nest the type of the previous one.
-fn widened(result: &Type, depth: usize) -> Type {
+fn widen(result: &Type, depth: usize) -> Type {
     match result.unbounded() {
         _ if depth > 4 => Type::Dyn,
-        Type::List(items, _) => Type::list(widened(items, depth + 1)),
-        Type::Map(keys, values) => Type::map(widened(keys, depth + 1), widened(values, depth + 1)),
+        Type::List(items, _) => Type::list(widen(items, depth + 1)),
+        Type::Map(keys, values) => Type::map(widen(keys, depth + 1), widen(values, depth + 1)),
         scalar @ (Type::Null
         | Type::Bool
         | Type::Int

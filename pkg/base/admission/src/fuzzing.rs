@@ -7,15 +7,15 @@ use svcnet_cel::{AccessRequest, Authorizer, Decision};
 
 use crate::{Attributes, Binding, Inputs, Objects, Operation, Policy, Request, Schemas, Verdict, Webhook};
 
-struct Host;
+struct FakeServer;
 
-impl Authorizer for Host {
+impl Authorizer for FakeServer {
     fn check(&self, _: &AccessRequest) -> Decision {
         Decision::default()
     }
 }
 
-impl Schemas for Host {
+impl Schemas for FakeServer {
     fn kinds(&self) -> Vec<&'static Kind> {
         kinds().iter().collect()
     }
@@ -42,13 +42,14 @@ pub fn admission(data: &[u8]) {
     let Some(kind) = by_kind("admissionregistration.k8s.io/v1", object.text("kind")) else {
         return;
     };
+
     crate::default(kind, &mut object);
-    let once = object.clone();
+    let defaulted = object.clone();
     crate::default(kind, &mut object);
-    assert_eq!(object, once, "defaulting is idempotent");
+    assert_eq!(object, defaulted, "defaulting is idempotent");
 
     crate::validate(kind, &object, None);
-    crate::type_check(&object, &Host);
+    crate::type_check(&object, &FakeServer);
     admit(kind, &object);
 }
 
@@ -75,7 +76,7 @@ fn admit(kind: &'static Kind, object: &Value) {
         },
         params: Some(object),
         namespace: None,
-        authorizer: &Host,
+        authorizer: &FakeServer,
     };
 
     for source in object.list("webhooks") {
@@ -83,6 +84,7 @@ fn admit(kind: &'static Kind, object: &Value) {
         webhook.criteria.version(&request.attributes);
         _ = webhook.conditions_hold(inputs);
     }
+
     let policy = Policy::parse(object);
     Verdict::default().add(&policy, &Binding::parse(object), policy.evaluate(inputs));
     for index in 0..policy.mutation_count() {

@@ -27,7 +27,7 @@ pub struct Policy {
     pub param_kind: Option<(String, String)>,
     pub(crate) fails_open: bool,
     spec: Value,
-    compiled: OnceLock<Compiled>,
+    compiled: OnceLock<CompiledPolicy>,
 }
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ pub(crate) struct Violation {
 }
 
 #[derive(Debug)]
-struct Compiled {
+struct CompiledPolicy {
     conditions: Vec<Expression>,
     variables: Vec<Variable>,
     mutations: Vec<Mutation>,
@@ -149,8 +149,8 @@ impl Policy {
         mutation.evaluate(&evaluator).map_err(Fault::into_message)
     }
 
-    fn compiled(&self) -> &Compiled {
-        self.compiled.get_or_init(|| Compiled::of(&self.spec))
+    fn compiled(&self) -> &CompiledPolicy {
+        self.compiled.get_or_init(|| CompiledPolicy::new(&self.spec))
     }
 
     /// Evaluates a validating policy.
@@ -236,10 +236,10 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 /// The message of a failed validation: its `messageExpression`, else its `message`, else its expression.
 fn failure_message(
     evaluator: &Evaluator<'_>,
-    computed: Option<&Expression>,
+    message_expression: Option<&Expression>,
     source: &Value,
 ) -> Result<String, Fault> {
-    match computed.map(|expression| evaluator.evaluate(expression)) {
+    match message_expression.map(|expression| evaluator.evaluate(expression)) {
         Some(Ok(value)) => {
             let text = value.as_str().unwrap_or_default().trim();
             if !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n') {
@@ -259,8 +259,8 @@ fn failure_message(
     })
 }
 
-impl Compiled {
-    fn of(spec: &Value) -> Self {
+impl CompiledPolicy {
+    fn new(spec: &Value) -> Self {
         let mut compiler = Compiler::untyped(spec);
         let conditions = compiler.conditions(spec);
         let variables = compiler.declare(spec);
@@ -342,8 +342,8 @@ impl ParamRef {
     }
 
     /// The namespace of the parameters, given that of the request. Empty for a cluster-scoped kind.
-    pub fn namespace<'a>(&'a self, kind: &Kind, of_request: &'a str) -> Result<&'a str, &'static str> {
-        match (kind.namespaced, self.namespace.as_str(), of_request) {
+    pub fn namespace<'a>(&'a self, kind: &Kind, request_namespace: &'a str) -> Result<&'a str, &'static str> {
+        match (kind.namespaced, self.namespace.as_str(), request_namespace) {
             (false, "", _) => Ok(""),
             (false, ..) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`"),
             (true, "", "") => {

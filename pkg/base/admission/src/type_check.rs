@@ -28,7 +28,7 @@ pub fn type_check(policy: &Value, schemas: &dyn Schemas) -> Vec<Value> {
     let mut kinds = schemas.kinds();
     let params = params_type(&spec["paramKind"], &kinds, schemas);
 
-    kinds.retain(|kind| is_named(&spec["matchConstraints"], kind));
+    kinds.retain(|kind| is_listed(&spec["matchConstraints"], kind));
     kinds.compact_sort_by_key(|kind| (kind.group, kind.version, kind.kind));
 
     let mut compilers = Vec::new();
@@ -91,7 +91,7 @@ fn check_all(compilers: &[(&'static Kind, Compiler)], source: &str) -> String {
 }
 
 /// Whether a rule has the kind's group, version and resource without wildcards.
-fn is_named(constraints: &Value, kind: &Kind) -> bool {
+fn is_listed(constraints: &Value, kind: &Kind) -> bool {
     constraints.list("resourceRules").iter().any(|rule| {
         contains(rule.list("apiGroups"), kind.group)
             && contains(rule.list("apiVersions"), kind.version)
@@ -99,8 +99,8 @@ fn is_named(constraints: &Value, kind: &Kind) -> bool {
     })
 }
 
-fn contains(list: &[Value], wanted: &str) -> bool {
-    list.iter().any(|entry| entry == wanted)
+fn contains(list: &[Value], value: &str) -> bool {
+    list.iter().any(|entry| entry == value)
 }
 
 fn type_of(kind: &'static Kind, schemas: &dyn Schemas) -> Option<Type> {
@@ -120,12 +120,12 @@ fn built_in_type(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>
             Type::map(Type::String, values)
         }
         schema::Type::Object => {
-            let own = node.struct_name();
-            if !own.is_empty() && enclosing.contains(&own) {
+            let struct_name = node.struct_name();
+            if !struct_name.is_empty() && enclosing.contains(&struct_name) {
                 return Type::Dyn;
             }
 
-            enclosing.push(own);
+            enclosing.push(struct_name);
             let mut fields = Vec::new();
             for (field, node) in node.properties() {
                 let Some(field) = escape(field) else { continue };
@@ -175,7 +175,7 @@ fn custom_type(schema: &Value, name: &str, is_root: bool) -> Type {
             let implicit = fields.len();
             for (field, schema) in schema["properties"].as_object().into_iter().flatten() {
                 let Some(field) = escape(field) else { continue };
-                if fields[..implicit].iter().all(|(known, _)| *known != field) {
+                if fields[..implicit].iter().all(|(existing, _)| *existing != field) {
                     fields.push((field.to_string(), custom_child(schema, name, &field)));
                 }
             }

@@ -15,10 +15,16 @@ const ENTRIES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct Verdict {
     /// The first denial.
-    denial: Option<(Reason, String)>,
+    denial: Option<Denial>,
     warnings: Vec<String>,
     /// The distinct values of each key.
     annotations: BTreeMap<String, Vec<String>>,
+}
+
+#[derive(Debug)]
+struct Denial {
+    reason: Reason,
+    message: String,
 }
 
 impl Verdict {
@@ -59,10 +65,10 @@ impl Verdict {
     }
 
     /// Records that a policy, or one of its bindings, cannot be evaluated.
-    pub fn misconfigured(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str) {
+    pub fn misconfigured(&mut self, policy: &Policy, binding: Option<&Binding>, detail: &str) {
         if !policy.fails_open {
-            let what = if binding.is_some() { "binding" } else { "policy" };
-            let message = format!("failed to configure {what}: {why}");
+            let subject = if binding.is_some() { "binding" } else { "policy" };
+            let message = format!("failed to configure {subject}: {detail}");
             self.deny(policy, binding, Reason::Invalid, &message);
         }
     }
@@ -81,7 +87,7 @@ impl Verdict {
 
     /// The error for the client, if the request is denied.
     pub fn denial(&self, request: &Attributes<'_>) -> Option<ApiError> {
-        let (reason, message) = self.denial.as_ref()?;
+        let Denial { reason, message } = self.denial.as_ref()?;
 
         let mut error = ApiError::forbidden(request.resource, request.name.unwrap_or_default(), message);
         error.reason = *reason;
@@ -92,7 +98,7 @@ impl Verdict {
         Some(error)
     }
 
-    fn deny(&mut self, policy: &Policy, binding: Option<&Binding>, reason: Reason, why: &str) {
+    fn deny(&mut self, policy: &Policy, binding: Option<&Binding>, reason: Reason, detail: &str) {
         if self.denial.is_some() {
             return;
         }
@@ -102,8 +108,8 @@ impl Verdict {
             Some(binding) => format!(" with binding '{}'", binding.name),
             None => String::new(),
         };
-        let message = format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {why}");
-        self.denial = Some((reason, message));
+        let message = format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {detail}");
+        self.denial = Some(Denial { reason, message });
     }
 
     fn annotate(&mut self, key: String, value: String) {

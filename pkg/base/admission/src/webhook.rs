@@ -118,7 +118,7 @@ impl Webhook {
             .get_or_init(|| Compiler::untyped(&Value::Null).conditions(&self.source));
 
         match match_conditions(conditions, inputs, &request) {
-            Ok(holds) => Ok(holds),
+            Ok(matches) => Ok(matches),
             Err(_) if self.fails_open => Ok(false),
             Err(fault) => Err(fault.into_message()),
         }
@@ -244,10 +244,10 @@ impl Webhook {
     }
 
     fn denial(&self, status: &Value) -> ApiError {
-        let denied = format!("admission webhook {:?} denied the request", self.name);
+        let prefix = format!("admission webhook {:?} denied the request", self.name);
         let message = match (status.text("message"), status.text("reason")) {
-            ("", "") => format!("{denied} without explanation"),
-            ("", why) | (why, _) => format!("{denied}: {why}"),
+            ("", "") => format!("{prefix} without explanation"),
+            ("", detail) | (detail, _) => format!("{prefix}: {detail}"),
         };
 
         let reason = denial_reason(status.number("code"), status.text("reason"));

@@ -5,9 +5,9 @@ use svcnet_cel::{AccessRequest, Authorizer, Decision};
 use super::*;
 use crate::{Attributes, Objects, Operation, Request};
 
-struct Nobody;
+struct DenyAll;
 
-impl Authorizer for Nobody {
+impl Authorizer for DenyAll {
     fn check(&self, _: &AccessRequest) -> Decision {
         Decision::default()
     }
@@ -15,9 +15,10 @@ impl Authorizer for Nobody {
 
 /// The messages of the violations, for an object with a text of 1 MB.
 fn violations(variables: &[String], validations: &[&str]) -> Vec<String> {
-    let variables = variables.iter().enumerate();
-    let variables =
-        variables.map(|(number, source)| json!({"name": format!("v{number}"), "expression": source}));
+    let variables = variables
+        .iter()
+        .enumerate()
+        .map(|(number, source)| json!({"name": format!("v{number}"), "expression": source}));
     let validations = validations.iter().map(|source| json!({"expression": source}));
     let policy = Policy::parse(&json!({"spec": {
         "variables": variables.collect::<Value>(),
@@ -38,6 +39,7 @@ fn violations(variables: &[String], validations: &[&str]) -> Vec<String> {
         options: &Value::Null,
         dry_run: false,
     };
+
     let evaluation = policy.evaluate(Inputs {
         request: &request,
         objects: Objects {
@@ -47,8 +49,9 @@ fn violations(variables: &[String], validations: &[&str]) -> Vec<String> {
         },
         params: None,
         namespace: None,
-        authorizer: &Nobody,
+        authorizer: &DenyAll,
     });
+
     evaluation
         .violations
         .into_iter()
@@ -57,19 +60,22 @@ fn violations(variables: &[String], validations: &[&str]) -> Vec<String> {
 }
 
 /// Takes 4 MB, and costs almost nothing in Kubernetes' units, because the operands have no declared type.
-const LARGE: &str = "[object.text + object.text, object.text + object.text]";
+const LARGE_EXPRESSION: &str = "[object.text + object.text, object.text + object.text]";
 
 #[test]
 fn the_variables_of_a_policy_share_the_memory_limit() {
     let validation = "dyn(variables).all(name, dyn(variables)[name] != null)";
-    assert_eq!(violations(&vec![LARGE.to_string(); 5], &[validation]), [""; 0]);
+    assert_eq!(
+        violations(&vec![LARGE_EXPRESSION.to_string(); 5], &[validation]),
+        [""; 0]
+    );
 
-    let found = violations(&vec![LARGE.to_string(); 10], &[validation]);
-    assert!(found[0].contains("cost limit exceeded"), "{found:?}");
+    let messages = violations(&vec![LARGE_EXPRESSION.to_string(); 10], &[validation]);
+    assert!(messages[0].contains("cost limit exceeded"), "{messages:?}");
 
     // A number keeps nothing of its computation.
     assert_eq!(
-        violations(&vec![format!("size({LARGE})"); 10], &[validation]),
+        violations(&vec![format!("size({LARGE_EXPRESSION})"); 10], &[validation]),
         [""; 0]
     );
 }
@@ -77,16 +83,17 @@ fn the_variables_of_a_policy_share_the_memory_limit() {
 #[test]
 fn variables_that_wait_for_others_share_the_memory_limit() {
     let mut chain = vec!["0".to_string()];
-    chain.extend((0..10).map(|earlier| format!("size([dyn({LARGE}), dyn(variables.v{earlier})])")));
+    chain
+        .extend((0..10).map(|earlier| format!("size([dyn({LARGE_EXPRESSION}), dyn(variables.v{earlier})])")));
     assert_eq!(violations(&chain, &["variables.v5 == 2"]), [""; 0]);
 
-    let found = violations(&chain, &["variables.v10 == 2"]);
-    assert!(found[0].contains("cost limit exceeded"), "{found:?}");
+    let messages = violations(&chain, &["variables.v10 == 2"]);
+    assert!(messages[0].contains("cost limit exceeded"), "{messages:?}");
 }
 
 #[test]
 fn violations_are_limited_in_number_and_size() {
-    let found = violations(&[], &["object[object.text] == 1"; 300]);
-    assert_eq!(found.len(), VIOLATIONS_MAX);
-    assert!(found[0].len() < 5000);
+    let messages = violations(&[], &["object[object.text] == 1"; 300]);
+    assert_eq!(messages.len(), VIOLATIONS_MAX);
+    assert!(messages[0].len() < 5000);
 }

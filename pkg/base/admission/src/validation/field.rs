@@ -95,10 +95,14 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Requires one of the known strings, if the field is set.
-    pub(super) fn check_supported(&self, known: &[&str]) {
-        if self.is_set() && !known.contains(&self.text()) {
-            self.report(FieldError::not_supported(self.path.clone(), self.text(), known));
+    /// Requires one of the supported strings, if the field is set.
+    pub(super) fn check_supported(&self, supported: &[&str]) {
+        if self.is_set() && !supported.contains(&self.text()) {
+            self.report(FieldError::not_supported(
+                self.path.clone(),
+                self.text(),
+                supported,
+            ));
         }
     }
 

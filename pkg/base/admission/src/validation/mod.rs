@@ -56,25 +56,26 @@ mod tests {
 
     use super::*;
 
-    /// The answers are those of kube-apiserver 1.34.3, but with the right path for a Service's missing name or
-    /// namespace.
+    /// The expected results are those of kube-apiserver 1.34.3, but with the right path for a Service's
+    /// missing name or namespace.
     #[test]
     fn defaults_and_errors_are_those_of_kubernetes() {
-        let answers: Vec<Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
-        for answer in answers {
-            let mut object = answer["object"].clone();
+        let cases: Vec<Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
+        for case in cases {
+            let mut object = case["object"].clone();
             object["metadata"] = json!({"name": "x"});
             let kind = by_kind("admissionregistration.k8s.io/v1", object.text("kind")).unwrap();
             crate::default(kind, &mut object);
 
             let errors = [kind.validate(&object, None), validate(kind, &object, None)].concat();
             let errors: Vec<_> = errors.iter().map(|error| json!(error.to_string())).collect();
-            assert_eq!(errors, answer.list("errors"), "{object}");
+            assert_eq!(errors, case.list("errors"), "{object}");
             assert_eq!(validate(kind, &object, Some(&object)), []);
+
             if errors.is_empty() {
                 assert_eq!(
                     object.get("spec").unwrap_or(&object["webhooks"]),
-                    &answer["defaulted"]
+                    &case["defaulted"]
                 );
             }
         }

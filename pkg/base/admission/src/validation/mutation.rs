@@ -52,7 +52,7 @@ fn validate_operations(resources: &Field<'_>) {
 fn validate_mutation(mutation: &Field<'_>, compiler: &Compiler) {
     let patch_type = mutation.get("patchType");
     let name = patch_type.text();
-    let (field, other, purpose) = match name {
+    let (field, other_field, purpose) = match name {
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Purpose::ApplyConfiguration),
         "JSONPatch" => ("jsonPatch", "applyConfiguration", Purpose::JsonPatch),
         "" => return patch_type.required(""),
@@ -70,9 +70,9 @@ fn validate_mutation(mutation: &Field<'_>, compiler: &Compiler) {
         expression.invalid_part(source, &error.to_string());
     }
 
-    let unused = mutation.get(other);
+    let unused = mutation.get(other_field);
     if unused.is_set() {
-        let why = format!("must not be specified when patchType is {name}");
-        unused.invalid_part(&format!("{{{other}}}"), &why);
+        let detail = format!("must not be specified when patchType is {name}");
+        unused.invalid_part(&format!("{{{other_field}}}"), &detail);
     }
 }

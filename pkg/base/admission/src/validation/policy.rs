@@ -216,11 +216,12 @@ fn validate_validation(validation: &Field<'_>, compiler: &Compiler) {
         NO_EXPRESSION,
     );
 
-    let computed = validation.get("messageExpression");
-    if is_blank(&computed) {
-        computed.invalid("must be non-empty if specified");
-    } else if !computed.text().is_empty() {
-        computed.check_expression(&compiler.compile(computed.text(), Purpose::Message), "");
+    let message_expression = validation.get("messageExpression");
+    if is_blank(&message_expression) {
+        message_expression.invalid("must be non-empty if specified");
+    } else if !message_expression.text().is_empty() {
+        message_expression
+            .check_expression(&compiler.compile(message_expression.text(), Purpose::Message), "");
     }
 
     let message = validation.get("message");
@@ -251,8 +252,8 @@ fn validate_annotations(annotations: &Field<'_>, policy: &str, compiler: &Compil
     for annotation in annotations.items() {
         let key = annotation.get("key");
         let qualified = format!("{policy}/{}", key.text());
-        for why in names::qualified_name(&qualified) {
-            key.invalid_part(&qualified, &why);
+        for detail in names::qualified_name(&qualified) {
+            key.invalid_part(&qualified, &detail);
         }
 
         let expression = annotation.get("valueExpression");

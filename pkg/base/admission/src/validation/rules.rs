@@ -35,11 +35,11 @@ pub(super) fn validate_rule(rule: &Field<'_>) {
     rule.get("scope").check_supported(&["*", "Cluster", "Namespaced"]);
 }
 
-fn validate_list(list: &Field<'_>, what: &str) {
+fn validate_list(list: &Field<'_>, noun: &str) {
     match list.list().len() {
         0 => list.required(""),
         2.. if list.contains("*") => {
-            list.invalid(&format!("if '*' is present, must not specify other {what}"))
+            list.invalid(&format!("if '*' is present, must not specify other {noun}"))
         }
         _ => {}
     }
@@ -59,9 +59,9 @@ fn validate_resources(resources: &Field<'_>) {
             None if text.is_empty() => entry.required(""),
             None => ends_with_name = text != "*",
             Some((resource, subresource)) => {
-                for covering in [format!("{resource}/*"), format!("*/{subresource}")] {
-                    if wildcards.contains(covering.as_str()) {
-                        entry.invalid(&format!("if '{covering}' is present, must not specify {text}"));
+                for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
+                    if wildcards.contains(wildcard.as_str()) {
+                        entry.invalid(&format!("if '{wildcard}' is present, must not specify {text}"));
                     }
                 }
                 wildcards.insert(text);

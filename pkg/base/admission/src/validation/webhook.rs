@@ -111,9 +111,9 @@ fn validate_url(url: &Field<'_>) {
         None => (None, authority),
     };
 
-    if let Some(why) = syntax_error(text, host) {
+    if let Some(detail) = syntax_error(text, host) {
         return url.required(&format!(
-            "url must be a valid URL: parse {text:?}: {why}{URL_FORMAT}"
+            "url must be a valid URL: parse {text:?}: {detail}{URL_FORMAT}"
         ));
     }
 
@@ -201,6 +201,6 @@ fn segment_errors(index: usize, segment: &str) -> Vec<String> {
 
     names::dns_subdomain(segment)
         .iter()
-        .map(|why| format!("segment[{index}]: {why}"))
+        .map(|detail| format!("segment[{index}]: {detail}"))
         .collect()
 }
