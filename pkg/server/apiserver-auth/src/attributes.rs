@@ -15,8 +15,8 @@ pub const LOG: &str = "log";
 pub(super) const POD_SESSIONS: [&str; 3] = ["attach", "exec", "portforward"];
 pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
 
-/// A request for a resource. The resource need not be served: reviews ask about `nodes/metrics` and about the
-/// kinds of add-ons.
+/// A request for a resource. The resource need not be served: access reviews may refer to `nodes/metrics` or
+/// to the kinds of add-ons.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Attributes<'a> {
@@ -102,7 +102,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// 403 with this explanation.
-    pub(super) fn forbidden(&self, why: &str) -> ApiError {
+    pub(super) fn forbidden(&self, reason: &str) -> ApiError {
         let mut details = json!({"kind": self.resource});
         let mut object = self.resource.to_string();
         if !self.group.is_empty() {
@@ -114,7 +114,7 @@ impl<'a> Attributes<'a> {
             object = format!("{object} \"{}\"", self.name);
         }
 
-        let mut error = ApiError::new(Reason::Forbidden, format!("{object} is forbidden: {why}"));
+        let mut error = ApiError::new(Reason::Forbidden, format!("{object} is forbidden: {reason}"));
         error.details = Some(details);
         error
     }

@@ -6,7 +6,7 @@ use svcnet_api::{ApiError, Reason};
 
 use super::authorizer::Authorizer;
 use super::identity::User;
-use super::impersonation::impersonated;
+use super::impersonation::impersonated_user;
 use super::tokens::{TokenCheck, Tokens};
 
 /// An authenticated caller.
@@ -39,12 +39,12 @@ pub fn authenticate(
     let token = headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
-        .and_then(bearer);
+        .and_then(bearer_token);
     let user = match token {
         Some(token) if peer.is_anonymous() => match check_token(token) {
             TokenCheck::Valid(user) => *user,
-            TokenCheck::Expired(id, end) => {
-                return Err(unauthorized(format!("token {id} expired at {end}")));
+            TokenCheck::Expired(id, expiry) => {
+                return Err(unauthorized(format!("token {id} expired at {expiry}")));
             }
             TokenCheck::Unknown => return Err(unauthorized("unknown or revoked token".to_string())),
         },
@@ -56,13 +56,13 @@ pub fn authenticate(
         _ => peer,
     };
 
-    match impersonated(authorizer, &user, headers) {
+    match impersonated_user(authorizer, &user, headers) {
         Ok(None) => Ok(Caller {
             user,
             impersonator: None,
         }),
-        Ok(Some(other)) => Ok(Caller {
-            user: other,
+        Ok(Some(target)) => Ok(Caller {
+            user: target,
             impersonator: Some(user),
         }),
         Err(error) if error.reason == Reason::Unauthorized => {
@@ -76,7 +76,7 @@ pub fn authenticate(
 }
 
 /// Schemes are case-insensitive (RFC 9110, section 11.1).
-fn bearer(header: &str) -> Option<&str> {
+fn bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -95,9 +95,9 @@ mod tests {
 
     #[test]
     fn schemes_are_case_insensitive() {
-        assert_eq!(bearer("Bearer a.b"), Some("a.b"));
-        assert_eq!(bearer("bearer  a.b "), Some("a.b"));
-        assert_eq!(bearer("Basic a.b"), None);
-        assert_eq!(bearer("Bearer"), None);
+        assert_eq!(bearer_token("Bearer a.b"), Some("a.b"));
+        assert_eq!(bearer_token("bearer  a.b "), Some("a.b"));
+        assert_eq!(bearer_token("Basic a.b"), None);
+        assert_eq!(bearer_token("Bearer"), None);
     }
 }

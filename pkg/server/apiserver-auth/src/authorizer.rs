@@ -55,7 +55,7 @@ impl Authorizer {
         };
         match node_decision {
             Err(_) if self.rbac.allows(user, attributes) => Ok(()),
-            decided => decided,
+            decision => decision,
         }
     }
 
@@ -94,7 +94,7 @@ impl Authorizer {
     ) -> Result<(), ApiError> {
         if let Some(node) = user.node() {
             node::restrict(&self.nodes, node, attributes, old, new)
-                .map_err(|why| attributes.forbidden(&why.to_string()))?;
+                .map_err(|error| attributes.forbidden(&error.to_string()))?;
         }
 
         match new {
@@ -125,7 +125,7 @@ impl Authorizer {
             };
             self.rbac.allows(user, &attributes)
         })
-        .map_err(|why| attributes.forbidden(&why.to_string()))
+        .map_err(|error| attributes.forbidden(&error.to_string()))
     }
 
     /// Whether the user has every permission on every resource of the cluster.
@@ -171,8 +171,8 @@ impl Authorizer {
             return Err(unauthorized());
         }
 
-        let why = format!("forbidden: User \"{}\" cannot {verb} path \"{path}\"", user.name);
-        let mut error = ApiError::new(Reason::Forbidden, why);
+        let message = format!("forbidden: User \"{}\" cannot {verb} path \"{path}\"", user.name);
+        let mut error = ApiError::new(Reason::Forbidden, message);
         // As in kube-apiserver, the details are empty for a non-resource path.
         error.details = Some(json!({}));
         Err(error)

@@ -18,9 +18,9 @@ use crate::pki::{Authority, hex};
 /// Record of the generations in use. Token ids contain no colon.
 const RECORD: &str = "heartbeat:generations";
 /// Seconds until nodes sign with a new key: several fetch intervals.
-const SIGNS_AFTER: i64 = 300;
+const SIGNING_DELAY_SECONDS: i64 = 300;
 /// Seconds until the previous key is refused.
-const PREVIOUS_EXPIRES_AFTER: i64 = 600;
+const GRACE_PERIOD_SECONDS: i64 = 600;
 /// Retries when other servers revoke at the same time.
 const ATTEMPTS_MAX: usize = 10;
 
@@ -31,29 +31,33 @@ struct Generations(Vec<i64>);
 impl Generations {
     /// The generation to sign with.
     fn signing(&self, now: i64) -> i64 {
-        let distributed = self.0.iter().rev().find(|from| *from + SIGNS_AFTER <= now);
+        let distributed = self
+            .0
+            .iter()
+            .rev()
+            .find(|start| *start + SIGNING_DELAY_SECONDS <= now);
         distributed.or(self.0.first()).copied().unwrap_or_default()
     }
 
     /// The generations whose signatures are accepted.
     fn accepted(&self, now: i64) -> Vec<i64> {
         let mut accepted = Vec::new();
-        for (index, from) in self.0.iter().enumerate() {
+        for (index, start) in self.0.iter().enumerate() {
             let next = self.0.get(index + 1);
-            if next.is_none_or(|next| next + PREVIOUS_EXPIRES_AFTER > now) {
-                accepted.push(*from);
+            if next.is_none_or(|next| next + GRACE_PERIOD_SECONDS > now) {
+                accepted.push(*start);
             }
         }
         accepted
     }
 
     /// Adds a generation that begins now.
-    fn renewed(&self, now: i64) -> Self {
-        let mut kept = self.accepted(now);
+    fn rotate(&self, now: i64) -> Self {
+        let mut starts = self.accepted(now);
         // Two revocations within one second need two generations.
-        let from = kept.last().map_or(now, |last| now.max(last + 1));
-        kept.push(from);
-        Self(kept)
+        let start = starts.last().map_or(now, |last| now.max(last + 1));
+        starts.push(start);
+        Self(starts)
     }
 }
 
@@ -75,16 +79,16 @@ impl Tokens {
         json!({"sign": derive_key(authority, generations.signing(now)), "accept": accepted})
     }
 
-    pub(super) async fn renew_heartbeat_key(&self) -> Result<(), ApiError> {
+    pub(super) async fn rotate_heartbeat_key(&self) -> Result<(), ApiError> {
         for _ in 0..ATTEMPTS_MAX {
             let (generations, revision) = self.generations();
-            let Generations(renewed) = generations.renewed(Timestamp::now().as_second());
-            let record = json!({"generations": renewed});
+            let Generations(starts) = generations.rotate(Timestamp::now().as_second());
+            let record = json!({"generations": starts});
             match self.records.put(RECORD, &record, revision).await {
                 Err(CommitError::Conflict { .. }) => {
                     self.records.store.sync().await.map_err(ApiError::internal)?;
                 }
-                done => return done.map_err(ApiError::internal),
+                result => return result.map_err(ApiError::internal),
             }
         }
 
@@ -97,8 +101,9 @@ impl Tokens {
     fn generations(&self) -> (Generations, Option<u64>) {
         let record = self.records.get::<Value>(RECORD);
         let revision = record.as_ref().map(|(_, revision)| *revision);
-        let kept = record.and_then(|(record, _)| serde_json::from_value(record["generations"].clone()).ok());
-        (Generations(kept.unwrap_or_else(|| vec![0])), revision)
+        let starts =
+            record.and_then(|(record, _)| serde_json::from_value(record["generations"].clone()).ok());
+        (Generations(starts.unwrap_or_else(|| vec![0])), revision)
     }
 }
 
@@ -107,31 +112,37 @@ mod tests {
     use super::*;
 
     /// Seconds between two fetches of a node, one of which may fail.
-    const ASKED_EVERY: i64 = 120;
+    const FETCH_INTERVAL_SECONDS: i64 = 120;
+
+    /// The generations that a node would have fetched at this time.
+    fn generations_at(history: &[(i64, Generations)], time: i64) -> &Generations {
+        let (_, generations) = history.iter().rev().find(|(start, _)| *start <= time).unwrap();
+        generations
+    }
 
     #[test]
     fn every_node_accepts_all_signatures_at_any_time() {
-        let begun = 1_000_000;
-        // Several revocations in a row, at all distances.
-        for distance in [0, 1, 100, 299, 300, 301, 599, 600, 601, 2000] {
+        let first_rotation = 1_000_000;
+        // Several revocations in a row, at various intervals.
+        for interval in [0, 1, 100, 299, 300, 301, 599, 600, 601, 2000] {
             let mut generations = Generations(vec![0]);
-            let renewals: Vec<i64> = (0..4).map(|i| begun + i * distance).collect();
+            let rotations: Vec<i64> = (0..4).map(|i| first_rotation + i * interval).collect();
             let mut history = vec![(0, generations.clone())];
-            for at in &renewals {
-                generations = generations.renewed(*at);
-                history.push((*at, generations.clone()));
+            for time in &rotations {
+                generations = generations.rotate(*time);
+                history.push((*time, generations.clone()));
             }
-            let told = |at: i64| {
-                let known = history.iter().rev().find(|(from, _)| *from <= at);
-                known.unwrap().1.clone()
-            };
-            for now in (begun - 10..begun + 4 * distance + 2 * PREVIOUS_EXPIRES_AFTER).step_by(7) {
-                for (signer, reader) in [(0, ASKED_EVERY), (ASKED_EVERY, 0), (60, 30)] {
-                    let signed = told(now - signer).signing(now - signer);
-                    let accepted = told(now - reader).accepted(now - reader);
+
+            for now in
+                (first_rotation - 10..first_rotation + 4 * interval + 2 * GRACE_PERIOD_SECONDS).step_by(7)
+            {
+                for (signer, verifier) in [(0, FETCH_INTERVAL_SECONDS), (FETCH_INTERVAL_SECONDS, 0), (60, 30)]
+                {
+                    let signed = generations_at(&history, now - signer).signing(now - signer);
+                    let accepted = generations_at(&history, now - verifier).accepted(now - verifier);
                     assert!(
                         accepted.contains(&signed),
-                        "{distance} {now}: {signed} {accepted:?}"
+                        "{interval} {now}: {signed} {accepted:?}"
                     );
                 }
             }
@@ -140,18 +151,17 @@ mod tests {
 
     #[test]
     fn the_previous_key_expires() {
-        let generations = Generations(vec![0]).renewed(1000);
+        let generations = Generations(vec![0]).rotate(1000);
         assert_eq!(generations, Generations(vec![0, 1000]));
+        assert_eq!(generations.signing(1000), 0);
+        assert_eq!(generations.accepted(1000), [0, 1000]);
+
+        assert_eq!(generations.signing(1000 + SIGNING_DELAY_SECONDS), 1000);
+        assert_eq!(generations.accepted(1000 + GRACE_PERIOD_SECONDS), [1000]);
         assert_eq!(
-            (generations.signing(1000), generations.accepted(1000)),
-            (0, vec![0, 1000])
+            generations.rotate(1000 + GRACE_PERIOD_SECONDS).0,
+            [1000, 1000 + GRACE_PERIOD_SECONDS]
         );
-        assert_eq!(generations.signing(1000 + SIGNS_AFTER), 1000);
-        assert_eq!(generations.accepted(1000 + PREVIOUS_EXPIRES_AFTER), [1000]);
-        assert_eq!(
-            generations.renewed(1000 + PREVIOUS_EXPIRES_AFTER).0,
-            [1000, 1000 + PREVIOUS_EXPIRES_AFTER]
-        );
-        assert_eq!(generations.renewed(1000).0, [0, 1000, 1001]);
+        assert_eq!(generations.rotate(1000).0, [0, 1000, 1001]);
     }
 }

@@ -45,7 +45,7 @@ pub struct User {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Certificate {
     /// The name of a node or of a user.
-    holder: String,
+    name: String,
     is_node: bool,
     pub(crate) issue: Issue,
 }
@@ -53,9 +53,9 @@ pub(crate) struct Certificate {
 impl Certificate {
     pub(super) fn subject(&self) -> CertificateSubject<'_> {
         if self.is_node {
-            CertificateSubject::Node(&self.holder)
+            CertificateSubject::Node(&self.name)
         } else {
-            CertificateSubject::User(&self.holder)
+            CertificateSubject::User(&self.name)
         }
     }
 }
@@ -72,14 +72,14 @@ pub enum CertificateSubject<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Issue {
     /// Unix time in seconds, by the issuer's clock.
-    pub(crate) at: i64,
+    pub(crate) time: i64,
     /// The number of the subject's latest revocation at that time, if there was one.
-    pub(crate) after: Option<i64>,
+    pub(crate) revocation: Option<i64>,
 }
 
 impl Issue {
-    pub fn new(at: i64, after: Option<i64>) -> Self {
-        Self { at, after }
+    pub fn new(time: i64, revocation: Option<i64>) -> Self {
+        Self { time, revocation }
     }
 }
 
@@ -247,9 +247,9 @@ impl User {
         let mut info = json!({"username": self.name, "groups": self.groups});
         let mut extra = Map::new();
 
-        if let Some(held) = &self.token {
-            let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
-            insert_extra(&mut extra, "credential-id", &format!("{kind}={}", held.id));
+        if let Some(token) = &self.token {
+            let kind = if token.claims.is_none() { "TOKEN" } else { "JTI" };
+            insert_extra(&mut extra, "credential-id", &format!("{kind}={}", token.id));
         }
         if let Some(account) = &self.account {
             info["uid"] = account.uid.as_str().into();
@@ -276,7 +276,7 @@ impl User {
 }
 
 fn has_group(groups: &[String], group: &str) -> bool {
-    groups.iter().any(|own| own == group)
+    groups.iter().any(|entry| entry == group)
 }
 
 fn insert_extra(extra: &mut Map<String, Value>, name: &str, value: &str) {
@@ -317,21 +317,21 @@ pub fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Authority) ->
     let groups = pki::organizations(certificate.subject()).map(str::to_string);
     let validity = certificate.validity();
     let now = authority.clock.read().now;
-    let end = authority.expiry(&certificate);
-    if end <= now {
+    let expiry = authority.expiry(&certificate);
+    if expiry <= now {
         return None;
     }
 
     let mut user = User::new(name, groups);
     user.certificate = Some(Certificate {
-        holder: user.node().unwrap_or(name).to_string(),
+        name: user.node().unwrap_or(name).to_string(),
         is_node: user.node().is_some(),
         issue: Issue {
-            at: pki::issued_at(validity),
-            after: pki::issued_after(user.groups.iter().map(String::as_str)),
+            time: pki::issued_at(validity),
+            revocation: pki::issued_after(user.groups.iter().map(String::as_str)),
         },
     });
-    Some((user, end))
+    Some((user, expiry))
 }
 
 #[cfg(test)]
@@ -351,6 +351,7 @@ mod tests {
         ] {
             let user = User::new(name, groups.iter().map(|g| (*g).to_string()));
             assert_eq!(user.role, role, "{name} {groups:?}");
+
             let authenticated = user.groups.iter().any(|g| g == GROUP_AUTHENTICATED);
             assert_eq!(authenticated, role != Role::Anonymous, "{name}");
         }

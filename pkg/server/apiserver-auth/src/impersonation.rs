@@ -13,18 +13,22 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// The user that the caller impersonates, if any.
-pub(super) fn impersonated(
+pub(super) fn impersonated_user(
     authorizer: &Authorizer,
     caller: &User,
     headers: &HeaderMap,
 ) -> Result<Option<User>, ApiError> {
-    let groups: Vec<String> = headers.get_all("impersonate-group").iter().map(text).collect();
+    let groups: Vec<String> = headers
+        .get_all("impersonate-group")
+        .iter()
+        .map(header_text)
+        .collect();
     let uid = first_value(headers, "impersonate-uid");
     let extras: Vec<_> = headers
         .iter()
         .filter_map(|(name, value)| {
             let key = percent_decode_str(name.as_str().strip_prefix(EXTRA_PREFIX)?);
-            Some((key.decode_utf8_lossy(), text(value)))
+            Some((key.decode_utf8_lossy(), header_text(value)))
         })
         .collect();
 
@@ -42,24 +46,24 @@ pub(super) fn impersonated(
     let attributes = match account {
         Some((namespace, account)) => Attributes {
             namespace,
-            ..impersonate("", "serviceaccounts", account)
+            ..impersonation_attributes("", "serviceaccounts", account)
         },
-        None => impersonate("", "users", &name),
+        None => impersonation_attributes("", "users", &name),
     };
     authorizer.authorize(caller, &attributes)?;
 
     for group in &groups {
-        authorizer.authorize(caller, &impersonate("", "groups", group))?;
+        authorizer.authorize(caller, &impersonation_attributes("", "groups", group))?;
     }
     for (key, value) in &extras {
         let attributes = Attributes {
             subresource: key,
-            ..impersonate(AUTHENTICATION, "userextras", value)
+            ..impersonation_attributes(AUTHENTICATION, "userextras", value)
         };
         authorizer.authorize(caller, &attributes)?;
     }
     if let Some(uid) = &uid {
-        authorizer.authorize(caller, &impersonate(AUTHENTICATION, "uids", uid))?;
+        authorizer.authorize(caller, &impersonation_attributes(AUTHENTICATION, "uids", uid))?;
     }
 
     let groups = match account {
@@ -74,7 +78,7 @@ pub(super) fn impersonated(
     }))
 }
 
-fn impersonate<'a>(group: &'a str, resource: &'a str, name: &'a str) -> Attributes<'a> {
+fn impersonation_attributes<'a>(group: &'a str, resource: &'a str, name: &'a str) -> Attributes<'a> {
     Attributes {
         verb: "impersonate",
         group,
@@ -85,9 +89,12 @@ fn impersonate<'a>(group: &'a str, resource: &'a str, name: &'a str) -> Attribut
 }
 
 fn first_value(headers: &HeaderMap, name: &str) -> Option<String> {
-    headers.get(name).map(text).filter(|value| !value.is_empty())
+    headers
+        .get(name)
+        .map(header_text)
+        .filter(|value| !value.is_empty())
 }
 
-fn text(value: &HeaderValue) -> String {
+fn header_text(value: &HeaderValue) -> String {
     String::from_utf8_lossy(value.as_bytes()).into_owned()
 }

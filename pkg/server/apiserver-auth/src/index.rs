@@ -33,7 +33,7 @@ pub(super) trait Table {
 
 /// A table that reflects a collection.
 #[derive(Debug)]
-pub(super) struct Synced<T> {
+pub(super) struct Reflector<T> {
     store: Store,
     collection: Option<Collection>,
     state: Mutex<State<T>>,
@@ -46,10 +46,10 @@ struct State<T> {
     table: T,
 }
 
-pub(super) type Index<V> = Synced<ByKey<V>>;
+pub(super) type Index<V> = Reflector<KeyTable<V>>;
 
 #[derive(Debug)]
-pub(super) struct ByKey<V> {
+pub(super) struct KeyTable<V> {
     extract: Extract<V>,
     values: BTreeMap<Arc<str>, Values<V>>,
     /// The keys of each object, by its path.
@@ -58,7 +58,7 @@ pub(super) struct ByKey<V> {
 
 impl<V> Index<V> {
     pub(super) fn new(store: &Store, resource: &str, extract: Extract<V>) -> Self {
-        let table = ByKey {
+        let table = KeyTable {
             extract,
             values: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -80,7 +80,7 @@ impl<V> Index<V> {
     }
 }
 
-impl<T: Table> Synced<T> {
+impl<T: Table> Reflector<T> {
     /// `resource` is the name of a collection, such as `roles.rbac.authorization.k8s.io`.
     pub(super) fn with_table(store: &Store, resource: &str, table: T) -> Self {
         Self {
@@ -191,7 +191,7 @@ impl<T: Table> State<T> {
     }
 }
 
-impl<V> Table for ByKey<V> {
+impl<V> Table for KeyTable<V> {
     fn clear(&mut self) {
         self.values.clear();
         self.keys.clear();
@@ -236,54 +236,64 @@ mod tests {
 
     use super::*;
 
-    static PARSED: AtomicUsize = AtomicUsize::new(0);
+    static PARSE_COUNT: AtomicUsize = AtomicUsize::new(0);
 
     fn by_colour(object: &Value) -> Vec<(String, ())> {
-        PARSED.fetch_add(1, Ordering::Relaxed);
+        PARSE_COUNT.fetch_add(1, Ordering::Relaxed);
         vec![(object.text("colour").to_string(), ())]
+    }
+
+    fn revision(records: &Records, name: &str) -> Option<u64> {
+        records.get::<Value>(name).map(|(_, revision)| revision)
+    }
+
+    async fn put(records: &Records, name: &str, colour: &str) {
+        let record = json!({"colour": colour});
+        records.put(name, &record, revision(records, name)).await.unwrap();
     }
 
     #[tokio::test]
     async fn lookups_see_every_write_and_parse_only_changed_objects() {
         let dir = tempfile::tempdir().unwrap();
         let spec = CollectionSpec {
-            name: "balls".to_string(),
+            name: "widgets".to_string(),
             volatile: true,
             encrypted: false,
         };
         let store = Store::open(dir.path(), &[spec]).unwrap();
-        let (balls, index) = (
-            Records::new(&store, "balls"),
-            Index::new(&store, "balls", by_colour),
-        );
-        let revision = |name: &str| balls.get::<Value>(name).map(|(_, revision)| revision);
-        let paint = async |name: &str, colour: &str| {
-            let ball = json!({"colour": colour});
-            balls.put(name, &ball, revision(name)).await.unwrap();
-        };
-        for number in 0..100 {
-            paint(&number.to_string(), "red").await;
-        }
-        assert!(index.contains("red") && !index.contains("blue"));
-        assert_eq!(PARSED.load(Ordering::Relaxed), 100);
+        let records = Records::new(&store, "widgets");
+        let index = Index::new(&store, "widgets", by_colour);
 
-        paint("7", "green").await;
-        paint("7", "blue").await;
-        assert!(index.contains("blue") && !index.contains("green"));
-        assert_eq!(PARSED.load(Ordering::Relaxed), 101);
-        balls.delete("7", revision("7").unwrap()).await.unwrap();
+        for number in 0..100 {
+            put(&records, &number.to_string(), "red").await;
+        }
+
+        assert!(index.contains("red"));
+        assert!(!index.contains("blue"));
+        assert_eq!(PARSE_COUNT.load(Ordering::Relaxed), 100);
+
+        put(&records, "7", "green").await;
+        put(&records, "7", "blue").await;
+        assert!(index.contains("blue"));
+        assert!(!index.contains("green"));
+        assert_eq!(PARSE_COUNT.load(Ordering::Relaxed), 101);
+        records
+            .delete("7", revision(&records, "7").unwrap())
+            .await
+            .unwrap();
         index.refresh();
         assert_eq!(index.state.lock().table.keys.len(), 99);
-        assert!(!index.contains("blue") && index.contains("red"));
+        assert!(!index.contains("blue"));
+        assert!(index.contains("red"));
 
-        paint("8", "white").await;
+        put(&records, "8", "white").await;
         store.compact(store.revision());
         assert!(index.contains("white"), "rebuilt after a compaction");
 
-        let before = PARSED.load(Ordering::Relaxed);
+        let before = PARSE_COUNT.load(Ordering::Relaxed);
         let parsed_without_a_lookup = async {
-            paint("9", "black").await;
-            while PARSED.load(Ordering::Relaxed) == before {
+            put(&records, "9", "black").await;
+            while PARSE_COUNT.load(Ordering::Relaxed) == before {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -291,7 +301,8 @@ mod tests {
             () = index.follow() => panic!("the store is open"),
             parsed = tokio::time::timeout(Duration::from_secs(60), parsed_without_a_lookup) => parsed.unwrap(),
         }
+
         assert!(index.contains("black"));
-        assert_eq!(PARSED.load(Ordering::Relaxed), before + 1);
+        assert_eq!(PARSE_COUNT.load(Ordering::Relaxed), before + 1);
     }
 }

@@ -12,7 +12,7 @@ mod heartbeat_key;
 mod identity;
 mod impersonation;
 mod index;
-mod joined;
+mod join_records;
 mod node;
 pub mod pki;
 pub mod rbac;

@@ -41,16 +41,16 @@ impl Revocation {
     }
 
     pub fn covers(self, issue: Issue) -> bool {
-        match issue.after {
-            Some(after) => after < self.number,
-            None => self.marked || issue.at <= self.number,
+        match issue.revocation {
+            Some(number) => number < self.number,
+            None => self.marked || issue.time <= self.number,
         }
     }
 }
 
 impl CertificateSubject<'_> {
     /// Name of the record. Token ids contain no colon.
-    fn record(self) -> String {
+    fn record_name(self) -> String {
         match self {
             Self::Node(name) => format!("node:{name}"),
             Self::User(name) => format!("user:{name}"),
@@ -87,11 +87,11 @@ impl Tokens {
         subject.check()?;
 
         // Tokens first: a join in between would get a certificate that is newer than the record.
-        for id in self.of(subject) {
+        for id in self.ids_of(subject) {
             self.revoke(&id, authority).await?;
         }
 
-        let name = subject.record();
+        let name = subject.record_name();
         let (previous, revision) = self.records.get::<Revocation>(&name).unzip();
         let record = json!(Revocation::next(previous, Timestamp::now().as_second()));
         self.records
@@ -100,14 +100,14 @@ impl Tokens {
             .map_err(ApiError::internal)?;
 
         if let CertificateSubject::Node(_) = subject {
-            self.renew_heartbeat_key().await?;
+            self.rotate_heartbeat_key().await?;
         }
         Ok(())
     }
 
     pub fn revocation(&self, subject: CertificateSubject<'_>) -> Option<Revocation> {
         self.records
-            .get(&subject.record())
+            .get(&subject.record_name())
             .map(|(revocation, _)| revocation)
     }
 
@@ -131,8 +131,8 @@ impl Tokens {
             .node()
             .map_or(CertificateSubject::User(&user.name), CertificateSubject::Node);
         let issue = Issue {
-            at: i64::MIN,
-            after: pki::issued_after(user.groups.iter().map(String::as_str)),
+            time: i64::MIN,
+            revocation: pki::issued_after(user.groups.iter().map(String::as_str)),
         };
         self.revocation(subject)
             .is_some_and(|revocation| revocation.covers(issue))
@@ -167,17 +167,9 @@ mod tests {
     #[test]
     fn revocation_does_not_depend_on_the_clock() {
         let first = Revocation::next(None, 1000);
-        assert!(
-            first.covers(Issue {
-                at: 9999,
-                after: None
-            }),
-            "dated in the future"
-        );
-        let reissued = Issue {
-            at: 5,
-            after: Some(first.number),
-        };
+        assert!(first.covers(Issue::new(9999, None)), "dated in the future");
+
+        let reissued = Issue::new(5, Some(first.number));
         assert!(!first.covers(reissued));
 
         let after_a_reboot_in_1970 = Revocation::next(Some(first), 5);
@@ -188,13 +180,7 @@ mod tests {
     fn records_of_earlier_releases_compare_dates() {
         let stored: Revocation =
             serde_json::from_str(r#"{"revision": 7, "certificatesBefore": 1000}"#).unwrap();
-        assert!(stored.covers(Issue {
-            at: 1000,
-            after: None
-        }));
-        assert!(!stored.covers(Issue {
-            at: 1001,
-            after: None
-        }));
+        assert!(stored.covers(Issue::new(1000, None)));
+        assert!(!stored.covers(Issue::new(1001, None)));
     }
 }

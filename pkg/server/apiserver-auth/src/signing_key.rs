@@ -42,11 +42,11 @@ impl SigningKey {
         let secret = authority.derived_secret(RECORD);
         loop {
             let record = records.get::<Value>(RECORD);
-            let known = record.as_ref().and_then(|(record, _)| {
+            let stored_key = record.as_ref().and_then(|(record, _)| {
                 let sealed = STANDARD.decode(record["key"].as_str()?).ok()?;
                 Self::parse(&unseal(&secret, &sealed)?)
             });
-            if let Some(key) = known {
+            if let Some(key) = stored_key {
                 return Ok(key);
             }
 
@@ -62,8 +62,8 @@ impl SigningKey {
                         .await
                         .map_err(|error| CommitError::Unavailable(error.to_string().into()))?;
                 }
-                done => {
-                    done?;
+                result => {
+                    result?;
                     return Self::parse(&pkcs8).ok_or_else(rng_error);
                 }
             }
@@ -146,22 +146,26 @@ fn unseal(secret: &[u8; 32], sealed: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn key() -> SigningKey {
+    fn generate_key() -> SigningKey {
         SigningKey::parse(&generate(&[1; 32]).unwrap().0).unwrap()
     }
 
     #[test]
     fn only_tokens_of_this_key_are_accepted() {
-        let (key, other) = (key(), key());
+        let key = generate_key();
+        let other = generate_key();
         let token = key.sign(&json!({"sub": "a"})).unwrap();
         assert_eq!(key.verify(&token), Some(json!({"sub": "a"})));
         assert_eq!(other.verify(&token), None);
+
         let (header, rest) = token.split_once('.').unwrap();
         let (_, signature) = rest.split_once('.').unwrap();
-        let changed = URL_SAFE_NO_PAD.encode(r#"{"sub":"b"}"#);
-        assert_eq!(key.verify(&format!("{header}.{changed}.{signature}")), None);
-        let unsigned = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
-        assert_eq!(key.verify(&format!("{unsigned}.{changed}.")), None);
+        let forged_claims = URL_SAFE_NO_PAD.encode(r#"{"sub":"b"}"#);
+        assert_eq!(key.verify(&format!("{header}.{forged_claims}.{signature}")), None);
+
+        let unsigned_header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
+        assert_eq!(key.verify(&format!("{unsigned_header}.{forged_claims}.")), None);
+
         for garbage in ["", ".", "..", "a.b.c", "a.b"] {
             assert_eq!(key.verify(garbage), None);
         }
@@ -186,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_public_key_has_both_coordinates() {
-        let public = key().public();
+        let public = generate_key().public();
         let key = &public["keys"][0];
         for coordinate in ["x", "y"] {
             assert_eq!(

@@ -21,7 +21,7 @@ const CACHED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct TokenSubjects {
     /// The summaries of large objects, each with the revision that it was read from.
-    large: Mutex<HashMap<Key, (u64, Arc<Value>)>>,
+    cache: Mutex<HashMap<Key, (u64, Arc<Value>)>>,
 }
 
 #[derive(Deserialize)]
@@ -53,18 +53,18 @@ impl TokenSubjects {
         if entry.value.len() <= SMALL_BYTES_MAX {
             return summarize(&entry.value);
         }
-        if let Some((revision, summary)) = self.large.lock().get(&key)
+        if let Some((revision, summary)) = self.cache.lock().get(&key)
             && *revision == entry.revision
         {
             return Some(summary.clone());
         }
 
         let summary = summarize(&entry.value)?;
-        let mut large = self.large.lock();
-        if large.len() >= CACHED_MAX {
-            large.clear();
+        let mut cache = self.cache.lock();
+        if cache.len() >= CACHED_MAX {
+            cache.clear();
         }
-        large.insert(key, (entry.revision, summary.clone()));
+        cache.insert(key, (entry.revision, summary.clone()));
         Some(summary)
     }
 }
@@ -103,6 +103,7 @@ mod tests {
             "spec": {"serviceAccount": "default", "nodeName": "n1", "containers": [{"name": "a"}]},
         });
         let summary = summarize(pod.to_string().as_bytes()).unwrap();
+
         assert!(has_identity(&summary));
         assert_eq!(summary["spec"]["nodeName"], "n1");
         assert!(summary["spec"]["containers"].is_null());

@@ -108,26 +108,26 @@ impl Tokens {
             return Ok(());
         }
 
-        match self.put_server(&self.server(), None).await {
+        match self.store_server_token(&self.server_token(), None).await {
             // Another server published it first.
             Err(CommitError::Conflict { .. }) => Ok(()),
-            done => done,
+            result => result,
         }
     }
 
-    async fn put_server(&self, token: &pki::Token, expect: Option<u64>) -> Result<(), CommitError> {
+    async fn store_server_token(&self, token: &pki::Token, expect: Option<u64>) -> Result<(), CommitError> {
         let record = json!({"hash": hash(token.text())});
         self.records.put(SERVER_ID, &record, expect).await
     }
 
-    fn server(&self) -> pki::Token {
+    fn server_token(&self) -> pki::Token {
         self.server.read().clone()
     }
 
     /// Whether this is the server's token. Servers that share a datastore compare with the record there.
-    fn is_server(&self, text: &str) -> bool {
+    fn is_server_token(&self, text: &str) -> bool {
         let expected = match &self.cluster {
-            None => Some(hash(self.server().text())),
+            None => Some(hash(self.server_token().text())),
             Some(_) => {
                 let record = self.records.get::<Value>(SERVER_ID);
                 record.and_then(|(record, _)| record["hash"].as_str().map(str::to_string))
@@ -137,7 +137,7 @@ impl Tokens {
     }
 
     pub fn check(&self, text: &str) -> TokenCheck {
-        if self.is_server(text) {
+        if self.is_server_token(text) {
             return TokenCheck::Valid(Box::new(User::bootstrapper(SERVER_TOKEN_HOLDER, None)));
         }
 
@@ -154,7 +154,7 @@ impl Tokens {
         }
 
         match token.expires {
-            Some(end) if end <= Timestamp::now() => TokenCheck::Expired(token.id, end),
+            Some(expiry) if expiry <= Timestamp::now() => TokenCheck::Expired(token.id, expiry),
             _ => TokenCheck::Valid(Box::new(token.holder())),
         }
     }
@@ -168,15 +168,15 @@ impl Tokens {
             ));
         }
 
-        let id = random::<5>();
-        let secret = random::<20>();
-        let token = request.check(id, hash(&secret))?;
+        let id = random_hex::<5>();
+        let secret = random_hex::<20>();
+        let token = request.into_token(id, hash(&secret))?;
         self.records
             .put(&token.id, &json!(token), None)
             .await
             .map_err(ApiError::internal)?;
 
-        let mut response = token.listing();
+        let mut response = token.to_json();
         let plain = format!("{}.{secret}", token.id);
         // A joining node identifies the cluster by the hash of its CA.
         response["token"] = match token.role {
@@ -195,7 +195,7 @@ impl Tokens {
             "description": "in DATA-DIR/token of the server", "nodes": self.joined_with_server_token(),
         });
         let items: Vec<Value> = std::iter::once(server)
-            .chain(all.iter().map(Token::listing))
+            .chain(all.iter().map(Token::to_json))
             .collect();
         json!({"items": items})
     }
@@ -203,7 +203,7 @@ impl Tokens {
     /// Revokes a token and closes its watches. The server token is rotated instead.
     pub async fn revoke(&self, id: &str, authority: &Authority) -> Result<(), ApiError> {
         if id == SERVER_ID {
-            return self.replace_server(authority).await;
+            return self.rotate_server_token(authority).await;
         }
         let Some((_, revision)) = self.records.get::<Token>(id) else {
             return Err(ApiError::new(
@@ -217,40 +217,44 @@ impl Tokens {
             .map_err(ApiError::internal)
     }
 
-    async fn replace_server(&self, authority: &Authority) -> Result<(), ApiError> {
-        let before = self.server();
-        let after = before.regenerate(authority);
-        after.prepare().map_err(ApiError::internal)?;
+    async fn rotate_server_token(&self, authority: &Authority) -> Result<(), ApiError> {
+        let old_token = self.server_token();
+        let new_token = old_token.regenerate(authority);
+        new_token.prepare().map_err(ApiError::internal)?;
 
         if let Some(cluster) = &self.cluster {
             cluster
-                .rekey(before.secret(), after.secret())
+                .rekey(old_token.secret(), new_token.secret())
                 .await
                 .map_err(ApiError::internal)?;
             let revision = self.records.get::<Value>(SERVER_ID).map(|(_, revision)| revision);
-            self.put_server(&after, revision)
+            self.store_server_token(&new_token, revision)
                 .await
                 .map_err(ApiError::internal)?;
         }
 
-        *self.server.write() = after.clone();
-        after.write().map_err(ApiError::internal)?;
-        self.forget_server_token().await;
+        *self.server.write() = new_token.clone();
+        new_token.write().map_err(ApiError::internal)?;
+        self.clear_join_records().await;
         Ok(())
     }
 
     /// Whether the credential that the user authenticated with is still valid. A request that issues a new
     /// credential checks this after reading its body, which a client could delay until after a revocation.
     pub fn is_current(&self, user: &User) -> bool {
-        let recorded = user.token.as_ref().filter(|held| held.claims.is_none());
-        !self.is_revoked(user) && recorded.is_none_or(|held| self.records.get::<Token>(&held.id).is_some())
+        let recorded = user
+            .token
+            .as_ref()
+            .filter(|credential| credential.claims.is_none());
+        !self.is_revoked(user)
+            && recorded.is_none_or(|credential| self.records.get::<Token>(&credential.id).is_some())
     }
 
     /// Returns once the token has expired or is revoked.
-    pub async fn invalidated(&self, held: &HeldToken) {
+    pub async fn invalidated(&self, credential: &HeldToken) {
         let Some(mut changes) = self.changes() else { return };
-        while held.claims.is_some() || self.records.get::<Token>(&held.id).is_some() {
-            let remaining = held.expires.map_or(WAIT_MAX, time_until);
+        while credential.claims.is_some() || self.records.get::<Token>(&credential.id).is_some() {
+            let remaining = credential.expires.map_or(WAIT_MAX, time_until);
             if remaining.is_zero() {
                 return;
             }
@@ -266,7 +270,7 @@ impl Tokens {
         for token in self.all() {
             let is_stale = token
                 .expires
-                .is_some_and(|end| end + EXPIRED_RETENTION < Timestamp::now());
+                .is_some_and(|expiry| expiry + EXPIRED_RETENTION < Timestamp::now());
             if is_stale && let Err(error) = self.revoke(&token.id, authority).await {
                 tracing::warn!(token = token.id, reason = %error, "cannot delete an expired token");
                 return;
@@ -275,7 +279,7 @@ impl Tokens {
     }
 
     /// Ids of the tokens of a node or user.
-    pub(super) fn of(&self, subject: CertificateSubject<'_>) -> Vec<String> {
+    pub(super) fn ids_of(&self, subject: CertificateSubject<'_>) -> Vec<String> {
         self.all()
             .into_iter()
             .filter(|token| match subject {
@@ -297,7 +301,7 @@ impl Tokens {
 
 impl Token {
     fn holder(&self) -> User {
-        let held = HeldToken {
+        let credential = HeldToken {
             id: self.id.clone(),
             expires: self.expires,
             claims: None,
@@ -305,7 +309,7 @@ impl Token {
         let group = match self.role {
             TokenRole::Join => {
                 return User {
-                    token: Some(held),
+                    token: Some(credential),
                     ..User::bootstrapper(&self.id, self.node.clone())
                 };
             }
@@ -314,13 +318,13 @@ impl Token {
             TokenRole::Viewer => GROUP_VIEWERS,
         };
         User {
-            token: Some(held),
+            token: Some(credential),
             ..User::new(&self.user, [group.to_string()])
         }
     }
 
     /// The token as listed, without its hash.
-    fn listing(&self) -> Value {
+    fn to_json(&self) -> Value {
         json!({
             "id": self.id, "role": self.role, "user": self.user, "node": self.node,
             "created": self.created, "expires": self.expires, "description": self.description,
@@ -329,7 +333,7 @@ impl Token {
 }
 
 impl NewToken {
-    fn check(self, id: String, hash: String) -> Result<Token, ApiError> {
+    fn into_token(self, id: String, hash: String) -> Result<Token, ApiError> {
         let role = serde_json::from_value(json!(self.role)).map_err(|_| {
             ApiError::bad_request(format!(
                 "role: Unsupported value: {:?}: supported values: \"admin\", \"join\", \"node\", \"viewer\"",
@@ -381,10 +385,10 @@ impl NewToken {
 
         let created = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or(Timestamp::MAX);
         let ttl = i64::try_from(self.ttl_seconds).unwrap_or(i64::MAX);
-        let end = created
+        let expiry = created
             .as_second()
             .checked_add(ttl)
-            .and_then(|end| Timestamp::from_second(end).ok())
+            .and_then(|expiry| Timestamp::from_second(expiry).ok())
             .ok_or_else(|| ApiError::bad_request("ttlSeconds: Invalid value: too long"))?;
 
         Ok(Token {
@@ -393,19 +397,19 @@ impl NewToken {
             user,
             node,
             created,
-            expires: (self.ttl_seconds > 0).then_some(end),
+            expires: (self.ttl_seconds > 0).then_some(expiry),
             description: self.description,
             hash,
         })
     }
 }
 
-fn time_until(end: Timestamp) -> Duration {
-    let remaining = end.duration_since(Timestamp::now());
+fn time_until(expiry: Timestamp) -> Duration {
+    let remaining = expiry.duration_since(Timestamp::now());
     Duration::try_from(remaining).unwrap_or_default()
 }
 
-fn random<const BYTES: usize>() -> String {
+fn random_hex<const BYTES: usize>() -> String {
     let bytes: [u8; BYTES] = std::array::from_fn(|_| rand::random());
     hex(&bytes)
 }
@@ -426,6 +430,7 @@ fn constant_time_eq(a: &str, b: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Role;
 
     fn request(role: &str, node: &str, user: &str) -> Result<Token, String> {
         let new = NewToken {
@@ -434,27 +439,28 @@ mod tests {
             user: user.to_string(),
             ..NewToken::default()
         };
-        new.check("ab".to_string(), hash("secret")).map_err(|e| e.message)
+        new.into_token("ab".to_string(), hash("secret"))
+            .map_err(|e| e.message)
+    }
+
+    fn holder(role: &str, node: &str, user: &str) -> User {
+        request(role, node, user).unwrap().holder()
     }
 
     #[test]
     fn the_role_determines_the_holder() {
-        let holder = |role, node, user| request(role, node, user).unwrap().holder();
-        assert_eq!(holder("admin", "", "").role, super::super::Role::Admin);
+        assert_eq!(holder("admin", "", "").role, Role::Admin);
         assert_eq!(holder("viewer", "", "alice").name, "alice");
-        assert_eq!(
-            holder("node", "n1", "").role,
-            super::super::Role::Node("n1".to_string())
-        );
+        assert_eq!(holder("node", "n1", "").role, Role::Node("n1".to_string()));
         assert_eq!(
             holder("join", "n2", "").role,
-            super::super::Role::Bootstrapper(Some("n2".to_string()))
+            Role::Bootstrapper(Some("n2".to_string()))
         );
     }
 
     #[test]
     fn invalid_requests_are_refused_with_the_field() {
-        for (role, node, user, why) in [
+        for (role, node, user, expected) in [
             ("root", "", "", "role: Unsupported value: \"root\""),
             ("node", "", "", "node: Required value"),
             ("node", "N 1", "", "node: Invalid value"),
@@ -462,8 +468,8 @@ mod tests {
             ("viewer", "", "system:node:n1", "user: Invalid value"),
             ("join", "", "alice", "user: Invalid value"),
         ] {
-            let refused = request(role, node, user).unwrap_err();
-            assert!(refused.starts_with(why), "{refused}");
+            let message = request(role, node, user).unwrap_err();
+            assert!(message.starts_with(expected), "{message}");
         }
     }
 

@@ -136,61 +136,94 @@ mod tests {
 
     use super::*;
 
+    fn gateway_needs(gateway: &Value, grants: &[Value], namespace: &str, name: &str) -> bool {
+        let class = json!({"metadata": {"name": "svcnet"}, "spec": {"controllerName": "svcnet.io/gateway"}});
+        is_certificate(
+            [gateway.clone()].into_iter(),
+            [].into_iter(),
+            [class].into_iter(),
+            grants.iter().cloned(),
+            namespace,
+            name,
+        )
+    }
+
+    fn gateway(class: &str, secret: Value) -> Value {
+        json!({
+            "metadata": {"namespace": "d"},
+            "spec": {"gatewayClassName": class, "listeners": [{"tls": {"certificateRefs": [secret]}}]},
+        })
+    }
+
     #[test]
     fn gateways_use_secrets_of_their_namespace_and_granted_ones() {
-        let gateway = |class: &str, secret: Value| {
-            json!({
-                "metadata": {"namespace": "d"},
-                "spec": {"gatewayClassName": class, "listeners": [{"tls": {"certificateRefs": [secret]}}]},
-            })
-        };
-        let class = json!({"metadata": {"name": "svcnet"}, "spec": {"controllerName": "svcnet.io/gateway"}});
-        let needed = |gateway: &Value, grants: &[Value], (namespace, name)| {
-            let (gateways, classes) = ([gateway.clone()].into_iter(), [class.clone()].into_iter());
-            is_certificate(
-                gateways,
-                [].into_iter(),
-                classes,
-                grants.iter().cloned(),
-                namespace,
-                name,
-            )
-        };
-        let own = gateway("svcnet", json!({"name": "s"}));
-        assert!(
-            needed(&own, &[], ("d", "s")) && !needed(&own, &[], ("d", "t")) && !needed(&own, &[], ("e", "s"))
-        );
-        assert!(!needed(&gateway("other", json!({"name": "s"})), &[], ("d", "s")));
-        let far = gateway("svcnet", json!({"name": "s", "namespace": "e"}));
+        let local = gateway("svcnet", json!({"name": "s"}));
+        assert!(gateway_needs(&local, &[], "d", "s"));
+        assert!(!gateway_needs(&local, &[], "d", "t"));
+        assert!(!gateway_needs(&local, &[], "e", "s"));
+        assert!(!gateway_needs(
+            &gateway("other", json!({"name": "s"})),
+            &[],
+            "d",
+            "s"
+        ));
+
+        let cross_namespace = gateway("svcnet", json!({"name": "s", "namespace": "e"}));
         let grant = json!({"spec": {
             "from": [{"group": gateway::GROUP, "kind": "Gateway", "namespace": "d"}],
             "to": [{"group": "", "kind": "Secret"}],
         }});
-        assert!(!needed(&far, &[], ("e", "s")) && needed(&far, &[grant], ("e", "s")));
+
+        assert!(!gateway_needs(&cross_namespace, &[], "e", "s"));
+        assert!(gateway_needs(&cross_namespace, &[grant], "e", "s"));
+    }
+
+    fn ingress(class: &str, auth: &str) -> Value {
+        json!({
+            "metadata": {"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": auth}},
+            "spec": {"ingressClassName": class, "tls": [{"secretName": "s"}]},
+        })
+    }
+
+    fn ingress_needs(ingress: Value, secret: &str) -> bool {
+        let classes = [
+            ingress_class("nginx", "k8s.io/ingress-nginx"),
+            ingress_class("other", "example.com/x"),
+        ];
+        is_needed_to_serve([ingress].into_iter(), classes.into_iter(), secret)
+    }
+
+    fn ingress_class(name: &str, controller: &str) -> Value {
+        json!({"metadata": {"name": name}, "spec": {"controller": controller}})
+    }
+
+    /// `from` is the Gateway's `allowedListeners.namespaces.from`.
+    fn is_needed_with_listener_set(from: &str, namespace: &str, name: &str) -> bool {
+        let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "svcnet.io/gateway"}});
+        let gateway = json!({"metadata": {"namespace": "d", "name": "g"}, "spec": {
+            "gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": from}},
+            "tls": {"backend": {"clientCertificateRef": {"name": "client"}}},
+        }});
+        let set = json!({"metadata": {"namespace": "e"}, "spec": {
+            "parentRef": {"namespace": "d", "name": "g"}, "listeners": [{"tls": {"certificateRefs": [{"name": "s"}]}}],
+        }});
+        is_certificate(
+            [gateway].into_iter(),
+            [set].into_iter(),
+            [class].into_iter(),
+            [].into_iter(),
+            namespace,
+            name,
+        )
     }
 
     #[test]
     fn certificates_for_backends_and_of_allowed_listener_sets_are_needed() {
-        let needed = |from: &str, (namespace, name)| {
-            let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "svcnet.io/gateway"}});
-            let gateway = json!({"metadata": {"namespace": "d", "name": "g"}, "spec": {
-                "gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": from}},
-                "tls": {"backend": {"clientCertificateRef": {"name": "client"}}},
-            }});
-            let set = json!({"metadata": {"namespace": "e"}, "spec": {
-                "parentRef": {"namespace": "d", "name": "g"}, "listeners": [{"tls": {"certificateRefs": [{"name": "s"}]}}],
-            }});
-            is_certificate(
-                [gateway].into_iter(),
-                [set].into_iter(),
-                [class].into_iter(),
-                [].into_iter(),
-                namespace,
-                name,
-            )
-        };
-        assert!(needed("None", ("d", "client")) && needed("All", ("e", "s")));
-        assert!(!needed("None", ("e", "s")) && !needed("Same", ("e", "s")) && !needed("All", ("d", "s")));
+        assert!(is_needed_with_listener_set("None", "d", "client"));
+        assert!(is_needed_with_listener_set("All", "e", "s"));
+        assert!(!is_needed_with_listener_set("None", "e", "s"));
+        assert!(!is_needed_with_listener_set("Same", "e", "s"));
+        assert!(!is_needed_with_listener_set("All", "d", "s"));
     }
 
     #[test]
@@ -217,6 +250,7 @@ mod tests {
                 "d",
                 "s",
             );
+
             assert_eq!(is_needed, expected, "{set}");
         }
     }
@@ -228,6 +262,7 @@ mod tests {
             "spec": {"tls": [{"secretName": "web.tls-1"}, {"secretName": "a\"b"}]},
         });
         let stored = ingress.to_string();
+
         for secret in ["users", "web.tls-1", "a\"b", "web.tls-2"] {
             assert_eq!(
                 may_refer_to(stored.as_bytes(), secret),
@@ -239,28 +274,20 @@ mod tests {
 
     #[test]
     fn only_secrets_of_served_ingresses_are_needed() {
-        let class = |name: &str, controller: &str| json!({"metadata": {"name": name}, "spec": {"controller": controller}});
-        let needed = |ingress: Value, secret: &str| {
-            let classes = [
-                class("nginx", "k8s.io/ingress-nginx"),
-                class("other", "example.com/x"),
-            ];
-            is_needed_to_serve([ingress].into_iter(), classes.into_iter(), secret)
-        };
-        let ingress = |class: &str, auth: &str| {
-            json!({
-                "metadata": {"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": auth}},
-                "spec": {"ingressClassName": class, "tls": [{"secretName": "s"}]},
-            })
-        };
-        assert!(needed(ingress("nginx", "p"), "s") && needed(ingress("nginx", "p"), "p"));
-        assert!(needed(ingress("nginx", "d/p"), "p") && !needed(ingress("nginx", "e/p"), "p"));
-        assert!(!needed(ingress("other", "p"), "s") && !needed(ingress("nginx", "p"), "t"));
+        assert!(ingress_needs(ingress("nginx", "p"), "s"));
+        assert!(ingress_needs(ingress("nginx", "p"), "p"));
+        assert!(ingress_needs(ingress("nginx", "d/p"), "p"));
+        assert!(!ingress_needs(ingress("nginx", "e/p"), "p"));
+        assert!(!ingress_needs(ingress("other", "p"), "s"));
+        assert!(!ingress_needs(ingress("nginx", "p"), "t"));
+
         let mut verified = ingress("nginx", "p");
         verified["metadata"]["annotations"]["nginx.ingress.kubernetes.io/auth-tls-secret"] = json!("d/ca");
-        assert!(needed(verified, "ca"));
+        assert!(ingress_needs(verified, "ca"));
+
         let mut annotated = ingress("", "p");
         annotated["metadata"]["annotations"]["kubernetes.io/ingress.class"] = json!("nginx");
-        assert!(needed(annotated, "s") && !needed(ingress("", "p"), "s"));
+        assert!(ingress_needs(annotated, "s"));
+        assert!(!ingress_needs(ingress("", "p"), "s"));
     }
 }

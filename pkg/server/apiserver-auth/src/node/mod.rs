@@ -31,7 +31,7 @@ pub(super) use self::restriction::restrict;
 pub(super) use self::token::restrict_token;
 use self::used::UsedObjects;
 use super::attributes::{Attributes, TOKEN};
-use super::index::{Index, Synced};
+use super::index::{Index, Reflector};
 use super::rbac::{self, PolicyRule, READ};
 
 const LEASES: &str = "coordination.k8s.io";
@@ -108,7 +108,7 @@ impl IngressSecrets {
 pub(super) struct NodeAuthorizer {
     store: Store,
     ingress: IngressSecrets,
-    pods: Synced<UsedObjects>,
+    pods: Reflector<UsedObjects>,
     /// The claim of each PersistentVolume, by the [`references::key`] of each Secret that a mount needs.
     volumes: Index<ObjectKey>,
 }
@@ -123,7 +123,7 @@ pub(super) fn rules(node: &str) -> Vec<PolicyRule> {
                 group,
                 &[resource],
             )
-            .named(node),
+            .with_name(node),
         );
     }
     rules
@@ -134,7 +134,7 @@ impl NodeAuthorizer {
         Self {
             store: store.clone(),
             ingress,
-            pods: Synced::with_table(store, "pods", UsedObjects::default()),
+            pods: Reflector::with_table(store, "pods", UsedObjects::default()),
             volumes: Index::new(store, "persistentvolumes", references::index_volume),
         }
     }
@@ -179,7 +179,9 @@ impl NodeAuthorizer {
                 self.is_used(node, resource, namespace, name)
             }
             (LEASES, "leases", "") => return decide_lease(node, attributes),
-            (STORAGE, "csinodes", "") => return decide_own(node, attributes, restriction::OWN_CSI_NODE),
+            (STORAGE, "csinodes", "") => {
+                return decide_own_object(node, attributes, restriction::OWN_CSI_NODE);
+            }
             _ => return Err(String::new()),
         };
 
@@ -334,12 +336,12 @@ fn decide_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
     if attributes.is_read() {
         return Ok(());
     }
-    decide_own(node, attributes, restriction::OWN_LEASE)
+    decide_own_object(node, attributes, restriction::OWN_LEASE)
 }
 
 /// Allows requests for the one object with the node's name. The name of a new object is checked with its
 /// body.
-fn decide_own(node: &str, attributes: &Attributes<'_>, reason: &str) -> Result<(), String> {
+fn decide_own_object(node: &str, attributes: &Attributes<'_>, reason: &str) -> Result<(), String> {
     match attributes.verb {
         "create" => Ok(()),
         "delete" | "get" | "patch" | "update" if attributes.name == node => Ok(()),

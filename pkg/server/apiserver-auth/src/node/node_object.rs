@@ -122,9 +122,9 @@ fn is_forbidden(label: &str) -> bool {
         return true;
     }
 
-    let is_kubelets =
+    let is_kubelet_label =
         KUBELET_LABELS.contains(&label) || KUBELET_DOMAINS.iter().any(|parent| is_within(domain, parent));
-    !is_kubelets && KUBERNETES_DOMAINS.iter().any(|parent| is_within(domain, parent))
+    !is_kubelet_label && KUBERNETES_DOMAINS.iter().any(|parent| is_within(domain, parent))
 }
 
 fn is_within(domain: &str, parent: &str) -> bool {
@@ -151,60 +151,76 @@ mod tests {
             "node.kubernetes.io/exclude-from-external-load-balancers": "",
         });
         let labelled = node(labels, json!([]));
+
         assert_eq!(denial_reason("n1", None, Some(&labelled)), None);
         assert_eq!(denial_reason("n1", Some(&plain), Some(&labelled)), None);
         assert_eq!(denial_reason("n1", Some(&labelled), None), None);
-        let roles = node(
+
+        let with_roles = node(
             json!({"node-role.kubernetes.io/control-plane": "", "node-restriction.kubernetes.io/tenant": "a"}),
             json!([]),
         );
         let names = "node-restriction.kubernetes.io/tenant, node-role.kubernetes.io/control-plane";
+
         assert_eq!(
-            denial_reason("n1", Some(&plain), Some(&roles)).unwrap(),
+            denial_reason("n1", Some(&plain), Some(&with_roles)).unwrap(),
             format!("is not allowed to modify labels: {names}")
         );
         assert_eq!(
-            denial_reason("n1", Some(&roles), Some(&plain)).unwrap(),
+            denial_reason("n1", Some(&with_roles), Some(&plain)).unwrap(),
             format!("is not allowed to modify labels: {names}")
         );
         assert_eq!(
-            denial_reason("n1", None, Some(&roles)).unwrap(),
+            denial_reason("n1", None, Some(&with_roles)).unwrap(),
             format!("node \"n1\" is not allowed to set the following labels: {names}")
         );
         // An administrator's labels stay.
-        assert_eq!(denial_reason("n1", Some(&roles), Some(&roles)), None);
+        assert_eq!(denial_reason("n1", Some(&with_roles), Some(&with_roles)), None);
+    }
+
+    fn node_with_spec(spec: Value) -> Value {
+        json!({"metadata": {"name": "n1"}, "spec": spec})
     }
 
     #[test]
     fn a_node_cannot_choose_its_pod_network_or_its_owner() {
-        let with = |spec: Value| json!({"metadata": {"name": "n1"}, "spec": spec});
-        let given = with(json!({"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]}));
+        let assigned = node_with_spec(json!({"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]}));
+
         for spec in [
             json!({"podCIDR": "198.51.100.0/24"}),
             json!({"podCIDRs": ["198.51.100.0/24"]}),
             // Clients may read the older field.
             json!({"podCIDR": "198.51.100.0/24", "podCIDRs": ["10.244.1.0/24"]}),
         ] {
-            for old in [None, Some(with(json!({}))), Some(given.clone())] {
-                let why = denial_reason("n1", old.as_ref(), Some(&with(spec.clone()))).unwrap();
-                assert!(why.contains("not allowed to set spec.podCIDR"), "{why}");
+            for old in [None, Some(node_with_spec(json!({}))), Some(assigned.clone())] {
+                let reason = denial_reason("n1", old.as_ref(), Some(&node_with_spec(spec.clone()))).unwrap();
+                assert!(reason.contains("not allowed to set spec.podCIDR"), "{reason}");
             }
         }
+
         assert_eq!(
-            denial_reason("n1", None, Some(&with(json!({"podCIDR": "", "podCIDRs": []})))),
+            denial_reason(
+                "n1",
+                None,
+                Some(&node_with_spec(json!({"podCIDR": "", "podCIDRs": []})))
+            ),
             None
         );
-        assert_eq!(denial_reason("n1", Some(&given), Some(&given)), None);
+        assert_eq!(denial_reason("n1", Some(&assigned), Some(&assigned)), None);
         assert_eq!(
-            denial_reason("n1", Some(&given), Some(&with(json!({"unschedulable": true})))),
+            denial_reason(
+                "n1",
+                Some(&assigned),
+                Some(&node_with_spec(json!({"unschedulable": true})))
+            ),
             None
         );
 
         // The garbage collector would delete the Node, and with it its taints.
-        let mut owned = given.clone();
+        let mut owned = assigned.clone();
         owned["metadata"]["ownerReferences"] = json!([{"kind": "Node", "name": "gone"}]);
         assert!(
-            denial_reason("n1", Some(&given), Some(&owned))
+            denial_reason("n1", Some(&assigned), Some(&owned))
                 .unwrap()
                 .contains("ownerReferences")
         );

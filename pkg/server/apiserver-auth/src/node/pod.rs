@@ -154,10 +154,10 @@ pub(super) fn check_status(node: &str, old: &Value, new: &Value) -> anyhow::Resu
         bail!("node \"{node}\" cannot update labels through pod status");
     }
 
-    let before = &old["status"];
-    let after = &new["status"];
-    if before.list("resourceClaimStatuses") != after.list("resourceClaimStatuses")
-        || before["extendedResourceClaimStatus"] != after["extendedResourceClaimStatus"]
+    let old_status = &old["status"];
+    let new_status = &new["status"];
+    if old_status.list("resourceClaimStatuses") != new_status.list("resourceClaimStatuses")
+        || old_status["extendedResourceClaimStatus"] != new_status["extendedResourceClaimStatus"]
     {
         bail!("node \"{node}\" cannot update resource claim statuses");
     }
@@ -168,11 +168,11 @@ pub(super) fn check_status(node: &str, old: &Value, new: &Value) -> anyhow::Resu
 /// The markers decide whether a pod has an identity, and whether its node may relabel it.
 fn check_markers(node: &str, old: &Value, new: &Value) -> anyhow::Result<()> {
     for marker in MARKERS {
-        let had = annotations(old).has(marker);
-        let has = annotations(new).has(marker);
+        let was_set = annotations(old).has(marker);
+        let is_set = annotations(new).has(marker);
         // Agents add their annotation to the pods of the first release.
-        let is_migration = has && marker == ANNOTATION_NOT_FOR_KUBELETS && is_registered(old);
-        if had != has && !is_migration {
+        let is_migration = is_set && marker == ANNOTATION_NOT_FOR_KUBELETS && is_registered(old);
+        if was_set != is_set && !is_migration {
             bail!("node \"{node}\" cannot add or remove the annotation {marker}");
         }
     }
@@ -186,25 +186,31 @@ mod tests {
 
     use super::*;
 
-    fn with(mut pod: Value, patch: Value) -> Value {
+    fn patched(mut pod: Value, patch: Value) -> Value {
         json_patch::merge(&mut pod, &patch);
         pod
     }
 
-    fn registered() -> Value {
+    fn registered_pod() -> Value {
         json!({"metadata": {"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}}, "spec": {"nodeName": "n1"}})
     }
 
-    fn scheduled() -> Value {
+    fn scheduled_pod() -> Value {
         json!({"metadata": {"labels": {"app": "web"}}, "spec": {"nodeName": "n1", "serviceAccount": "default"}})
+    }
+
+    fn spec_with_volume(source: Value) -> Value {
+        json!({"volumes": [source]})
+    }
+
+    fn create(pod: &Value) -> anyhow::Result<()> {
+        check_create("n1", Some("u1"), pod)
     }
 
     #[test]
     fn a_node_creates_only_pods_that_refer_to_nothing() {
-        let create = |pod: &Value| check_create("n1", Some("u1"), pod);
-        create(&registered()).unwrap();
+        create(&registered_pod()).unwrap();
 
-        let volume = |source: Value| json!({"volumes": [source]});
         for (spec, expected) in [
             (json!({"nodeName": "n2"}), "spec.nodeName set to itself"),
             (
@@ -214,45 +220,51 @@ mod tests {
             (json!({"serviceAccount": "default"}), "reference serviceaccounts"),
             (json!({"imagePullSecrets": [{"name": "s"}]}), "reference secrets"),
             (
-                volume(json!({"rbd": {"secretRef": {"name": "s"}}})),
+                spec_with_volume(json!({"rbd": {"secretRef": {"name": "s"}}})),
                 "reference secrets",
             ),
             (
-                volume(json!({"configMap": {"name": "c"}})),
+                spec_with_volume(json!({"configMap": {"name": "c"}})),
                 "reference configmaps",
             ),
-            (volume(json!({"csi": {"driver": "d"}})), "reference csidrivers"),
             (
-                volume(json!({"persistentVolumeClaim": {"claimName": "c"}})),
+                spec_with_volume(json!({"csi": {"driver": "d"}})),
+                "reference csidrivers",
+            ),
+            (
+                spec_with_volume(json!({"persistentVolumeClaim": {"claimName": "c"}})),
                 "reference persistentvolumeclaims",
             ),
             (
-                volume(json!({"projected": {"sources": [{"serviceAccountToken": {}}]}})),
+                spec_with_volume(json!({"projected": {"sources": [{"serviceAccountToken": {}}]}})),
                 "via projected volumes",
             ),
         ] {
-            let why = create(&with(registered(), json!({"spec": spec})))
+            let message = create(&patched(registered_pod(), json!({"spec": spec})))
                 .unwrap_err()
                 .to_string();
-            assert!(why.contains(expected), "{why}");
+            assert!(message.contains(expected), "{message}");
         }
+    }
+
+    fn create_mirror_pod(owners: Value) -> anyhow::Result<()> {
+        let metadata = json!({"annotations": {ANNOTATION_MIRROR: "x"}, "ownerReferences": owners});
+        check_create(
+            "n1",
+            Some("u1"),
+            &json!({"metadata": metadata, "spec": {"nodeName": "n1"}}),
+        )
     }
 
     #[test]
     fn a_mirror_pod_is_owned_by_its_node() {
-        let create = |owners: Value| {
-            let metadata = json!({"annotations": {ANNOTATION_MIRROR: "x"}, "ownerReferences": owners});
-            check_create(
-                "n1",
-                Some("u1"),
-                &json!({"metadata": metadata, "spec": {"nodeName": "n1"}}),
-            )
-        };
         let owner =
             json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u1", "controller": true});
-        create(json!([owner])).unwrap();
-        assert!(create(json!([])).is_err() && create(json!([owner, owner])).is_err());
-        for wrong in [
+        create_mirror_pod(json!([owner])).unwrap();
+        assert!(create_mirror_pod(json!([])).is_err());
+        assert!(create_mirror_pod(json!([owner, owner])).is_err());
+
+        for invalid in [
             json!({"kind": "ReplicaSet"}),
             json!({"name": "n2"}),
             json!({"uid": "u2"}),
@@ -260,10 +272,11 @@ mod tests {
             json!({"blockOwnerDeletion": true}),
         ] {
             assert!(
-                create(json!([with(owner.clone(), wrong.clone())])).is_err(),
-                "{wrong}"
+                create_mirror_pod(json!([patched(owner.clone(), invalid.clone())])).is_err(),
+                "{invalid}"
             );
         }
+
         let plain = json!({"metadata": {}, "spec": {"nodeName": "n1"}});
         assert!(
             check_create("n1", Some("u1"), &plain)
@@ -273,19 +286,25 @@ mod tests {
         );
     }
 
+    fn update_status(patch: &Value) -> anyhow::Result<()> {
+        check_status("n1", &scheduled_pod(), &patched(scheduled_pod(), patch.clone()))
+    }
+
+    fn update(pod: Value, patch: &Value) -> anyhow::Result<()> {
+        check_update("n1", &pod, &patched(pod.clone(), patch.clone()))
+    }
+
     #[test]
     fn a_node_relabels_only_pods_that_it_has_registered() {
-        let relabelled = json!({"metadata": {"labels": {"app": "bank"}}});
-        let update = |pod: Value, patch: &Value| check_update("n1", &pod, &with(pod.clone(), patch.clone()));
-        update(registered(), &relabelled).unwrap();
-        assert!(update(scheduled(), &relabelled).is_err());
-        assert!(update(registered(), &json!({"spec": {"serviceAccount": "x"}})).is_err());
-        assert!(update(registered(), &json!({"metadata": {"annotations": null}})).is_err());
+        let label_patch = json!({"metadata": {"labels": {"app": "bank"}}});
+        update(registered_pod(), &label_patch).unwrap();
+        assert!(update(scheduled_pod(), &label_patch).is_err());
+        assert!(update(registered_pod(), &json!({"spec": {"serviceAccount": "x"}})).is_err());
+        assert!(update(registered_pod(), &json!({"metadata": {"annotations": null}})).is_err());
 
-        let status = |patch: &Value| check_status("n1", &scheduled(), &with(scheduled(), patch.clone()));
-        status(&json!({"status": {"phase": "Running"}})).unwrap();
-        assert!(status(&relabelled).is_err());
-        assert!(status(&json!({"metadata": registered()["metadata"]})).is_err());
-        assert!(check_status("n2", &scheduled(), &scheduled()).is_err());
+        update_status(&json!({"status": {"phase": "Running"}})).unwrap();
+        assert!(update_status(&label_patch).is_err());
+        assert!(update_status(&json!({"metadata": registered_pod()["metadata"]})).is_err());
+        assert!(check_status("n2", &scheduled_pod(), &scheduled_pod()).is_err());
     }
 }

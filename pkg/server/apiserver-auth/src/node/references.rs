@@ -73,10 +73,10 @@ pub(super) fn index_volume(volume: &Value) -> Vec<(String, ObjectKey)> {
     let claim_name = spec["claimRef"].text("name");
 
     let in_tree = WITH_SECRET_REF.iter().map(|source| &spec[source]["secretRef"]);
-    let of_csi = CSI_NODE_SECRETS.iter().map(|field| &spec["csi"][field]);
+    let csi = CSI_NODE_SECRETS.iter().map(|field| &spec["csi"][field]);
     let azure = &spec["azureFile"];
     in_tree
-        .chain(of_csi)
+        .chain(csi)
         .map(|secret| (secret.text("namespace"), secret.text("name")))
         .chain([(azure.text("secretNamespace"), azure.text("secretName"))])
         .filter(|(_, name)| !name.is_empty())
@@ -108,8 +108,8 @@ pub(super) fn claim(pod: &Value, volume: &Value) -> Option<String> {
 
 /// The Secrets in environment variables, in `secret` and `projected` volumes, and for image pulls.
 pub(super) fn secrets(spec: &Value) -> Vec<&str> {
-    let mut names = in_environment(spec, "secretKeyRef", "secretRef");
-    names.extend(in_volumes(spec, "secret", "secretName"));
+    let mut names = environment_references(spec, "secretKeyRef", "secretRef");
+    names.extend(volume_references(spec, "secret", "secretName"));
     names.extend(
         spec.list("imagePullSecrets")
             .iter()
@@ -136,12 +136,12 @@ pub(super) fn volume_secrets(spec: &Value) -> Vec<&str> {
 }
 
 pub(super) fn config_maps(spec: &Value) -> Vec<&str> {
-    let mut names = in_environment(spec, "configMapKeyRef", "configMapRef");
-    names.extend(in_volumes(spec, "configMap", "name"));
+    let mut names = environment_references(spec, "configMapKeyRef", "configMapRef");
+    names.extend(volume_references(spec, "configMap", "name"));
     names
 }
 
-fn in_environment<'a>(spec: &'a Value, key_ref_field: &str, source_ref_field: &str) -> Vec<&'a str> {
+fn environment_references<'a>(spec: &'a Value, key_ref_field: &str, source_ref_field: &str) -> Vec<&'a str> {
     let mut names = Vec::new();
     let lists = ["containers", "initContainers", "ephemeralContainers"];
     for container in lists.iter().flat_map(|list| spec.list(list)) {
@@ -162,7 +162,7 @@ fn in_environment<'a>(spec: &'a Value, key_ref_field: &str, source_ref_field: &s
     names
 }
 
-fn in_volumes<'a>(spec: &'a Value, source: &str, name_field: &str) -> Vec<&'a str> {
+fn volume_references<'a>(spec: &'a Value, source: &str, name_field: &str) -> Vec<&'a str> {
     let mut names = Vec::new();
     for volume in spec.list("volumes") {
         if let Some(name) = volume[source][name_field].as_str() {
@@ -183,28 +183,34 @@ mod tests {
 
     use super::*;
 
-    fn refers(mut spec: Value, resource: &str, name: &str) -> bool {
+    fn refers_to(mut spec: Value, resource: &str, name: &str) -> bool {
         spec["nodeName"] = "n1".into();
         let pod = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": spec});
         of_pod(&pod).contains(&key(resource, "shop", name))
     }
 
+    fn spec_with_volume(source: Value) -> Value {
+        json!({"volumes": [source]})
+    }
+
     #[test]
     fn pods_refer_to_objects_in_many_places() {
-        let volume = |source: Value| json!({"volumes": [source]});
         for (resource, mut spec) in [
-            ("secrets", volume(json!({"secret": {"secretName": "web-x"}}))),
             (
                 "secrets",
-                volume(json!({"projected": {"sources": [{"secret": {"name": "web-x"}}]}})),
+                spec_with_volume(json!({"secret": {"secretName": "web-x"}})),
             ),
             (
                 "secrets",
-                volume(json!({"csi": {"nodePublishSecretRef": {"name": "web-x"}}})),
+                spec_with_volume(json!({"projected": {"sources": [{"secret": {"name": "web-x"}}]}})),
             ),
             (
                 "secrets",
-                volume(json!({"iscsi": {"secretRef": {"name": "web-x"}}})),
+                spec_with_volume(json!({"csi": {"nodePublishSecretRef": {"name": "web-x"}}})),
+            ),
+            (
+                "secrets",
+                spec_with_volume(json!({"iscsi": {"secretRef": {"name": "web-x"}}})),
             ),
             (
                 "secrets",
@@ -215,24 +221,27 @@ mod tests {
                 json!({"initContainers": [{"envFrom": [{"secretRef": {"name": "web-x"}}]}]}),
             ),
             ("secrets", json!({"imagePullSecrets": [{"name": "web-x"}]})),
-            ("configmaps", volume(json!({"configMap": {"name": "web-x"}}))),
+            (
+                "configmaps",
+                spec_with_volume(json!({"configMap": {"name": "web-x"}})),
+            ),
             (
                 "configmaps",
                 json!({"ephemeralContainers": [{"envFrom": [{"configMapRef": {"name": "web-x"}}]}]}),
             ),
             (
                 "persistentvolumeclaims",
-                volume(json!({"persistentVolumeClaim": {"claimName": "web-x"}})),
+                spec_with_volume(json!({"persistentVolumeClaim": {"claimName": "web-x"}})),
             ),
             (
                 "persistentvolumeclaims",
-                volume(json!({"name": "x", "ephemeral": {}})),
+                spec_with_volume(json!({"name": "x", "ephemeral": {}})),
             ),
             ("serviceaccounts", json!({"serviceAccountName": "web-x"})),
         ] {
             spec["serviceAccount"] = "any".into();
-            assert!(refers(spec.clone(), resource, "web-x"), "{spec}");
-            assert!(!refers(spec.clone(), resource, "other"), "{spec}");
+            assert!(refers_to(spec.clone(), resource, "web-x"), "{spec}");
+            assert!(!refers_to(spec.clone(), resource, "other"), "{spec}");
         }
     }
 
@@ -242,8 +251,9 @@ mod tests {
             "serviceAccountName": "x",
             "volumes": [{"csi": {"nodePublishSecretRef": {"name": "x"}}}, {"persistentVolumeClaim": {"claimName": "x"}}],
         });
+
         for resource in ["serviceaccounts", "secrets", "persistentvolumeclaims"] {
-            assert!(!refers(spec.clone(), resource, "x"), "{resource}");
+            assert!(!refers_to(spec.clone(), resource, "x"), "{resource}");
         }
     }
 }

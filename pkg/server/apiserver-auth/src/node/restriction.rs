@@ -45,7 +45,7 @@ pub(crate) fn restrict(
             bail!("node \"{node}\" can only delete the released volumes of its own directories")
         }
         ("", "nodes") if name == node => match node_object::denial_reason(node, old, new) {
-            Some(why) => bail!(why),
+            Some(reason) => bail!(reason),
             None => Ok(()),
         },
         ("", "nodes") => bail!("node \"{node}\" is not allowed to modify node \"{name}\""),

@@ -120,14 +120,21 @@ mod tests {
                 &json!({"metadata": {"namespace": "shop"}, "spec": spec}),
             );
         }
-        assert!(!used.contains("n3", &key) && !used.contains("", &key));
+
+        assert!(!used.contains("n3", &key));
+        assert!(!used.contains("", &key));
 
         used.remove("a");
         used.remove("a");
         assert!(used.contains("n1", &key));
+
         used.remove("b");
-        assert!(!used.contains("n1", &key) && used.contains("n2", &key));
+        assert!(!used.contains("n1", &key));
+        assert!(used.contains("n2", &key));
+
         used.remove("c");
-        assert!(used.keys.is_empty() && used.nodes.is_empty() && used.pods.is_empty());
+        assert!(used.keys.is_empty());
+        assert!(used.nodes.is_empty());
+        assert!(used.pods.is_empty());
     }
 }

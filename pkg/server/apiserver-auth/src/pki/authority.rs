@@ -30,7 +30,7 @@ use svcnet_sync::Mutex;
 use x509_parser::certificate::{Validity, X509Certificate};
 use x509_parser::x509::X509Name;
 
-use super::clock::{self, Clock, PRESENT_MIN, Reading, TimeSource};
+use super::clock::{self, Clock, PLAUSIBLE_TIME_MIN, Reading, TimeSource};
 use super::{files, hex, lost_ca};
 
 /// Error context for failures to generate a key or a signature.
@@ -74,7 +74,7 @@ pub(super) enum VerifiedBy {
 
 /// The validity period of a certificate that is issued now, as Unix time in seconds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Period {
+pub(super) struct ValidityPeriod {
     now: i64,
     start: i64,
     end: i64,
@@ -149,8 +149,8 @@ impl Authority {
             KeyUsagePurpose::DigitalSignature,
         ];
 
-        let end = now.max(PRESENT_MIN) + CA_LIFETIME;
-        Period { now, start: 0, end }.apply(&mut params);
+        let end = now.max(PLAUSIBLE_TIME_MIN) + CA_LIFETIME;
+        ValidityPeriod { now, start: 0, end }.apply(&mut params);
         let pem = params.self_signed(&key).context(CREATE_FAILED)?.pem();
 
         files::write_private(&dir.join("ca.key"), &key.serialize_pem())?;
@@ -175,22 +175,22 @@ impl Authority {
         hex(&Sha256::digest(&self.der))
     }
 
-    /// `after` is the number of the subject's latest revocation.
-    pub(super) fn period(&self, verified_by: VerifiedBy, after: Option<i64>) -> Period {
+    /// `revocation` is the number of the subject's latest revocation.
+    pub(super) fn period(&self, verified_by: VerifiedBy, revocation: Option<i64>) -> ValidityPeriod {
         let Reading { now, latest } = self.clock.read();
         // Servers of earlier releases compare the date with the revocation.
-        let issued = after.map_or(now, |after| now.max(after + 1));
+        let issued = revocation.map_or(now, |revocation| now.max(revocation + 1));
         let is_for_peers = verified_by == VerifiedBy::Peers;
-        let lifetime = if is_for_peers && now < PRESENT_MIN {
+        let lifetime = if is_for_peers && now < PLAUSIBLE_TIME_MIN {
             CA_LIFETIME
         } else {
             self.lifetime
         };
 
-        Period {
+        ValidityPeriod {
             now,
             // Backdated by a day to allow for clock skew.
-            start: if is_for_peers && after.is_none() {
+            start: if is_for_peers && revocation.is_none() {
                 0
             } else {
                 (issued - DAY).max(0)
@@ -210,7 +210,7 @@ impl Authority {
         }
 
         self.clock
-            .extended(issued_at(validity), validity.not_after.timestamp())
+            .extend_expiry(issued_at(validity), validity.not_after.timestamp())
     }
 
     /// Verifies the certificates of clients that present one.
@@ -245,25 +245,25 @@ impl Authority {
         Ok(params.signed_by(key, &self.issuer).context(CREATE_FAILED)?.pem())
     }
 
-    /// Signs a node's request, using only its public key. `after` is the number of the node's latest
+    /// Signs a node's request, using only its public key. `revocation` is the number of the node's latest
     /// revocation.
     pub fn sign_node(
         &self,
         request: &CertificateSigningRequestParams,
         name: ClientName<'_>,
-        after: Option<i64>,
+        revocation: Option<i64>,
     ) -> anyhow::Result<String> {
-        let period = self.period(VerifiedBy::Server, after);
-        self.sign(&client(name, after, period), &request.public_key)
+        let period = self.period(VerifiedBy::Server, revocation);
+        self.sign(&client_params(name, revocation, period), &request.public_key)
     }
 
     /// The certificate and key stored under this name. A new certificate is issued if it is missing, near its
-    /// expiry, signed by another CA, for another user, or not issued after the revocation `after`.
+    /// expiry, signed by another CA, for another user, or not issued after `revocation`.
     pub fn client_pair(
         &self,
         file: &str,
         name: ClientName<'_>,
-        after: Option<i64>,
+        revocation: Option<i64>,
     ) -> anyhow::Result<(String, String)> {
         let cert_path = self.dir.join(format!("{file}.crt"));
         let key_path = self.dir.join(format!("{file}.key"));
@@ -272,14 +272,14 @@ impl Authority {
         } else {
             VerifiedBy::Server
         };
-        let period = self.period(verified_by, after);
+        let period = self.period(verified_by, revocation);
 
         let _lock = self.client_files.lock();
         let stored = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = stored
             && self.is_reusable(&cert, period, |certificate| {
                 common_name(certificate.subject()) == Some(name.user)
-                    && issued_after(organizations(certificate.subject())) >= after
+                    && issued_after(organizations(certificate.subject())) >= revocation
                     && key_matches(certificate, &key)
             })
         {
@@ -287,7 +287,7 @@ impl Authority {
         }
 
         let key = KeyPair::generate().context(CREATE_FAILED)?;
-        let cert = self.sign(&client(name, after, period), &key)?;
+        let cert = self.sign(&client_params(name, revocation, period), &key)?;
         files::write_private(&key_path, &key.serialize_pem())?;
         files::write_private(&cert_path, &cert)?;
         Ok((cert, key.serialize_pem()))
@@ -298,7 +298,7 @@ impl Authority {
     pub(super) fn is_reusable(
         &self,
         pem: &str,
-        period: Period,
+        period: ValidityPeriod,
         has_desired_content: impl Fn(&X509Certificate<'_>) -> bool,
     ) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else {
@@ -328,7 +328,7 @@ impl Extensions for Authority {
     }
 }
 
-impl Period {
+impl ValidityPeriod {
     pub(super) fn apply(self, params: &mut CertificateParams) {
         params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(self.start.unsigned_abs());
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(self.end.unsigned_abs());
@@ -368,14 +368,14 @@ fn invalid_ca(path: &Path) -> anyhow::Error {
     lost_ca(path, "does not contain a valid certificate")
 }
 
-fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> CertificateParams {
+fn client_params(name: ClientName<'_>, revocation: Option<i64>, period: ValidityPeriod) -> CertificateParams {
     let mut params = CertificateParams::default();
     let subject = &mut params.distinguished_name;
     subject.push(DnType::CommonName, name.user);
     subject.push(DnType::OrganizationName, name.group);
-    if let Some(after) = after {
+    if let Some(revocation) = revocation {
         let organization = DnType::CustomDnType(ORGANIZATION.to_vec());
-        subject.push(organization, format!("{GROUP_ISSUED_AFTER}{after}"));
+        subject.push(organization, format!("{GROUP_ISSUED_AFTER}{revocation}"));
     }
 
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -448,6 +448,7 @@ mod tests {
         authority.client_pair("u", name, None).unwrap();
         std::fs::write(dir.path().join("u.key"), "").unwrap();
         let (_, key) = authority.client_pair("u", name, None).unwrap();
+
         assert!(KeyPair::from_pem(&key).is_ok());
         assert_eq!(authority.client_pair("u", name, None).unwrap().1, key);
     }

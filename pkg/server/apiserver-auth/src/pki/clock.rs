@@ -5,9 +5,9 @@
 //! node's certificate keeps the validity that it had left before the jump. A long shutdown of the server is
 //! indistinguishable from a jump, and has the same effect on nodes.
 //!
-//! A clock before [`PRESENT_MIN`] counts as that date, so setting it is such a jump. Earlier releases dated
-//! certificates the same way, but recorded nothing: the first start of this version counts as the moment at
-//! which the clock was set.
+//! A clock before [`PLAUSIBLE_TIME_MIN`] counts as that date, so setting it is such a jump. Earlier releases
+//! dated certificates the same way, but recorded nothing: the first start of this version counts as the
+//! moment at which the clock was set.
 //!
 //! A clock that is behind does not lower the latest known time, unless it shows a plausible date and stays
 //! behind for [`TRUST_AFTER`]. In that case the later time is assumed to have been wrong.
@@ -24,7 +24,7 @@ use super::files;
 const FILE: &str = "clock.json";
 const HOUR: i64 = 60 * 60;
 /// 2026-01-01: this program was written later, so a clock that shows an earlier date is wrong.
-pub(super) const PRESENT_MIN: i64 = 1_767_225_600;
+pub(super) const PLAUSIBLE_TIME_MIN: i64 = 1_767_225_600;
 /// A larger difference between the clock and the elapsed time, in seconds, means that the clock was set.
 const STEP_MIN: u64 = 60;
 /// How long a plausible clock must stay behind the latest known time to replace it. NTP corrects a stale
@@ -48,7 +48,7 @@ pub(crate) struct Clock {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
     pub(crate) now: i64,
-    /// The latest time known to have passed; never before `now` or [`PRESENT_MIN`].
+    /// The latest time known to have passed; never before `now` or [`PLAUSIBLE_TIME_MIN`].
     pub(super) latest: i64,
 }
 
@@ -70,7 +70,7 @@ struct State {
     saved: Option<History>,
     previous: (i64, Instant),
     behind_since: Option<Instant>,
-    /// Whether the log already says that the clock is behind.
+    /// Whether the warning that the clock is behind has been logged.
     is_reported: bool,
 }
 
@@ -87,9 +87,9 @@ impl Clock {
         let text = files::read(&path).ok().flatten();
         let saved: Option<History> = text.and_then(|text| serde_json::from_str(&text).ok());
         let history = saved.clone().unwrap_or_else(|| {
-            let latest = now.max(last_issued).max(PRESENT_MIN);
+            let latest = now.max(last_issued).max(PLAUSIBLE_TIME_MIN);
             let jump = Jump {
-                from: PRESENT_MIN,
+                from: PLAUSIBLE_TIME_MIN,
                 to: latest,
             };
             History {
@@ -126,7 +126,7 @@ impl Clock {
         }
 
         let latest = state.history.latest;
-        let is_behind = (PRESENT_MIN..latest.saturating_sub(HOUR)).contains(&now);
+        let is_behind = (PLAUSIBLE_TIME_MIN..latest.saturating_sub(HOUR)).contains(&now);
         if is_behind {
             state.behind_since.get_or_insert(monotonic);
         } else {
@@ -159,10 +159,10 @@ impl Clock {
     }
 
     /// When a node's certificate expires, given the jumps since it was issued.
-    pub(super) fn extended(&self, issued: i64, mut expiry: i64) -> i64 {
+    pub(super) fn extend_expiry(&self, issued: i64, mut expiry: i64) -> i64 {
         for Jump { from, to } in self.state.lock().history.jumps.iter().copied() {
             // After a restart, `from` is the saved time, which lags.
-            let lag = if from == PRESENT_MIN {
+            let lag = if from == PLAUSIBLE_TIME_MIN {
                 0
             } else {
                 self.save_interval()

@@ -28,7 +28,7 @@ const NO_TOKEN: &str = "the datastore already belongs to a cluster: start this s
     --token-file), which is in DATA-DIR/token of a running server";
 const WRONG_TOKEN: &str = "the token cannot decrypt the cluster's keys in the datastore: use the one in DATA-DIR/token of a running \
     server (--token)";
-const BUSY: &str = "other servers keep changing the keys in the datastore; try again";
+const TOO_MANY_CONFLICTS: &str = "other servers keep changing the keys in the datastore; try again";
 
 /// The contents of the key files, which the datastore holds encrypted.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,8 +116,12 @@ fn key_of(line: &str) -> &str {
 
 impl ClusterKeys {
     /// Fetches the datastore's keys into the data directory. An empty datastore is initialized with the keys
-    /// of the data directory, or with new ones. `given` is the token that the server was started with.
-    pub async fn join(config: &EtcdConfig, data_dir: &Path, given: Option<&str>) -> anyhow::Result<Self> {
+    /// of the data directory, or with new ones. `configured_token` is the token that the server was started with.
+    pub async fn join(
+        config: &EtcdConfig,
+        data_dir: &Path,
+        configured_token: Option<&str>,
+    ) -> anyhow::Result<Self> {
         let cluster = Self {
             values: SharedValues::new(config)?,
             data_dir: data_dir.to_path_buf(),
@@ -125,30 +129,34 @@ impl ClusterKeys {
 
         for _ in 0..ATTEMPTS_MAX {
             let Some(sealed) = cluster.values.get(NAME).await? else {
-                if cluster.create(given).await? {
+                if cluster.create(configured_token).await? {
                     return Ok(cluster);
                 }
                 continue;
             };
-            let (secret, keys) = cluster.open(given, &sealed).await?;
+            let (secret, keys) = cluster.open(configured_token, &sealed).await?;
             if cluster.install(&secret, keys, &sealed).await? {
                 return Ok(cluster);
             }
         }
-        bail!(BUSY)
+        bail!(TOO_MANY_CONFLICTS)
     }
 
     /// Decrypts the datastore's keys with the given token, or with the token in the data directory. If that
     /// token was revoked, a server that has the CA's key recovers the current token.
-    async fn open(&self, given: Option<&str>, sealed: &[u8]) -> anyhow::Result<(String, Keys)> {
+    async fn open(&self, configured_token: Option<&str>, sealed: &[u8]) -> anyhow::Result<(String, Keys)> {
         let path = self.data_dir.join("token");
-        let first = match given {
-            Some(given) => Some(given.to_string()),
+        let current_token = match configured_token {
+            Some(configured_token) => Some(configured_token.to_string()),
             None => files::read(&path)?,
         };
-        let refused = if first.is_some() { WRONG_TOKEN } else { NO_TOKEN };
+        let error_message = if current_token.is_some() {
+            WRONG_TOKEN
+        } else {
+            NO_TOKEN
+        };
 
-        let secrets = first
+        let secrets = current_token
             .into_iter()
             .chain(Token::prepared(&path)?)
             .map(|text| Token::secret_of(&text).to_string())
@@ -156,15 +164,15 @@ impl ClusterKeys {
         if let Some(found) = decrypt_with_any(secrets, sealed)? {
             return Ok(found);
         }
-        decrypt_with_any(self.shared_secrets().await?, sealed)?.context(refused)
+        decrypt_with_any(self.shared_secrets().await?, sealed)?.context(error_message)
     }
 
     /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to
     /// the datastore, because restored Secrets may need it. Returns false if another server has changed the
     /// keys meanwhile.
-    async fn install(&self, secret: &str, mut keys: Keys, before: &Bytes) -> anyhow::Result<bool> {
+    async fn install(&self, secret: &str, mut keys: Keys, previous: &Bytes) -> anyhow::Result<bool> {
         let paths = Keys::paths(&self.data_dir);
-        if files::read(&paths.ca_certificate)?.is_some_and(|ours| ours != keys.ca_certificate) {
+        if files::read(&paths.ca_certificate)?.is_some_and(|local| local != keys.ca_certificate) {
             bail!(
                 "{} and the datastore belong to different clusters: choose another --data-dir",
                 self.data_dir.display()
@@ -175,7 +183,7 @@ impl ClusterKeys {
         if has_new_keys {
             let is_stored = self
                 .values
-                .put(NAME, seal(secret, &keys)?.into(), Some(before))
+                .put(NAME, seal(secret, &keys)?.into(), Some(previous))
                 .await?;
             if !is_stored {
                 return Ok(false);
@@ -193,21 +201,22 @@ impl ClusterKeys {
 
     /// Stores the secrets that may decrypt the keys, for servers that have the CA's key and an old token.
     async fn share_secrets(&self, secrets: &[&str]) -> anyhow::Result<()> {
-        let Some(own) = self.authority_secret()? else {
+        let Some(ca_secret) = self.authority_secret()? else {
             return Ok(());
         };
-        let sealed = passphrase::seal(&own, SECRETS, secrets.join("\n").as_bytes()).map_err(damaged)?;
+        let sealed =
+            passphrase::seal(&ca_secret, SECRETS, secrets.join("\n").as_bytes()).map_err(invalid_keys)?;
         self.values.set(SECRETS, sealed.into()).await
     }
 
     async fn shared_secrets(&self) -> anyhow::Result<Vec<String>> {
-        let Some(own) = self.authority_secret()? else {
+        let Some(ca_secret) = self.authority_secret()? else {
             return Ok(Vec::new());
         };
         let sealed = self.values.get(SECRETS).await?.unwrap_or_default();
         // Decryption fails if this data directory belongs to another cluster.
-        let plain = passphrase::open(&own, SECRETS, &sealed).unwrap_or_default();
-        Ok(String::from_utf8_lossy(&plain)
+        let plaintext = passphrase::open(&ca_secret, SECRETS, &sealed).unwrap_or_default();
+        Ok(String::from_utf8_lossy(&plaintext)
             .lines()
             .map(str::to_string)
             .collect())
@@ -224,7 +233,7 @@ impl ClusterKeys {
 
     /// Stores keys in a datastore that has none: those of the data directory, or new ones. Returns false if
     /// another server stored its keys first.
-    async fn create(&self, given: Option<&str>) -> anyhow::Result<bool> {
+    async fn create(&self, configured_token: Option<&str>) -> anyhow::Result<bool> {
         let paths = Keys::paths(&self.data_dir);
         let has_keys = Authority::exists(&self.data_dir.join("pki"))?;
         // The cluster is being moved from the embedded store.
@@ -249,18 +258,22 @@ impl ClusterKeys {
         }
         Keyring::open_or_make(&dir.join("encryption.key"))?;
 
-        if let Some(given) = given {
-            Token::set(&self.data_dir.join("token"), Token::secret_of(given), &authority)?;
+        if let Some(configured_token) = configured_token {
+            Token::set(
+                &self.data_dir.join("token"),
+                Token::secret_of(configured_token),
+                &authority,
+            )?;
         }
         let token = Token::open(&self.data_dir.join("token"), &authority)?;
 
-        let keys = Keys::read(&dir)?.ok_or_else(|| damaged("a key file is missing"))?;
+        let keys = Keys::read(&dir)?.ok_or_else(|| invalid_keys("a key file is missing"))?;
         let sealed = seal(token.secret(), &keys)?;
         let is_stored = self.values.put(NAME, sealed.into(), None).await?;
         if is_stored {
             keys.write(&self.data_dir)?;
             self.share_secrets(&[token.secret()]).await?;
-        } else if given.is_none() {
+        } else if configured_token.is_none() {
             // This token belongs to the keys that were not accepted.
             _ = fs::remove_file(self.data_dir.join("token"));
         }
@@ -272,19 +285,22 @@ impl ClusterKeys {
     }
 
     /// Re-encrypts the keys with another secret, so that the previous one no longer decrypts them.
-    pub(crate) async fn rekey(&self, before: &str, after: &str) -> anyhow::Result<()> {
+    pub(crate) async fn rekey(&self, old_secret: &str, new_secret: &str) -> anyhow::Result<()> {
         let stored = self
             .values
             .get(NAME)
             .await?
-            .ok_or_else(|| damaged("they are missing"))?;
-        let mut known = vec![before.to_string()];
-        known.extend(self.shared_secrets().await?);
-        let (before, keys) = decrypt_with_any(known, &stored)?.context(WRONG_TOKEN)?;
+            .ok_or_else(|| invalid_keys("they are missing"))?;
+        let mut candidates = vec![old_secret.to_string()];
+        candidates.extend(self.shared_secrets().await?);
+        let (old_secret, keys) = decrypt_with_any(candidates, &stored)?.context(WRONG_TOKEN)?;
 
-        let sealed = seal(after, &keys)?;
-        self.share_secrets(&[after, &before]).await?;
-        ensure!(self.values.put(NAME, sealed.into(), Some(&stored)).await?, BUSY);
+        let sealed = seal(new_secret, &keys)?;
+        self.share_secrets(&[new_secret, &old_secret]).await?;
+        ensure!(
+            self.values.put(NAME, sealed.into(), Some(&stored)).await?,
+            TOO_MANY_CONFLICTS
+        );
         Ok(())
     }
 }
@@ -293,21 +309,26 @@ impl ClusterKeys {
 fn decrypt_with_any(secrets: Vec<String>, sealed: &[u8]) -> anyhow::Result<Option<(String, Keys)>> {
     for secret in secrets {
         match passphrase::open(&secret, NAME, sealed) {
-            Ok(plain) => return Ok(Some((secret, serde_json::from_slice(&plain).map_err(damaged)?))),
+            Ok(plaintext) => {
+                return Ok(Some((
+                    secret,
+                    serde_json::from_slice(&plaintext).map_err(invalid_keys)?,
+                )));
+            }
             Err(PassphraseError::Other) => {}
-            Err(error) => return Err(damaged(error)),
+            Err(error) => return Err(invalid_keys(error)),
         }
     }
     Ok(None)
 }
 
-fn damaged(why: impl fmt::Display) -> anyhow::Error {
-    anyhow!("the keys in the datastore are invalid: {why}")
+fn invalid_keys(reason: impl fmt::Display) -> anyhow::Error {
+    anyhow!("the keys in the datastore are invalid: {reason}")
 }
 
 fn seal(secret: &str, keys: &Keys) -> anyhow::Result<Vec<u8>> {
-    let plain = serde_json::to_vec(keys).map_err(damaged)?;
-    passphrase::seal(secret, NAME, &plain).map_err(damaged)
+    let plaintext = serde_json::to_vec(keys).map_err(invalid_keys)?;
+    passphrase::seal(secret, NAME, &plaintext).map_err(invalid_keys)
 }
 
 #[cfg(test)]
@@ -321,6 +342,7 @@ mod tests {
             ca_key: String::new(),
             encryption_keys: "# explained\nkey1 AAA=\n".to_string(),
         };
+
         assert!(!keys.add("other-name AAA= # the same\n\n"));
         assert!(keys.add("key2 BBB=\nkey1 AAA=\n"));
         assert_eq!(keys.encryption_keys, "# explained\nkey1 AAA=\nkey2 BBB=\n");

@@ -75,14 +75,17 @@ fn params(name: &str) -> CertificateParams {
 mod tests {
     use super::*;
 
+    fn ca_pem(dir: &tempfile::TempDir) -> String {
+        let authority = Authority::open(dir.path(), crate::pki::CERTIFICATES_LAST).unwrap();
+        FrontProxy::derive(&authority).unwrap().pem
+    }
+
     #[test]
     fn the_ca_depends_only_on_the_key_of_the_cluster() {
-        let pem = |dir: &tempfile::TempDir| {
-            let authority = Authority::open(dir.path(), crate::pki::CERTIFICATES_LAST).unwrap();
-            FrontProxy::derive(&authority).unwrap().pem
-        };
-        let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        assert_eq!(pem(&ours), pem(&ours));
-        assert_ne!(pem(&ours), pem(&theirs));
+        let cluster = tempfile::tempdir().unwrap();
+        let other_cluster = tempfile::tempdir().unwrap();
+
+        assert_eq!(ca_pem(&cluster), ca_pem(&cluster));
+        assert_ne!(ca_pem(&cluster), ca_pem(&other_cluster));
     }
 }

@@ -32,10 +32,13 @@ impl GrantedAddresses {
 mod tests {
     use super::*;
 
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, last])
+    }
+
     #[test]
     fn a_node_at_its_limit_keeps_its_addresses_and_gets_no_others() {
         let granted = GrantedAddresses::default();
-        let address = |last: u8| IpAddr::from([192, 0, 2, last]);
         assert!((1..=16).all(|last| granted.try_grant("a", address(last))));
 
         assert!(!granted.try_grant("a", address(17)));

@@ -12,8 +12,9 @@ pub fn write_kubeconfig(
     path: &Path,
     server: &str,
     authority: &Authority,
-    (certificate, key): (&str, &str),
+    client_pair: (&str, &str),
 ) -> anyhow::Result<()> {
+    let (certificate, key) = client_pair;
     let text = format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: svcnet\n\
          clusters:\n- name: svcnet\n  cluster:\n    server: {server}\n    certificate-authority-data: {}\n\
@@ -23,6 +24,7 @@ pub fn write_kubeconfig(
         STANDARD.encode(certificate),
         STANDARD.encode(key),
     );
+
     // An unchanged file is not rewritten, so that programs that watch it do not reload.
     if files::read(path)?.as_deref() == Some(&text) {
         return Ok(());

@@ -31,7 +31,7 @@ pub use token::Token;
 pub const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The error for a file with invalid content.
-fn damaged(path: &Path, what: &str) -> anyhow::Error {
+fn invalid_file(path: &Path, what: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{} does not contain a valid {what} (was it edited?); restore it from a backup",
         path.display()

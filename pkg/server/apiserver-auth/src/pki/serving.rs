@@ -19,8 +19,8 @@ use svcnet_runtime::clock::SERVER_NAME;
 use svcnet_sync::{Mutex, RwLock};
 use x509_parser::extensions::GeneralName;
 
-use super::authority::{Authority, CREATE_FAILED, Period, VerifiedBy, ip_address, key_matches};
-use super::{damaged, files};
+use super::authority::{Authority, CREATE_FAILED, ValidityPeriod, VerifiedBy, ip_address, key_matches};
+use super::{files, invalid_file};
 
 /// Maximum number of this host's addresses in the certificate, besides the configured ones.
 const DIALED_ADDRESSES_MAX: usize = 64;
@@ -148,13 +148,14 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
         }
     };
 
-    let leaf =
-        CertificateDer::from_pem_slice(cert.as_bytes()).map_err(|_| damaged(&cert_path, "certificate"))?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| damaged(&key_path, "private key"))?;
+    let leaf = CertificateDer::from_pem_slice(cert.as_bytes())
+        .map_err(|_| invalid_file(&cert_path, "certificate"))?;
+    let key =
+        PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| invalid_file(&key_path, "private key"))?;
     // Joining nodes know the CA only by its hash: they need its certificate.
     let chain = vec![leaf, authority.der().clone()];
     CertifiedKey::from_der(chain, key, &ring::default_provider())
-        .map_err(|_| damaged(&key_path, "key that matches serving.crt"))
+        .map_err(|_| invalid_file(&key_path, "key that matches serving.crt"))
 }
 
 /// A renewed certificate reuses the key, because the printed join commands pin it. Rotating the key would
@@ -170,7 +171,7 @@ fn issue(
     authority: &Authority,
     key: &KeyPair,
     sans: &BTreeSet<String>,
-    period: Period,
+    period: ValidityPeriod,
 ) -> anyhow::Result<(String, String)> {
     let mut params = CertificateParams::default();
     params
@@ -223,27 +224,37 @@ mod tests {
     use super::*;
     use crate::pki::CERTIFICATES_LAST;
 
+    fn current_names(serving: &Serving) -> BTreeSet<String> {
+        let key = serving.current.read().clone();
+        names(&X509Certificate::from_der(&key.cert[0]).unwrap().1)
+    }
+
     #[test]
     fn the_certificate_learns_the_addresses_that_clients_connect_to() {
         let dir = tempfile::tempdir().unwrap();
         let authority = Arc::new(Authority::open(dir.path(), CERTIFICATES_LAST).unwrap());
         let configured: BTreeSet<String> = ["n1".to_string(), "192.0.2.1".to_string()].into();
         let serving = Serving::open(authority, configured.clone()).unwrap();
-        let now = || {
-            let key = serving.current.read().clone();
-            names(&X509Certificate::from_der(&key.cert[0]).unwrap().1)
-        };
+
         for address in ["192.0.2.1", "127.0.0.9", "169.254.1.1", "fe80::1"] {
             serving.cover(address.parse().unwrap()).unwrap();
         }
-        assert_eq!(now(), configured);
+
+        assert_eq!(current_names(&serving), configured);
+
         serving.cover("::ffff:192.0.2.7".parse().unwrap()).unwrap();
         serving.renew(configured).unwrap();
-        assert!(now().contains("192.0.2.7"), "{:?}", now());
+        assert!(
+            current_names(&serving).contains("192.0.2.7"),
+            "{:?}",
+            current_names(&serving)
+        );
+
         for last in 0..200 {
             serving.cover([198, 51, 100, last].into()).unwrap();
         }
-        assert_eq!(now().len(), 2 + DIALED_ADDRESSES_MAX);
-        assert!(now().contains("198.51.100.199"));
+
+        assert_eq!(current_names(&serving).len(), 2 + DIALED_ADDRESSES_MAX);
+        assert!(current_names(&serving).contains("198.51.100.199"));
     }
 }

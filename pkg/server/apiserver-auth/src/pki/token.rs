@@ -23,8 +23,8 @@ impl std::fmt::Debug for Token {
 impl Token {
     /// Loads the token, or creates one. Its hash of the CA is updated.
     pub fn open(path: &Path, authority: &Authority) -> anyhow::Result<Self> {
-        let kept = files::read(path)?.unwrap_or_default();
-        let secret = match kept.trim().split_once("::") {
+        let stored = files::read(path)?.unwrap_or_default();
+        let secret = match stored.trim().split_once("::") {
             Some((_, secret)) if !secret.is_empty() => secret.to_string(),
             _ => new_secret(),
         };

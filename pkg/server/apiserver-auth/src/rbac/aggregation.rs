@@ -20,7 +20,7 @@ pub fn plan(roles: &[Value]) -> Vec<(&str, Vec<PolicyRule>)> {
             continue;
         }
 
-        let desired = collect(index, &members, &rules);
+        let desired = aggregate_rules(index, &members, &rules);
         if desired != rules[index] {
             changes.push((role["metadata"].text("name"), desired));
         }
@@ -44,7 +44,11 @@ fn members(role: &Value, roles: &[Value]) -> Option<Vec<usize>> {
 
 /// The rules of all plain roles that can be reached from `start`. The stored rules of other aggregated roles
 /// are not used: in a cycle they would keep a permission after its source is deleted.
-fn collect(start: usize, members: &[Option<Vec<usize>>], rules: &[Vec<PolicyRule>]) -> Vec<PolicyRule> {
+fn aggregate_rules(
+    start: usize,
+    members: &[Option<Vec<usize>>],
+    rules: &[Vec<PolicyRule>],
+) -> Vec<PolicyRule> {
     let mut visited = HashSet::new();
     let mut seen = HashSet::new();
     let mut collected = Vec::new();
@@ -92,6 +96,7 @@ mod tests {
             role("view", "edit", Some("view"), "pods"),
         ];
         let rules = ["secrets", "pods"].map(|resource| PolicyRule::new(&["get"], "", &[resource]));
+
         assert_eq!(plan(&roles), [("edit", rules.to_vec())]);
 
         roles[0]["rules"] = json!(rules);
@@ -104,6 +109,7 @@ mod tests {
             role("a", "b", Some("a"), "secrets"),
             role("b", "a", Some("b"), "secrets"),
         ];
+
         assert_eq!(plan(&roles), [("a", vec![]), ("b", vec![])]);
     }
 }

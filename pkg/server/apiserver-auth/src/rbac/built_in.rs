@@ -23,7 +23,7 @@ pub(super) const HEALTH_PATHS: &[&str] = &[
 ];
 pub(super) const DISCOVERY_PATHS: &[&str] = &["/api", "/api/*", "/apis", "/apis/*", "/openapi", "/openapi/*"];
 
-static ANYONE: LazyLock<PolicyRule> = LazyLock::new(|| PolicyRule::for_paths(&["get"], HEALTH_PATHS));
+static PUBLIC_RULE: LazyLock<PolicyRule> = LazyLock::new(|| PolicyRule::for_paths(&["get"], HEALTH_PATHS));
 
 static BY_GROUP: LazyLock<[(&str, Vec<PolicyRule>); 4]> = LazyLock::new(|| {
     [
@@ -39,7 +39,7 @@ pub(super) fn rules(user: &User) -> impl Iterator<Item = &'static PolicyRule> {
         .iter()
         .filter(|(group, _)| user.is_in(group))
         .flat_map(|(_, rules)| rules)
-        .chain([&*ANYONE])
+        .chain([&*PUBLIC_RULE])
 }
 
 pub(super) fn cluster_admin() -> Vec<PolicyRule> {
@@ -121,7 +121,7 @@ pub(crate) fn for_kinds(verbs: &[&str], is_selected: impl Fn(&Kind) -> bool) -> 
             continue;
         }
 
-        let parts = [
+        let subresources = [
             (true, ""),
             (kind.binds, "/ephemeralcontainers"),
             (kind.finalize, "/finalize"),
@@ -129,9 +129,9 @@ pub(crate) fn for_kinds(verbs: &[&str], is_selected: impl Fn(&Kind) -> bool) -> 
             (kind.status, "/status"),
         ];
         let resources = by_group.entry(kind.group).or_default();
-        for (is_served, part) in parts {
+        for (is_served, suffix) in subresources {
             if is_served {
-                resources.push(format!("{}{part}", kind.plural));
+                resources.push(format!("{}{suffix}", kind.plural));
             }
         }
     }

@@ -210,7 +210,7 @@ const ADMIN: Rules = &[
 ];
 
 /// The permissions that `view` and `edit` granted beyond Kubernetes' rules before they were aggregated.
-const LEGACY: [(&str, Rules); 2] = [
+const LEGACY_RULES: [(&str, Rules); 2] = [
     (
         "view",
         &[
@@ -232,7 +232,7 @@ const CORE_EVENTS: Rule = allow(&["create", "patch", "update"], "", &["events"])
 const EVENTS: Rule = allow(&["create", "patch", "update"], "events.k8s.io", &["events"]);
 
 /// The ClusterRoles that the charts of add-ons bind to their ServiceAccounts.
-const FOR_ADD_ONS: [(&str, Rules); 9] = [
+const ADD_ON_ROLES: [(&str, Rules); 9] = [
     (
         "system:auth-delegator",
         &[
@@ -412,7 +412,7 @@ pub fn objects() -> Vec<Value> {
             .map(|(name, rules)| role("ClusterRole", name, rules)),
     );
 
-    let reader = PolicyRule::new(READ, "", &["configmaps"]).named("extension-apiserver-authentication");
+    let reader = PolicyRule::new(READ, "", &["configmaps"]).with_name("extension-apiserver-authentication");
     let mut reader = role("Role", "extension-apiserver-authentication-reader", &[reader]);
     reader["metadata"]["namespace"] = NAMESPACE_SYSTEM.into();
     objects.push(reader);
@@ -440,7 +440,7 @@ pub fn legacy_roles(view: &Value) -> Vec<Value> {
         return Vec::new();
     }
 
-    LEGACY
+    LEGACY_RULES
         .iter()
         .map(|(target, table)| {
             let mut role = role("ClusterRole", &format!("svcnet:legacy-{target}"), &rules(table));
@@ -459,11 +459,11 @@ fn label(target: &str) -> String {
 /// `view`, `edit` and `admin`, and the roles that they aggregate.
 fn user_facing_roles() -> Vec<Value> {
     let mut roles = Vec::new();
-    for (name, includer) in [("view", Some("edit")), ("edit", Some("admin")), ("admin", None)] {
+    for (name, parent) in [("view", Some("edit")), ("edit", Some("admin")), ("admin", None)] {
         let mut role = object("ClusterRole", name);
         role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {label(name): "true"}}]});
-        if let Some(includer) = includer {
-            role["metadata"]["labels"][label(includer)] = "true".into();
+        if let Some(parent) = parent {
+            role["metadata"]["labels"][label(parent)] = "true".into();
         }
         roles.push(role);
     }
@@ -522,7 +522,7 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
             "coordination.k8s.io",
             &["leases"],
         )
-        .named("kube-scheduler"),
+        .with_name("kube-scheduler"),
     );
 
     let mut roles = vec![
@@ -538,12 +538,12 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
     ];
 
     let approver = PolicyRule::new(&["approve"], "certificates.k8s.io", &["signers"])
-        .named("kubernetes.io/kube-apiserver-client");
+        .with_name("kubernetes.io/kube-apiserver-client");
     roles.push((
         "system:certificates.k8s.io:kube-apiserver-client-approver",
         vec![approver],
     ));
-    roles.extend(FOR_ADD_ONS.map(|(name, table)| (name, rules(table))));
+    roles.extend(ADD_ON_ROLES.map(|(name, table)| (name, rules(table))));
     roles
 }
 
@@ -624,8 +624,10 @@ mod tests {
     use super::*;
 
     fn default(kind: &str, name: &str) -> Value {
-        let is_it = |object: &Value| object["kind"] == kind && object["metadata"]["name"] == name;
-        objects().into_iter().find(is_it).unwrap()
+        objects()
+            .into_iter()
+            .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+            .unwrap()
     }
 
     #[test]
@@ -639,19 +641,21 @@ mod tests {
 
     #[test]
     fn only_an_upgrade_creates_legacy_roles() {
-        let released = json!({"metadata": {"name": "view"}, "rules": []});
-        assert_eq!(legacy_roles(&released).len(), 2);
-        let upgraded = reconciled(&released, &default("ClusterRole", "view"));
+        let old_view = json!({"metadata": {"name": "view"}, "rules": []});
+        assert_eq!(legacy_roles(&old_view).len(), 2);
+
+        let upgraded = reconciled(&old_view, &default("ClusterRole", "view"));
         assert!(legacy_roles(&upgraded).is_empty());
     }
 
     #[test]
     fn reconciliation_only_adds() {
         let delegator = default("ClusterRole", "system:auth-delegator");
-        let own = PolicyRule::new(&["get"], "", &["pods"]);
-        let mut edited = json!({"metadata": {"name": "system:auth-delegator"}, "rules": [own]});
+        let custom = PolicyRule::new(&["get"], "", &["pods"]);
+        let mut edited = json!({"metadata": {"name": "system:auth-delegator"}, "rules": [custom]});
         let rules = rules_of(&reconciled(&edited, &delegator));
-        assert_eq!(rules, [vec![own], rules_of(&delegator)].concat());
+
+        assert_eq!(rules, [vec![custom], rules_of(&delegator)].concat());
 
         edited["metadata"]["annotations"] = json!({AUTOUPDATE: "false"});
         assert_eq!(reconciled(&edited, &delegator), edited);
@@ -660,9 +664,10 @@ mod tests {
     #[test]
     fn a_binding_of_another_role_gets_no_subjects() {
         let discovery = default("ClusterRoleBinding", "system:discovery");
-        let mut own = discovery.clone();
-        own["roleRef"]["name"] = "cluster-admin".into();
-        own["subjects"] = json!([]);
-        assert_eq!(reconciled(&own, &discovery), own);
+        let mut custom = discovery.clone();
+        custom["roleRef"]["name"] = "cluster-admin".into();
+        custom["subjects"] = json!([]);
+
+        assert_eq!(reconciled(&custom, &discovery), custom);
     }
 }

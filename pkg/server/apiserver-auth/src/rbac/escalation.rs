@@ -8,7 +8,7 @@ use serde_json::Value;
 use svcnet_api::registry::{by_kind, by_resource};
 use svcnet_api::{ApiError, Fields as _, Kind};
 
-use super::rule::quoted;
+use super::rule::quote_list;
 use super::{GROUP, PolicyRule, Rbac, RoleRef, built_in, rules_of};
 use crate::{Attributes, User};
 
@@ -60,10 +60,10 @@ impl Rbac {
 
         let held = self.rules(user, attributes.namespace);
         confirm_no_escalation(user, &held, &rules_of(new))
-            .map_err(|why| attributes.forbidden(&why.to_string()))?;
+            .map_err(|reason| attributes.forbidden(&reason.to_string()))?;
 
         // A selector may match any role.
-        if (aggregates(new) || old.is_some_and(aggregates))
+        if (is_aggregated(new) || old.is_some_and(is_aggregated))
             && confirm_no_escalation(user, &held, &built_in::cluster_admin()).is_err()
         {
             return Err(attributes.forbidden("must have cluster-admin privileges to use the aggregationRule"));
@@ -93,11 +93,12 @@ impl Rbac {
             .role(&RoleRef::of(binding))
             .ok_or_else(|| ApiError::not_found(kind, name))?;
         let held = self.rules(user, attributes.namespace);
-        confirm_no_escalation(user, &held, &granted).map_err(|why| attributes.forbidden(&why.to_string()))
+        confirm_no_escalation(user, &held, &granted)
+            .map_err(|reason| attributes.forbidden(&reason.to_string()))
     }
 }
 
-fn aggregates(role: &Value) -> bool {
+fn is_aggregated(role: &Value) -> bool {
     !role["aggregationRule"].list("clusterRoleSelectors").is_empty()
 }
 
@@ -131,7 +132,7 @@ fn confirm_no_escalation(user: &User, held: &[PolicyRule], granted: &[PolicyRule
         bail!(
             "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
             user.name,
-            quoted(&user.groups),
+            quote_list(&user.groups),
             missing.join("\n")
         );
     }
@@ -156,7 +157,7 @@ struct Comparison {
     missing: BTreeSet<String>,
 }
 
-type Held<'a> = Vec<&'a PolicyRule>;
+type MatchingRules<'a> = Vec<&'a PolicyRule>;
 
 impl Comparison {
     fn compare(&mut self, held: &[&PolicyRule], granted: &PolicyRule) -> Result<(), LimitReached> {
@@ -202,7 +203,7 @@ impl Comparison {
         };
 
         if granted.resource_names.is_empty() {
-            let unrestricted: Held<'_> = held
+            let unrestricted: MatchingRules<'_> = held
                 .into_iter()
                 .filter(|rule| rule.resource_names.is_empty())
                 .collect();
@@ -211,7 +212,7 @@ impl Comparison {
 
         for name in &granted.resource_names {
             let name_rules = self.select(&held, |rule| &rule.resource_names, |rule| rule.has_name(name))?;
-            self.compare_verbs(&name_rules, &granted.verbs, permission.clone().named(name))?;
+            self.compare_verbs(&name_rules, &granted.verbs, permission.clone().with_name(name))?;
         }
 
         Ok(())
@@ -250,7 +251,7 @@ impl Comparison {
         held: &[&'a PolicyRule],
         list: fn(&PolicyRule) -> &Vec<String>,
         matches: impl Fn(&PolicyRule) -> bool,
-    ) -> Result<Held<'a>, LimitReached> {
+    ) -> Result<MatchingRules<'a>, LimitReached> {
         self.count_comparisons(1 + held.iter().map(|rule| 1 + list(rule).len()).sum::<usize>())?;
         Ok(held.iter().copied().filter(|rule| matches(rule)).collect())
     }
@@ -279,18 +280,20 @@ mod tests {
         let held = [
             PolicyRule::new(&["get"], "", &["pods", "services", "*/scale"]),
             PolicyRule::new(&["list"], "*", &["pods", "services"]),
-            PolicyRule::new(&["*"], "", &["secrets"]).named("own"),
+            PolicyRule::new(&["*"], "", &["secrets"]).with_name("own"),
             PolicyRule::for_paths(&["get"], &["/logs/*"]),
         ];
+
         for covered in [
             PolicyRule::new(&["get", "list"], "", &["pods", "services"]),
-            PolicyRule::new(&["get"], "", &["pods"]).named("web"),
+            PolicyRule::new(&["get"], "", &["pods"]).with_name("web"),
             PolicyRule::new(&["get"], "", &["gadgets/scale", "*/scale"]),
-            PolicyRule::new(&["*", "get"], "", &["secrets"]).named("own"),
+            PolicyRule::new(&["*", "get"], "", &["secrets"]).with_name("own"),
             PolicyRule::for_paths(&["get"], &["/logs/a", "/logs/b*"]),
         ] {
             assert_eq!(denial_reason(&held, covered.clone()), None, "{covered}");
         }
+
         for escalating in [
             PolicyRule::new(&["*"], "", &["pods"]),
             PolicyRule::new(&["get"], "*", &["pods"]),
@@ -298,8 +301,8 @@ mod tests {
             PolicyRule::new(&["get"], "", &["pods/log"]),
             PolicyRule::new(&["get"], "", &["secrets"]),
             PolicyRule::new(&["get"], "", &["secrets"])
-                .named("own")
-                .named("other"),
+                .with_name("own")
+                .with_name("other"),
             PolicyRule::for_paths(&["get"], &["*"]),
         ] {
             assert!(denial_reason(&held, escalating.clone()).is_some(), "{escalating}");
@@ -331,8 +334,9 @@ mod tests {
             resource_names: many,
             paths: Vec::new(),
         };
-        let why = denial_reason(std::slice::from_ref(&huge), huge.clone()).unwrap();
-        assert!(why.contains("too many combinations"), "{why}");
+        let reason = denial_reason(std::slice::from_ref(&huge), huge.clone()).unwrap();
+
+        assert!(reason.contains("too many combinations"), "{reason}");
         assert_eq!(denial_reason(&[], huge).unwrap().lines().count(), 1 + MISSING_MAX);
     }
 }

@@ -178,7 +178,7 @@ fn key_of_subject(namespace: &str, subject: &Value) -> Option<String> {
             // The namespace of an account defaults to that of the RoleBinding.
             let user = match subject.text("namespace") {
                 "" => account_user(namespace, name),
-                own => account_user(own, name),
+                account_namespace => account_user(account_namespace, name),
             };
             Some(subject_key(namespace, "User", &user))
         }

@@ -9,25 +9,25 @@ use crate::Attributes;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicyRule {
-    #[serde(deserialize_with = "list")]
+    #[serde(deserialize_with = "nullable_list")]
     pub(crate) verbs: Vec<String>,
-    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "nullable_list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) api_groups: Vec<String>,
-    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "nullable_list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) resources: Vec<String>,
     /// Empty for all objects.
-    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "nullable_list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) resource_names: Vec<String>,
     #[serde(
         rename = "nonResourceURLs",
-        deserialize_with = "list",
+        deserialize_with = "nullable_list",
         skip_serializing_if = "Vec::is_empty"
     )]
     pub paths: Vec<String>,
 }
 
 /// Go decodes `null` as an empty list, or as an empty string within one.
-fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+fn nullable_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let items = Option::<Vec<Option<String>>>::deserialize(deserializer)?;
     Ok(items
         .into_iter()
@@ -61,7 +61,7 @@ impl PolicyRule {
     }
 
     /// Limits the rule to objects with this name.
-    pub(crate) fn named(mut self, name: &str) -> Self {
+    pub(crate) fn with_name(mut self, name: &str) -> Self {
         self.resource_names.push(name.to_string());
         self
     }
@@ -78,20 +78,20 @@ impl PolicyRule {
     }
 
     pub(super) fn has_verb(&self, verb: &str) -> bool {
-        self.verbs.iter().any(|own| own == "*" || own == verb)
+        self.verbs.iter().any(|entry| entry == "*" || entry == verb)
     }
 
     pub(super) fn has_group(&self, group: &str) -> bool {
-        self.api_groups.iter().any(|own| own == "*" || own == group)
+        self.api_groups.iter().any(|entry| entry == "*" || entry == group)
     }
 
     /// `*/scale` matches that subresource of every resource. `pods/*` is not a wildcard.
     pub(super) fn has_resource(&self, resource: &str, subresource: &str) -> bool {
-        self.resources.iter().any(|own| {
-            if own == "*" || subresource.is_empty() {
-                return own == "*" || own == resource;
+        self.resources.iter().any(|entry| {
+            if entry == "*" || subresource.is_empty() {
+                return entry == "*" || entry == resource;
             }
-            let parent = own
+            let parent = entry
                 .strip_suffix(subresource)
                 .and_then(|rest| rest.strip_suffix('/'));
             parent.is_some_and(|parent| parent == "*" || parent == resource)
@@ -99,13 +99,13 @@ impl PolicyRule {
     }
 
     pub(super) fn has_name(&self, name: &str) -> bool {
-        self.resource_names.is_empty() || self.resource_names.iter().any(|own| own == name)
+        self.resource_names.is_empty() || self.resource_names.iter().any(|entry| entry == name)
     }
 
     pub(super) fn has_path(&self, path: &str) -> bool {
-        self.paths
-            .iter()
-            .any(|own| own == path || own.ends_with('*') && path.starts_with(own.trim_end_matches('*')))
+        self.paths.iter().any(|entry| {
+            entry == path || entry.ends_with('*') && path.starts_with(entry.trim_end_matches('*'))
+        })
     }
 }
 
@@ -122,16 +122,16 @@ impl fmt::Display for PolicyRule {
         let set: Vec<String> = fields
             .iter()
             .filter(|(_, values)| !values.is_empty())
-            .map(|(name, values)| format!("{name}:{}", quoted(values)))
+            .map(|(name, values)| format!("{name}:{}", quote_list(values)))
             .collect();
         write!(f, "{{{}}}", set.join(", "))
     }
 }
 
 /// A list as Go's `%q` prints it.
-pub(super) fn quoted(values: &[String]) -> String {
-    let quoted: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
-    format!("[{}]", quoted.join(" "))
+pub(super) fn quote_list(values: &[String]) -> String {
+    let items: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
+    format!("[{}]", items.join(" "))
 }
 
 #[cfg(test)]
@@ -164,6 +164,7 @@ mod tests {
         ] {
             assert_eq!(allows(&rule, "get", resource, "x"), expected, "{resource}");
         }
+
         assert!(!allows(&rule, "*", "pods", "x"));
         assert!(allows(
             &PolicyRule::new(&["*"], "*", &["*"]),
@@ -172,16 +173,19 @@ mod tests {
             ""
         ));
 
-        let named = rule.named("web");
-        assert!(allows(&named, "get", "pods", "web"));
-        assert!(!allows(&named, "get", "pods", "db") && !allows(&named, "get", "pods", ""));
+        let restricted = rule.with_name("web");
+        assert!(allows(&restricted, "get", "pods", "web"));
+        assert!(!allows(&restricted, "get", "pods", "db"));
+        assert!(!allows(&restricted, "get", "pods", ""));
     }
 
     #[test]
     fn paths_match_exactly_or_by_prefix() {
         let rule = PolicyRule::for_paths(&["get"], &["/metrics", "/logs/*"]);
-        assert!(rule.allows_path("/metrics", "get") && rule.allows_path("/logs/x", "get"));
-        assert!(!rule.allows_path("/metrics/cadvisor", "get") && !rule.allows_path("/metrics", "post"));
+        assert!(rule.allows_path("/metrics", "get"));
+        assert!(rule.allows_path("/logs/x", "get"));
+        assert!(!rule.allows_path("/metrics/cadvisor", "get"));
+        assert!(!rule.allows_path("/metrics", "post"));
         assert!(!rule.allows_path("/logs", "get"));
     }
 

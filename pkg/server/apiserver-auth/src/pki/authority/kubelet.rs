@@ -5,13 +5,13 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 
-use super::{Authority, ClientName, VerifiedBy, client};
+use super::{Authority, ClientName, VerifiedBy, client_params};
 
 /// The name under which the server stores the client certificate of the agent on its host.
 pub const LOCAL_AGENT: &str = "agent";
 
 impl Authority {
-    /// Issues a serving certificate in PEM, which is not valid for client authentication. `after` is the
+    /// Issues a serving certificate in PEM, which is not valid for client authentication. `revocation` is the
     /// number of the node's latest revocation. The lifetime cannot be short, because kubelets before 1.36
     /// need a restart to replace the certificate.
     pub fn sign_kubelet(
@@ -19,10 +19,10 @@ impl Authority {
         key: &impl PublicKeyData,
         node: ClientName<'_>,
         names: Vec<SanType>,
-        after: Option<i64>,
+        revocation: Option<i64>,
     ) -> anyhow::Result<String> {
-        let period = self.period(VerifiedBy::Server, after);
-        let mut params = client(node, after, period);
+        let period = self.period(VerifiedBy::Server, revocation);
+        let mut params = client_params(node, revocation, period);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.subject_alt_names = names;
         params.serial_number = Some(SerialNumber::from_slice(&rand::random::<[u8; 16]>()));

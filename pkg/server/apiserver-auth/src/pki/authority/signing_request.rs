@@ -13,7 +13,7 @@ use x509_parser::error::X509Error;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
-use super::{Authority, CREATE_FAILED, GROUP_ISSUED_AFTER, Period, Reading, ip_address};
+use super::{Authority, CREATE_FAILED, GROUP_ISSUED_AFTER, Reading, ValidityPeriod, ip_address};
 
 /// The signer of client certificates for the API server.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
@@ -178,7 +178,7 @@ impl Authority {
         let lifetime = options
             .lifetime
             .map_or(self.lifetime, |requested| requested.min(self.lifetime));
-        let period = Period {
+        let period = ValidityPeriod {
             now,
             start: (now - BACKDATE).max(0),
             end: latest
@@ -202,15 +202,18 @@ impl Authority {
 
         let key =
             SubjectPublicKeyInfo::from_der(&request.key).context("the type of the key is not supported")?;
-        let draft = params.signed_by(&key, &self.issuer).context(CREATE_FAILED)?;
+        let template = params.signed_by(&key, &self.issuer).context(CREATE_FAILED)?;
 
-        let mut subject = elements(&request.subject)?.concat();
-        if let Some(after) = options.after {
-            let group = tagged(UTF8_STRING, format!("{GROUP_ISSUED_AFTER}{after}").as_bytes());
-            let attribute = tagged(SEQUENCE, &[&ORGANIZATION[..], &group].concat());
-            subject.extend(tagged(SET, &attribute));
+        let mut subject = der_children(&request.subject)?.concat();
+        if let Some(revocation) = options.after {
+            let group = der_element(
+                UTF8_STRING,
+                format!("{GROUP_ISSUED_AFTER}{revocation}").as_bytes(),
+            );
+            let attribute = der_element(SEQUENCE, &[&ORGANIZATION[..], &group].concat());
+            subject.extend(der_element(SET, &attribute));
         }
-        let der = self.with_subject(draft.der(), &tagged(SEQUENCE, &subject))?;
+        let der = self.with_subject(template.der(), &der_element(SEQUENCE, &subject))?;
 
         let text = STANDARD.encode(der);
         let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
@@ -223,22 +226,25 @@ impl Authority {
     /// Replaces the subject of a certificate, and signs it again. rcgen cannot represent a subject with several
     /// groups.
     fn with_subject(&self, certificate: &[u8], subject: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let [content, algorithm, _] = elements(certificate)?[..] else {
+        let [content, algorithm, _] = der_children(certificate)?[..] else {
             bail!(CREATE_FAILED);
         };
-        let mut fields = elements(content)?;
+        let mut fields = der_children(content)?;
         *fields.get_mut(SUBJECT_INDEX).context(CREATE_FAILED)? = subject;
-        let content = tagged(SEQUENCE, &fields.concat());
+        let content = der_element(SEQUENCE, &fields.concat());
 
         let signature = self.issuer.key().sign(&content).context(CREATE_FAILED)?;
         // The first byte is the number of unused bits.
-        let signature = tagged(BIT_STRING, &[&[0][..], &signature].concat());
-        Ok(tagged(SEQUENCE, &[&content[..], algorithm, &signature].concat()))
+        let signature = der_element(BIT_STRING, &[&[0][..], &signature].concat());
+        Ok(der_element(
+            SEQUENCE,
+            &[&content[..], algorithm, &signature].concat(),
+        ))
     }
 }
 
 /// The encoded elements of a DER sequence.
-fn elements(sequence: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
+fn der_children(sequence: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
     let (_, sequence) = Any::from_der(sequence).context(CREATE_FAILED)?;
     let mut content = sequence.data;
     let mut elements = Vec::new();
@@ -251,7 +257,7 @@ fn elements(sequence: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
 }
 
 /// Encodes a DER element.
-fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
+fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
     let bytes = content.len().to_be_bytes();
     let length = &bytes[content.len().leading_zeros() as usize / 8..];
     match *length {

@@ -15,9 +15,9 @@ const PREFIX: &str = "joined:";
 
 impl Tokens {
     /// Checks whether a token lets a node join under this name. A revoked node needs a token created for it.
-    /// `only` is the node that the token is restricted to.
-    pub fn check_admitted(&self, node: &str, only: Option<&str>) -> Result<(), ApiError> {
-        if only == Some(node) || self.revocation_number(CertificateSubject::Node(node)).is_none() {
+    /// `allowed_node` is the node that the token is restricted to.
+    pub fn check_admitted(&self, node: &str, allowed_node: Option<&str>) -> Result<(), ApiError> {
+        if allowed_node == Some(node) || self.revocation_number(CertificateSubject::Node(node)).is_none() {
             return Ok(());
         }
 
@@ -33,15 +33,15 @@ impl Tokens {
     /// Records whether a node joined with the server's token.
     pub async fn record_join(&self, node: &str, with_server_token: bool) {
         let name = format!("{PREFIX}{node}");
-        let recorded = self.records.get::<Value>(&name);
-        let done = match (with_server_token, recorded) {
+        let existing = self.records.get::<Value>(&name);
+        let result = match (with_server_token, existing) {
             (true, None) => self.records.put(&name, &json!({"with": "server"}), None).await,
             (false, Some((_, revision))) => self.records.delete(&name, revision).await,
             _ => return,
         };
 
         // The record is informational: the node joins even if this fails.
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::debug!(node, %error, "cannot record how the node joined");
         }
     }
@@ -56,7 +56,7 @@ impl Tokens {
     }
 
     /// Clears the records of nodes that joined with the server token, after it was rotated.
-    pub(super) async fn forget_server_token(&self) {
+    pub(super) async fn clear_join_records(&self) {
         for node in self.joined_with_server_token() {
             self.record_join(&node, false).await;
         }
