@@ -49,9 +49,9 @@ pub async fn reserve_for_unstored(
     let weight_max = body.len() + UNSTORED_WEIGHT_MAX;
     let weight = weigh(job, media, body, weight_max).await?;
     if weight > weight_max {
-        let why = "Request entity too large: the body has far more fields and items than its kind has; remove the \
+        let message = "Request entity too large: the body has far more fields and items than its kind has; remove the \
              unknown fields";
-        return Err(ApiError::new(Reason::RequestEntityTooLarge, why));
+        return Err(ApiError::new(Reason::RequestEntityTooLarge, message));
     }
 
     job.prepare_write(weight, stored).await
@@ -64,9 +64,9 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
     }
 
     // The decoder of YAML tries JSON first.
-    let as_json = weight::of_json(body, max);
-    if !decode::is_yaml(media) || as_json > max || serde_json::from_slice::<IgnoredAny>(body).is_ok() {
-        return Ok(as_json);
+    let json_weight = weight::of_json(body, max);
+    if !decode::is_yaml(media) || json_weight > max || serde_json::from_slice::<IgnoredAny>(body).is_ok() {
+        return Ok(json_weight);
     }
 
     let may_have_aliases = body.contains(&b'&') && body.contains(&b'*');
@@ -77,5 +77,5 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
     };
     job.reserve(parser_bytes).await?;
 
-    Ok(weight::of_yaml(body, max).max(as_json))
+    Ok(weight::of_yaml(body, max).max(json_weight))
 }

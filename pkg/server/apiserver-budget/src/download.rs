@@ -29,11 +29,11 @@ pub(super) struct Downloads {
     age_max: Duration,
     next_id: AtomicU64,
     /// The downloads that hold memory, oldest first.
-    started: Mutex<BTreeMap<u64, Started>>,
+    active: Mutex<BTreeMap<u64, ActiveDownload>>,
 }
 
 #[derive(Debug)]
-struct Started {
+struct ActiveDownload {
     since: Instant,
     /// Closes the download's connection when cancelled.
     abort: CancellationToken,
@@ -44,12 +44,12 @@ struct Started {
 pub struct Download {
     allowance: Allowance,
     reservation: Reservation,
-    /// This download's key in [`Downloads::started`], or `None` if it holds no reservation.
+    /// This download's key in [`Downloads::active`], or `None` if it holds no reservation.
     id: Option<u64>,
 }
 
 /// A chunk of a response body. It keeps the reservation alive until the connection has written the chunk.
-struct Part {
+struct Chunk {
     bytes: Bytes,
     _download: Arc<Download>,
 }
@@ -60,7 +60,7 @@ impl Downloads {
             memory: Memory::new(bytes, Pool::new(Capacity::Slots(1))),
             age_max,
             next_id: AtomicU64::new(0),
-            started: Mutex::default(),
+            active: Mutex::default(),
         }
     }
 
@@ -69,7 +69,7 @@ impl Downloads {
     /// The connection's write timeout is not sufficient, because it detects neither a stalled HTTP/2 stream
     /// nor a client that reads very slowly.
     fn evict(&self) {
-        for Started { since, abort } in self.started.lock().values() {
+        for ActiveDownload { since, abort } in self.active.lock().values() {
             if since.elapsed() < self.age_max {
                 return;
             }
@@ -117,7 +117,7 @@ impl Download {
             return false;
         };
 
-        self.hold(grant);
+        self.add_grant(grant);
         true
     }
 
@@ -133,7 +133,7 @@ impl Download {
         let downloads = &self.allowance.level.downloads;
         downloads.evict();
         let grant = downloads.memory.acquire(&self.allowance.client, 0, bytes).await?;
-        self.hold(grant);
+        self.add_grant(grant);
         Ok(())
     }
 
@@ -146,18 +146,18 @@ impl Download {
 
         let share = pool.charge(&self.allowance.client, bytes);
         self.reservation = Reservation::default();
-        self.hold(Grant::Bytes(bytes, share));
+        self.add_grant(Grant::Bytes(bytes, share));
     }
 
     /// Wraps `bytes` so that the reservation is held until the returned buffer is dropped.
     pub fn attach(self: &Arc<Self>, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Part {
+        Bytes::from_owner(Chunk {
             bytes,
             _download: self.clone(),
         })
     }
 
-    fn hold(&mut self, grant: Grant) {
+    fn add_grant(&mut self, grant: Grant) {
         self.reservation.add(grant);
         if self.id.is_some() {
             return;
@@ -165,18 +165,18 @@ impl Download {
 
         let downloads = &self.allowance.level.downloads;
         let id = downloads.next_id.fetch_add(1, Ordering::Relaxed);
-        let start = Started {
+        let download = ActiveDownload {
             since: Instant::now(),
             abort: self.allowance.abort.clone(),
         };
-        downloads.started.lock().insert(id, start);
+        downloads.active.lock().insert(id, download);
         self.id = Some(id);
     }
 
     fn release(&mut self) {
         self.reservation = Reservation::default();
         if let Some(id) = self.id.take() {
-            self.allowance.level.downloads.started.lock().remove(&id);
+            self.allowance.level.downloads.active.lock().remove(&id);
         }
     }
 }
@@ -187,7 +187,7 @@ impl Drop for Download {
     }
 }
 
-impl AsRef<[u8]> for Part {
+impl AsRef<[u8]> for Chunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

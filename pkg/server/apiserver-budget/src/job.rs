@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use svcnet_api::ApiError;
 use svcnet_apiserver_object::weight;
@@ -100,16 +100,10 @@ impl Job {
 
             let mut polled = Poll::Pending;
             poll_fn(|context| {
-                let mut poll = || {
-                    polled = future.as_mut().poll(context);
-                    if polled.is_ready() {
-                        self.release();
-                    }
-                };
                 if is_offloaded {
-                    run_blocking(&mut poll);
+                    run_blocking(&mut || polled = self.poll_once(future.as_mut(), context));
                 } else {
-                    poll();
+                    polled = self.poll_once(future.as_mut(), context);
                 }
                 Poll::Ready(())
             })
@@ -124,6 +118,19 @@ impl Job {
         }
     }
 
+    /// Polls the job's future, and releases the job's memory if the future has completed.
+    fn poll_once<T>(
+        &self,
+        future: Pin<&mut (dyn Future<Output = T> + Send + '_)>,
+        context: &mut Context<'_>,
+    ) -> Poll<T> {
+        let polled = future.poll(context);
+        if polled.is_ready() {
+            self.release();
+        }
+        polled
+    }
+
     /// Moves the rest of the job off the runtime's threads.
     pub async fn offload(&self) {
         let was_offloaded = std::mem::replace(&mut self.0.state.lock().is_offloaded, true);
@@ -136,9 +143,9 @@ impl Job {
     /// holder of the overflow slot may wait.
     pub async fn reserve(&self, bytes: usize) -> Result<(), ApiError> {
         if !self.try_reserve(bytes) {
-            let held = self.reserved();
+            let reserved = self.reserved();
             let Inner { level, client, .. } = &*self.0;
-            let grant = level.jobs.acquire(client, held, bytes - held).await?;
+            let grant = level.jobs.acquire(client, reserved, bytes - reserved).await?;
             self.0.state.lock().reservation.add(grant);
         }
 
@@ -149,7 +156,7 @@ impl Job {
         Ok(())
     }
 
-    /// Reserves a total of `bytes` if there is room now.
+    /// Reserves a total of `bytes` if that is possible without waiting.
     pub fn try_reserve(&self, bytes: usize) -> bool {
         let State {
             reservation,
@@ -197,12 +204,12 @@ impl Job {
             } else {
                 INLINE_BYTES_MAX
             };
-            let is_used_up = state.parsed > allowed;
-            if is_used_up {
+            let is_exhausted = state.parsed > allowed;
+            if is_exhausted {
                 state.is_offloaded = true;
                 state.parsed = 0;
             }
-            is_used_up
+            is_exhausted
         };
 
         if must_yield {

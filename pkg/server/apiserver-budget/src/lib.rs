@@ -46,7 +46,7 @@ const CPU_PERMITS: usize = 2;
 /// The memory of a request or watch without its headers: its task and its stream.
 const REQUEST_BYTES: usize = 4 << 10;
 /// One client can get at most the size of a pool divided by this number.
-const POOL_PER_CLIENT: usize = 4;
+const CLIENT_SHARE_DIVISOR: usize = 4;
 /// Upstream's controllers, which may run beside svcnet's.
 const UPSTREAM_CONTROLLERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
 
@@ -103,13 +103,13 @@ impl Budget {
         self.weight_max.store(bytes, Ordering::Relaxed);
     }
 
-    pub fn allowance(&self, user: &User, from: Option<IpAddr>, abort: CancellationToken) -> Allowance {
+    pub fn allowance(&self, user: &User, peer: Option<IpAddr>, abort: CancellationToken) -> Allowance {
         let is_system = matches!(user.role, Role::Node(_) | Role::Controller)
             || UPSTREAM_CONTROLLERS.contains(&user.name.as_str());
         let level = if is_system { &self.system } else { &self.ordinary };
 
-        let client = match from {
-            Some(from) if user.is_anonymous() => from.to_string().into(),
+        let client = match peer {
+            Some(address) if user.is_anonymous() => address.to_string().into(),
             _ => client_name(&user.name).into(),
         };
 
@@ -136,7 +136,7 @@ fn client_name(user: &str) -> &str {
 
 /// The size of a pool in which one client has room for this many requests with ordinary headers.
 fn bytes_for_requests(count: usize) -> usize {
-    count.saturating_mul(2 * REQUEST_BYTES * POOL_PER_CLIENT)
+    count.saturating_mul(2 * REQUEST_BYTES * CLIENT_SHARE_DIVISOR)
 }
 
 impl PriorityLevel {

@@ -46,38 +46,38 @@ impl Memory {
         }
     }
 
-    /// Takes `missing` bytes for a request that holds `held` bytes, if there is room now.
-    pub(super) fn try_acquire(&self, client: &Arc<str>, held: usize, missing: usize) -> Option<Grant> {
+    /// Takes `missing` bytes for a request that holds `reserved` bytes, if that is possible without waiting.
+    pub(super) fn try_acquire(&self, client: &Arc<str>, reserved: usize, missing: usize) -> Option<Grant> {
         if let Some(share) = self.pool.try_acquire(client, missing) {
             return Some(Grant::Bytes(missing, share));
         }
 
-        if !may_overflow(held, missing) {
+        if !may_overflow(reserved, missing) {
             return None;
         }
 
         self.overflow.try_acquire(client, 1).map(Grant::Overflow)
     }
 
-    /// Like [`Self::try_acquire`], but waits for room.
+    /// Like [`Self::try_acquire`], but waits for capacity.
     pub(super) async fn acquire(
         &self,
         client: &Arc<str>,
-        held: usize,
+        reserved: usize,
         missing: usize,
     ) -> Result<Grant, ApiError> {
         metrics::counter!("svcnet_apiserver_memory_waits_total").increment(1);
         tokio::select! {
             biased;
             share = self.pool.acquire(client, missing) => Ok(Grant::Bytes(missing, share)),
-            share = self.overflow.acquire(client, 1), if may_overflow(held, missing) => Ok(Grant::Overflow(share)),
+            share = self.overflow.acquire(client, 1), if may_overflow(reserved, missing) => Ok(Grant::Overflow(share)),
             () = tokio::time::sleep(WAIT_MAX) => Err(too_many_requests()),
         }
     }
 }
 
-fn may_overflow(held: usize, missing: usize) -> bool {
-    held > 0 || missing >= OVERFLOW_BYTES_MIN
+fn may_overflow(reserved: usize, missing: usize) -> bool {
+    reserved > 0 || missing >= OVERFLOW_BYTES_MIN
 }
 
 impl Reservation {

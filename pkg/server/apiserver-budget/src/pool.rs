@@ -11,9 +11,9 @@ use svcnet_sync::Mutex;
 use tokio::sync::oneshot;
 
 /// A client may hold a third of what remains free (the dynamic threshold of Choudhury and Hahne). One client
-/// therefore gets at most a quarter of a pool, and a newcomer finds room even if many clients are at their
+/// therefore gets at most a quarter of a pool, and a new client gets a share even if many clients are at their
 /// limit.
-const FREE_PER_HELD: usize = 3;
+const FREE_TO_ALLOCATED_RATIO: usize = 3;
 /// Amounts up to this many bytes are counted separately, so that a client's large requests do not hold up its
 /// small ones.
 const SMALL_BYTES_MAX: usize = 256 << 10;
@@ -60,7 +60,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Usage {
-    held: usize,
+    allocated: usize,
     /// The sum of the lifetimes of the shares for which others had to wait.
     service: Duration,
     waiters: VecDeque<Waiter>,
@@ -80,11 +80,13 @@ struct QueueEntry<'a> {
 }
 
 impl Capacity {
-    fn admits(self, used: usize, held: usize, amount: usize) -> bool {
+    fn admits(self, used: usize, allocated: usize, amount: usize) -> bool {
         let used = used.saturating_add(amount);
         match self {
             Self::Slots(slots) => used <= slots,
-            Self::Bytes(bytes) => held.saturating_add(amount) <= bytes.saturating_sub(used) / FREE_PER_HELD,
+            Self::Bytes(bytes) => {
+                allocated.saturating_add(amount) <= bytes.saturating_sub(used) / FREE_TO_ALLOCATED_RATIO
+            }
         }
     }
 }
@@ -100,7 +102,7 @@ impl Holder {
 
 impl Usage {
     fn is_active(&self) -> bool {
-        self.held > 0 || !self.waiters.is_empty()
+        self.allocated > 0 || !self.waiters.is_empty()
     }
 }
 
@@ -115,16 +117,16 @@ impl Pool {
     /// The most that one client can get.
     pub(super) fn amount_max(&self) -> usize {
         match self.capacity {
-            Capacity::Bytes(bytes) => bytes / (FREE_PER_HELD + 1),
+            Capacity::Bytes(bytes) => bytes / (FREE_TO_ALLOCATED_RATIO + 1),
             Capacity::Slots(slots) => slots,
         }
     }
 
-    /// Takes a share if the client has room for it now.
+    /// Takes a share if that is possible without waiting.
     pub(super) fn try_acquire(&self, client: &Arc<str>, amount: usize) -> Option<Share> {
         let holder = Holder::new(client, amount);
         let mut state = self.state.lock();
-        if !self.has_room(&state, &holder, amount) {
+        if !self.has_capacity(&state, &holder, amount) {
             return None;
         }
 
@@ -141,7 +143,7 @@ impl Pool {
         let (grant, granted) = oneshot::channel();
         {
             let mut state = self.state.lock();
-            if self.has_room(&state, &holder, amount) {
+            if self.has_capacity(&state, &holder, amount) {
                 return self.grant(&mut state, holder, amount);
             }
 
@@ -164,23 +166,23 @@ impl Pool {
         share
     }
 
-    /// Counts memory that is already allocated. If the client has no room for it, its next requests wait.
+    /// Counts memory that is already allocated. If that exceeds the client's limit, its next requests wait.
     pub(super) fn charge(&self, client: &Arc<str>, amount: usize) -> Share {
         // Charging more than the client's limit would delay all other clients.
         let amount = amount.min(self.amount_max());
         self.grant(&mut self.state.lock(), Holder::new(client, amount), amount)
     }
 
-    fn has_room(&self, state: &State, holder: &Holder, amount: usize) -> bool {
+    fn has_capacity(&self, state: &State, holder: &Holder, amount: usize) -> bool {
         let Some(usage) = state.holders.get(holder) else {
             return self.capacity.admits(state.used, 0, amount);
         };
-        usage.waiters.is_empty() && self.capacity.admits(state.used, usage.held, amount)
+        usage.waiters.is_empty() && self.capacity.admits(state.used, usage.allocated, amount)
     }
 
     fn grant(&self, state: &mut State, holder: Holder, amount: usize) -> Share {
         state.used += amount;
-        state.holders.entry(holder.clone()).or_default().held += amount;
+        state.holders.entry(holder.clone()).or_default().allocated += amount;
         Share {
             pool: self.clone(),
             holder,
@@ -194,7 +196,7 @@ impl Pool {
         state.used -= share.amount;
         let is_contended = state.waiters > 0;
         if let Some(usage) = state.holders.get_mut(&share.holder) {
-            usage.held -= share.amount;
+            usage.allocated -= share.amount;
             if is_contended {
                 usage.service += share.since.elapsed();
             } else if !usage.is_active() {
@@ -207,7 +209,7 @@ impl Pool {
         }
     }
 
-    /// Grants shares to the waiters that have room now.
+    /// Grants shares to the waiters that now fit.
     fn serve_waiters(&self, mut state: MutexGuard<'_, State>) {
         let mut granted = Vec::new();
         while let Some((holder, waiter)) = self.next_waiter(&mut state) {
@@ -244,14 +246,14 @@ impl Pool {
             let Some(waiter) = usage.waiters.front() else {
                 continue;
             };
-            if !self.capacity.admits(state.used, usage.held, waiter.amount) {
+            if !self.capacity.admits(state.used, usage.allocated, waiter.amount) {
                 continue;
             }
 
-            let rank = (usage.held, usage.service);
+            let rank = (usage.allocated, usage.service);
             if next
                 .as_ref()
-                .is_none_or(|(_, best)| rank < (best.held, best.service))
+                .is_none_or(|(_, best)| rank < (best.allocated, best.service))
             {
                 next = Some((holder, usage));
             }
@@ -291,7 +293,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// A request that has been polled once, and so is in the queue.
-    fn waiting(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
+    fn enqueue(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
         let pool = pool.clone();
         let client = Arc::from(client);
         let mut request = async move { pool.acquire(&client, amount).await }.boxed();
@@ -325,8 +327,8 @@ mod tests {
     fn a_backlog_does_not_delay_another_client() {
         let pool = Pool::new(Capacity::Slots(1));
         let running = pool.try_acquire(&"busy".into(), 1).unwrap();
-        let mut backlog: Vec<_> = (0..10).map(|_| waiting(&pool, "busy", 1)).collect();
-        let other = waiting(&pool, "other", 1);
+        let mut backlog: Vec<_> = (0..10).map(|_| enqueue(&pool, "busy", 1)).collect();
+        let other = enqueue(&pool, "other", 1);
 
         std::thread::sleep(Duration::from_millis(1));
         drop(running);
@@ -343,8 +345,8 @@ mod tests {
     fn clients_that_come_and_go_do_not_starve_a_backlog() {
         let pool = Pool::new(Capacity::Slots(1));
         let running = pool.try_acquire(&"busy".into(), 1).unwrap();
-        let mut backlog = waiting(&pool, "busy", 1);
-        let mut next = waiting(&pool, "a", 1);
+        let mut backlog = enqueue(&pool, "busy", 1);
+        let mut next = enqueue(&pool, "a", 1);
         std::thread::sleep(Duration::from_millis(2));
         drop(running);
 
@@ -353,30 +355,31 @@ mod tests {
                 return;
             }
             let running = next.now_or_never().unwrap();
-            next = waiting(&pool, client, 1);
+            next = enqueue(&pool, client, 1);
             std::thread::sleep(Duration::from_millis(1));
             drop(running);
         }
+
         panic!("the backlog was never served");
     }
 
     #[test]
     fn a_debt_delays_its_client_until_it_is_paid() {
         let pool = Pool::new(Capacity::Bytes(32 * MIB));
-        let debt = pool.charge(&"a".into(), 9 * MIB);
-        let request = waiting(&pool, "a", MIB);
+        let charge = pool.charge(&"a".into(), 9 * MIB);
+        let request = enqueue(&pool, "a", MIB);
         assert!(pool.try_acquire(&"b".into(), MIB).is_some());
 
-        drop(debt);
+        drop(charge);
         assert!(request.now_or_never().is_some());
     }
 
     #[test]
     fn a_request_that_gives_up_lets_the_next_one_pass() {
         let pool = Pool::new(Capacity::Bytes(32 * MIB));
-        let _held = pool.try_acquire(&"a".into(), 4 * MIB).unwrap();
-        let first = waiting(&pool, "a", 6 * MIB);
-        let second = waiting(&pool, "a", MIB);
+        let _share = pool.try_acquire(&"a".into(), 4 * MIB).unwrap();
+        let first = enqueue(&pool, "a", 6 * MIB);
+        let second = enqueue(&pool, "a", MIB);
 
         drop(first);
         assert!(second.now_or_never().is_some());
@@ -389,11 +392,11 @@ mod tests {
             steps in prop::collection::vec((0..4_u8, 0..5_u8, 1..8 * MIB, any::<prop::sample::Index>()), 0..200),
         ) {
             let pool = Pool::new(Capacity::Bytes(32 * MIB));
-            let mut held = Vec::new();
+            let mut shares = Vec::new();
             let mut requests: Vec<BoxFuture<'static, Share>> = Vec::new();
             for (action, client, amount, index) in steps {
                 match action {
-                    0 if !held.is_empty() => drop(held.remove(index.index(held.len()))),
+                    0 if !shares.is_empty() => drop(shares.remove(index.index(shares.len()))),
                     1 if !requests.is_empty() => drop(requests.remove(index.index(requests.len()))),
                     _ => {
                         let pool = pool.clone();
@@ -401,16 +404,25 @@ mod tests {
                         requests.push(async move { pool.acquire(&client.to_string().into(), amount + 1).await }.boxed());
                     }
                 }
-                requests.retain_mut(|request| request.now_or_never().map(|share| held.push(share)).is_none());
+
+                requests.retain_mut(|request| match request.now_or_never() {
+                    Some(share) => {
+                        shares.push(share);
+                        false
+                    }
+                    None => true,
+                });
+
                 prop_assert!(pool.state.lock().used <= 32 * MIB);
             }
 
-            held.clear();
+            shares.clear();
             while !requests.is_empty() {
                 let before = requests.len();
                 requests.retain_mut(|request| request.now_or_never().is_none());
                 prop_assert!(requests.len() < before);
             }
+
             let state = pool.state.lock();
             prop_assert_eq!((state.used, state.waiters, state.holders.len()), (0, 0, 0));
         }

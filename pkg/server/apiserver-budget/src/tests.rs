@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use super::*;
 
 const MIB: usize = 1 << 20;
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn allowance(budget: &Budget, name: &str) -> Allowance {
     let user = User::new(name, ["system:nodes".to_string()]);
@@ -17,25 +17,26 @@ fn allowance(budget: &Budget, name: &str) -> Allowance {
 #[test]
 fn the_service_accounts_of_a_namespace_are_one_client() {
     let budget = Budget::new(Limits::default());
-    let held = ["a", "b"].map(|name| {
+    let reservations = ["a", "b"].map(|name| {
         let allowance = allowance(&budget, &format!("system:serviceaccount:red:{name}"));
         allowance.upload(3 * MIB).unwrap()
     });
 
-    let refused = allowance(&budget, "system:serviceaccount:red:c").upload(3 * MIB);
-    assert_eq!(refused.unwrap_err().reason, Reason::TooManyRequests);
+    let result = allowance(&budget, "system:serviceaccount:red:c").upload(3 * MIB);
+    assert_eq!(result.unwrap_err().reason, Reason::TooManyRequests);
     assert!(
         allowance(&budget, "system:serviceaccount:blue:c")
             .upload(3 * MIB)
             .is_ok()
     );
-    drop(held);
+
+    drop(reservations);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_get_through_when_other_clients_have_used_everything() {
     let budget = Budget::new(Limits::default());
-    let mut held = Vec::new();
+    let mut reservations = Vec::new();
     for index in 0..200 {
         let allowance = allowance(&budget, &format!("user-{index}"));
         for bytes in [MIB, MIB / 8, MIB / 64, 1024] {
@@ -43,14 +44,15 @@ async fn nodes_get_through_when_other_clients_have_used_everything() {
             let mut download = allowance.download();
             job.try_reserve(bytes);
             download.try_reserve(bytes);
-            held.push((allowance.upload(bytes), job, download));
+            reservations.push((allowance.upload(bytes), job, download));
         }
     }
 
     let late = allowance(&budget, "late");
     assert!(late.upload(MIB / 2).is_err());
-    let refused = late.job().reserve(MIB / 2).await.unwrap_err();
-    assert_eq!(refused.reason, Reason::TooManyRequests);
+
+    let error = late.job().reserve(MIB / 2).await.unwrap_err();
+    assert_eq!(error.reason, Reason::TooManyRequests);
 
     let node = allowance(&budget, "system:node:n1");
     assert!(node.upload(3 * MIB).is_ok());
@@ -85,6 +87,7 @@ async fn a_stalled_download_is_disconnected_only_when_it_is_in_the_way() {
 
     let mut other = allowance(&budget, "other").download();
     assert!(other.reserve(100 * MIB).await.is_err());
+
     tokio::time::sleep(limits.request_max).await;
     other.reserve(MIB).await.unwrap();
     assert!(!slow.abort.is_cancelled());
@@ -103,13 +106,16 @@ fn heartbeats_and_committed_writes_pass_a_full_allowance() {
     let operator = allowance(&budget, "operator");
     let jobs: Vec<Job> = (0..400).map(|_| operator.job()).collect();
     let admitted = jobs.iter().filter(|job| job.try_reserve(64 << 10)).count();
+
     assert!(admitted < jobs.len());
 
     assert!(operator.clone().for_heartbeats().job().try_reserve(64 << 10));
-    let written = operator.job();
-    assert!(!written.try_reserve(64 << 10));
-    written.record_commit();
-    assert!(written.try_reserve(64 << 10));
+
+    let committed = operator.job();
+    assert!(!committed.try_reserve(64 << 10));
+
+    committed.record_commit();
+    assert!(committed.try_reserve(64 << 10));
 }
 
 /// The runtime has one worker, and there are more blocked jobs than CPU permits.
@@ -118,17 +124,17 @@ fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_time().build().unwrap();
     let budget = Budget::new(Limits::default());
-    let (started, starts) = mpsc::channel();
+    let (start_sender, start_receiver) = mpsc::channel();
     let start = |name: &'static str| {
         let job = allowance(&budget, name).job();
-        let started = started.clone();
-        let (release, released) = mpsc::channel::<()>();
+        let start_sender = start_sender.clone();
+        let (release, release_receiver) = mpsc::channel::<()>();
         runtime.spawn(async move {
             let inner = job.clone();
             job.run(pin!(async move {
                 inner.offload().await;
-                started.send(name).unwrap();
-                _ = released.recv();
+                start_sender.send(name).unwrap();
+                _ = release_receiver.recv();
             }))
             .await;
         });
@@ -138,13 +144,14 @@ fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {
     let mut running = Vec::new();
     for _ in 0..CPU_PERMITS {
         running.push(start("busy"));
-        assert_eq!(starts.recv_timeout(DEADLINE), Ok("busy"));
+        assert_eq!(start_receiver.recv_timeout(TIMEOUT), Ok("busy"));
     }
+
     let _queued = start("queued");
     let _node = start("system:node:n1");
-    assert_eq!(starts.recv_timeout(DEADLINE), Ok("system:node:n1"));
-    assert!(starts.try_recv().is_err());
+    assert_eq!(start_receiver.recv_timeout(TIMEOUT), Ok("system:node:n1"));
+    assert!(start_receiver.try_recv().is_err());
 
     running.pop();
-    assert_eq!(starts.recv_timeout(DEADLINE), Ok("queued"));
+    assert_eq!(start_receiver.recv_timeout(TIMEOUT), Ok("queued"));
 }
