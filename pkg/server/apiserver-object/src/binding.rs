@@ -21,16 +21,16 @@ impl Binding {
         let version = text(body, "/apiVersion");
         let kind = text(body, "/kind");
         if !body.is_object() || !["", "v1"].contains(&version) || !["", "Binding"].contains(&kind) {
-            let given = format!("{kind} of {version}");
+            let found = format!("{kind} of {version}");
             return Err(ApiError::bad_request(format!(
-                "the object provided is unrecognized (must be of type Binding): {given}"
+                "the object provided is unrecognized (must be of type Binding): {found}"
             )));
         }
 
-        let given = meta_text(body, "name");
-        if !given.is_empty() && given != name {
+        let body_name = meta_text(body, "name");
+        if !body_name.is_empty() && body_name != name {
             return Err(ApiError::bad_request(format!(
-                "the name of the object ({given}) does not match the name on the URL ({name})"
+                "the name of the object ({body_name}) does not match the name on the URL ({name})"
             )));
         }
 
@@ -60,11 +60,11 @@ impl Binding {
 
     /// Returns the Pod, bound to its node.
     pub fn apply(&self, kind: &Kind, pod: &Value) -> Result<Value, ApiError> {
-        if let Some(why) = self.conflict(pod) {
+        if let Some(reason) = self.conflict(pod) {
             let name = meta_text(pod, "name");
-            let mut error = ApiError::conflict(kind, name, &why);
+            let mut error = ApiError::conflict(kind, name, &reason);
             error.message = format!(
-                "Operation cannot be fulfilled on {}/binding \"{name}\": {why}",
+                "Operation cannot be fulfilled on {}/binding \"{name}\": {reason}",
                 kind.resource()
             );
             return Err(error);
@@ -80,9 +80,9 @@ impl Binding {
             if entries.is_empty() {
                 continue;
             }
-            let all = metadata(&mut pod).entry(*field).or_insert_with(|| json!({}));
-            if let Some(all) = all.as_object_mut() {
-                all.extend(entries.clone());
+            let existing = metadata(&mut pod).entry(*field).or_insert_with(|| json!({}));
+            if let Some(existing) = existing.as_object_mut() {
+                existing.extend(entries.clone());
             }
         }
 
@@ -145,32 +145,39 @@ mod tests {
             "metadata": {"name": "web", "uid": "u", "annotations": {"b": "2"}},
         });
         let bound = bind(binding.clone(), &pod).unwrap();
+
         assert_eq!(bound["spec"]["nodeName"], "n2");
         assert_eq!(bound["status"].get("nominatedNodeName"), None);
         assert_eq!(bound["metadata"]["annotations"], json!({"a": "1", "b": "2"}));
+
         let conditions = bound["status"]["conditions"].as_array().unwrap();
-        assert_eq!((conditions.len(), &conditions[0]["status"]), (1, &json!("True")));
+        assert_eq!(conditions.len(), 1);
+        assert_eq!(conditions[0]["status"], "True");
+
         assert_eq!(
             bind(binding, &bound).unwrap_err(),
             "Operation cannot be fulfilled on pods/binding \"web\": pod web is already assigned to node \"n2\""
         );
     }
 
+    fn binding_to(target: Value) -> Value {
+        json!({"target": target, "metadata": {"uid": "u"}})
+    }
+
     #[test]
     fn bindings_that_make_no_sense_are_refused() {
         let pod = json!({"metadata": {"name": "web", "uid": "u"}, "spec": {"schedulingGates": [{"name": "later"}]}});
-        let to = |target: Value| json!({"target": target, "metadata": {"uid": "u"}});
         for (binding, expected) in [
             (
-                to(json!({"kind": "Node"})),
+                binding_to(json!({"kind": "Node"})),
                 "Binding \"web\" is invalid: target.name: Required value",
             ),
             (
-                to(json!({"kind": "Pod", "name": "n1"})),
+                binding_to(json!({"kind": "Pod", "name": "n1"})),
                 "Binding \"web\" is invalid: target.kind: Unsupported value: \"Pod\": supported values: \"Node\", \"<empty>\"",
             ),
             (
-                to(json!({"name": "n1"})),
+                binding_to(json!({"name": "n1"})),
                 "Operation cannot be fulfilled on pods/binding \"web\": pod web has non-empty .spec.schedulingGates",
             ),
             (

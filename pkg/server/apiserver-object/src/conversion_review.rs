@@ -14,26 +14,26 @@ const KIND: &str = "ConversionReview";
 pub struct Review<'a> {
     version: &'a str,
     uid: &'a str,
-    to: &'a Kind,
+    target: &'a Kind,
 }
 
 impl<'a> Review<'a> {
     /// `webhook` is `spec.conversion.webhook` of the definition.
     ///
     /// Returns `None` if the webhook supports no known version of the review.
-    pub fn new(webhook: &'a Value, uid: &'a str, to: &'a Kind) -> Option<Self> {
+    pub fn new(webhook: &'a Value, uid: &'a str, target: &'a Kind) -> Option<Self> {
         let version = webhook
             .list("conversionReviewVersions")
             .iter()
             .filter_map(Value::as_str)
             .find(|version| matches!(*version, "v1" | "v1beta1"))?;
-        Some(Self { version, uid, to })
+        Some(Self { version, uid, target })
     }
 
     pub fn request(&self, objects: &[&Value]) -> Vec<u8> {
         // Serialize the objects by reference: a copy of a `Value` takes many times the memory of its text.
         let objects = serde_json::to_string(objects).unwrap_or_default();
-        let desired = json!(self.to.api_version());
+        let desired = json!(self.target.api_version());
         let request = format!(
             r#"{{"desiredAPIVersion":{desired},"objects":{objects},"uid":"{}"}}"#,
             self.uid
@@ -50,7 +50,7 @@ impl<'a> Review<'a> {
     pub fn converted(&self, originals: &[&Value], body: &[u8]) -> anyhow::Result<Vec<Value>> {
         let mut review: Value = serde_json::from_slice(body).map_err(|error| anyhow!("failed: {error}"))?;
         self.check_response(&review)
-            .map_err(|why| anyhow!("failed: {why}"))?;
+            .map_err(|error| anyhow!("failed: {error}"))?;
 
         let mut objects = review
             .pointer_mut("/response/convertedObjects")
@@ -64,7 +64,7 @@ impl<'a> Review<'a> {
         for (index, (object, original)) in objects.iter_mut().zip(originals).enumerate() {
             self.check_identity(original, object)
                 .and_then(|()| self.restore_metadata(original, object))
-                .map_err(|why| anyhow!("returned invalid converted object at index {index}: {why}"))?;
+                .map_err(|error| anyhow!("returned invalid converted object at index {index}: {error}"))?;
         }
 
         Ok(objects)
@@ -99,7 +99,7 @@ impl<'a> Review<'a> {
     }
 
     fn check_identity(&self, original: &Value, object: &Value) -> anyhow::Result<()> {
-        let expected = self.to.api_version();
+        let expected = self.target.api_version();
         let received = object.text("apiVersion");
         if expected != received {
             bail!("invalid groupVersion (expected {expected}, received {received})");
@@ -143,9 +143,9 @@ impl<'a> Review<'a> {
             return Ok(());
         }
 
-        let mut errors = self.to.validate(object, None);
-        let known = self.to.validate(original, None);
-        errors.retain(|error| !known.contains(error));
+        let mut errors = self.target.validate(object, None);
+        let existing_errors = self.target.validate(original, None);
+        errors.retain(|error| !existing_errors.contains(error));
         if !errors.is_empty() {
             bail!(FieldError::list(&errors));
         }

@@ -89,12 +89,12 @@ fn duplicate_key_error(error: &serde_saphyr::Error) -> Option<String> {
 }
 
 /// 415 with kube-apiserver's message.
-pub fn unsupported(known: &[&str]) -> ApiError {
+pub fn unsupported(accepted: &[&str]) -> ApiError {
     ApiError::new(
         Reason::UnsupportedMediaType,
         format!(
             "the body of the request was in an unknown format - accepted media types include: {}",
-            known.join(", ")
+            accepted.join(", ")
         ),
     )
 }
@@ -116,12 +116,12 @@ pub fn object(
     }
 
     let (mut value, strict_errors) = value(media, body).map_err(|error| match error.reason {
-        Reason::BadRequest => unrecognized(kind, body, &error.message),
+        Reason::BadRequest => unrecognized_error(kind, body, &error.message),
         _ => error,
     })?;
     if !value.is_object() {
-        let why = "couldn't get version/kind; json parse error: not an object";
-        return Err(unrecognized(kind, body, why));
+        let reason = "couldn't get version/kind; json parse error: not an object";
+        return Err(unrecognized_error(kind, body, reason));
     }
 
     let version = value.text("apiVersion");
@@ -134,8 +134,8 @@ pub fn object(
 
     let name = value.text("kind");
     if custom.is_some() && name.is_empty() {
-        let why = format!("Object 'Kind' is missing in '{}'", summary(body));
-        return Err(unrecognized(kind, body, &why));
+        let reason = format!("Object 'Kind' is missing in '{}'", summary(body));
+        return Err(unrecognized_error(kind, body, &reason));
     }
     if custom.is_some() && name != kind.kind {
         let error = FieldError::invalid(FieldPath::new("kind"), name, format!("must be {}", kind.kind));
@@ -146,7 +146,7 @@ pub fn object(
         ));
     }
     if !name.is_empty() && name != kind.kind {
-        return Err(ApiError::bad_request(other_kind(kind, version, name)));
+        return Err(ApiError::bad_request(kind_mismatch_message(kind, version, name)));
     }
 
     value["apiVersion"] = kind.api_version().into();
@@ -155,9 +155,9 @@ pub fn object(
     Ok((value, warnings))
 }
 
-fn unrecognized(kind: &Kind, body: &[u8], why: &str) -> ApiError {
+fn unrecognized_error(kind: &Kind, body: &[u8], reason: &str) -> ApiError {
     ApiError::bad_request(format!(
-        "the object provided is unrecognized (must be of type {}): {why} ({})",
+        "the object provided is unrecognized (must be of type {}): {reason} ({})",
         kind.kind,
         summary(body)
     ))
@@ -165,9 +165,9 @@ fn unrecognized(kind: &Kind, body: &[u8], why: &str) -> ApiError {
 
 /// kube-apiserver's message for an object whose kind differs from the URL's, which results from its attempt
 /// to convert the type.
-fn other_kind(kind: &Kind, version: &str, name: &str) -> String {
+fn kind_mismatch_message(kind: &Kind, version: &str, name: &str) -> String {
     let version = if version.is_empty() { kind.version } else { version };
-    let why = match registry::by_kind(version, name) {
+    let reason = match registry::by_kind(version, name) {
         Some(other) => {
             let group = if kind.group.is_empty() {
                 "core"
@@ -183,7 +183,7 @@ fn other_kind(kind: &Kind, version: &str, name: &str) -> String {
 
     let version = version.rsplit('/').next().unwrap_or_default();
     format!(
-        "{name} in version {version:?} cannot be handled as a {}: {why}",
+        "{name} in version {version:?} cannot be handled as a {}: {reason}",
         kind.kind
     )
 }
@@ -213,10 +213,10 @@ pub fn checked(
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
     check_schema(kind, custom, value, strict_errors, validation)
-        .map_err(|why| schema::encode_error(kind, &why))
+        .map_err(|reason| schema::encode_error(kind, &reason))
 }
 
-/// Like [`checked`], but fails with the bare reason.
+/// Like [`checked`], but returns only the reason as the error.
 pub fn check_schema(
     kind: &'static Kind,
     custom: Option<&Schema>,
@@ -263,13 +263,13 @@ fn prune_custom(custom: &Schema, value: &mut Value) -> Check {
     let mut check = Check::default();
 
     // Any built-in kind provides the schema of the metadata.
-    if let Some(carrier) = registry::by_kind("v1", "ConfigMap")
+    if let Some(config_map) = registry::by_kind("v1", "ConfigMap")
         && let Some(metadata) = value.get_mut("metadata")
     {
-        let mut carried = Value::Object(Map::from_iter([("metadata".to_string(), metadata.take())]));
-        check = schema::check(carrier, &carried);
-        schema::prune(carrier, &mut carried);
-        *metadata = carried["metadata"].take();
+        let mut wrapper = Value::Object(Map::from_iter([("metadata".to_string(), metadata.take())]));
+        check = schema::check(config_map, &wrapper);
+        schema::prune(config_map, &mut wrapper);
+        *metadata = wrapper["metadata"].take();
     }
 
     check.unknown.extend(custom.prune(value));

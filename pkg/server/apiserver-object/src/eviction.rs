@@ -23,11 +23,11 @@ pub fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Result<Decis
         return Ok(Decision::Allowed);
     }
 
-    let mut selecting = budgets.filter(|budget| selects(budget, pod));
-    let Some(budget) = selecting.next() else {
+    let mut matching = budgets.filter(|budget| selects(budget, pod));
+    let Some(budget) = matching.next() else {
         return Ok(Decision::Allowed);
     };
-    if selecting.next().is_some() {
+    if matching.next().is_some() {
         return Err(ApiError::internal(
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
         ));
@@ -66,8 +66,8 @@ pub fn consume_disruption(budget: &Value, pod: &Value) -> Result<Value, ApiError
     let name = meta_text(budget, "name");
     let status = &budget["status"];
     if status.number("observedGeneration") < budget["metadata"].number("generation") {
-        let why = format!("The disruption budget {name} is still being processed by the server.");
-        return Err(budget_violation(why));
+        let cause = format!("The disruption budget {name} is still being processed by the server.");
+        return Err(budget_violation(cause));
     }
 
     let allowed = status.number("disruptionsAllowed");
@@ -83,10 +83,10 @@ pub fn consume_disruption(budget: &Value, pod: &Value) -> Result<Value, ApiError
             )));
         }
 
-        let needs = status.number("desiredHealthy");
-        let has = status.number("currentHealthy");
+        let desired = status.number("desiredHealthy");
+        let healthy = status.number("currentHealthy");
         return Err(budget_violation(format!(
-            "The disruption budget {name} needs {needs} healthy pods and has {has} currently"
+            "The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"
         )));
     }
 
@@ -104,10 +104,10 @@ pub fn consume_disruption(budget: &Value, pod: &Value) -> Result<Value, ApiError
     Ok(new)
 }
 
-fn budget_violation(why: String) -> ApiError {
+fn budget_violation(cause: String) -> ApiError {
     const MESSAGE: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
     let mut error = ApiError::new(Reason::TooManyRequests, MESSAGE);
-    error.details = Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}));
+    error.details = Some(json!({"causes": [{"reason": "DisruptionBudget", "message": cause}]}));
     error
 }
 
@@ -129,7 +129,7 @@ mod tests {
         })
     }
 
-    fn decided(pod: &Value, budgets: &[Value]) -> Result<Decision, String> {
+    fn decision(pod: &Value, budgets: &[Value]) -> Result<Decision, String> {
         decide(pod, budgets.iter().cloned()).map_err(|error| match &error.details {
             Some(details) => text(details, "/causes/0/message").to_string(),
             None => error.message,
@@ -138,32 +138,51 @@ mod tests {
 
     #[test]
     fn a_budget_allows_so_many_evictions() {
-        let (all, other) = (json!({}), json!({"matchLabels": {"app": "b"}}));
-        let takes = || Ok(Decision::Consumes("b".to_string()));
-        let needs = "The disruption budget b needs 2 healthy pods and has 1 currently";
+        let select_all = json!({});
+        let select_other = json!({"matchLabels": {"app": "b"}});
+        let exhausted = "The disruption budget b needs 2 healthy pods and has 1 currently";
         let pod = pod("True");
-        assert_eq!(decided(&pod, &[]), Ok(Decision::Allowed));
+
+        assert_eq!(decision(&pod, &[]), Ok(Decision::Allowed));
         assert_eq!(
-            decided(&pod, &[budget(other, 0), budget(Value::Null, 0)]),
+            decision(&pod, &[budget(select_other, 0), budget(Value::Null, 0)]),
             Ok(Decision::Allowed)
         );
-        assert_eq!(decided(&pod, &[budget(all.clone(), 1)]), takes());
-        assert_eq!(decided(&pod, &[budget(all.clone(), 0)]), Err(needs.to_string()));
-        assert!(decided(&pod, &[budget(all.clone(), 1), budget(all.clone(), 1)]).is_err());
-        let mut changed = budget(all, 1);
+        assert_eq!(
+            decision(&pod, &[budget(select_all.clone(), 1)]),
+            Ok(Decision::Consumes("b".to_string()))
+        );
+        assert_eq!(
+            decision(&pod, &[budget(select_all.clone(), 0)]),
+            Err(exhausted.to_string())
+        );
+        assert!(
+            decision(
+                &pod,
+                &[budget(select_all.clone(), 1), budget(select_all.clone(), 1)]
+            )
+            .is_err()
+        );
+
+        let mut changed = budget(select_all, 1);
         changed["metadata"]["generation"] = json!(2);
-        let why = "The disruption budget b is still being processed by the server.";
-        assert_eq!(decided(&pod, &[changed]), Err(why.to_string()));
+        let cause = "The disruption budget b is still being processed by the server.";
+        assert_eq!(decision(&pod, &[changed]), Err(cause.to_string()));
     }
 
     #[test]
     fn pods_that_do_not_serve_are_not_counted() {
         let mut unready = budget(json!({}), 0);
-        assert!(decided(&pod("False"), &[unready.clone()]).is_err());
+        assert!(decision(&pod("False"), &[unready.clone()]).is_err());
+
         unready["spec"]["unhealthyPodEvictionPolicy"] = json!("AlwaysAllow");
-        assert_eq!(decided(&pod("False"), &[unready]), Ok(Decision::Allowed));
-        let mut done = pod("False");
-        done["status"]["phase"] = json!("Succeeded");
-        assert_eq!(decided(&done, &[budget(json!({}), 0)]), Ok(Decision::Allowed));
+        assert_eq!(decision(&pod("False"), &[unready]), Ok(Decision::Allowed));
+
+        let mut succeeded = pod("False");
+        succeeded["status"]["phase"] = json!("Succeeded");
+        assert_eq!(
+            decision(&succeeded, &[budget(json!({}), 0)]),
+            Ok(Decision::Allowed)
+        );
     }
 }

@@ -40,8 +40,8 @@ pub(crate) const DEPTH_MAX: usize = 118;
 /// Rejects an object that is nested too deeply.
 pub fn check_depth(object: &Value) -> Result<(), ApiError> {
     if nests_deeper(object, DEPTH_MAX) {
-        let why = format!("the object nests deeper than {DEPTH_MAX} levels");
-        return Err(ApiError::bad_request(why));
+        let message = format!("the object nests deeper than {DEPTH_MAX} levels");
+        return Err(ApiError::bad_request(message));
     }
     Ok(())
 }
@@ -144,8 +144,8 @@ pub fn now() -> String {
 }
 
 /// A time in the format of metadata.
-pub fn time(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+pub fn time(timestamp: Timestamp) -> String {
+    timestamp.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// A name for `generateName`: the prefix with a random suffix.
@@ -153,7 +153,7 @@ pub fn generated_name(base: &str) -> String {
     let cut = base
         .char_indices()
         .nth(PREFIX_LENGTH_MAX)
-        .map_or(base.len(), |(at, _)| at);
+        .map_or(base.len(), |(index, _)| index);
     let letters = (0..SUFFIX_LENGTH).map(|_| {
         let index = usize::from(rand::random::<u8>()) % SUFFIX_LETTERS.len();
         char::from(SUFFIX_LETTERS[index])
@@ -181,7 +181,7 @@ pub fn set_condition(pod: &mut Value, condition: &Value) {
 
     match pod["status"]["conditions"].as_array_mut() {
         Some(conditions) => {
-            conditions.retain(|known| known["type"] != condition["type"]);
+            conditions.retain(|existing| existing["type"] != condition["type"]);
             conditions.push(condition);
         }
         None => pod["status"]["conditions"] = json!([condition]),
@@ -201,13 +201,13 @@ pub fn spec_differs(a: &Value, b: &Value) -> bool {
 }
 
 /// Validates `dryRun` of a query or of `DeleteOptions`.
-pub fn dry_run_error(given: &[&str]) -> Option<FieldError> {
-    if given.iter().all(|value| *value == "All") {
+pub fn dry_run_error(values: &[&str]) -> Option<FieldError> {
+    if values.iter().all(|value| *value == "All") {
         return None;
     }
     Some(FieldError::not_supported(
         FieldPath::new("dryRun"),
-        json!(given),
+        json!(values),
         &["All"],
     ))
 }
@@ -243,9 +243,10 @@ mod tests {
                 "metadata": {"name": name, "labels": labels, "resourceVersion": "7", "uid": "u"},
             });
             let Ok(bytes) = fill(&object, 42) else { panic!("not JSON") };
-            let mut expect = object;
-            expect["metadata"]["resourceVersion"] = "42".into();
-            prop_assert_eq!(bytes, expect);
+            let mut expected = object;
+            expected["metadata"]["resourceVersion"] = "42".into();
+
+            prop_assert_eq!(bytes, expected);
         }
     }
 
@@ -258,24 +259,28 @@ mod tests {
             .map(|p| p.split(']').next().unwrap_or_default())
             .map(|p| p.split(", ").filter_map(|n| n.parse().ok()).collect())
             .collect();
-        let mut whole = parts[0].clone();
-        whole.extend_from_slice(revision.to_string().as_bytes());
-        whole.extend_from_slice(&parts[1]);
-        serde_json::from_slice(&whole)
+        let mut bytes = parts[0].clone();
+        bytes.extend_from_slice(revision.to_string().as_bytes());
+        bytes.extend_from_slice(&parts[1]);
+        serde_json::from_slice(&bytes)
     }
 
     #[test]
     fn levels_are_counted() {
         assert!(!nests_deeper(&json!("text"), 0));
-        assert!(nests_deeper(&json!([]), 0) && !nests_deeper(&json!([]), 1));
+        assert!(nests_deeper(&json!([]), 0));
+        assert!(!nests_deeper(&json!([]), 1));
+
         let three = json!({"a": 1, "b": [{"c": 2}, 3]});
-        assert!(nests_deeper(&three, 2) && !nests_deeper(&three, 3));
+        assert!(nests_deeper(&three, 2));
+        assert!(!nests_deeper(&three, 3));
     }
 
     #[test]
     fn generated_names_are_short_and_differ() {
         let long = "x".repeat(100);
         assert_eq!(generated_name(&long).len(), 63);
+
         let name = generated_name("web-");
         assert!(name.starts_with("web-") && name.len() == 9, "{name}");
         assert_ne!(generated_name("web-"), generated_name("web-"));
@@ -287,7 +292,9 @@ mod tests {
         let mut b = a.clone();
         b["metadata"]["labels"] = json!({"l": "1"});
         b["status"] = json!({"y": 1});
+
         assert!(!spec_differs(&a, &b));
+
         b["spec"]["x"] = json!(2);
         assert!(spec_differs(&a, &b));
     }

@@ -15,7 +15,7 @@ pub enum DuplicateSource {
 
 /// Removes duplicates, and returns the warning if there were any. References to one owner that differ in
 /// content stay.
-pub fn dedup(object: &mut Value, found: DuplicateSource) -> Option<String> {
+pub fn dedup(object: &mut Value, source: DuplicateSource) -> Option<String> {
     let owners = object
         .get_mut("metadata")?
         .get_mut("ownerReferences")?
@@ -34,12 +34,12 @@ pub fn dedup(object: &mut Value, found: DuplicateSource) -> Option<String> {
         return None;
     }
 
-    let moment = match found {
+    let phase = match source {
         DuplicateSource::InRequest => "",
         DuplicateSource::InPatched => " after mutating admission happens",
     };
     Some(format!(
-        ".metadata.ownerReferences contains duplicate entries{moment}; API server dedups owner references in 1.20+, and may \
+        ".metadata.ownerReferences contains duplicate entries{phase}; API server dedups owner references in 1.20+, and may \
          reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
         duplicates.join(", ")
     ))
@@ -51,14 +51,18 @@ mod tests {
 
     use super::*;
 
+    fn owner(uid: &str) -> Value {
+        json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": uid})
+    }
+
     #[test]
     fn duplicates_are_removed_and_differing_references_stay() {
-        let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": uid});
         let mut controlling = owner("1");
         controlling["controller"] = true.into();
         let list = json!([owner("1"), owner("2"), owner("1"), controlling, owner("2")]);
         let mut object = json!({"metadata": {"ownerReferences": list}});
         let warning = dedup(&mut object, DuplicateSource::InRequest).unwrap();
+
         assert_eq!(
             warning,
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such \

@@ -8,7 +8,7 @@ use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visi
 use serde_json::{Map, Value};
 
 static WITHOUT_MANAGED_FIELDS: LazyLock<Projection> =
-    LazyLock::new(|| Projection::all_but(&["metadata", "managedFields"]));
+    LazyLock::new(|| Projection::all_except(&["metadata", "managedFields"]));
 static IDENTITY: LazyLock<Projection> =
     LazyLock::new(|| Projection::of_paths(["metadata.name", "metadata.uid"]));
 
@@ -48,12 +48,12 @@ impl Projection {
         projection
     }
 
-    fn all_but(path: &[&str]) -> Self {
+    fn all_except(path: &[&str]) -> Self {
         let Some((name, rest)) = path.split_first() else {
             return Self::Nothing;
         };
         Self::Map {
-            named: [(name.to_string(), Self::all_but(rest))].into(),
+            named: [(name.to_string(), Self::all_except(rest))].into(),
             keeps_others: true,
         }
     }
@@ -84,7 +84,7 @@ impl Projection {
         named.push((name.to_string(), field));
     }
 
-    /// The result has at least the projected fields: if a path leads through anything but maps, it has all.
+    /// The result has at least the projected fields: if a path traverses a non-map value, it has all.
     pub fn decode(&self, json: &[u8]) -> serde_json::Result<Value> {
         let mut deserializer = serde_json::Deserializer::from_slice(json);
         match self.deserialize(&mut deserializer) {
@@ -194,6 +194,7 @@ mod tests {
             let decoded = Projection::of_paths([path]).decode(object.to_string().as_bytes());
             assert_eq!(decoded.unwrap(), object);
         }
+
         assert!(identity(b"{\"spec\": [}").is_err());
     }
 

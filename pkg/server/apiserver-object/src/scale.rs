@@ -61,7 +61,7 @@ pub fn check_types(workload: &Value, paths: Option<&Paths>) -> Result<(), ApiErr
     read_count(workload, &paths.spec_replicas_path)
         .and_then(|_| read_count(workload, &paths.status_replicas_path))
         .and_then(|_| check_selector(workload, paths))
-        .map_err(|why| ApiError::new(Reason::Unknown, why.to_string()))
+        .map_err(|error| ApiError::new(Reason::Unknown, error.to_string()))
 }
 
 /// Fails if a custom resource has no replica count.
@@ -88,21 +88,21 @@ pub fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldError> {
 
     let mut errors = Vec::new();
     for &path in counts {
-        let (shown, detail) = match read_count(object, path) {
+        let (value, detail) = match read_count(object, path) {
             Ok(count) if count < 0 => (count, "should be a non-negative integer".to_string()),
             Ok(count) if count > i32::MAX.into() => {
                 (count, format!("should be less than or equal to {}", i32::MAX))
             }
             Ok(_) => continue,
-            Err(why) => (0, why.to_string()),
+            Err(error) => (0, error.to_string()),
         };
-        errors.push(FieldError::invalid(FieldPath::new(path), shown, detail));
+        errors.push(FieldError::invalid(FieldPath::new(path), value, detail));
     }
 
     if let Some(path) = &paths.label_selector_path
-        && let Err(why) = check_selector(object, paths)
+        && let Err(error) = check_selector(object, paths)
     {
-        errors.push(FieldError::invalid(FieldPath::new(path), "", why.to_string()));
+        errors.push(FieldError::invalid(FieldPath::new(path), "", error.to_string()));
     }
     errors
 }
@@ -142,7 +142,7 @@ fn field<'a>(object: &'a Value, path: &str) -> &'a Value {
     path.split('.').skip(1).fold(object, |value, name| &value[name])
 }
 
-/// Sets the value at a path, unless it leads through something other than objects.
+/// Sets the value at a path, unless an ancestor is not an object.
 fn set_field(object: &mut Value, path: &str, new: Value) -> Result<(), ApiError> {
     let mut value = object;
     for name in path.split('.').skip(1) {
@@ -187,9 +187,9 @@ pub fn apply(workload: &Value, scale: &Value, paths: Option<&Paths>) -> Result<V
 
     // The write fails if the client has seen another revision.
     for field in ["resourceVersion", "uid"] {
-        let given = meta_text(scale, field);
-        if !given.is_empty() {
-            metadata(&mut new).insert(field.to_string(), given.into());
+        let precondition = meta_text(scale, field);
+        if !precondition.is_empty() {
+            metadata(&mut new).insert(field.to_string(), precondition.into());
         }
     }
 
@@ -214,24 +214,24 @@ mod tests {
     #[test]
     fn zero_desired_replicas_are_omitted() {
         let scale = of(&json!({"metadata": {}, "spec": {"replicas": 0}}), None);
-        assert_eq!(
-            (&scale["spec"], &scale["status"]["replicas"]),
-            (&json!({}), &json!(0))
-        );
+        assert_eq!(scale["spec"], json!({}));
+        assert_eq!(scale["status"]["replicas"], json!(0));
+    }
+
+    fn workload_with_selector(selector: Value) -> Value {
+        json!({
+            "metadata": {"name": "web", "labels": {"a": "b"}, "resourceVersion": "7"},
+            "spec": {"replicas": 3, "selector": selector}, "status": {"replicas": 2},
+        })
     }
 
     #[test]
     fn a_scale_has_the_selector_as_text() {
-        let workload = |selector: Value| {
-            json!({
-                "metadata": {"name": "web", "labels": {"a": "b"}, "resourceVersion": "7"},
-                "spec": {"replicas": 3, "selector": selector}, "status": {"replicas": 2},
-            })
-        };
         let scale = of(
-            &workload(json!({"matchLabels": {"app": "web", "tier": "a"}})),
+            &workload_with_selector(json!({"matchLabels": {"app": "web", "tier": "a"}})),
             None,
         );
+
         assert_eq!(
             scale,
             json!({
@@ -239,7 +239,8 @@ mod tests {
                 "spec": {"replicas": 3}, "status": {"replicas": 2, "selector": "app=web,tier=a"},
             })
         );
-        let labels = of(&workload(json!({"app": "web"})), None);
+
+        let labels = of(&workload_with_selector(json!({"app": "web"})), None);
         assert_eq!(labels["status"]["selector"], "app=web");
     }
 
@@ -252,9 +253,10 @@ mod tests {
             apply(&workload, &scale, None).unwrap(),
             json!({"metadata": {"name": "web", "resourceVersion": "6"}, "spec": {"replicas": 5, "a": 1}})
         );
-        let refused = apply(&workload, &json!({"spec": {"replicas": -1}}), None).unwrap_err();
+
+        let error = apply(&workload, &json!({"spec": {"replicas": -1}}), None).unwrap_err();
         assert_eq!(
-            refused.message,
+            error.message,
             "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or equal to 0"
         );
     }

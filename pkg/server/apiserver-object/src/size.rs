@@ -186,11 +186,17 @@ mod tests {
         assert!(!fits("Pod", None, &pod(json!(["x".repeat(OBJECT_BYTES_MAX)]))));
     }
 
+    fn heavy_pod(thousands: usize) -> Value {
+        pod(json!(vec!["x"; thousands * 1000]))
+    }
+
+    fn large_pod(mib: usize) -> Value {
+        pod(json!(["x".repeat(mib * MIB)]))
+    }
+
     #[test]
     fn an_object_beyond_a_limit_may_shrink_but_not_grow() {
-        let large = |mib: usize| pod(json!(["x".repeat(mib * MIB)]));
-        let heavy = |thousands: usize| pod(json!(vec!["x"; thousands * 1000]));
-        for [smaller, stored, larger] in [[2, 3, 4].map(large), [110, 120, 130].map(heavy)] {
+        for [smaller, stored, larger] in [[2, 3, 4].map(large_pod), [110, 120, 130].map(heavy_pod)] {
             assert!(!fits("Pod", None, &smaller));
             assert!(fits("Pod", Some(&stored), &smaller));
             assert!(fits("Pod", Some(&stored), &stored));

@@ -165,7 +165,7 @@ struct Node<'a> {
 /// Reads the key of a map, and returns its length.
 struct KeyLength;
 
-fn stop<E: de::Error>(_: TooHeavy) -> E {
+fn limit_error<E: de::Error>(_: TooHeavy) -> E {
     E::custom("too heavy")
 }
 
@@ -177,7 +177,7 @@ impl<'a> Node<'a> {
     fn empty<E: de::Error>(self) -> Result<(), E> {
         match self.position {
             Position::Member => Ok(()),
-            Position::Item => self.weigher.empty_item().map_err(stop),
+            Position::Item => self.weigher.empty_item().map_err(limit_error),
         }
     }
 }
@@ -202,27 +202,27 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_i64<E: de::Error>(self, _: i64) -> Result<(), E> {
-        self.weigher.number().map_err(stop)
+        self.weigher.number().map_err(limit_error)
     }
 
     fn visit_i128<E: de::Error>(self, _: i128) -> Result<(), E> {
-        self.weigher.number().map_err(stop)
+        self.weigher.number().map_err(limit_error)
     }
 
     fn visit_u64<E: de::Error>(self, _: u64) -> Result<(), E> {
-        self.weigher.number().map_err(stop)
+        self.weigher.number().map_err(limit_error)
     }
 
     fn visit_u128<E: de::Error>(self, _: u128) -> Result<(), E> {
-        self.weigher.number().map_err(stop)
+        self.weigher.number().map_err(limit_error)
     }
 
     fn visit_f64<E: de::Error>(self, _: f64) -> Result<(), E> {
-        self.weigher.number().map_err(stop)
+        self.weigher.number().map_err(limit_error)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
-        self.weigher.string(text.len()).map_err(stop)
+        self.weigher.string(text.len()).map_err(limit_error)
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<(), E> {
@@ -243,7 +243,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             .next_element_seed(Node::new(self.weigher, Position::Item))?
             .is_some()
         {
-            self.weigher.item(index).map_err(stop)?;
+            self.weigher.item(index).map_err(limit_error)?;
             index += 1;
         }
         Ok(())
@@ -252,7 +252,7 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
         let mut index = 0;
         while let Some(length) = access.next_key_seed(KeyLength)? {
-            self.weigher.entry(index, length).map_err(stop)?;
+            self.weigher.entry(index, length).map_err(limit_error)?;
             access.next_value_seed(Node::new(self.weigher, Position::Member))?;
             index += 1;
         }
@@ -319,6 +319,7 @@ mod tests {
     fn the_shape_decides() {
         let text = json!({"a": "x".repeat(80_000)});
         assert!(of(&text) < 81_000);
+
         let maps = json!(vec![json!({"a": 0}); 10_000]);
         assert!(of(&maps) > 10_000 * MAP_BYTES);
         assert!(of(&json!(vec![json!({}); 10_000])) > 10_000 * MAP_BYTES);

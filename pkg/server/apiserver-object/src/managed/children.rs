@@ -9,7 +9,7 @@ const SMALL_MAX: usize = 64;
 
 #[derive(Debug, Clone)]
 pub(super) struct Children<K, V> {
-    /// Sorted by key. Empty if there are `large`.
+    /// Sorted by key. Empty while `large` is in use.
     small: Vec<(K, V)>,
     large: BTreeMap<K, V>,
 }
@@ -81,7 +81,7 @@ impl<K: Ord + Clone, V: Default> Children<K, V> {
             return Err(self.small.len());
         }
 
-        self.small.binary_search_by(|(known, _)| known.cmp(key))
+        self.small.binary_search_by(|(existing, _)| existing.cmp(key))
     }
 }
 
@@ -143,6 +143,7 @@ mod tests {
                     *tree.entry(key).or_default() += value;
                 }
             }
+
             prop_assert!(children.iter().eq(tree.iter()));
             prop_assert!((0..100).all(|key| children.get(&key) == tree.get(&key)));
         }

@@ -25,11 +25,11 @@ pub(super) fn fields(live: &Value, api_version: &str, schema: Option<Shape>) -> 
         return Set::default();
     }
 
-    let differ = compare(&last, live, schema);
+    let comparison = compare(&last, live, schema);
     fields_of(&last, schema)
-        .difference(&differ.modified)
-        .difference(&differ.added)
-        .difference(&differ.removed)
+        .difference(&comparison.modified)
+        .difference(&comparison.added)
+        .difference(&comparison.removed)
 }
 
 /// Updates the annotation to the configuration that was just applied, if the object has one.

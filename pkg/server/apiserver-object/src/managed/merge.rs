@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::path::PathElement;
 use super::set::Set;
 use super::shape::Shape;
-use super::walk::{MergeType, element_of, entries, indexed, items, shape};
+use super::walk::{MergeType, element_of, entries, index_items, items, merge_type};
 
 /// The difference between two objects. Each field is in at most one set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,13 +23,13 @@ impl Comparison {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
     }
 
-    /// The fields that the writer takes from their owners.
-    pub(crate) fn taken(&self) -> Set {
+    /// The modified and added fields, whose ownership passes to the writer.
+    pub(crate) fn changed(&self) -> Set {
         self.modified.union(&self.added)
     }
 
-    /// [`taken`](Self::taken) without a copy.
-    pub(crate) fn into_taken(mut self) -> Set {
+    /// [`changed`](Self::changed) without a copy.
+    pub(crate) fn into_changed(mut self) -> Set {
         self.added.append(self.modified);
         self.added
     }
@@ -42,13 +42,13 @@ impl Comparison {
     }
 
     /// Records the change of a child, and the changes below it.
-    fn attach(&mut self, step: &PathElement, change: Option<Change>, below: Self) {
+    fn attach(&mut self, element: &PathElement, change: Option<Change>, nested: Self) {
         self.removed
-            .attach(step, change == Some(Change::Removed), below.removed);
+            .attach(element, change == Some(Change::Removed), nested.removed);
         self.modified
-            .attach(step, change == Some(Change::Modified), below.modified);
+            .attach(element, change == Some(Change::Modified), nested.modified);
         self.added
-            .attach(step, change == Some(Change::Added), below.added);
+            .attach(element, change == Some(Change::Added), nested.added);
     }
 }
 
@@ -61,15 +61,15 @@ enum Change {
 }
 
 pub(crate) fn compare(old: &Value, new: &Value, schema: Option<Shape>) -> Comparison {
-    let (_, below) = compare_values([Some(old), Some(new)], schema);
-    below
+    let (_, nested) = compare_values([Some(old), Some(new)], schema);
+    nested
 }
 
 /// The change of a field, and the changes below it. The former is only valid if the values differ: callers skip
 /// equal ones, which are most of an object.
-fn compare_values(both: [Option<&Value>; 2], schema: Option<Shape>) -> (Option<Change>, Comparison) {
-    let [old, new] = both;
-    let leaf = match shape(schema, both) {
+fn compare_values(pair: [Option<&Value>; 2], schema: Option<Shape>) -> (Option<Change>, Comparison) {
+    let [old, new] = pair;
+    let is_leaf = match merge_type(schema, pair) {
         MergeType::Leaf => true,
         // Both are empty: only their presence can differ.
         MergeType::Map => entries(old).is_none() && entries(new).is_none(),
@@ -78,23 +78,23 @@ fn compare_values(both: [Option<&Value>; 2], schema: Option<Shape>) -> (Option<C
     let change = match (old, new) {
         (None, Some(_)) => Some(Change::Added),
         (Some(_), None) => Some(Change::Removed),
-        (Some(_), Some(_)) if leaf => Some(Change::Modified),
+        (Some(_), Some(_)) if is_leaf => Some(Change::Modified),
         _ => None,
     };
 
     // An untyped field can change from a map to a leaf, or back. The map's entries are then removed or added.
-    let is_map = [both, [old, None], [None, new]]
+    let is_map = [pair, [old, None], [None, new]]
         .into_iter()
-        .any(|values| shape(schema, values) == MergeType::Map);
-    let below = if is_map {
+        .any(|values| merge_type(schema, values) == MergeType::Map);
+    let nested = if is_map {
         compare_maps(entries(old), entries(new), schema)
-    } else if leaf {
+    } else if is_leaf {
         Comparison::default()
     } else {
         compare_lists(items(old), items(new), schema)
     };
 
-    (change, below)
+    (change, nested)
 }
 
 fn compare_maps(
@@ -102,42 +102,42 @@ fn compare_maps(
     new: Option<&Map<String, Value>>,
     schema: Option<Shape>,
 ) -> Comparison {
-    let mut found = Comparison::default();
+    let mut comparison = Comparison::default();
     for (name, value) in old.into_iter().flatten() {
         let new_value = new.and_then(|fields| fields.get(name));
         if new_value != Some(value) {
-            compare_field(name, [Some(value), new_value], schema, &mut found);
+            compare_field(name, [Some(value), new_value], schema, &mut comparison);
         }
     }
 
     for (name, value) in new.into_iter().flatten() {
         if !old.is_some_and(|fields| fields.contains_key(name)) {
-            compare_field(name, [None, Some(value)], schema, &mut found);
+            compare_field(name, [None, Some(value)], schema, &mut comparison);
         }
     }
 
-    found
+    comparison
 }
 
-fn compare_field(name: &str, both: [Option<&Value>; 2], parent: Option<Shape>, found: &mut Comparison) {
-    let (change, below) = compare_values(both, parent.and_then(|s| s.child(name)));
-    found.attach(&PathElement::Field(name.to_string()), change, below);
+fn compare_field(name: &str, pair: [Option<&Value>; 2], parent: Option<Shape>, comparison: &mut Comparison) {
+    let (change, nested) = compare_values(pair, parent.and_then(|s| s.child(name)));
+    comparison.attach(&PathElement::Field(name.to_string()), change, nested);
 }
 
 fn compare_lists(old: &[Value], new: &[Value], schema: Option<Shape>) -> Comparison {
-    let old = indexed(schema, old);
-    let new = indexed(schema, new);
-    let added = new.keys().filter(|step| !old.contains_key(step));
+    let old = index_items(schema, old);
+    let new = index_items(schema, new);
+    let added = new.keys().filter(|element| !old.contains_key(element));
 
-    let mut found = Comparison::default();
-    for step in old.keys().chain(added) {
-        let old = old.get(step).map(Vec::as_slice).unwrap_or_default();
-        let new = new.get(step).map(Vec::as_slice).unwrap_or_default();
+    let mut comparison = Comparison::default();
+    for element in old.keys().chain(added) {
+        let old = old.get(element).map(Vec::as_slice).unwrap_or_default();
+        let new = new.get(element).map(Vec::as_slice).unwrap_or_default();
         if old == new {
             continue;
         }
 
-        let (change, below) = match (old, new) {
+        let (change, nested) = match (old, new) {
             ([] | [_], [] | [_]) => {
                 let children = [old.first().copied(), new.first().copied()];
                 compare_values(children, schema.and_then(Shape::items))
@@ -147,15 +147,15 @@ fn compare_lists(old: &[Value], new: &[Value], schema: Option<Shape>) -> Compari
             (_, []) => (Some(Change::Removed), Comparison::default()),
             _ => (Some(Change::Modified), Comparison::default()),
         };
-        found.attach(step, change, below);
+        comparison.attach(element, change, nested);
     }
 
-    found
+    comparison
 }
 
 /// The keys of both maps.
-fn field_names(both: [Option<&Value>; 2]) -> BTreeSet<&String> {
-    both.into_iter().filter_map(entries).flat_map(Map::keys).collect()
+fn field_names(pair: [Option<&Value>; 2]) -> BTreeSet<&String> {
+    pair.into_iter().filter_map(entries).flat_map(Map::keys).collect()
 }
 
 /// Merges an applied configuration into an object: nothing is removed, and the configuration's values win.
@@ -165,12 +165,12 @@ pub(crate) fn merge(live: &Value, applied: &Value, schema: Option<Shape>) -> Val
 }
 
 fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>) -> Option<Value> {
-    let both = [live, applied];
-    match shape(schema, both) {
+    let pair = [live, applied];
+    match merge_type(schema, pair) {
         MergeType::Map if entries(live).is_some() || entries(applied).is_some() => {
             let mut out = Map::new();
-            for name in field_names(both) {
-                let [live, applied] = both.map(|v| v.and_then(|v| v.get(name)));
+            for name in field_names(pair) {
+                let [live, applied] = pair.map(|v| v.and_then(|v| v.get(name)));
                 if let Some(merged) = merge_at(live, applied, schema.and_then(|s| s.child(name))) {
                     out.insert(name.clone(), merged);
                 }
@@ -197,16 +197,16 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>
 
 /// Merges the items of two lists, in the order of the applied one. Other items keep their place among them.
 fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<Value> {
-    let below = schema.and_then(Shape::items);
+    let item_schema = schema.and_then(Shape::items);
     let live = with_elements(live, schema);
     let applied = with_elements(applied, schema);
 
-    let applied_keys: BTreeSet<&PathElement> = applied.iter().map(|(step, _)| step).collect();
+    let applied_keys: BTreeSet<&PathElement> = applied.iter().map(|(element, _)| element).collect();
     let mut live_items: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
-    for (step, item) in &live {
+    for (element, item) in &live {
         // Live items with the same key are not merged.
         live_items
-            .entry(step)
+            .entry(element)
             .and_modify(|slot| *slot = None)
             .or_insert(Some(item));
     }
@@ -228,8 +228,11 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
         {
             if live_key == applied_key {
                 merged_keys.insert(live_key);
-                if let Some(merged) = merge_at(live_items.get(live_key).copied().flatten(), Some(item), below)
-                {
+                if let Some(merged) = merge_at(
+                    live_items.get(live_key).copied().flatten(),
+                    Some(item),
+                    item_schema,
+                ) {
                     out.push(merged);
                 }
                 live_index += 1;
@@ -247,7 +250,7 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
 
         if let Some((live_key, item)) = live.get(live_index) {
             if !applied_keys.contains(live_key) {
-                if let Some(merged) = merge_at(Some(item), None, below) {
+                if let Some(merged) = merge_at(Some(item), None, item_schema) {
                     out.push(merged);
                 }
                 live_index += 1;
@@ -260,8 +263,11 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
 
         if let Some((applied_key, item)) = applied.get(applied_index) {
             merged_keys.insert(applied_key);
-            if let Some(merged) = merge_at(live_items.get(applied_key).copied().flatten(), Some(item), below)
-            {
+            if let Some(merged) = merge_at(
+                live_items.get(applied_key).copied().flatten(),
+                Some(item),
+                item_schema,
+            ) {
                 out.push(merged);
             }
             applied_index += 1;
@@ -280,26 +286,26 @@ fn with_elements<'a>(list: &'a [Value], schema: Option<Shape>) -> Vec<(PathEleme
     list.iter()
         .zip(0..)
         .map(|(item, index)| {
-            let step = element_of(schema, item).unwrap_or(PathElement::Index(index));
-            (step, item)
+            let element = element_of(schema, item).unwrap_or(PathElement::Index(index));
+            (element, item)
         })
         .collect()
 }
 
 /// The object without these fields. Containers that become empty are null, which the decoder drops.
 pub(crate) fn remove(object: &Value, removed: &Set, schema: Option<Shape>) -> Value {
-    match shape(schema, [Some(object), None]) {
+    match merge_type(schema, [Some(object), None]) {
         MergeType::Leaf if object.is_object() || object.is_array() => Value::Null,
         MergeType::Leaf => object.clone(),
         MergeType::Map => {
             let mut kept = Map::new();
             for (name, value) in object.as_object().into_iter().flatten() {
-                let step = PathElement::Field(name.clone());
-                if removed.has(&step) {
+                let element = PathElement::Field(name.clone());
+                if removed.has(&element) {
                     continue;
                 }
 
-                let value = match removed.below(&step) {
+                let value = match removed.subtree(&element) {
                     Some(removed) => remove(value, removed, schema.and_then(|s| s.child(name))),
                     None => value.clone(),
                 };
@@ -315,15 +321,15 @@ pub(crate) fn remove(object: &Value, removed: &Set, schema: Option<Shape>) -> Va
         MergeType::List => {
             let mut kept = Vec::new();
             for item in items(Some(object)) {
-                let Ok(step) = element_of(schema, item) else {
+                let Ok(element) = element_of(schema, item) else {
                     kept.push(item.clone());
                     continue;
                 };
-                if removed.has(&step) {
+                if removed.has(&element) {
                     continue;
                 }
 
-                kept.push(match removed.below(&step) {
+                kept.push(match removed.subtree(&element) {
                     Some(removed) => remove(item, removed, schema.and_then(Shape::items)),
                     None => item.clone(),
                 });

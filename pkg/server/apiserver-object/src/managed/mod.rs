@@ -48,12 +48,12 @@ use self::shape::Shape;
 use self::updater::Updater;
 use super::meta_text;
 
-/// Maximum number of named update managers per object; older ones are merged into [`ANCIENT`]
+/// Maximum number of named update managers per object; older ones are merged into [`ANCIENT_CHANGES`]
 /// (DefaultMaxUpdateManagers).
 const UPDATERS_MAX: usize = 10;
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES: &str = "ancient-changes";
 /// Owner of the fields that an object had before its first apply.
-const BEFORE_APPLY: &str = "before-first-apply";
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// The manager whose applies also update the annotation of client-side apply.
 const KUBECTL: &str = "kubectl";
 /// The length at which an error stops listing fields, in bytes.
@@ -121,17 +121,17 @@ pub struct Given {
 }
 
 impl Given {
-    pub fn of(kind: &Kind, given: &Value) -> Self {
-        let owners = if owners::is_reset(given) {
+    pub fn of(kind: &Kind, object: &Value) -> Self {
+        let owners = if owners::is_reset(object) {
             Owners::default()
         } else {
-            Owners::of(given).unwrap_or_default()
+            Owners::of(object).unwrap_or_default()
         };
         let unowned = kind
             .filled_in
             .iter()
             .map(|path| Path::fields(path))
-            .filter(|path| !has_path(given, path))
+            .filter(|path| !has_path(object, path))
             .collect();
 
         Self { owners, unowned }
@@ -142,7 +142,7 @@ impl Given {
 pub fn create(writer: Writer<'_>, given: Given, new: &mut Value) {
     let Given { owners, unowned } = given;
     let live = empty(writer.kind);
-    let owners = writer.updated(&live, new, owners, writer.manager, &unowned);
+    let owners = writer.update_owners(&live, new, owners, writer.manager, &unowned);
     owners.write(new);
 }
 
@@ -155,7 +155,7 @@ pub fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
         Owners::default()
     } else {
         match Owners::of(new) {
-            Ok(given) if !given.is_empty() => given,
+            Ok(requested) if !requested.is_empty() => requested,
             // If a client omits managed fields or sends invalid ones, the existing owners are kept.
             _ => Owners::of(live).unwrap_or_default(),
         }
@@ -165,7 +165,7 @@ pub fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
     let owners = if owners.is_empty() {
         owners
     } else {
-        writer.updated(live, new, owners, writer.manager, &Set::default())
+        writer.update_owners(live, new, owners, writer.manager, &Set::default())
     };
     owners.write(new);
 }
@@ -187,7 +187,7 @@ pub fn check(kind: &Kind, schema: Option<&Schema>, applied: &Value) -> Result<()
 /// 409 with the conflicts; 400 and 500 for invalid configurations, as in kube-apiserver.
 pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> Result<Value, ApiError> {
     let schema = Shape::root(writer.kind, writer.schema);
-    if owners::managed_fields(applied).is_some_and(|given| !given.is_null()) {
+    if owners::managed_fields(applied).is_some_and(|fields| !fields.is_null()) {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     check(writer.kind, writer.schema, applied)?;
@@ -195,24 +195,30 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
     let mut owners =
         Owners::of(live).map_err(|e| ApiError::internal(format!("failed to decode managed fields: {e}")))?;
     if owners.is_empty() {
-        owners = writer.updated(&empty(writer.kind), live, owners, BEFORE_APPLY, &Set::default());
+        owners = writer.update_owners(
+            &empty(writer.kind),
+            live,
+            owners,
+            BEFORE_FIRST_APPLY,
+            &Set::default(),
+        );
     }
 
     let manager = writer.manager(writer.manager, Operation::Apply);
     let api_version = writer.kind.api_version();
     let updater = writer.updater(&api_version, &owners);
     let result = match updater.apply(live, applied, owners.clone(), &manager, force) {
-        Err(mut others) if writer.manager == KUBECTL => {
+        Err(mut conflicts) if writer.manager == KUBECTL => {
             // Fields that client-side apply has set and that are unchanged belong to kubectl.
-            let own = last_applied::fields(live, &api_version, schema);
-            for conflict in &mut others {
-                conflict.fields = conflict.fields.difference(&own);
+            let client_side_fields = last_applied::fields(live, &api_version, schema);
+            for conflict in &mut conflicts {
+                conflict.fields = conflict.fields.difference(&client_side_fields);
             }
-            others.retain(|conflict| !conflict.fields.is_empty());
-            if others.is_empty() {
+            conflicts.retain(|conflict| !conflict.fields.is_empty());
+            if conflicts.is_empty() {
                 updater.apply(live, applied, owners, &manager, true)
             } else {
-                Err(others)
+                Err(conflicts)
             }
         }
         result => result,
@@ -228,11 +234,11 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
         conflicts::error(&conflicts)
     })?;
 
-    strip(&mut outcome.owners, &manager);
+    strip_metadata(&mut outcome.owners, &manager);
     let mut new = match outcome.object {
         Some(object) => {
-            if let Some(owned) = outcome.owners.0.get_mut(&manager) {
-                owned.time = Some(writer.now.to_string());
+            if let Some(entry) = outcome.owners.0.get_mut(&manager) {
+                entry.time = Some(writer.now.to_string());
             }
             object
         }
@@ -280,7 +286,7 @@ impl<'a> Writer<'a> {
         let other_schemas = owners
             .0
             .values()
-            .map(|owned| &owned.api_version)
+            .map(|entry| &entry.api_version)
             .filter(|other| *other != api_version)
             .filter_map(|other| {
                 let schema = self.versions?.schema_in(other)?;
@@ -297,7 +303,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn updated(&self, live: &Value, new: &Value, owners: Owners, name: &str, unowned: &Set) -> Owners {
+    fn update_owners(&self, live: &Value, new: &Value, owners: Owners, name: &str, unowned: &Set) -> Owners {
         let manager = self.manager(name, Operation::Update);
         let api_version = self.kind.api_version();
         let mut updater = self.updater(&api_version, &owners);
@@ -306,17 +312,17 @@ impl<'a> Writer<'a> {
         // The write is first attributed to a temporary manager, which shows whether it changed anything.
         let temporary = Manager::new("", Operation::Update, &api_version, self.subresource);
         let mut owners = updater.update(live, new, owners, &temporary);
-        strip(&mut owners, &temporary);
+        strip_metadata(&mut owners, &temporary);
 
-        if let Some(taken) = owners.0.remove(&temporary) {
+        if let Some(written) = owners.0.remove(&temporary) {
             let mut fields = owners.0.remove(&manager).map(|o| o.fields).unwrap_or_default();
-            fields.append(taken.fields);
-            let owned = ManagedFieldsEntry {
+            fields.append(written.fields);
+            let entry = ManagedFieldsEntry {
                 fields,
                 time: Some(self.now.to_string()),
-                ..taken
+                ..written
             };
-            owners.0.insert(manager, owned);
+            owners.0.insert(manager, entry);
         }
 
         cap_update_managers(&mut owners);
@@ -349,10 +355,10 @@ static NEVER_OWNED: LazyLock<Set> = LazyLock::new(|| {
 });
 
 /// Removes [`NEVER_OWNED`] from a manager's fields (`stripMetaManager`).
-fn strip(owners: &mut Owners, manager: &Manager) {
-    if let Some(owned) = owners.0.get_mut(manager) {
-        owned.fields.remove_all(&NEVER_OWNED);
-        if owned.fields.is_empty() {
+fn strip_metadata(owners: &mut Owners, manager: &Manager) {
+    if let Some(entry) = owners.0.get_mut(manager) {
+        entry.fields.remove_all(&NEVER_OWNED);
+        if entry.fields.is_empty() {
             owners.0.remove(manager);
         }
     }
@@ -381,7 +387,7 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Set {
 fn has_path(object: &Value, path: &Path) -> bool {
     path.0
         .iter()
-        .try_fold(object, |value, step| match step {
+        .try_fold(object, |value, element| match element {
             path::PathElement::Field(name) => value.get(name),
             _ => None,
         })
@@ -398,7 +404,7 @@ fn cap_update_managers(owners: &mut Owners) {
         .0
         .iter()
         .filter(|(manager, _)| manager.operation == Operation::Update)
-        .map(|(manager, owned)| (owned.time.clone(), manager.clone()))
+        .map(|(manager, entry)| (entry.time.clone(), manager.clone()))
         .collect();
     let mut count = updaters.len();
     // RFC 3339 timestamps in UTC sort as text.
@@ -410,22 +416,22 @@ fn cap_update_managers(owners: &mut Owners) {
             return;
         }
 
-        let bucket = Manager::new(ANCIENT, Operation::Update, &manager.api_version, "");
+        let bucket = Manager::new(ANCIENT_CHANGES, Operation::Update, &manager.api_version, "");
         let Some(first) = oldest_by_version.get(&manager.api_version).cloned() else {
             oldest_by_version.insert(manager.api_version.clone(), manager);
             continue;
         };
         if !owners.0.contains_key(&bucket)
-            && let Some(owned) = owners.0.remove(&first)
+            && let Some(entry) = owners.0.remove(&first)
         {
-            owners.0.insert(bucket.clone(), owned);
+            owners.0.insert(bucket.clone(), entry);
         }
 
         if let Some(old) = owners.0.remove(&manager)
-            && let Some(all) = owners.0.get_mut(&bucket)
+            && let Some(merged) = owners.0.get_mut(&bucket)
         {
-            all.fields.add_all(&old.fields);
-            all.time = time;
+            merged.fields.add_all(&old.fields);
+            merged.time = time;
             count -= 1;
         }
     }
@@ -433,7 +439,7 @@ fn cap_update_managers(owners: &mut Owners) {
 
 fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
     let text = walk::describe(errors);
-    let why = format!(
+    let message = format!(
         "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {text}",
         meta_text(applied, "namespace"),
         meta_text(applied, "name"),
@@ -441,7 +447,7 @@ fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
         kind.version,
         kind.kind
     );
-    ApiError::new(Reason::Unknown, why)
+    ApiError::new(Reason::Unknown, message)
 }
 
 /// Whether two objects are equal, apart from the revision and the times of managed fields.

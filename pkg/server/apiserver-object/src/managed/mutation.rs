@@ -24,8 +24,8 @@ pub fn mutate(
     let schema = kind.and_then(|kind| Shape::root(kind, custom));
     let errors = walk::validate(&applied, schema);
     if !errors.is_empty() {
-        let why = walk::describe(&errors);
-        bail!("failed to convert patch object to typed object: {why}");
+        let reason = walk::describe(&errors);
+        bail!("failed to convert patch object to typed object: {reason}");
     }
 
     // An atomic value is replaced as a whole, which would silently remove what the configuration omits.
@@ -52,8 +52,8 @@ fn find_atomics(value: &Value, schema: Shape, path: &str, found: &mut Vec<String
             }
 
             for (name, value) in fields {
-                if let Some(below) = schema.property(name) {
-                    find_atomics(value, below, &format!("{path}.{name}"), found);
+                if let Some(child_schema) = schema.property(name) {
+                    find_atomics(value, child_schema, &format!("{path}.{name}"), found);
                 }
             }
         }
@@ -62,9 +62,11 @@ fn find_atomics(value: &Value, schema: Shape, path: &str, found: &mut Vec<String
                 found.push(path.to_string());
             }
 
-            let Some(below) = schema.items() else { return };
+            let Some(child_schema) = schema.items() else {
+                return;
+            };
             for (index, item) in items.iter().enumerate() {
-                find_atomics(item, below, &format!("{path}[{index}]"), found);
+                find_atomics(item, child_schema, &format!("{path}[{index}]"), found);
             }
         }
         _ => {}

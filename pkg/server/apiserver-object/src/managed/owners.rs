@@ -44,7 +44,7 @@ pub(crate) struct Owners(pub(crate) BTreeMap<Manager, ManagedFieldsEntry>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OwnersError {
     #[error("managed fields must be a list of objects")]
-    NoList,
+    NotAList,
     #[error("managed fields entry {0} has fieldsType {1:?}, must be \"FieldsV1\"")]
     FieldsType(usize, String),
     #[error("managed fields entry {0} has operation {1:?}, must be `Apply` or `Update`")]
@@ -89,42 +89,42 @@ impl Owners {
         let mut owners = Self::default();
         let entries = match managed_fields(object) {
             None | Some(Value::Null) => return Ok(owners),
-            Some(entries) => entries.as_array().ok_or(OwnersError::NoList)?,
+            Some(entries) => entries.as_array().ok_or(OwnersError::NotAList)?,
         };
 
-        for (index, entry) in entries.iter().enumerate() {
-            let fields_type = entry.text("fieldsType");
+        for (index, json) in entries.iter().enumerate() {
+            let fields_type = json.text("fieldsType");
             if fields_type != "FieldsV1" {
                 return Err(OwnersError::FieldsType(index, fields_type.to_string()));
             }
 
-            let operation = match entry.text("operation") {
+            let operation = match json.text("operation") {
                 "Apply" => Operation::Apply,
                 "Update" => Operation::Update,
                 other => return Err(OwnersError::Operation(index, other.to_string())),
             };
-            let fields = match entry.get("fieldsV1") {
+            let fields = match json.get("fieldsV1") {
                 Some(fields) => Set::decode(fields).map_err(|error| OwnersError::Fields(index, error))?,
                 None => Set::default(),
             };
-            let time = match entry.text("time") {
+            let time = match json.text("time") {
                 "" => None,
                 time => Some(time.to_string()),
             };
 
-            let api_version = entry.text("apiVersion");
+            let api_version = json.text("apiVersion");
             let manager = Manager::new(
-                entry.text("manager"),
+                json.text("manager"),
                 operation,
                 api_version,
-                entry.text("subresource"),
+                json.text("subresource"),
             );
-            let owned = ManagedFieldsEntry {
+            let entry = ManagedFieldsEntry {
                 fields,
                 api_version: api_version.to_string(),
                 time,
             };
-            owners.0.insert(manager, owned);
+            owners.0.insert(manager, entry);
         }
 
         Ok(owners)
@@ -142,14 +142,14 @@ impl Owners {
         }
 
         let mut sorted: Vec<(&Manager, &ManagedFieldsEntry)> = self.0.iter().collect();
-        sorted.sort_by_key(|(manager, owned)| {
+        sorted.sort_by_key(|(manager, entry)| {
             let order = (&manager.name, &manager.api_version, &manager.subresource);
-            (manager.operation, owned.seconds(), order)
+            (manager.operation, entry.seconds(), order)
         });
 
         let entries = sorted
             .into_iter()
-            .map(|(manager, owned)| manager.entry(owned))
+            .map(|(manager, entry)| manager.entry_json(entry))
             .collect();
         crate::metadata(object).insert("managedFields".to_string(), Value::Array(entries));
     }
@@ -157,25 +157,25 @@ impl Owners {
     /// All fields that have an owner.
     pub(crate) fn fields(&self) -> Set {
         let mut all = Set::default();
-        for owned in self.0.values() {
-            all.add_all(&owned.fields);
+        for entry in self.0.values() {
+            all.add_all(&entry.fields);
         }
         all
     }
 
     /// Removes fields from all managers but one, and drops managers without fields.
-    pub(crate) fn disown<'a>(
+    pub(crate) fn remove_fields<'a>(
         &mut self,
         fields: &dyn Fn(&ManagedFieldsEntry) -> &'a Set,
         except: Option<&Manager>,
     ) {
-        for (manager, owned) in &mut self.0 {
+        for (manager, entry) in &mut self.0 {
             if Some(manager) != except {
-                let lost = fields(owned);
-                owned.fields.remove_all(lost);
+                let removed = fields(entry);
+                entry.fields.remove_all(removed);
             }
         }
-        self.0.retain(|_, owned| !owned.fields.is_empty());
+        self.0.retain(|_, entry| !entry.fields.is_empty());
     }
 
     /// The subset of `fields` that other managers own.
@@ -187,9 +187,9 @@ impl Owners {
         self.0
             .iter()
             .filter(|(other, _)| *other != manager)
-            .map(|(other, owned)| Conflict {
+            .map(|(other, entry)| Conflict {
                 manager: other.clone(),
-                fields: owned.fields.intersection(&fields(owned)),
+                fields: entry.fields.intersection(&fields(entry)),
             })
             .filter(|conflict| !conflict.fields.is_empty())
             .collect()
@@ -209,25 +209,25 @@ impl Manager {
         }
     }
 
-    fn entry(&self, owned: &ManagedFieldsEntry) -> Value {
+    fn entry_json(&self, entry: &ManagedFieldsEntry) -> Value {
         let texts = [
             ("manager", self.name.as_str()),
             ("operation", self.operation.as_str()),
-            ("apiVersion", &owned.api_version),
-            ("time", owned.time.as_deref().unwrap_or_default()),
+            ("apiVersion", &entry.api_version),
+            ("time", entry.time.as_deref().unwrap_or_default()),
             ("fieldsType", "FieldsV1"),
             ("subresource", &self.subresource),
         ];
 
-        let mut entry = Map::new();
+        let mut json = Map::new();
         for (name, value) in texts {
             if !value.is_empty() {
-                entry.insert(name.to_string(), value.into());
+                json.insert(name.to_string(), value.into());
             }
         }
 
-        entry.insert("fieldsV1".to_string(), owned.fields.encode());
-        Value::Object(entry)
+        json.insert("fieldsV1".to_string(), entry.fields.encode());
+        Value::Object(json)
     }
 }
 
@@ -240,7 +240,7 @@ impl ManagedFieldsEntry {
     }
 
     /// The owned fields, including their parent structs.
-    pub(crate) fn named(&self, schema: Option<Shape>) -> Set {
+    pub(crate) fn named_fields(&self, schema: Option<Shape>) -> Set {
         self.fields.with_named_members(schema)
     }
 }
@@ -256,7 +256,7 @@ pub(crate) fn is_reset(object: &Value) -> bool {
         .map(Vec::as_slice)
     {
         Some([]) => true,
-        Some([one]) => *one == json!({}),
+        Some([entry]) => *entry == json!({}),
         _ => false,
     }
 }
@@ -268,8 +268,8 @@ pub(crate) fn equal_except_times(a: &Value, b: &Value) -> bool {
 
 fn without_times(object: &Value) -> Option<Owners> {
     let mut owners = Owners::of(object).ok()?;
-    for owned in owners.0.values_mut() {
-        owned.time = None;
+    for entry in owners.0.values_mut() {
+        entry.time = None;
     }
     Some(owners)
 }

@@ -9,11 +9,11 @@ use super::shape::Shape;
 use crate::weight;
 
 /// The weight that the JSON in a path element may have beyond its length. Real ones consist of a few scalars.
-const STEP_WEIGHT_MAX: usize = 64 << 10;
-/// JSON up to this length cannot exceed [`STEP_WEIGHT_MAX`], and is not weighed.
-const SHORT_STEP_BYTES: usize = 256;
+const ELEMENT_WEIGHT_MAX: usize = 64 << 10;
+/// JSON up to this length cannot exceed [`ELEMENT_WEIGHT_MAX`], and is not weighed.
+const SHORT_ELEMENT_BYTES: usize = 256;
 
-/// One step of a path. Values are held as canonical JSON, so that equal steps have equal text.
+/// One element of a path. Values are held as canonical JSON, so that equal elements have equal text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PathElement {
     /// A field of an object, or a key of a map: `f:spec`.
@@ -32,7 +32,7 @@ pub(crate) enum PathElementError {
     #[error("associative list with keys may not have a null element")]
     NullItem,
     #[error("associative list with keys may not have non-map elements")]
-    NoMap,
+    NotAMap,
     #[error(
         "associative list with keys has an element that omits key field {0:?} (and doesn't have default value)"
     )]
@@ -46,12 +46,12 @@ pub(crate) enum PathElementError {
 }
 
 impl PathElement {
-    /// The step to an item of a list with keys.
+    /// The path element of an item of a list with keys.
     pub(crate) fn keyed(list: Shape, item: &Value) -> Result<Self, PathElementError> {
         let fields = match item {
             Value::Object(fields) => fields,
             Value::Null => return Err(PathElementError::NullItem),
-            _ => return Err(PathElementError::NoMap),
+            _ => return Err(PathElementError::NotAMap),
         };
 
         if let [name] = list.list_map_keys()
@@ -76,7 +76,7 @@ impl PathElement {
         Ok(Self::Key(serde_json::json!(keys).to_string()))
     }
 
-    /// The step to an item of a set.
+    /// The path element of an item of a set.
     pub(crate) fn of_set(item: &Value) -> Result<Self, PathElementError> {
         match item {
             Value::Object(_) => Err(PathElementError::MapInSet),
@@ -103,8 +103,8 @@ impl PathElement {
         }
 
         let (prefix, rest) = text.split_once(':')?;
-        if matches!(prefix, "k" | "v") && rest.len() > SHORT_STEP_BYTES {
-            let weight_max = rest.len() + STEP_WEIGHT_MAX;
+        if matches!(prefix, "k" | "v") && rest.len() > SHORT_ELEMENT_BYTES {
+            let weight_max = rest.len() + ELEMENT_WEIGHT_MAX;
             if weight::of_json(rest.as_bytes(), weight_max) > weight_max {
                 return None;
             }
@@ -139,7 +139,7 @@ fn is_single_string_key(json: &str) -> bool {
         })
 }
 
-/// Formats the step as in conflict messages: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.
+/// Formats the element as in conflict messages: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.
 impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -171,18 +171,18 @@ impl Path {
         )
     }
 
-    /// Calls `then` with the path extended by a step.
-    pub(crate) fn within<T>(&mut self, step: PathElement, then: impl FnOnce(&mut Self) -> T) -> T {
-        self.0.push(step);
-        let done = then(self);
+    /// Calls `visit` with the path extended by an element.
+    pub(crate) fn with_element<T>(&mut self, element: PathElement, visit: impl FnOnce(&mut Self) -> T) -> T {
+        self.0.push(element);
+        let result = visit(self);
         self.0.pop();
-        done
+        result
     }
 }
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|step| write!(f, "{step}"))
+        self.0.iter().try_for_each(|element| write!(f, "{element}"))
     }
 }
 
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn steps_are_encoded_as_in_kubernetes_and_decoded() {
-        for (written, shown) in [
+        for (encoded, displayed) in [
             ("f:spec", ".spec"),
             ("f:a:b/c", ".a:b/c"),
             (r#"k:{"port":80,"protocol":"TCP"}"#, r#"[port=80,protocol="TCP"]"#),
@@ -219,16 +219,16 @@ mod tests {
             ("v:5", "[=5]"),
             ("i:3", "[3]"),
         ] {
-            let step = PathElement::decode(written).unwrap();
-            assert_eq!(
-                (step.encode().as_str(), step.to_string().as_str()),
-                (written, shown)
-            );
+            let element = PathElement::decode(encoded).unwrap();
+            assert_eq!(element.encode(), encoded);
+            assert_eq!(element.to_string(), displayed);
         }
+
         let unordered = PathElement::decode(r#"k:{"protocol": "TCP", "port": 80}"#).unwrap();
         assert_eq!(unordered.encode(), r#"k:{"port":80,"protocol":"TCP"}"#);
-        for wrong in ["", "spec", "x:1", "k:5", "v:", "i:x"] {
-            assert_eq!(PathElement::decode(wrong), None, "{wrong}");
+
+        for invalid in ["", "spec", "x:1", "k:5", "v:", "i:x"] {
+            assert_eq!(PathElement::decode(invalid), None, "{invalid}");
         }
     }
 }

@@ -6,7 +6,7 @@ use super::tests::Object;
 use super::*;
 
 /// A configuration of labels, ports and finalizers.
-fn any_part() -> impl Strategy<Value = Value> {
+fn any_configuration() -> impl Strategy<Value = Value> {
     let labels = prop::collection::btree_map("[a-d]", "[12]", 0..4);
     let ports = prop::collection::btree_map(1..5_u16, 1..3_u16, 0..4);
     let finalizers = prop::collection::btree_set("[a-c]", 0..3);
@@ -15,28 +15,30 @@ fn any_part() -> impl Strategy<Value = Value> {
             .into_iter()
             .map(|(p, t)| json!({"port": p, "targetPort": t}))
             .collect();
-        let mut part = json!({});
+        let mut configuration = json!({});
         if !labels.is_empty() {
-            part["metadata"]["labels"] = json!(labels);
+            configuration["metadata"]["labels"] = json!(labels);
         }
         if !finalizers.is_empty() {
-            part["metadata"]["finalizers"] = json!(finalizers);
+            configuration["metadata"]["finalizers"] = json!(finalizers);
         }
         if !ports.is_empty() {
-            part["spec"]["ports"] = json!(ports);
+            configuration["spec"]["ports"] = json!(ports);
         }
-        part
+        configuration
     })
 }
 
 /// Whether an object has everything that a configuration has.
-fn says(object: &Value, part: &Value) -> bool {
-    match (object, part) {
-        (Value::Object(object), Value::Object(part)) => part
+fn contains(object: &Value, configuration: &Value) -> bool {
+    match (object, configuration) {
+        (Value::Object(object), Value::Object(configuration)) => configuration
             .iter()
-            .all(|(k, v)| object.get(k).is_some_and(|o| says(o, v))),
-        (Value::Array(object), Value::Array(part)) => part.iter().all(|p| object.iter().any(|o| says(o, p))),
-        (object, part) => object == part,
+            .all(|(k, v)| object.get(k).is_some_and(|o| contains(o, v))),
+        (Value::Array(object), Value::Array(configuration)) => configuration
+            .iter()
+            .all(|p| object.iter().any(|o| contains(o, p))),
+        (object, configuration) => object == configuration,
     }
 }
 
@@ -44,24 +46,27 @@ proptest! {
     /// Applying twice equals applying once; what a manager applied stays until another takes it by force; and
     /// when all managers apply nothing, nothing is left.
     #[test]
-    fn applies_settle_and_respect_each_other(parts in prop::collection::vec((0..3_usize, any_part(), any::<bool>()), 1..10)) {
+    fn applies_settle_and_respect_each_other(writes in prop::collection::vec((0..3_usize, any_configuration(), any::<bool>()), 1..10)) {
         let mut object = Object::service();
         let names = ["a", "b", "c"];
         let mut last: [Option<Value>; 3] = [None, None, None];
-        for (who, part, force) in parts {
+        for (manager, configuration, force) in writes {
             let before = object.stored.clone();
-            match object.apply_to(names[who], "", &part, force) {
+            match object.apply_to(names[manager], "", &configuration, force) {
                 Ok(()) => {
                     let stored = object.stored.clone().unwrap();
-                    prop_assert!(says(&stored, &part), "{} does not say {}", stored, part);
-                    object.apply_to(names[who], "", &part, force).unwrap();
+                    prop_assert!(contains(&stored, &configuration), "{} does not say {}", stored, configuration);
+
+                    object.apply_to(names[manager], "", &configuration, force).unwrap();
                     prop_assert_eq!(object.stored.as_ref(), Some(&stored), "a second time changes nothing");
+
                     if force {
                         last = [None, None, None];
                     }
-                    last[who] = Some(part);
-                    for part in last.iter().flatten() {
-                        prop_assert!(says(&stored, part), "{} lost {}", stored, part);
+                    last[manager] = Some(configuration);
+
+                    for configuration in last.iter().flatten() {
+                        prop_assert!(contains(&stored, configuration), "{} lost {}", stored, configuration);
                     }
                 }
                 Err(_) => {
@@ -70,43 +75,50 @@ proptest! {
                 }
             }
         }
+
         if object.stored.is_some() {
             for name in names {
                 object.apply(name, &json!({})).unwrap();
             }
+
             prop_assert_eq!(object.owners(), []);
-            for gone in ["/metadata/labels", "/metadata/finalizers", "/spec/ports"] {
-                prop_assert_eq!(object.at(gone), Value::Null);
+
+            for pointer in ["/metadata/labels", "/metadata/finalizers", "/spec/ports"] {
+                prop_assert_eq!(object.at(pointer), Value::Null);
             }
         }
     }
 
     /// After any updates, every field has an owner, and no field is owned that does not exist.
     #[test]
-    fn updates_leave_no_field_without_owner(parts in prop::collection::vec((0..3_usize, any_part()), 1..8)) {
+    fn updates_leave_no_field_without_owner(writes in prop::collection::vec((0..3_usize, any_configuration()), 1..8)) {
         let mut object = Object::service();
-        for (who, part) in parts {
-            object.update(["a", "b", "c"][who], |new| {
+        for (manager, configuration) in writes {
+            object.update(["a", "b", "c"][manager], |new| {
                 for field in ["labels", "finalizers"] {
                     new["metadata"].as_object_mut().unwrap().remove(field);
                 }
+
                 new["spec"] = json!({});
                 // An object without owned fields is not tracked.
                 new["metadata"]["annotations"] = json!({"kept": "1"});
-                json_patch::merge(new, &part);
+                json_patch::merge(new, &configuration);
             });
             let stored = object.stored.as_ref().unwrap();
             let schema = Shape::root(object.kind, None);
-            let there = walk::fields_of(stored, schema).with_named_members(schema);
-            let owned = Owners::of(stored).unwrap().fields();
-            for path in owned.paths() {
+            let existing = walk::fields_of(stored, schema).with_named_members(schema);
+            let owned_fields = Owners::of(stored).unwrap().fields();
+
+            for path in owned_fields.paths() {
                 // The creators of containers own them.
-                prop_assert!(there.has_path(&path) || path.0.len() == 2, "{} is not there", path);
+                prop_assert!(existing.has_path(&path) || path.0.len() == 2, "{} is not there", path);
             }
-            let mut unowned = walk::fields_of(stored, schema).difference(&owned);
+
+            let mut unowned = walk::fields_of(stored, schema).difference(&owned_fields);
             unowned = unowned.recursive_difference(&["apiVersion", "kind", "spec"].iter().map(|n| Path::fields(&[n])).collect());
             unowned = unowned.difference(&["name", "namespace"].iter().map(|n| Path::fields(&["metadata", n])).collect());
             let unowned: Vec<String> = unowned.paths().iter().map(ToString::to_string).filter(|p| !p.starts_with(".metadata.managedFields")).collect();
+
             prop_assert!(unowned.is_empty(), "nobody owns {:?}", unowned);
         }
     }

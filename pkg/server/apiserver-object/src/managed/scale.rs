@@ -19,17 +19,17 @@ pub fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
     // If the count has no owner, the Scale has none either, and its updates are not tracked.
     if old_count != new_count && owners.fields().has_path(&path) {
         let fields: Set = [path].into_iter().collect();
-        owners.disown(&|_| &fields, None);
+        owners.remove_fields(&|_| &fields, None);
 
         // A Scale omits zero, so the write removes the field instead of taking it.
         if new_count != 0 {
-            let owned = ManagedFieldsEntry {
+            let entry = ManagedFieldsEntry {
                 fields,
                 api_version: writer.kind.api_version(),
                 time: Some(writer.now.to_string()),
             };
             let manager = writer.manager(writer.manager, Operation::Update);
-            owners.0.insert(manager, owned);
+            owners.0.insert(manager, entry);
             cap_update_managers(&mut owners);
         }
     }

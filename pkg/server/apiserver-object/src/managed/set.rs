@@ -15,7 +15,7 @@ pub(crate) struct Set(Children<PathElement, Node>);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Node {
     member: bool,
-    below: Set,
+    subtree: Set,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +24,7 @@ pub(crate) struct SetError(String);
 
 impl Node {
     fn non_empty(self) -> Option<Self> {
-        if self.member || !self.below.is_empty() {
+        if self.member || !self.subtree.is_empty() {
             Some(self)
         } else {
             None
@@ -39,11 +39,11 @@ impl Set {
 
     /// Adds a path. The empty path, which is the whole object, has no owner and is ignored.
     pub(crate) fn insert(&mut self, path: &Path) {
-        self.insert_steps(&path.0);
+        self.insert_elements(&path.0);
     }
 
-    fn insert_steps(&mut self, steps: &[PathElement]) {
-        let Some((first, rest)) = steps.split_first() else {
+    fn insert_elements(&mut self, elements: &[PathElement]) {
+        let Some((first, rest)) = elements.split_first() else {
             return;
         };
 
@@ -51,20 +51,21 @@ impl Set {
         if rest.is_empty() {
             node.member = true;
         } else {
-            node.below.insert_steps(rest);
+            node.subtree.insert_elements(rest);
         }
     }
 
-    /// Adds a step that the set does not have yet: the step itself if it is a `member`, and the paths below it.
-    pub(crate) fn attach(&mut self, step: &PathElement, member: bool, below: Self) {
-        if let Some(node) = (Node { member, below }).non_empty() {
-            self.0.insert(step.clone(), node);
+    /// Adds an element that the set does not have yet: the element itself if it is a `member`, and the paths
+    /// below it.
+    pub(crate) fn attach(&mut self, element: &PathElement, member: bool, subtree: Self) {
+        if let Some(node) = (Node { member, subtree }).non_empty() {
+            self.0.insert(element.clone(), node);
         }
     }
 
-    /// Whether it contains the path of this single step.
-    pub(crate) fn has(&self, step: &PathElement) -> bool {
-        self.0.get(step).is_some_and(|node| node.member)
+    /// Whether it contains the path of this single element.
+    pub(crate) fn has(&self, element: &PathElement) -> bool {
+        self.0.get(element).is_some_and(|node| node.member)
     }
 
     pub(crate) fn has_path(&self, path: &Path) -> bool {
@@ -74,16 +75,16 @@ impl Set {
 
         before
             .iter()
-            .try_fold(self, |set, step| set.below(step))
+            .try_fold(self, |set, element| set.subtree(element))
             .is_some_and(|parent| parent.has(last))
     }
 
-    /// The members below a step.
-    pub(crate) fn below(&self, step: &PathElement) -> Option<&Self> {
+    /// The members below an element.
+    pub(crate) fn subtree(&self, element: &PathElement) -> Option<&Self> {
         self.0
-            .get(step)
-            .map(|node| &node.below)
-            .filter(|below| !below.is_empty())
+            .get(element)
+            .map(|node| &node.subtree)
+            .filter(|subtree| !subtree.is_empty())
     }
 
     #[must_use]
@@ -94,10 +95,10 @@ impl Set {
     }
 
     pub(crate) fn add_all(&mut self, other: &Self) {
-        for (step, theirs) in other.0.iter() {
-            let node = self.0.get_or_default(step);
+        for (element, theirs) in other.0.iter() {
+            let node = self.0.get_or_default(element);
             node.member |= theirs.member;
-            node.below.add_all(&theirs.below);
+            node.subtree.add_all(&theirs.subtree);
         }
     }
 
@@ -108,24 +109,24 @@ impl Set {
             return;
         }
 
-        for (step, theirs) in other.0.into_entries() {
-            let node = self.0.get_or_default(&step);
+        for (element, theirs) in other.0.into_entries() {
+            let node = self.0.get_or_default(&element);
             node.member |= theirs.member;
-            node.below.append(theirs.below);
+            node.subtree.append(theirs.subtree);
         }
     }
 
     #[must_use]
     pub(crate) fn intersection(&self, other: &Self) -> Self {
-        let both = self.0.iter().filter_map(|(step, ours)| {
-            let theirs = other.0.get(step)?;
+        let intersection = self.0.iter().filter_map(|(element, ours)| {
+            let theirs = other.0.get(element)?;
             let node = Node {
                 member: ours.member && theirs.member,
-                below: ours.below.intersection(&theirs.below),
+                subtree: ours.subtree.intersection(&theirs.subtree),
             };
-            Some((step.clone(), node.non_empty()?))
+            Some((element.clone(), node.non_empty()?))
         });
-        Self(both.collect())
+        Self(intersection.collect())
     }
 
     /// The members that are not in `other`.
@@ -155,8 +156,8 @@ impl Set {
             return;
         }
 
-        self.0.retain(|step, ours| {
-            let Some(theirs) = other.0.get(step) else {
+        self.0.retain(|element, ours| {
+            let Some(theirs) = other.0.get(element) else {
                 return true;
             };
             if recursive && theirs.member {
@@ -164,15 +165,15 @@ impl Set {
             }
 
             ours.member &= !theirs.member;
-            ours.below.subtract(&theirs.below, recursive);
-            ours.member || !ours.below.is_empty()
+            ours.subtree.subtract(&theirs.subtree, recursive);
+            ours.member || !ours.subtree.is_empty()
         });
     }
 
     fn without(&self, other: &Self, recursive: bool) -> Self {
-        let left = self.0.iter().filter_map(|(step, ours)| {
-            let Some(theirs) = other.0.get(step) else {
-                return Some((step.clone(), ours.clone()));
+        let remaining = self.0.iter().filter_map(|(element, ours)| {
+            let Some(theirs) = other.0.get(element) else {
+                return Some((element.clone(), ours.clone()));
             };
             if recursive && theirs.member {
                 return None;
@@ -180,19 +181,19 @@ impl Set {
 
             let node = Node {
                 member: ours.member && !theirs.member,
-                below: ours.below.without(&theirs.below, recursive),
+                subtree: ours.subtree.without(&theirs.subtree, recursive),
             };
-            Some((step.clone(), node.non_empty()?))
+            Some((element.clone(), node.non_empty()?))
         });
-        Self(left.collect())
+        Self(remaining.collect())
     }
 
     /// Adds the struct fields that have members below them (`EnsureNamedFieldsAreMembers`): the owner of
     /// `.spec.type` also owns `.spec`, but the owner of one label does not own the map of labels.
     #[must_use]
     pub(crate) fn with_named_members(&self, schema: Option<Shape>) -> Self {
-        let all = self.0.iter().map(|(step, node)| {
-            let (named, below) = match step {
+        let all = self.0.iter().map(|(element, node)| {
+            let (is_named, child_schema) = match element {
                 PathElement::Field(name) => (
                     schema.and_then(|s| s.property(name)).is_some(),
                     schema.and_then(|s| s.child(name)),
@@ -200,10 +201,10 @@ impl Set {
                 _ => (false, schema.and_then(Shape::items)),
             };
             let node = Node {
-                member: node.member || named,
-                below: node.below.with_named_members(below),
+                member: node.member || is_named,
+                subtree: node.subtree.with_named_members(child_schema),
             };
-            (step.clone(), node)
+            (element.clone(), node)
         });
         Self(all.collect())
     }
@@ -211,17 +212,17 @@ impl Set {
     /// Replaces the members inside atomic maps and lists with those maps and lists. They date from before a
     /// change of the schema (typed/reconcile_schema.go).
     pub(crate) fn collapse_atomic(&mut self, schema: Shape) {
-        for (step, node) in self.0.iter_mut().filter(|(_, node)| !node.below.is_empty()) {
-            let inner = match step {
+        for (element, node) in self.0.iter_mut().filter(|(_, node)| !node.subtree.is_empty()) {
+            let child_schema = match element {
                 PathElement::Field(name) => schema.child(name),
                 _ => schema.items(),
             };
-            match inner {
-                Some(inner) if inner.is_atomic() => {
+            match child_schema {
+                Some(child_schema) if child_schema.is_atomic() => {
                     node.member = true;
-                    node.below = Self::default();
+                    node.subtree = Self::default();
                 }
-                Some(inner) => node.below.collapse_atomic(inner),
+                Some(child_schema) => node.subtree.collapse_atomic(child_schema),
                 None => {}
             }
         }
@@ -234,7 +235,7 @@ impl Set {
             if node.member {
                 count += 1;
             }
-            count += node.below.len();
+            count += node.subtree.len();
         }
         count
     }
@@ -250,18 +251,18 @@ impl Set {
         found
     }
 
-    /// Calls `visit` for each member in order. `at` is the path of this set.
+    /// Calls `visit` for each member in order. `path` is the path of this set.
     pub(crate) fn visit(
         &self,
-        at: &mut Path,
+        path: &mut Path,
         visit: &mut dyn FnMut(&Path) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        for (step, node) in self.0.iter() {
-            at.within(step.clone(), |at| {
+        for (element, node) in self.0.iter() {
+            path.with_element(element.clone(), |path| {
                 if node.member {
-                    visit(at)?;
+                    visit(path)?;
                 }
-                node.below.visit(at, visit)
+                node.subtree.visit(path, visit)
             })?;
         }
         ControlFlow::Continue(())
@@ -270,12 +271,12 @@ impl Set {
     /// Writes `fieldsV1`.
     pub(crate) fn encode(&self) -> Value {
         let mut fields = Map::new();
-        for (step, node) in self.0.iter() {
-            let mut below = node.below.encode();
-            if node.member && !node.below.is_empty() {
-                below["."] = json!({});
+        for (element, node) in self.0.iter() {
+            let mut subtree = node.subtree.encode();
+            if node.member && !node.subtree.is_empty() {
+                subtree["."] = json!({});
             }
-            fields.insert(step.encode(), below);
+            fields.insert(element.encode(), subtree);
         }
 
         Value::Object(fields)
@@ -290,13 +291,13 @@ impl Set {
                 continue;
             }
 
-            let step = PathElement::decode(name).ok_or_else(|| SetError(name.clone()))?;
-            let below = Self::decode(value)?;
+            let element = PathElement::decode(name).ok_or_else(|| SetError(name.clone()))?;
+            let subtree = Self::decode(value)?;
             let member = value
                 .as_object()
-                .is_some_and(|inside| inside.is_empty() || inside.contains_key("."));
-            if let Some(node) = (Node { member, below }).non_empty() {
-                set.0.insert(step, node);
+                .is_some_and(|fields| fields.is_empty() || fields.contains_key("."));
+            if let Some(node) = (Node { member, subtree }).non_empty() {
+                set.0.insert(element, node);
             }
         }
 
@@ -321,12 +322,12 @@ mod tests {
     use super::*;
 
     fn any_set() -> impl Strategy<Value = Set> {
-        let step = prop_oneof![
+        let element = prop_oneof![
             "[a-c]".prop_map(PathElement::Field),
             (1..3_i64).prop_map(|n| PathElement::Key(json!({"port": n}).to_string())),
             "[a-b]".prop_map(|v| PathElement::Value(json!(v).to_string())),
         ];
-        let path = prop::collection::vec(step, 1..4).prop_map(Path);
+        let path = prop::collection::vec(element, 1..4).prop_map(Path);
         prop::collection::vec(path, 0..8).prop_map(Set::from_iter)
     }
 
@@ -336,12 +337,13 @@ mod tests {
 
     #[test]
     fn sets_are_encoded_as_in_kubernetes() {
-        let written = json!({
+        let encoded = json!({
             "f:metadata": {"f:labels": {".": {}, "f:app": {}}},
             "f:spec": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}}, "f:type": {}},
         });
-        let set = Set::decode(&written).unwrap();
+        let set = Set::decode(&encoded).unwrap();
         let paths: Vec<String> = set.paths().iter().map(ToString::to_string).collect();
+
         assert_eq!(
             paths,
             [
@@ -352,42 +354,50 @@ mod tests {
                 ".spec.type",
             ]
         );
-        assert_eq!(set.encode(), written);
-        assert!(Set::decode(&json!({"spec": {}})).is_err() && Set::decode(&json!({"f:spec": 1})).is_err());
+        assert_eq!(set.encode(), encoded);
+        assert!(Set::decode(&json!({"spec": {}})).is_err());
+        assert!(Set::decode(&json!({"f:spec": 1})).is_err());
     }
 
     proptest! {
         #[test]
         fn operations_in_place_equal_those_that_copy(a in any_set(), b in any_set()) {
-            let mut all = a.clone();
-            all.append(b.clone());
-            prop_assert_eq!(all, a.union(&b));
+            let mut union = a.clone();
+            union.append(b.clone());
+            prop_assert_eq!(union, a.union(&b));
 
-            let mut left = a.clone();
-            left.remove_all(&b);
-            prop_assert_eq!(left, a.difference(&b));
+            let mut difference = a.clone();
+            difference.remove_all(&b);
+            prop_assert_eq!(difference, a.difference(&b));
 
-            let mut deep = a.clone();
-            deep.remove_subtrees(&b);
-            prop_assert_eq!(deep, a.recursive_difference(&b));
+            let mut recursive_difference = a.clone();
+            recursive_difference.remove_subtrees(&b);
+            prop_assert_eq!(recursive_difference, a.recursive_difference(&b));
         }
 
         #[test]
         fn operations_are_those_of_sets(a in any_set(), b in any_set()) {
             prop_assert_eq!(&Set::decode(&a.encode()).unwrap(), &a);
-            let (all, both, left) = (a.union(&b), a.intersection(&b), a.difference(&b));
-            let deep = a.recursive_difference(&b);
-            for path in all.paths() {
-                let (in_a, in_b) = (has(&a, &path), has(&b, &path));
+
+            let union = a.union(&b);
+            let intersection = a.intersection(&b);
+            let difference = a.difference(&b);
+            let recursive_difference = a.recursive_difference(&b);
+
+            for path in union.paths() {
+                let in_a = has(&a, &path);
+                let in_b = has(&b, &path);
                 prop_assert!(in_a || in_b);
-                prop_assert_eq!(all.has_path(&path), true);
-                prop_assert_eq!(has(&both, &path), in_a && in_b);
-                prop_assert_eq!(has(&left, &path), in_a && !in_b);
+                prop_assert_eq!(union.has_path(&path), true);
+                prop_assert_eq!(has(&intersection, &path), in_a && in_b);
+                prop_assert_eq!(has(&difference, &path), in_a && !in_b);
+
                 let covered = (1..=path.0.len()).any(|n| has(&b, &Path(path.0[..n].to_vec())));
-                prop_assert_eq!(has(&deep, &path), in_a && !covered);
+                prop_assert_eq!(has(&recursive_difference, &path), in_a && !covered);
             }
-            prop_assert_eq!(left.union(&both), a);
-            prop_assert_eq!(all.paths().is_empty(), all.is_empty());
+
+            prop_assert_eq!(difference.union(&intersection), a);
+            prop_assert_eq!(union.paths().is_empty(), union.is_empty());
         }
     }
 }

@@ -21,8 +21,8 @@ pub(crate) enum Shape<'a> {
         node: Node<'a>,
         /// Whether the value has `apiVersion`, `kind` and `metadata`, whatever its schema says.
         is_resource: bool,
-        /// Whether it, or a value around it, preserves unknown fields.
-        is_open: bool,
+        /// Whether it or an ancestor preserves unknown fields.
+        preserves_unknown: bool,
     },
     /// A field that no schema describes.
     Unknown,
@@ -36,16 +36,22 @@ impl<'a> Shape<'a> {
         Some(Self::Custom {
             node,
             is_resource: true,
-            is_open: node.preserves_unknown_fields(),
+            preserves_unknown: node.preserves_unknown_fields(),
         })
     }
 
-    fn below(self, node: Node<'a>) -> Self {
-        let is_inherited = matches!(self, Self::Custom { is_open: true, .. });
+    fn nested(self, node: Node<'a>) -> Self {
+        let is_inherited = matches!(
+            self,
+            Self::Custom {
+                preserves_unknown: true,
+                ..
+            }
+        );
         Self::Custom {
             node,
             is_resource: node.is_embedded_resource(),
-            is_open: is_inherited || node.preserves_unknown_fields(),
+            preserves_unknown: is_inherited || node.preserves_unknown_fields(),
         }
     }
 
@@ -58,7 +64,7 @@ impl<'a> Shape<'a> {
             } if matches!(name, "apiVersion" | "kind" | "metadata") => {
                 Self::root(by_kind("v1", "ConfigMap")?, None)?.property(name)
             }
-            Self::Custom { node, .. } => node.property(name).map(|node| self.below(node)),
+            Self::Custom { node, .. } => node.property(name).map(|node| self.nested(node)),
             Self::Unknown => None,
         }
     }
@@ -69,14 +75,14 @@ impl<'a> Shape<'a> {
             Self::BuiltIn(node) => node.child(name).map(Self::BuiltIn),
             Self::Custom {
                 node,
-                is_open,
+                preserves_unknown,
                 is_resource,
             } => {
                 if let Some(property) = self.property(name) {
                     Some(property)
                 } else if let Some(values) = node.additional_properties() {
-                    Some(self.below(values))
-                } else if is_open || (!is_resource && !node.has_properties()) {
+                    Some(self.nested(values))
+                } else if preserves_unknown || (!is_resource && !node.has_properties()) {
                     Some(Self::Unknown)
                 } else {
                     None
@@ -89,7 +95,7 @@ impl<'a> Shape<'a> {
     pub(crate) fn items(self) -> Option<Self> {
         match self {
             Self::BuiltIn(node) => node.items().map(Self::BuiltIn),
-            Self::Custom { node, .. } => node.items().map(|node| self.below(node)),
+            Self::Custom { node, .. } => node.items().map(|node| self.nested(node)),
             Self::Unknown => None,
         }
     }

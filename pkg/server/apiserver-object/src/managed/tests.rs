@@ -33,7 +33,7 @@ impl Object {
         &mut self,
         manager: &str,
         subresource: &str,
-        part: &Value,
+        configuration: &Value,
         force: bool,
     ) -> Result<(), ApiError> {
         let now = self.now();
@@ -45,20 +45,22 @@ impl Object {
             manager,
             now: &now,
         };
-        let mut whole = json!({
+
+        let mut applied = json!({
             "apiVersion": self.kind.api_version(), "kind": self.kind.kind,
             "metadata": {"name": "web", "namespace": "default"},
         });
-        json_patch::merge(&mut whole, part);
+        json_patch::merge(&mut applied, configuration);
+
         let live = self.stored.clone().unwrap_or_else(|| empty(self.kind));
-        let mut new = apply(writer, &live, &whole, force)?;
+        let mut new = apply(writer, &live, &applied, force)?;
         svcnet_api::schema::prune(self.kind, &mut new);
         self.stored = Some(new);
         Ok(())
     }
 
-    pub(super) fn apply(&mut self, manager: &str, part: &Value) -> Result<(), ApiError> {
-        self.apply_to(manager, "", part, false)
+    pub(super) fn apply(&mut self, manager: &str, configuration: &Value) -> Result<(), ApiError> {
+        self.apply_to(manager, "", configuration, false)
     }
 
     pub(super) fn update(&mut self, manager: &str, change: impl FnOnce(&mut Value)) {
@@ -71,6 +73,7 @@ impl Object {
             manager,
             now: &now,
         };
+
         let mut new = self.stored.clone().unwrap_or_else(|| {
             json!({"apiVersion": "v1", "kind": self.kind.kind, "metadata": {"name": "web", "namespace": "default"}})
         });
@@ -94,19 +97,19 @@ impl Object {
     /// Each owner with its fields.
     pub(super) fn owners(&self) -> Vec<(String, Vec<String>)> {
         let owners = Owners::of(self.stored.as_ref().unwrap()).unwrap().0;
-        let shown = owners.iter().map(|(manager, owned)| {
-            let how = match manager.operation {
+        let rows = owners.iter().map(|(manager, entry)| {
+            let operation = match manager.operation {
                 Operation::Apply => "applies",
                 Operation::Update => "updates",
             };
-            let paths = owned.fields.paths().iter().map(ToString::to_string).collect();
-            (format!("{} {how}", manager.name), paths)
+            let paths = entry.fields.paths().iter().map(ToString::to_string).collect();
+            (format!("{} {operation}", manager.name), paths)
         });
-        shown.collect()
+        rows.collect()
     }
 
-    fn owned_by(&self, who: &str) -> Vec<String> {
-        let found = self.owners().into_iter().find(|(owner, _)| owner == who);
+    fn owned_by(&self, name: &str) -> Vec<String> {
+        let found = self.owners().into_iter().find(|(owner, _)| owner == name);
         found.map(|(_, paths)| paths).unwrap_or_default()
     }
 }
@@ -127,6 +130,7 @@ fn a_created_object_has_managed_fields_as_in_kubernetes() {
         });
         new["status"] = json!({"loadBalancer": {}});
     });
+
     assert_eq!(
         object.at("/metadata/managedFields"),
         json!([{
@@ -151,20 +155,23 @@ fn creators_do_not_own_fields_that_every_object_has() {
     pod.update("kubelet", |new| {
         new["spec"] = json!({"containers": [{"name": "c", "image": "i"}], "securityContext": {}});
     });
-    let c = ".spec.containers[name=\"c\"]";
+    let container = ".spec.containers[name=\"c\"]";
+
     assert_eq!(
         pod.owned_by("kubelet updates"),
         [
-            c.to_string(),
-            format!("{c}.image"),
-            format!("{c}.name"),
+            container.to_string(),
+            format!("{container}.image"),
+            format!("{container}.name"),
             ".spec.securityContext".to_string()
         ]
     );
+
     let mut pool = Object::new("metallb.io/v1beta1", "IPAddressPool");
     pool.update("kubectl", |new| {
         new["spec"] = json!({"addresses": ["10.0.0.0/24"]})
     });
+
     assert_eq!(pool.owned_by("kubectl updates"), [".spec", ".spec.addresses"]);
 }
 
@@ -176,11 +183,13 @@ fn an_update_takes_changed_fields_and_drops_removed_ones() {
         new["spec"] = json!({"type": "ClusterIP"});
     });
     object.update("b", |new| new["metadata"]["labels"]["x"] = json!("2"));
+
     assert_eq!(
         object.owned_by("a updates"),
         [".metadata.labels", ".metadata.labels.y", ".spec.type"]
     );
     assert_eq!(object.owned_by("b updates"), [".metadata.labels.x"]);
+
     object.update("c", |new| {
         _ = new["metadata"].as_object_mut().unwrap().remove("labels")
     });
@@ -188,6 +197,7 @@ fn an_update_takes_changed_fields_and_drops_removed_ones() {
         object.owners(),
         [("a updates".to_string(), vec![".spec.type".to_string()])]
     );
+
     let before = object.at("/metadata/managedFields");
     object.update("c", |_| {});
     assert_eq!(
@@ -205,10 +215,12 @@ fn managed_fields_survive_clients_that_omit_them_and_can_be_reset() {
         new["metadata"].as_object_mut().unwrap().remove("managedFields");
         new["metadata"]["labels"]["y"] = json!("1");
     });
+
     assert_eq!(
         object.owned_by("a updates"),
         [".metadata.labels", ".metadata.labels.x"]
     );
+
     object.update("b", |new| {
         new["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Steal"}])
     });
@@ -217,13 +229,16 @@ fn managed_fields_survive_clients_that_omit_them_and_can_be_reset() {
         [".metadata.labels.y"],
         "nonsense changes nothing"
     );
+
     for reset in [json!([]), json!([{}])] {
         let mut object = Object {
             stored: object.stored.clone(),
             ..Object::service()
         };
         object.update("b", |new| new["metadata"]["managedFields"] = reset);
+
         assert_eq!(object.at("/metadata/managedFields"), Value::Null);
+
         object.update("b", |new| new["metadata"]["labels"]["z"] = json!("1"));
         assert_eq!(
             object.owners(),
@@ -252,13 +267,16 @@ fn writers_of_the_object_do_not_own_its_status() {
         new["spec"] = json!({"type": "LoadBalancer"});
         new["status"] = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
     });
+
     assert_eq!(object.owned_by("a updates"), [".spec.type"]);
+
     let status = json!({
         "spec": {"type": "NodePort"},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]},
     });
     object.apply_to("b", "status", &status, false).unwrap();
     let ready = ".status.conditions[type=\"Ready\"]";
+
     assert_eq!(
         object.owned_by("b applies"),
         [
@@ -284,10 +302,13 @@ fn fields_no_longer_applied_are_removed_unless_others_own_them() {
         .unwrap();
     object.update("c", |new| new["metadata"]["labels"]["z"] = json!("1"));
     object.apply("a", &json!({"spec": {"type": "NodePort"}})).unwrap();
+
     assert_eq!(object.at("/metadata/labels"), json!({"y": "1", "z": "1"}));
+
     object.apply("b", &json!({})).unwrap();
     assert_eq!(object.at("/metadata/labels"), json!({"z": "1"}));
-    let owners: Vec<String> = object.owners().into_iter().map(|(who, _)| who).collect();
+
+    let owners: Vec<String> = object.owners().into_iter().map(|(name, _)| name).collect();
     assert_eq!(
         owners,
         ["a applies", "c updates"],
@@ -303,31 +324,32 @@ fn conflicts_are_refused_in_kubernetes_words_unless_forced() {
         new["spec"] =
             json!({"type": "ClusterIP", "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]});
     });
-    let wanted = ports(json!([{"port": 80, "targetPort": 81}]));
-    let refused = object.apply("kubectl", &wanted).unwrap_err();
+    let desired = ports(json!([{"port": 80, "targetPort": 81}]));
+    let error = object.apply("kubectl", &desired).unwrap_err();
     let path = ".spec.ports[port=80,protocol=\"TCP\"].targetPort";
+
     assert_eq!(
-        refused.message,
+        error.message,
         format!("Apply failed with 1 conflict: conflict with \"kubectl-edit\" using v1: {path}")
     );
+    assert_eq!(error.reason, Reason::Conflict);
     assert_eq!(
-        (refused.reason, refused.details.unwrap()),
-        (
-            Reason::Conflict,
-            json!({"causes": [{
-                "reason": "FieldManagerConflict", "message": "conflict with \"kubectl-edit\" using v1", "field": path,
-            }]})
-        )
+        error.details.unwrap(),
+        json!({"causes": [{
+            "reason": "FieldManagerConflict", "message": "conflict with \"kubectl-edit\" using v1", "field": path,
+        }]})
     );
-    let mut both = wanted.clone();
-    both["spec"]["type"] = json!("NodePort");
+
+    let mut two_changes = desired.clone();
+    two_changes["spec"]["type"] = json!("NodePort");
     assert_eq!(
-        object.apply("kubectl", &both).unwrap_err().message,
+        object.apply("kubectl", &two_changes).unwrap_err().message,
         format!(
             "Apply failed with 2 conflicts: conflicts with \"kubectl-edit\" using v1:\n- {path}\n- .spec.type"
         )
     );
-    object.apply_to("kubectl", "", &both, true).unwrap();
+
+    object.apply_to("kubectl", "", &two_changes, true).unwrap();
     assert_eq!(
         object.at("/spec/ports"),
         json!([{"port": 80, "protocol": "TCP", "targetPort": 81}])
@@ -337,11 +359,12 @@ fn conflicts_are_refused_in_kubernetes_words_unless_forced() {
             .owned_by("kubectl-edit updates")
             .contains(&path.to_string())
     );
-    let refused = object
+
+    let error = object
         .apply("other", &json!({"spec": {"type": "ClusterIP"}}))
         .unwrap_err();
     assert_eq!(
-        refused.message, "Apply failed with 1 conflict: conflict with \"kubectl\": .spec.type",
+        error.message, "Apply failed with 1 conflict: conflict with \"kubectl\": .spec.type",
         "appliers have no version"
     );
 }
@@ -351,10 +374,9 @@ fn equal_values_are_shared_and_an_update_takes_them_from_appliers() {
     let mut object = Object::service();
     object.apply("a", &json!({"spec": {"type": "NodePort"}})).unwrap();
     object.apply("b", &json!({"spec": {"type": "NodePort"}})).unwrap();
-    assert_eq!(
-        (object.owned_by("a applies"), object.owned_by("b applies")),
-        (vec![".spec.type".to_string()], vec![".spec.type".to_string()])
-    );
+    assert_eq!(object.owned_by("a applies"), vec![".spec.type".to_string()]);
+    assert_eq!(object.owned_by("b applies"), vec![".spec.type".to_string()]);
+
     object.update("c", |new| new["spec"]["type"] = json!("ClusterIP"));
     assert_eq!(
         object.owners(),
@@ -362,10 +384,23 @@ fn equal_values_are_shared_and_an_update_takes_them_from_appliers() {
     );
 }
 
+fn port_numbers(object: &Object) -> Vec<i64> {
+    object
+        .at("/spec/ports")
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|p| p["port"].as_i64().unwrap())
+        .collect()
+}
+
+fn port(n: u16) -> Value {
+    json!({"port": n, "protocol": "TCP", "name": format!("p{n}")})
+}
+
 #[test]
 fn items_with_keys_are_merged_and_keep_an_order() {
     let mut object = Object::service();
-    let port = |n: u16| json!({"port": n, "protocol": "TCP", "name": format!("p{n}")});
     object
         .apply("a", &ports(json!([port(1), port(2), port(3)])))
         .unwrap();
@@ -373,27 +408,22 @@ fn items_with_keys_are_merged_and_keep_an_order() {
     object
         .apply("a", &ports(json!([port(3), port(1), port(5)])))
         .unwrap();
-    let numbers = |object: &Object| -> Vec<i64> {
-        object
-            .at("/spec/ports")
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|p| p["port"].as_i64().unwrap())
-            .collect()
-    };
-    assert_eq!(numbers(&object), [3, 9, 1, 5]);
+
+    assert_eq!(port_numbers(&object), [3, 9, 1, 5]);
+
     let udp = json!([{"port": 1, "protocol": "UDP", "name": "u"}]);
     object.apply("c", &ports(udp)).unwrap();
-    assert_eq!(numbers(&object).len(), 5, "the protocol is part of the key");
-    let twice = object
+    assert_eq!(port_numbers(&object).len(), 5, "the protocol is part of the key");
+
+    let error = object
         .apply("d", &ports(json!([{"port": 7}, {"port": 7, "protocol": "TCP"}])))
         .unwrap_err();
     assert_eq!(
-        twice.message,
+        error.message,
         "failed to create typed patch object (default/web; /v1, Kind=Service): .spec.ports: duplicate entries for key \
          [port=7,protocol=\"TCP\"]"
     );
+
     let mut finalized = Object::service();
     finalized
         .apply("a", &json!({"metadata": {"finalizers": ["x/a"]}}))
@@ -402,6 +432,7 @@ fn items_with_keys_are_merged_and_keep_an_order() {
         .apply("b", &json!({"metadata": {"finalizers": ["x/b", "x/a"]}}))
         .unwrap();
     finalized.apply("a", &json!({})).unwrap();
+
     assert_eq!(finalized.at("/metadata/finalizers"), json!(["x/b", "x/a"]));
     finalized
         .apply("b", &json!({"metadata": {"finalizers": ["x/b"]}}))
@@ -418,30 +449,30 @@ fn atomic_values_have_one_owner() {
             &json!({"spec": {"selector": {"a": "1", "b": "1"}, "externalIPs": ["1.1.1.1"]}}),
         )
         .unwrap();
+
     assert_eq!(
         object.owned_by("a applies"),
         [".spec.externalIPs", ".spec.selector"]
     );
-    let refused = object
+
+    let error = object
         .apply("b", &json!({"spec": {"selector": {"a": "1"}}}))
         .unwrap_err();
     assert!(
-        refused.message.ends_with("conflict with \"a\": .spec.selector"),
-        "{refused}"
+        error.message.ends_with("conflict with \"a\": .spec.selector"),
+        "{error}"
     );
     object
         .apply("a", &json!({"spec": {"selector": {"b": "1"}}}))
         .unwrap();
-    assert_eq!(
-        (object.at("/spec/selector"), object.at("/spec/externalIPs")),
-        (json!({"b": "1"}), Value::Null)
-    );
+    assert_eq!(object.at("/spec/selector"), json!({"b": "1"}));
+    assert_eq!(object.at("/spec/externalIPs"), Value::Null);
 }
 
 #[test]
 fn invalid_configurations_are_refused_in_kubernetes_words() {
     let mut object = Object::service();
-    for (part, words) in [
+    for (configuration, expected) in [
         (
             json!({"spec": {"foo": 1}}),
             ".spec.foo: field not declared in schema",
@@ -468,61 +499,61 @@ fn invalid_configurations_are_refused_in_kubernetes_words() {
             ".spec.ports: expected list, got &{x}",
         ),
     ] {
-        let refused = object.apply("a", &part).unwrap_err();
-        let head = "failed to create typed patch object (default/web; /v1, Kind=Service): ";
-        assert_eq!(
-            (refused.message, refused.reason),
-            (format!("{head}{words}"), Reason::Unknown)
-        );
+        let error = object.apply("a", &configuration).unwrap_err();
+        let prefix = "failed to create typed patch object (default/web; /v1, Kind=Service): ";
+        assert_eq!(error.message, format!("{prefix}{expected}"));
+        assert_eq!(error.reason, Reason::Unknown);
     }
-    let refused = object
+
+    let error = object
         .apply("a", &json!({"metadata": {"managedFields": []}}))
         .unwrap_err();
-    assert_eq!(
-        (refused.message.as_str(), refused.reason),
-        ("metadata.managedFields must be nil", Reason::BadRequest)
-    );
+    assert_eq!(error.message.as_str(), "metadata.managedFields must be nil");
+    assert_eq!(error.reason, Reason::BadRequest);
 }
 
 #[test]
 fn kubectl_migrates_from_client_side_apply_and_updates_its_annotation() {
     let mut object = Object::service();
-    let note = "kubectl.kubernetes.io/last-applied-configuration";
+    let annotation = "kubectl.kubernetes.io/last-applied-configuration";
     let last = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "default"},
         "spec": {"type": "ClusterIP", "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]},
     });
     object.update("kubectl-client-side-apply", |new| {
         *new = last.clone();
-        new["metadata"]["annotations"] = json!({note: last.to_string()});
+        new["metadata"]["annotations"] = json!({annotation: last.to_string()});
     });
-    let wanted =
+    let desired =
         json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80, "protocol": "TCP", "targetPort": 90}]}});
+
     assert_eq!(
-        object.apply("argo", &wanted).unwrap_err().reason,
+        object.apply("argo", &desired).unwrap_err().reason,
         Reason::Conflict
     );
-    object.apply("kubectl", &wanted).unwrap();
-    let told: Value = serde_json::from_str(
+
+    object.apply("kubectl", &desired).unwrap();
+    let last_applied: Value = serde_json::from_str(
         object
             .at("/metadata/annotations")
-            .get(note)
+            .get(annotation)
             .unwrap()
             .as_str()
             .unwrap(),
     )
     .unwrap();
-    assert_eq!(told["spec"], wanted["spec"]);
+
+    assert_eq!(last_applied["spec"], desired["spec"]);
+
     // Fields that others have changed since belong to them.
     object.update("kubectl-edit", |new| {
         new["spec"]["ports"][0]["targetPort"] = json!(91)
     });
-    let refused = object.apply("kubectl", &wanted).unwrap_err();
+    let error = object.apply("kubectl", &desired).unwrap_err();
+
     assert!(
-        refused
-            .message
-            .contains("conflict with \"kubectl-edit\" using v1"),
-        "{refused}"
+        error.message.contains("conflict with \"kubectl-edit\" using v1"),
+        "{error}"
     );
 }
 
@@ -534,22 +565,22 @@ fn the_oldest_updaters_are_merged() {
             new["metadata"]["labels"][format!("l{i:02}")] = json!("1")
         });
     }
-    let owners: Vec<String> = object.owners().into_iter().map(|(who, _)| who).collect();
+
+    let owners: Vec<String> = object.owners().into_iter().map(|(name, _)| name).collect();
     assert_eq!(owners.len(), 10);
-    assert_eq!(
-        (owners[0].as_str(), owners[9].as_str()),
-        ("ancient-changes updates", "m14 updates")
-    );
+    assert_eq!(owners[0].as_str(), "ancient-changes updates");
+    assert_eq!(owners[9].as_str(), "m14 updates");
     assert_eq!(object.owned_by("ancient-changes updates").len(), 7);
+}
+
+fn status_owner(version: &str, field: &str) -> Value {
+    json!({"manager": version, "operation": "Update", "apiVersion": version, "fieldsType": "FieldsV1",
+               "fieldsV1": {"f:status": {format!("f:{field}"): {}}}})
 }
 
 #[test]
 fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
-    let owner = |version: &str, field: &str| {
-        json!({"manager": version, "operation": "Update", "apiVersion": version, "fieldsType": "FieldsV1",
-               "fieldsV1": {"f:status": {format!("f:{field}"): {}}}})
-    };
-    let metadata = json!({"managedFields": [owner("v1", "a"), owner("v2", "b")]});
+    let metadata = json!({"managedFields": [status_owner("v1", "a"), status_owner("v2", "b")]});
     let live = json!({"metadata": metadata, "status": {"a": 1, "b": 2}});
     let writer = Manager::new("", Operation::Update, "v1", "");
 
@@ -568,20 +599,25 @@ fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
             &writer,
         );
         let names: Vec<&str> = owners.0.keys().map(|manager| manager.name.as_str()).collect();
+
         assert_eq!(names, expected);
     }
 }
 
 #[test]
 fn an_untyped_field_that_becomes_a_map_has_new_entries() {
-    let (scalar, map) = (json!({"a": 1}), json!({"a": {"b": 1}}));
-    let [field, entry]: [Set; 2] =
-        [&["a"][..], &["a", "b"]].map(|names| [Path::fields(names)].into_iter().collect());
+    let scalar = json!({"a": 1});
+    let map = json!({"a": {"b": 1}});
+    let field = Set::from_iter([Path::fields(&["a"])]);
+    let entry = Set::from_iter([Path::fields(&["a", "b"])]);
 
     let changes = super::merge::compare(&scalar, &map, None);
-    assert_eq!((&changes.modified, &changes.added), (&field, &entry));
+    assert_eq!(changes.modified, field);
+    assert_eq!(changes.added, entry);
+
     let changes = super::merge::compare(&map, &scalar, None);
-    assert_eq!((&changes.modified, &changes.removed), (&field, &entry));
+    assert_eq!(changes.modified, field);
+    assert_eq!(changes.removed, entry);
 }
 
 #[test]
@@ -592,7 +628,7 @@ fn some_types_of_custom_kinds_are_left_to_validation() {
     let schema = Schema::compile(&json!({"type": "object", "properties": {"spec": spec}})).unwrap();
     let kind = Object::service().kind;
 
-    for (spec, is_left) in [
+    for (spec, is_accepted) in [
         (json!({"port": []}), true),
         (json!({"port": {"a": 1}}), true),
         (json!({"address": 7}), true),
@@ -600,13 +636,15 @@ fn some_types_of_custom_kinds_are_left_to_validation() {
     ] {
         assert_eq!(
             check(kind, Some(&schema), &json!({"spec": spec})).is_ok(),
-            is_left
+            is_accepted
         );
     }
+
     let built_in = check(
         kind,
         None,
         &json!({"spec": {"ports": [{"port": 1, "targetPort": []}]}}),
     );
+
     assert!(built_in.unwrap_err().message.contains("expected any scalar"));
 }

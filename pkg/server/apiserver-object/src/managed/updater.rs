@@ -27,28 +27,28 @@ pub(crate) struct Updater<'a> {
 struct Changes<'a> {
     updater: &'a Updater<'a>,
     /// Without the reset fields.
-    own: Comparison,
+    filtered: Comparison,
     /// Including the reset fields. `None` unless `resets_one_version` is set.
-    all: Option<Comparison>,
+    unfiltered: Option<Comparison>,
     /// For each of `other_schemas`.
-    others: BTreeMap<&'a str, Comparison>,
+    by_version: BTreeMap<&'a str, Comparison>,
 }
 
 impl Changes<'_> {
-    fn of(&self, owned: &ManagedFieldsEntry) -> &Comparison {
-        if let Some(changes) = self.others.get(owned.api_version.as_str()) {
+    fn of(&self, entry: &ManagedFieldsEntry) -> &Comparison {
+        if let Some(changes) = self.by_version.get(entry.api_version.as_str()) {
             changes
-        } else if let Some(all) = &self.all
-            && owned.api_version != self.updater.api_version
+        } else if let Some(unfiltered) = &self.unfiltered
+            && entry.api_version != self.updater.api_version
         {
-            all
+            unfiltered
         } else {
-            &self.own
+            &self.filtered
         }
     }
 }
 
-pub(crate) struct Applied {
+pub(crate) struct ApplyOutcome {
     /// `None` if the object does not change.
     pub(crate) object: Option<Value>,
     pub(crate) owners: Owners,
@@ -60,13 +60,13 @@ impl Updater<'_> {
     pub(crate) fn update(&self, live: &Value, new: &Value, mut owners: Owners, manager: &Manager) -> Owners {
         self.reconcile(&mut owners);
         let changes = self.changes(live, new);
-        owners.disown(&|owned| &changes.of(owned).modified, Some(manager));
-        owners.disown(&|owned| &changes.of(owned).added, Some(manager));
-        owners.disown(&|owned| &changes.of(owned).removed, None);
+        owners.remove_fields(&|entry| &changes.of(entry).modified, Some(manager));
+        owners.remove_fields(&|entry| &changes.of(entry).added, Some(manager));
+        owners.remove_fields(&|entry| &changes.of(entry).removed, None);
 
-        let taken = changes.own.into_taken();
-        if !taken.is_empty() {
-            let owned = owners
+        let changed = changes.filtered.into_changed();
+        if !changed.is_empty() {
+            let entry = owners
                 .0
                 .entry(manager.clone())
                 .or_insert_with(|| ManagedFieldsEntry {
@@ -74,7 +74,7 @@ impl Updater<'_> {
                     api_version: self.api_version.to_string(),
                     time: None,
                 });
-            owned.fields.append(taken);
+            entry.fields.append(changed);
         }
 
         owners
@@ -92,72 +92,79 @@ impl Updater<'_> {
         mut owners: Owners,
         manager: &Manager,
         force: bool,
-    ) -> Result<Applied, Vec<Conflict>> {
+    ) -> Result<ApplyOutcome, Vec<Conflict>> {
         self.reconcile(&mut owners);
         let merged = merge(live, applied, self.schema);
         let fields = fields_of(applied, self.schema).recursive_difference(&self.reset);
         let time = owners.0.get(manager).and_then(|o| o.time.clone());
-        let owned = ManagedFieldsEntry {
+        let entry = ManagedFieldsEntry {
             fields,
             api_version: self.api_version.to_string(),
             time,
         };
 
-        let last = owners.0.insert(manager.clone(), owned);
+        let last = owners.0.insert(manager.clone(), entry);
         let new = match last {
             Some(last) if !last.fields.is_empty() => self.prune(merged, &owners, &last),
             _ => merged,
         };
 
         let changes = self.changes(live, &new);
-        let conflicts = owners.conflicts(manager, |owned| changes.of(owned).taken());
+        let conflicts = owners.conflicts(manager, |entry| changes.of(entry).changed());
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
 
-        owners.disown(&|owned| &changes.of(owned).modified, Some(manager));
-        owners.disown(&|owned| &changes.of(owned).added, Some(manager));
-        owners.disown(&|owned| &changes.of(owned).removed, Some(manager));
+        owners.remove_fields(&|entry| &changes.of(entry).modified, Some(manager));
+        owners.remove_fields(&|entry| &changes.of(entry).added, Some(manager));
+        owners.remove_fields(&|entry| &changes.of(entry).removed, Some(manager));
 
-        let object = if changes.own.is_same() { None } else { Some(new) };
-        Ok(Applied { object, owners })
+        let object = if changes.filtered.is_same() {
+            None
+        } else {
+            Some(new)
+        };
+        Ok(ApplyOutcome { object, owners })
     }
 
     fn changes(&self, live: &Value, new: &Value) -> Changes<'_> {
-        let mut own = compare(live, new, self.schema);
-        let all = if self.resets_one_version {
-            Some(own.clone())
+        let mut filtered = compare(live, new, self.schema);
+        let unfiltered = if self.resets_one_version {
+            Some(filtered.clone())
         } else {
             None
         };
-        own.exclude(&self.reset);
+        filtered.exclude(&self.reset);
 
-        let mut others = BTreeMap::new();
+        let mut by_version = BTreeMap::new();
         for (version, schema) in &self.other_schemas {
             let mut changes = compare(live, new, Some(*schema));
             if !self.resets_one_version {
                 changes.exclude(&self.reset);
             }
-            others.insert(version.as_str(), changes);
+            by_version.insert(version.as_str(), changes);
         }
 
         Changes {
             updater: self,
-            own,
-            all,
-            others,
+            filtered,
+            unfiltered,
+            by_version,
         }
     }
 
     /// Adapts the owners to the current schemas. Only those of custom kinds change.
     fn reconcile(&self, owners: &mut Owners) {
-        let Some(own @ Shape::Custom { .. }) = self.schema else {
+        let Some(current_schema @ Shape::Custom { .. }) = self.schema else {
             return;
         };
 
-        for owned in owners.0.values_mut() {
-            let schema = self.other_schemas.get(&owned.api_version).unwrap_or(&own);
-            owned.fields.collapse_atomic(*schema);
+        for entry in owners.0.values_mut() {
+            let schema = self
+                .other_schemas
+                .get(&entry.api_version)
+                .unwrap_or(&current_schema);
+            entry.fields.collapse_atomic(*schema);
         }
     }
 
@@ -165,16 +172,21 @@ impl Updater<'_> {
     fn prune(&self, merged: Value, owners: &Owners, last: &ManagedFieldsEntry) -> Value {
         let merged = &merged;
         let all = self.named_fields(merged);
-        let last = last.named(self.schema);
+        let last = last.named_fields(self.schema);
 
         // Keep the fields that other managers own or that this one still applies (`addBackOwnedItems`).
         let mut kept = self.named_fields(&remove(merged, &last, self.schema));
         kept.add_all(&owners.fields().with_named_members(self.schema));
 
-        // Keep the fields that this manager never owned, even if their parent goes (`addBackDanglingItems`).
-        let left = self.named_fields(&remove(merged, &all.difference(&kept), self.schema));
+        // Keep the fields that this manager never owned, even if their parent is removed
+        // (`addBackDanglingItems`).
+        let remaining = self.named_fields(&remove(merged, &all.difference(&kept), self.schema));
         drop(kept);
-        remove(merged, &all.difference(&left).intersection(&last), self.schema)
+        remove(
+            merged,
+            &all.difference(&remaining).intersection(&last),
+            self.schema,
+        )
     }
 
     fn named_fields(&self, object: &Value) -> Set {

@@ -27,7 +27,7 @@ fn shape(schema: &Schema) -> Shape<'_> {
     Shape::Custom {
         node: schema.root(),
         is_resource: true,
-        is_open: false,
+        preserves_unknown: false,
     }
 }
 
@@ -41,22 +41,32 @@ fn updater<'a>(api_version: &'a str, schema: &'a Schema) -> Updater<'a> {
     }
 }
 
+fn object(text: &str) -> Value {
+    json!({"spec": {"labels": {"a": text}, "tags": [text]}})
+}
+
 /// The conflicts of a second manager that changes the label and the tags of a first one.
 fn conflicts(first: &Updater<'_>, second: &Updater<'_>) -> Vec<String> {
-    let object = |text: &str| -> Value { json!({"spec": {"labels": {"a": text}, "tags": [text]}}) };
-    let [a, b] = ["a", "b"].map(|name| Manager::new(name, Operation::Apply, "", ""));
+    let a = Manager::new("a", Operation::Apply, "", "");
+    let b = Manager::new("b", Operation::Apply, "", "");
 
     let applied = first.apply(&json!({}), &object("x"), Owners::default(), &a, false);
     let owners = applied.unwrap().owners;
     let conflicts = second.apply(&object("x"), &object("y"), owners, &b, false).err();
-    let conflicts = conflicts.unwrap_or_default().into_iter();
-    let paths = conflicts.flat_map(|conflict| conflict.fields.paths());
-    paths.map(|path| path.to_string()).collect()
+
+    conflicts
+        .unwrap_or_default()
+        .into_iter()
+        .flat_map(|conflict| conflict.fields.paths())
+        .map(|path| path.to_string())
+        .collect()
 }
 
 #[test]
 fn the_owner_of_an_entry_owns_a_field_that_becomes_atomic() {
-    let (before, after) = (schema(false), schema(true));
+    let before = schema(false);
+    let after = schema(true);
+
     assert_eq!(
         conflicts(&updater("g/v1", &before), &updater("g/v1", &after)),
         [".spec.labels", ".spec.tags"]
@@ -69,11 +79,13 @@ fn conflicts_follow_the_schema_of_the_owners_version() {
         (true, &[".spec.labels", ".spec.tags"][..]),
         (false, &[".spec.labels.a"]),
     ] {
-        let (owners, writers) = (schema(is_atomic), schema(!is_atomic));
+        let owner_schema = schema(is_atomic);
+        let writer_schema = schema(!is_atomic);
         let second = Updater {
-            other_schemas: [("g/v1".to_string(), shape(&owners))].into(),
-            ..updater("g/v2", &writers)
+            other_schemas: [("g/v1".to_string(), shape(&owner_schema))].into(),
+            ..updater("g/v2", &writer_schema)
         };
-        assert_eq!(conflicts(&updater("g/v1", &owners), &second), expected);
+
+        assert_eq!(conflicts(&updater("g/v1", &owner_schema), &second), expected);
     }
 }

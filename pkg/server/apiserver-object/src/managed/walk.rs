@@ -22,9 +22,9 @@ pub(crate) enum MergeType {
     List,
 }
 
-/// The shape of these values, which have the same path. Without a schema the values decide
+/// The merge type of these values, which have the same path. Without a schema the values decide
 /// (`__untyped_deduced_`): maps are merged by key, lists are atomic.
-pub(crate) fn shape(schema: Option<Shape>, values: [Option<&Value>; 2]) -> MergeType {
+pub(crate) fn merge_type(schema: Option<Shape>, values: [Option<&Value>; 2]) -> MergeType {
     match schema.map(Shape::type_) {
         None | Some(Type::Any) if are_maps(values) => MergeType::Map,
         _ if schema.is_some_and(Shape::is_atomic) => MergeType::Leaf,
@@ -36,12 +36,12 @@ pub(crate) fn shape(schema: Option<Shape>, values: [Option<&Value>; 2]) -> Merge
 
 /// Whether there is a map, and no other value but null.
 fn are_maps(values: [Option<&Value>; 2]) -> bool {
-    let mut given = values
+    let mut present = values
         .into_iter()
         .flatten()
         .filter(|value| !value.is_null())
         .peekable();
-    given.peek().is_some() && given.all(Value::is_object)
+    present.peek().is_some() && present.all(Value::is_object)
 }
 
 /// The entries of a map that is not empty.
@@ -59,7 +59,7 @@ pub(crate) fn items(value: Option<&Value>) -> &[Value] {
         .unwrap_or_default()
 }
 
-/// The step to an item of an associative list.
+/// The path element of an item of an associative list.
 pub(crate) fn element_of(list: Option<Shape>, item: &Value) -> Result<PathElement, PathElementError> {
     match list {
         Some(list) if list.list_type() == Some("map") => PathElement::keyed(list, item),
@@ -67,12 +67,15 @@ pub(crate) fn element_of(list: Option<Shape>, item: &Value) -> Result<PathElemen
     }
 }
 
-/// The items of a list by the steps to them. Items without a step are left out.
-pub(crate) fn indexed<'a>(list: Option<Shape>, items: &'a [Value]) -> BTreeMap<PathElement, Vec<&'a Value>> {
+/// The items of a list by their path elements. Items without one are left out.
+pub(crate) fn index_items<'a>(
+    list: Option<Shape>,
+    items: &'a [Value],
+) -> BTreeMap<PathElement, Vec<&'a Value>> {
     let mut found: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for item in items {
-        if let Ok(step) = element_of(list, item) {
-            found.entry(step).or_default().push(item);
+        if let Ok(element) = element_of(list, item) {
+            found.entry(element).or_default().push(item);
         }
     }
     found
@@ -85,32 +88,32 @@ pub(crate) fn fields_of(object: &Value, schema: Option<Shape>) -> Set {
     found
 }
 
-fn collect_fields(value: &Value, schema: Option<Shape>, at: &mut Path, found: &mut Set) {
-    match shape(schema, [Some(value), None]) {
-        MergeType::Leaf => found.insert(at),
+fn collect_fields(value: &Value, schema: Option<Shape>, path: &mut Path, found: &mut Set) {
+    match merge_type(schema, [Some(value), None]) {
+        MergeType::Leaf => found.insert(path),
         MergeType::Map => {
             for (name, value) in entries(Some(value)).into_iter().flatten() {
-                let below = schema.and_then(|s| s.child(name));
-                at.within(PathElement::Field(name.clone()), |at| {
-                    collect_fields(value, below, at, found);
+                let child_schema = schema.and_then(|s| s.child(name));
+                path.with_element(PathElement::Field(name.clone()), |path| {
+                    collect_fields(value, child_schema, path, found);
                     // The keys of maps are owned along with their values, struct fields only if they are
                     // empty.
                     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                     if empty || schema.and_then(|s| s.property(name)).is_none() {
-                        found.insert(at);
+                        found.insert(path);
                     }
                 });
             }
         }
         MergeType::List => {
-            let below = schema.and_then(Shape::items);
-            for (step, same) in indexed(schema, items(Some(value))) {
-                at.within(step, |at| {
+            let child_schema = schema.and_then(Shape::items);
+            for (element, duplicates) in index_items(schema, items(Some(value))) {
+                path.with_element(element, |path| {
                     // Items with the same key are owned together.
-                    if let [one] = same[..] {
-                        collect_fields(one, below, at, found);
+                    if let [only] = duplicates[..] {
+                        collect_fields(only, child_schema, path, found);
                     }
-                    found.insert(at);
+                    found.insert(path);
                 });
             }
         }
@@ -144,12 +147,12 @@ pub(crate) fn validate(object: &Value, schema: Option<Shape>) -> Vec<String> {
 /// The results of [`validate`] as one message.
 pub(crate) fn describe(errors: &[String]) -> String {
     match errors {
-        [one] => one.clone(),
+        [only] => only.clone(),
         many => format!("errors:\n  {}", many.join("\n  ")),
     }
 }
 
-fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Errors) {
+fn check(value: &Value, schema: Option<Shape>, path: &mut Path, errors: &mut Errors) {
     let Some(schema) = schema else {
         return;
     };
@@ -160,34 +163,38 @@ fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Error
     match (schema.type_(), value) {
         (Type::Object | Type::Map, Value::Object(fields)) => {
             for (name, value) in fields {
-                at.within(PathElement::Field(name.clone()), |at| match schema.child(name) {
-                    Some(below) => check(value, Some(below), at, errors),
-                    None => errors.push(format_args!("{at}: field not declared in schema")),
+                path.with_element(PathElement::Field(name.clone()), |path| {
+                    match schema.child(name) {
+                        Some(child_schema) => check(value, Some(child_schema), path, errors),
+                        None => errors.push(format_args!("{path}: field not declared in schema")),
+                    }
                 });
             }
         }
-        (Type::List, Value::Array(items)) => check_list(items, schema, at, errors),
+        (Type::List, Value::Array(items)) => check_list(items, schema, path, errors),
         (Type::Object | Type::Map, other) => {
-            errors.push(format_args!("{at}: expected map, got &{{{}}}", go_text(other)))
+            errors.push(format_args!("{path}: expected map, got &{{{}}}", go_text(other)))
         }
-        (Type::List, other) => errors.push(format_args!("{at}: expected list, got &{{{}}}", go_text(other))),
+        (Type::List, other) => {
+            errors.push(format_args!("{path}: expected list, got &{{{}}}", go_text(other)))
+        }
         (type_, value) => {
-            if let Some(wrong) = wrong_scalar(type_, value) {
-                errors.push(format_args!("{at}: {wrong}"));
+            if let Some(message) = scalar_type_error(type_, value) {
+                errors.push(format_args!("{path}: {message}"));
             }
         }
     }
 }
 
-fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors) {
+fn check_list(items: &[Value], schema: Shape, path: &mut Path, errors: &mut Errors) {
     let associative = matches!(schema.list_type(), Some("set" | "map"));
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
-        let step = if associative {
+        let element = if associative {
             match element_of(Some(schema), item) {
-                Ok(step) => step,
+                Ok(element) => element,
                 Err(error) => {
-                    errors.push(format_args!("{at}: element {index}: {error}"));
+                    errors.push(format_args!("{path}: element {index}: {error}"));
                     continue;
                 }
             }
@@ -195,16 +202,16 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors
             PathElement::Index(i64::try_from(index).unwrap_or_default())
         };
 
-        if !seen.insert(step.clone()) {
-            errors.push(format_args!("{at}: duplicate entries for key {step}"));
+        if !seen.insert(element.clone()) {
+            errors.push(format_args!("{path}: duplicate entries for key {element}"));
             continue;
         }
-        at.within(step, |at| check(item, schema.items(), at, errors));
+        path.with_element(element, |path| check(item, schema.items(), path, errors));
     }
 }
 
 /// The error message for a scalar of the wrong type, with the value in Go's notation.
-fn wrong_scalar(type_: Type, value: &Value) -> Option<String> {
+fn scalar_type_error(type_: Type, value: &Value) -> Option<String> {
     match type_ {
         Type::Int32 | Type::Int64 | Type::Number if !value.is_number() => {
             Some(format!("expected numeric (int or float), got {}", go_type(value)))

@@ -66,12 +66,12 @@ pub fn parse(patch_kind: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>),
 
 /// 422 for a patch whose result cannot be decoded. As in kube-apiserver, the message shows a strategic patch
 /// in Go's format, and for other patches the patched object.
-pub fn unreadable(patch_kind: PatchKind, patch: &Value, new: &Value, why: &str) -> ApiError {
-    let shown = match patch_kind {
+pub fn unreadable(patch_kind: PatchKind, patch: &Value, new: &Value, detail: &str) -> ApiError {
+    let value = match patch_kind {
         PatchKind::Strategic => managed::go_text(patch),
         _ => new.to_string(),
     };
-    let error = FieldError::invalid(FieldPath::new("patch"), shown, why);
+    let error = FieldError::invalid(FieldPath::new("patch"), value, detail);
     let mut invalid = ApiError::new(Reason::Invalid, format!(" \"\" is invalid: {error}"));
     invalid.details = Some(serde_json::json!({"causes": [error.to_cause()]}));
     invalid
@@ -105,7 +105,7 @@ pub fn check_applied(kind: &Kind, patch: &Value) -> Result<(), ApiError> {
 pub fn apply(kind: &Kind, patch_kind: PatchKind, patch: &Value, current: &Value) -> Result<Value, ApiError> {
     let mut new = current.clone();
     match patch_kind {
-        PatchKind::Json => json(patch, &mut new)?,
+        PatchKind::Json => apply_json(patch, &mut new)?,
         PatchKind::Merge => json_patch::merge(&mut new, patch),
         // As in kube-apiserver: schemas of custom resources have no merge keys.
         PatchKind::Strategic if kind.is_custom() => {
@@ -126,14 +126,14 @@ pub fn apply(kind: &Kind, patch_kind: PatchKind, patch: &Value, current: &Value)
     }
 }
 
-fn json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
-    let all = patch.as_array().map(Vec::as_slice).unwrap_or_default();
-    for operation in all {
+fn apply_json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
+    let list = patch.as_array().map(Vec::as_slice).unwrap_or_default();
+    for operation in list {
         check_operation(operation)
             .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     }
 
-    operations::apply(all, document).map_err(|failure| match failure {
+    operations::apply(list, document).map_err(|failure| match failure {
         Failure::TooMany(_) => ApiError::new(Reason::RequestEntityTooLarge, failure.to_string()),
         // kube-apiserver does not say which operation failed either (errors.NewGenericServerResponse of 422).
         Failure::Test | Failure::Operation(_) => ApiError::new(

@@ -28,7 +28,7 @@ pub enum Failure {
 
 /// The total size of the values that a patch has copied so far.
 #[derive(Default)]
-struct Copied {
+struct CopyTotals {
     /// The length of the JSON, including that of moved values.
     bytes: usize,
     weight: usize,
@@ -40,7 +40,7 @@ enum Transfer {
     Move,
 }
 
-/// The last step of a path, and the object or list that it applies to. The member may not exist.
+/// The last segment of a path, and the object or list that it applies to. The member may not exist.
 struct Location<'a> {
     container: &'a mut Value,
     key: String,
@@ -52,7 +52,7 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
         return Err(Failure::TooMany(operations.len()));
     }
 
-    let mut copied = Copied::default();
+    let mut copied = CopyTotals::default();
     for operation in operations {
         let path = operation.text("path");
         let value = &operation["value"];
@@ -89,19 +89,19 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
 fn add(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
     check_depth(path, value)?;
     let location =
-        Location::find(document, path).ok_or_else(|| missing("add", "path", &format!("\"{path}\"")))?;
+        Location::find(document, path).ok_or_else(|| missing_error("add", "path", &format!("\"{path}\"")))?;
     location
         .add(value.clone())
-        .map_err(|why| failed("add", path, &why))
+        .map_err(|error| operation_error("add", path, &error))
 }
 
 fn remove(document: &mut Value, path: &str) -> anyhow::Result<()> {
-    let location =
-        Location::find(document, path).ok_or_else(|| missing("remove", "path", &format!("\"{path}\"")))?;
+    let location = Location::find(document, path)
+        .ok_or_else(|| missing_error("remove", "path", &format!("\"{path}\"")))?;
     location
         .remove()
         .map(drop)
-        .map_err(|why| failed("remove", path, &why))
+        .map_err(|error| operation_error("remove", path, &error))
 }
 
 fn replace(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
@@ -111,10 +111,10 @@ fn replace(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()
         return Ok(());
     }
 
-    let location = Location::find(document, path).ok_or_else(|| missing("replace", "path", path))?;
+    let location = Location::find(document, path).ok_or_else(|| missing_error("replace", "path", path))?;
     location
         .set(value.clone())
-        .map_err(|_| missing("replace", "key", path))
+        .map_err(|_| missing_error("replace", "key", path))
 }
 
 /// Copies or moves a value.
@@ -123,7 +123,7 @@ fn transfer(
     mode: Transfer,
     from: &str,
     path: &str,
-    copied: &mut Copied,
+    copied: &mut CopyTotals,
 ) -> anyhow::Result<()> {
     let verb = match mode {
         Transfer::Copy => "copy",
@@ -133,16 +133,18 @@ fn transfer(
         bail!("{verb} operation failed to decode from: operation, missing from field: missing value");
     }
 
-    let source = Location::find(document, from).ok_or_else(|| missing(verb, "from path", from))?;
+    let source = Location::find(document, from).ok_or_else(|| missing_error(verb, "from path", from))?;
     let value = match mode {
         Transfer::Move => {
             let key = source.key.clone();
-            source.remove().map_err(|why| failed(verb, &key, &why))?
+            source
+                .remove()
+                .map_err(|error| operation_error(verb, &key, &error))?
         }
         Transfer::Copy => {
             let value = source
                 .get()
-                .map_err(|why| anyhow!("error in copy for from: '{from}': {why}"))?;
+                .map_err(|error| anyhow!("error in copy for from: '{from}': {error}"))?;
             copied.weight += weight::of(value);
             if copied.weight > OBJECT_MEMORY_MAX {
                 bail!(
@@ -164,10 +166,11 @@ fn transfer(
         );
     }
 
-    let target = Location::find(document, path).ok_or_else(|| missing(verb, "destination path", path))?;
-    target.add(value).map_err(|why| match mode {
-        Transfer::Move => failed(verb, path, &why),
-        Transfer::Copy => anyhow!("error while adding value during copy: {why}"),
+    let target =
+        Location::find(document, path).ok_or_else(|| missing_error(verb, "destination path", path))?;
+    target.add(value).map_err(|error| match mode {
+        Transfer::Move => operation_error(verb, path, &error),
+        Transfer::Copy => anyhow!("error while adding value during copy: {error}"),
     })
 }
 
@@ -178,7 +181,9 @@ fn test(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<bool>
 
     let location = Location::find(document, path)
         .ok_or_else(|| anyhow!("test operation does not apply: is missing path: {path}: missing value"))?;
-    let found = location.get().map_err(|why| failed("test", path, &why))?;
+    let found = location
+        .get()
+        .map_err(|error| operation_error("test", path, &error))?;
     Ok(found == value)
 }
 
@@ -190,12 +195,12 @@ fn check_depth(path: &str, value: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn missing(verb: &str, what: &str, path: &str) -> anyhow::Error {
+fn missing_error(verb: &str, what: &str, path: &str) -> anyhow::Error {
     anyhow!("{verb} operation does not apply: doc is missing {what}: {path}: missing value")
 }
 
-fn failed(verb: &str, path: &str, why: &anyhow::Error) -> anyhow::Error {
-    anyhow!("error in {verb} for path: '{path}': {why}")
+fn operation_error(verb: &str, path: &str, error: &anyhow::Error) -> anyhow::Error {
+    anyhow!("error in {verb} for path: '{path}': {error}")
 }
 
 impl<'a> Location<'a> {
@@ -204,7 +209,7 @@ impl<'a> Location<'a> {
         let mut keys = path
             .split('/')
             .skip(1)
-            .map(|step| step.replace("~1", "/").replace("~0", "~"));
+            .map(|segment| segment.replace("~1", "/").replace("~0", "~"));
         let mut location = Self {
             container: document,
             key: keys.next()?,
@@ -250,7 +255,8 @@ impl<'a> Location<'a> {
         match self.container {
             Value::Array(items) if key == "-" => items.push(value),
             Value::Array(items) => {
-                integer(&key).map_err(|why| anyhow!("value was not a proper array index: '{key}': {why}"))?;
+                parse_index(&key)
+                    .map_err(|error| anyhow!("value was not a proper array index: '{key}': {error}"))?;
                 items.insert(position(&key, items.len() + 1)?, value);
             }
             object => object[key] = value,
@@ -272,19 +278,19 @@ impl<'a> Location<'a> {
 
 /// The index that a key denotes in a list of this length.
 fn position(key: &str, length: usize) -> anyhow::Result<usize> {
-    let given = integer(key)?;
-    let index = match usize::try_from(given) {
+    let signed_index = parse_index(key)?;
+    let index = match usize::try_from(signed_index) {
         Ok(index) => Some(index),
-        Err(_) => length.checked_add_signed(given),
+        Err(_) => length.checked_add_signed(signed_index),
     };
 
     match index {
         Some(index) if index < length => Ok(index),
-        _ => bail!("Unable to access invalid index: {given}: invalid index referenced"),
+        _ => bail!("Unable to access invalid index: {signed_index}: invalid index referenced"),
     }
 }
 
-fn integer(key: &str) -> anyhow::Result<isize> {
+fn parse_index(key: &str) -> anyhow::Result<isize> {
     key.parse()
         .map_err(|_| anyhow!("strconv.Atoi: parsing {key:?}: invalid syntax"))
 }

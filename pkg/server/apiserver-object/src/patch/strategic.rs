@@ -29,7 +29,7 @@ pub(crate) enum StrategicError {
     #[error("map: {item} does not contain declared merge key: {key}")]
     KeyMissing { item: String, key: String },
     #[error("the directive {0} must be a list")]
-    NoList(String),
+    NotAList(String),
     #[error("{0} must list all fields of the patch")]
     RetainKeys(&'static str),
     #[error(
@@ -70,7 +70,7 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
     for (key, value) in patch {
         if let Some(list) = key.strip_prefix(DELETE_FROM) {
             let Value::Array(deleted) = value else {
-                return Err(StrategicError::NoList(key));
+                return Err(StrategicError::NotAList(key));
             };
             if let Some(Value::Array(items)) = original.get_mut(list) {
                 let deleted: HashSet<Value> = deleted.into_iter().collect();
@@ -79,14 +79,14 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
             continue;
         }
 
-        let below = schema.and_then(|s| s.child(&key));
+        let child_schema = schema.and_then(|s| s.child(&key));
         let merged = match (original.remove(&key), value) {
             (_, Value::Null) => continue,
-            (Some(Value::Object(old)), Value::Object(new)) if !replaces(below) => {
-                Value::Object(merge_maps(old, new, below)?)
+            (Some(Value::Object(old)), Value::Object(new)) if !has_replace_strategy(child_schema) => {
+                Value::Object(merge_maps(old, new, child_schema)?)
             }
-            (Some(Value::Array(old)), Value::Array(new)) if below.is_some_and(SchemaNode::merges) => {
-                Value::Array(merge_lists(old, new, None, below, &key)?)
+            (Some(Value::Array(old)), Value::Array(new)) if child_schema.is_some_and(SchemaNode::merges) => {
+                Value::Array(merge_lists(old, new, None, child_schema, &key)?)
             }
             // Kubernetes ignores a map with a directive if there is nothing to apply it to.
             (None, new) if new.get(PATCH).is_some() => continue,
@@ -98,7 +98,7 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
     Ok(original)
 }
 
-fn replaces(schema: Option<SchemaNode>) -> bool {
+fn has_replace_strategy(schema: Option<SchemaNode>) -> bool {
     schema.is_some_and(|s| s.patch_strategies().any(|s| s == "replace"))
 }
 
@@ -108,7 +108,7 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<()> {
         return Ok(());
     };
     let Value::Array(keys) = list else {
-        return Err(StrategicError::NoList(RETAIN_KEYS.to_string()));
+        return Err(StrategicError::NotAList(RETAIN_KEYS.to_string()));
     };
 
     let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
@@ -131,14 +131,14 @@ fn set_orders(original: &mut Object, patch: &mut Object, schema: Option<SchemaNo
         .collect();
     for directive in directives {
         let Some(Value::Array(order)) = patch.remove(&directive) else {
-            return Err(StrategicError::NoList(directive));
+            return Err(StrategicError::NotAList(directive));
         };
 
         let name = directive.trim_start_matches(ELEMENT_ORDER);
-        let below = schema.and_then(|s| s.child(name));
-        let key = below.and_then(SchemaNode::merge_key);
-        let change = match patch.remove(name) {
-            Some(Value::Array(change)) => change,
+        let child_schema = schema.and_then(|s| s.child(name));
+        let key = child_schema.and_then(SchemaNode::merge_key);
+        let patch_items = match patch.remove(name) {
+            Some(Value::Array(patch_items)) => patch_items,
             // `ports: null` with an order deletes the list.
             Some(Value::Null) => {
                 original.remove(name);
@@ -151,25 +151,25 @@ fn set_orders(original: &mut Object, patch: &mut Object, schema: Option<SchemaNo
             None => Vec::new(),
         };
 
-        if !follows(&change, &order, key) {
+        if !matches_order(&patch_items, &order, key) {
             return Err(StrategicError::Order(name.to_string()));
         }
 
         let before = match original.remove(name) {
             Some(Value::Array(items)) => items,
-            None if change.is_empty() => continue,
+            None if patch_items.is_empty() => continue,
             _ => Vec::new(),
         };
-        let merged = merge_lists(before, change, Some(&order), below, name)?;
+        let merged = merge_lists(before, patch_items, Some(&order), child_schema, name)?;
         original.insert(name.to_string(), Value::Array(merged));
     }
     Ok(())
 }
 
 /// Whether the items of a patch are in the order that the patch gives.
-fn follows(change: &[Value], order: &[Value], key: Option<&str>) -> bool {
+fn matches_order(patch_items: &[Value], order: &[Value], key: Option<&str>) -> bool {
     let mut rest = order.iter();
-    change
+    patch_items
         .iter()
         .filter(|item| item.get(PATCH).is_none())
         .all(|item| rest.any(|o| identity(o, key) == identity(item, key)))
@@ -183,8 +183,8 @@ fn identity<'a>(item: &'a Value, key: Option<&str>) -> &'a Value {
 /// The first position of each identity in a list.
 fn positions<'a>(list: impl IntoIterator<Item = &'a Value>, key: Option<&str>) -> Positions {
     let mut positions = Positions::new();
-    for (at, item) in list.into_iter().enumerate() {
-        positions.entry(identity(item, key).clone()).or_insert(at);
+    for (index, item) in list.into_iter().enumerate() {
+        positions.entry(identity(item, key).clone()).or_insert(index);
     }
     positions
 }
@@ -195,7 +195,7 @@ fn position_in(positions: &Positions, item: &Value, key: Option<&str>) -> Option
 
 /// Sorts the items that `order` names. The others keep their position in `before` relative to those, where
 /// possible.
-fn ordered(items: Vec<Value>, order: &Positions, before: &Positions, key: Option<&str>) -> Vec<Value> {
+fn sort_items(items: Vec<Value>, order: &Positions, before: &Positions, key: Option<&str>) -> Vec<Value> {
     let (mut named, mut others): (Vec<Value>, Vec<Value>) = items
         .into_iter()
         .partition(|item| position_in(order, item, key).is_some());
@@ -205,9 +205,9 @@ fn ordered(items: Vec<Value>, order: &Positions, before: &Positions, key: Option
     let mut merged = Vec::with_capacity(named.len() + others.len());
     let mut others = others.into_iter().peekable();
     for item in named {
-        if let Some(at) = position_in(before, &item, key) {
+        if let Some(index) = position_in(before, &item, key) {
             while let Some(other) =
-                others.next_if(|other| position_in(before, other, key).is_some_and(|other| other < at))
+                others.next_if(|other| position_in(before, other, key).is_some_and(|other| other < index))
             {
                 merged.push(other);
             }
@@ -258,8 +258,8 @@ fn merge_lists(
             return Err(key_missing(&item, key));
         }
 
-        if let Some(&at) = slots.get(identity(&item, key)) {
-            original[at] = merge(original[at].take(), item, schema.and_then(SchemaNode::items))?;
+        if let Some(&index) = slots.get(identity(&item, key)) {
+            original[index] = merge(original[index].take(), item, schema.and_then(SchemaNode::items))?;
         } else {
             slots.insert(identity(&item, key).clone(), original.len());
             original.push(without_directives(item));
@@ -267,7 +267,7 @@ fn merge_lists(
     }
 
     let before = positions(original.iter().take(existing), key);
-    Ok(ordered(original, &order, &before, key))
+    Ok(sort_items(original, &order, &before, key))
 }
 
 /// Applies the `$patch` items of a list. Returns whether the patch replaces the list.

@@ -38,6 +38,7 @@ fn kubectl_apply_replaces_a_port() {
         "$setElementOrder/ports": [{"port": 82}, {"port": 81}],
         "ports": [{"name": "c", "port": 82}, {"$patch": "delete", "port": 80}],
     }});
+
     assert_eq!(
         strategic(current, patch),
         ports(json!([{"name": "c", "port": 82}, {"name": "b", "port": 81, "nodePort": 30081}]))
@@ -75,11 +76,13 @@ fn directives_replace_and_delete() {
         strategic(current.clone(), patch),
         json!({"spec": {"selector": {"app": "c"}}})
     );
+
     let patch = json!({"spec": {"selector": {"$patch": "delete"}}});
     assert_eq!(
         strategic(current.clone(), patch),
         json!({"spec": {"selector": {}}})
     );
+
     let patch = json!({"spec": {"selector": {"$patch": "burn"}}});
     assert!(apply(service(), PatchKind::Strategic, &patch, &current).is_err());
 }
@@ -100,10 +103,12 @@ fn lists_of_plain_values_are_sets() {
     let patch = json!({"metadata": {
         "$deleteFromPrimitiveList/finalizers": ["a"], "$setElementOrder/finalizers": ["c", "b"], "finalizers": ["c"],
     }});
+
     assert_eq!(
         strategic(current.clone(), patch),
         json!({"metadata": {"finalizers": ["c", "b"]}})
     );
+
     let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["b"]}});
     assert_eq!(
         strategic(current, patch),
@@ -111,50 +116,58 @@ fn lists_of_plain_values_are_sets() {
     );
 }
 
+fn pod_with_volume(volume: Value) -> Value {
+    json!({"spec": {"volumes": [volume]}})
+}
+
 #[test]
 fn retained_keys_drop_the_other_half_of_a_union() {
     let pod = registry::by_resource("", "v1", "pods").unwrap();
-    let volume = |v: Value| json!({"spec": {"volumes": [v]}});
-    let current = volume(json!({"name": "v", "emptyDir": {}}));
-    let patch =
-        volume(json!({"name": "v", "$retainKeys": ["name", "configMap"], "configMap": {"name": "c"}}));
+    let current = pod_with_volume(json!({"name": "v", "emptyDir": {}}));
+    let patch = pod_with_volume(
+        json!({"name": "v", "$retainKeys": ["name", "configMap"], "configMap": {"name": "c"}}),
+    );
+
     assert_eq!(
         apply(pod, PatchKind::Strategic, &patch, &current).unwrap(),
-        volume(json!({"name": "v", "configMap": {"name": "c"}}))
+        pod_with_volume(json!({"name": "v", "configMap": {"name": "c"}}))
     );
-    let patch = volume(json!({"name": "v", "$retainKeys": ["name"], "configMap": {"name": "c"}}));
+
+    let patch = pod_with_volume(json!({"name": "v", "$retainKeys": ["name"], "configMap": {"name": "c"}}));
     assert!(apply(pod, PatchKind::Strategic, &patch, &current).is_err());
 }
 
 #[test]
 fn items_without_the_key_are_refused() {
     let patch = ports(json!([{"name": "x"}]));
-    let refused = apply(
+    let error = apply(
         service(),
         PatchKind::Strategic,
         &patch,
         &ports(json!([{"port": 1}])),
     )
     .unwrap_err();
+
     assert!(
-        refused
+        error
             .message
             .contains("does not contain declared merge key: port"),
-        "{refused}"
+        "{error}"
     );
 }
 
 #[test]
 fn custom_resources_take_no_strategic_patches() {
     let pool = registry::by_kind("metallb.io/v1beta1", "IPAddressPool").unwrap();
-    let refused = apply(
+    let error = apply(
         pool,
         PatchKind::Strategic,
         &json!({}),
         &json!({"metadata": {"name": "p"}}),
     )
     .unwrap_err();
-    assert_eq!(refused.reason, Reason::UnsupportedMediaType);
+
+    assert_eq!(error.reason, Reason::UnsupportedMediaType);
 }
 
 #[test]
@@ -165,10 +178,12 @@ fn json_patches_treat_a_missing_member_or_value_as_null() {
         {"op": "replace", "path": "/spec/a~1b", "value": 1},
         {"op": "replace", "path": "/spec/c"},
     ]);
+
     assert_eq!(
         json_patch(&current, operations).unwrap(),
         json!({"spec": {"list": [1], "a/b": 1, "c": null}})
     );
+
     for operation in [
         json!({"op": "replace", "path": "/status/a", "value": 1}),
         json!({"op": "replace", "path": "/spec/list/1", "value": 1}),
@@ -186,6 +201,7 @@ fn negative_indices_count_from_the_end() {
         {"op": "add", "path": "/list/-1", "value": 3},
         {"op": "remove", "path": "/list/-3"},
     ]);
+
     assert_eq!(
         json_patch(&json!({"list": [1, 2]}), operations).unwrap(),
         json!({"list": [2, 3]})
@@ -195,17 +211,19 @@ fn negative_indices_count_from_the_end() {
 #[test]
 fn json_patches_fail_as_a_whole_and_say_why() {
     let current = json!({"metadata": {"labels": {"a": "1"}}});
-    let good = json!([{"op": "replace", "path": "/metadata/labels/a", "value": "2"}]);
+    let valid = json!([{"op": "replace", "path": "/metadata/labels/a", "value": "2"}]);
     assert_eq!(
-        apply(service(), PatchKind::Json, &good, &current).unwrap(),
+        apply(service(), PatchKind::Json, &valid, &current).unwrap(),
         json!({"metadata": {"labels": {"a": "2"}}})
     );
-    let bad = json!([{"op": "test", "path": "/metadata/labels/a", "value": "9"}]);
-    let refused = apply(service(), PatchKind::Json, &bad, &current).unwrap_err();
-    assert_eq!(refused.reason, Reason::Invalid);
+
+    let failing_test = json!([{"op": "test", "path": "/metadata/labels/a", "value": "9"}]);
+    let error = apply(service(), PatchKind::Json, &failing_test, &current).unwrap_err();
+    assert_eq!(error.reason, Reason::Invalid);
     assert!(apply(service(), PatchKind::Json, &json!([{"op": "fly"}]), &current).is_err());
-    let nothing = json!([{"op": "replace", "path": "", "value": null}]);
-    assert!(apply(service(), PatchKind::Json, &nothing, &current).is_err());
+
+    let null_document = json!([{"op": "replace", "path": "", "value": null}]);
+    assert!(apply(service(), PatchKind::Json, &null_document, &current).is_err());
 }
 
 proptest::proptest! {
@@ -219,19 +237,20 @@ proptest::proptest! {
             json!({"port": port, "targetPort": target})
         };
         let once = strategic(current.clone(), ports(json!([item.clone()])));
+
         proptest::prop_assert_eq!(&strategic(once.clone(), ports(json!([item]))), &once);
         proptest::prop_assert_eq!(&strategic(current.clone(), json!({})), &current);
     }
 
     /// Hostile patches do not crash the server.
     #[test]
-    fn no_patch_panics(text in r#"[\[\]{}:,"$a-z/0-9 ]{0,80}"#, deep in 0..4usize) {
+    fn no_patch_panics(text in r#"[\[\]{}:,"$a-z/0-9 ]{0,80}"#, directive in 0..4usize) {
         let directives = ["$patch", "$retainKeys", "$setElementOrder/ports", "$deleteFromPrimitiveList/ports"];
         if let Ok(value) = serde_json::from_str::<Value>(&text) {
-            for how in [PatchKind::Json, PatchKind::Merge, PatchKind::Strategic] {
-                _ = apply(service(), how, &value, &ports(json!([{"port": 1}])));
-                let patch = json!({"spec": {directives[deep]: value.clone(), "ports": value.clone()}});
-                _ = apply(service(), how, &patch, &ports(json!([{"port": 1}])));
+            for patch_kind in [PatchKind::Json, PatchKind::Merge, PatchKind::Strategic] {
+                _ = apply(service(), patch_kind, &value, &ports(json!([{"port": 1}])));
+                let patch = json!({"spec": {directives[directive]: value.clone(), "ports": value.clone()}});
+                _ = apply(service(), patch_kind, &patch, &ports(json!([{"port": 1}])));
             }
         }
     }
@@ -239,12 +258,13 @@ proptest::proptest! {
 
 #[test]
 fn a_missing_merge_key_is_reported_in_gos_format() {
-    let kind = svcnet_api::registry::by_kind("v1", "Service").unwrap();
-    let patch = serde_json::json!({"spec": {"ports": [{"name": "x", "targetPort": null, "more": [1, "a"]}]}});
-    let current = serde_json::json!({"spec": {"ports": [{"port": 80}]}});
-    let refused = super::apply(kind, super::PatchKind::Strategic, &patch, &current).unwrap_err();
+    let kind = service();
+    let patch = json!({"spec": {"ports": [{"name": "x", "targetPort": null, "more": [1, "a"]}]}});
+    let current = json!({"spec": {"ports": [{"port": 80}]}});
+    let error = apply(kind, PatchKind::Strategic, &patch, &current).unwrap_err();
+
     assert_eq!(
-        refused.message,
+        error.message,
         "map: map[more:[1 a] name:x targetPort:<nil>] does not contain declared merge key: port"
     );
 }
@@ -261,38 +281,46 @@ fn a_move_that_fails_half_way_is_refused() {
         {"op": "remove", "path": "/spec/ports/1"},
         {"op": "move", "from": "/spec/ports/0", "path": "/spec/ports/1"},
     ]);
-    let refused = json_patch(&current, operations).unwrap_err();
-    assert_eq!(refused.reason, Reason::Invalid);
+    let error = json_patch(&current, operations).unwrap_err();
+
+    assert_eq!(error.reason, Reason::Invalid);
+}
+
+/// A patch that nests `spec` one level deeper, this many times.
+fn nesting_patch(times: usize) -> Value {
+    let wrap = [
+        json!({"op": "add", "path": "/new", "value": {}}),
+        json!({"op": "move", "from": "/spec", "path": "/new/spec"}),
+        json!({"op": "move", "from": "/new", "path": "/spec"}),
+    ];
+    std::iter::repeat_n(wrap, times).flatten().collect()
 }
 
 #[test]
 fn patches_cannot_exhaust_stack_or_memory() {
     let current = json!({"spec": {"a": "text"}});
-    let doubled: Vec<Value> = (0..40)
+    let copies: Vec<Value> = (0..40)
         .map(|number| json!({"op": "copy", "from": "/spec", "path": format!("/spec/a{number}")}))
         .collect();
+
     assert_eq!(
-        json_patch(&current, doubled.into()).unwrap_err().reason,
+        json_patch(&current, copies.into()).unwrap_err().reason,
         Reason::Invalid
     );
-    let wrapped = |times: usize| -> Value {
-        let wrap = [
-            json!({"op": "add", "path": "/new", "value": {}}),
-            json!({"op": "move", "from": "/spec", "path": "/new/spec"}),
-            json!({"op": "move", "from": "/new", "path": "/spec"}),
-        ];
-        std::iter::repeat_n(wrap, times).flatten().collect()
-    };
-    // The object, `spec`, and what comes around it.
-    let most = crate::DEPTH_MAX - 2;
-    let deepest = json_patch(&current, wrapped(most)).unwrap();
-    assert!(crate::nests_deeper(&deepest, crate::DEPTH_MAX - 1) && crate::check_depth(&deepest).is_ok());
+
+    // The object and `spec` take two levels.
+    let nesting_max = crate::DEPTH_MAX - 2;
+    let deepest = json_patch(&current, nesting_patch(nesting_max)).unwrap();
+    assert!(crate::nests_deeper(&deepest, crate::DEPTH_MAX - 1));
+    assert!(crate::check_depth(&deepest).is_ok());
     assert_eq!(
-        json_patch(&current, wrapped(most + 1)).unwrap_err().reason,
+        json_patch(&current, nesting_patch(nesting_max + 1))
+            .unwrap_err()
+            .reason,
         Reason::Invalid
     );
     assert_eq!(
-        json_patch(&current, wrapped(3000)).unwrap_err().reason,
+        json_patch(&current, nesting_patch(3000)).unwrap_err().reason,
         Reason::Invalid
     );
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
-use super::pod::{Pod, Violation, named, plural, quoted, sorted, uses_phrase};
+use super::pod::{Pod, Violation, noun_phrase, plural, quote_list, sorted_unique, uses_phrase};
 
 const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
@@ -58,7 +58,7 @@ fn allows(table: &[(&str, u64)], value: &str, minor: u64) -> bool {
 }
 
 /// The type of a seccomp or AppArmor profile that is set and does not confine.
-fn unconfined(profile: &Value) -> Option<&str> {
+fn unconfined_type(profile: &Value) -> Option<&str> {
     let type_ = profile.text("type");
     if profile.is_null() || matches!(type_, "Localhost" | "RuntimeDefault") {
         return None;
@@ -72,15 +72,16 @@ fn is_allowed_app_armor_annotation(value: &str) -> bool {
 
 pub(super) fn app_armor(pod: Pod<'_>) -> Option<Violation> {
     let mut owners = Vec::new();
-    if let Some(contexts) = pod.owners_with(|context| unconfined(&context["appArmorProfile"]).is_some()) {
+    if let Some(contexts) = pod.owners_with(|context| unconfined_type(&context["appArmorProfile"]).is_some())
+    {
         owners.push(contexts);
     }
-    let mut values = sorted(
+    let mut values = sorted_unique(
         pod.contexts()
-            .filter_map(|context| unconfined(&context["appArmorProfile"])),
+            .filter_map(|context| unconfined_type(&context["appArmorProfile"])),
     );
 
-    let annotations = sorted(
+    let annotations = sorted_unique(
         pod.metadata
             .entries("annotations")
             .filter(|(key, value)| {
@@ -100,7 +101,7 @@ pub(super) fn app_armor(pod: Pod<'_>) -> Option<Violation> {
     };
 
     let owners = owners.join(" and ");
-    let values = quoted(&values);
+    let values = quote_list(&values);
     let detail = format!("{owners} must not set AppArmor profile type to {values}");
     Some(Violation::new(reason, detail))
 }
@@ -135,7 +136,7 @@ pub(super) fn host_path_volumes(pod: Pod<'_>) -> Option<Violation> {
         return None;
     }
 
-    Some(Violation::new("hostPath volumes", named("volume", &names)))
+    Some(Violation::new("hostPath volumes", noun_phrase("volume", &names)))
 }
 
 pub(super) fn host_ports(pod: Pod<'_>) -> Option<Violation> {
@@ -153,7 +154,7 @@ pub(super) fn host_ports(pod: Pod<'_>) -> Option<Violation> {
     }
 
     // Kubernetes sorts them as strings.
-    let ports = sorted(pod.containers().flat_map(ports_of).map(|port| port.to_string()));
+    let ports = sorted_unique(pod.containers().flat_map(ports_of).map(|port| port.to_string()));
     let uses_phrase = uses_phrase("container", &names);
     let noun = plural("hostPort", ports.len());
     Some(Violation::new(
@@ -174,13 +175,13 @@ pub(super) fn probe_hosts(pod: Pod<'_>) -> Option<Violation> {
             .filter(|host| !host.is_empty())
     }
 
-    let names = sorted(pod.container_names(|container| hosts_of(container).next().is_some()));
+    let names = sorted_unique(pod.container_names(|container| hosts_of(container).next().is_some()));
     if names.is_empty() {
         return None;
     }
 
     let reason = "probe or lifecycle host";
-    let hosts = named(reason, &sorted(pod.containers().flat_map(hosts_of)));
+    let hosts = noun_phrase(reason, &sorted_unique(pod.containers().flat_map(hosts_of)));
     Some(Violation::new(
         reason,
         format!("{} {hosts}", uses_phrase("container", &names)),
@@ -194,12 +195,12 @@ pub(super) fn privileged(pod: Pod<'_>) -> Option<Violation> {
 }
 
 pub(super) fn proc_mount(pod: Pod<'_>) -> Option<Violation> {
-    fn forbidden(context: &Value) -> Option<&str> {
+    fn forbidden_mount(context: &Value) -> Option<&str> {
         context["procMount"].as_str().filter(|mount| *mount != "Default")
     }
 
-    let containers = pod.containers_with(|context| forbidden(context).is_some())?;
-    let values = quoted(&sorted(pod.contexts().filter_map(forbidden)));
+    let containers = pod.containers_with(|context| forbidden_mount(context).is_some())?;
+    let values = quote_list(&sorted_unique(pod.contexts().filter_map(forbidden_mount)));
     let detail = format!("{containers} must not set securityContext.procMount to {values}");
     Some(Violation::new("procMount", detail))
 }
@@ -216,13 +217,13 @@ pub(super) fn se_linux(pod: Pod<'_>, minor: u64) -> Option<Violation> {
     })?;
 
     let mut problems = Vec::new();
-    let types = sorted(
+    let types = sorted_unique(
         pod.contexts()
             .map(|context| option(context, "type"))
             .filter(|type_| !allows(&SE_LINUX_TYPES, type_, minor)),
     );
     if !types.is_empty() {
-        problems.push(named("type", &types));
+        problems.push(noun_phrase("type", &types));
     }
     for field in ["user", "role"] {
         if pod.contexts().any(|context| !option(context, field).is_empty()) {
@@ -255,18 +256,18 @@ pub(super) fn seccomp_annotations(pod: Pod<'_>) -> Option<Violation> {
         return None;
     }
 
-    let forbidden = sorted(forbidden);
+    let forbidden = sorted_unique(forbidden);
     let noun = plural("annotation", forbidden.len());
     let detail = format!("forbidden {noun} {}", forbidden.join(", "));
     Some(Violation::new("seccompProfile", detail))
 }
 
 pub(super) fn seccomp(pod: Pod<'_>) -> Option<Violation> {
-    let owners = pod.owners_with(|context| unconfined(&context["seccompProfile"]).is_some())?;
+    let owners = pod.owners_with(|context| unconfined_type(&context["seccompProfile"]).is_some())?;
     let types = pod
         .contexts()
-        .filter_map(|context| unconfined(&context["seccompProfile"]));
-    let types = quoted(&sorted(types));
+        .filter_map(|context| unconfined_type(&context["seccompProfile"]));
+    let types = quote_list(&sorted_unique(types));
     let detail = format!("{owners} must not set securityContext.seccompProfile.type to {types}");
     Some(Violation::new("seccompProfile", detail))
 }

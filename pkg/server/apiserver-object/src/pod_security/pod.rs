@@ -53,7 +53,7 @@ impl<'a> Pod<'a> {
         if names.is_empty() {
             return None;
         }
-        Some(named("container", &names))
+        Some(noun_phrase("container", &names))
     }
 
     /// `pod and container "a"`: the owners of the violating security contexts, if any.
@@ -73,7 +73,7 @@ impl<'a> Pod<'a> {
         let forbidden = self
             .contexts()
             .flat_map(|context| added_capabilities(context, allowed));
-        let capabilities = quoted(&sorted(forbidden));
+        let capabilities = quote_list(&sorted_unique(forbidden));
 
         Some(format!(
             "{containers} must not include {capabilities} in securityContext.capabilities.add"
@@ -103,12 +103,12 @@ fn added_capabilities<'a>(context: &'a Value, allowed: &[&str]) -> impl Iterator
 }
 
 /// Sorts and removes duplicates.
-pub(super) fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+pub(super) fn sorted_unique<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     BTreeSet::from_iter(items).into_iter().collect()
 }
 
 /// `"a", "b"`
-pub(super) fn quoted(names: &[&str]) -> String {
+pub(super) fn quote_list(names: &[&str]) -> String {
     format!("\"{}\"", names.join("\", \""))
 }
 
@@ -117,12 +117,12 @@ pub(super) fn plural(noun: &str, count: usize) -> String {
 }
 
 /// `volume "a"` or `volumes "a", "b"`
-pub(super) fn named(noun: &str, names: &[&str]) -> String {
-    format!("{} {}", plural(noun, names.len()), quoted(names))
+pub(super) fn noun_phrase(noun: &str, names: &[&str]) -> String {
+    format!("{} {}", plural(noun, names.len()), quote_list(names))
 }
 
 /// `volume "a" uses` or `volumes "a", "b" use`
 pub(super) fn uses_phrase(noun: &str, names: &[&str]) -> String {
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    format!("{} {verb}", named(noun, names))
+    format!("{} {verb}", noun_phrase(noun, names))
 }

@@ -4,7 +4,7 @@ use serde_json::Value;
 use svcnet_api::Fields as _;
 
 use super::baseline;
-use super::pod::{Pod, Violation, named, sorted, uses_phrase};
+use super::pod::{Pod, Violation, noun_phrase, sorted_unique, uses_phrase};
 
 const VOLUME_TYPES: [&str; 9] = [
     "configMap",
@@ -69,7 +69,7 @@ pub(super) fn volume_types(pod: Pod<'_>) -> Option<Violation> {
         return None;
     }
 
-    let types = named("restricted volume type", &sorted(types));
+    let types = noun_phrase("restricted volume type", &sorted_unique(types));
     let detail = format!("{} {types}", uses_phrase("volume", &names));
     Some(Violation::new("restricted volume types", detail))
 }

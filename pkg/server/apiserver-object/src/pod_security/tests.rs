@@ -19,12 +19,12 @@ fn modes(labels: &[(&str, &str)]) -> String {
     format!("{enforce} {audit} {warn} {}", errors.len())
 }
 
-/// `answers.json` has the answers of kube-apiserver 1.34.3 to each pod, by enforced standard. Where a
-/// later version answers differently, the standard is pinned to v1.34.
+/// `answers.json` has the responses of kube-apiserver 1.34.3 to each pod, by enforced standard. Where a
+/// later version responds differently, the standard is pinned to v1.34.
 #[test]
 fn denials_are_those_of_kube_apiserver() {
-    let answers: BTreeMap<String, Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
-    for (name, case) in answers {
+    let cases: BTreeMap<String, Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
+    for (name, case) in cases {
         for (standard, denial) in case["denials"].as_object().unwrap() {
             let (level, version) = standard.split_once(':').unwrap();
             let policy = policy(&[("enforce", level), ("enforce-version", version)]);
@@ -44,11 +44,13 @@ fn warn_follows_enforce_unless_it_has_a_label() {
         modes(&[]),
         "privileged:latest privileged:latest privileged:latest 0"
     );
+
     let mut labels = vec![("enforce", "baseline"), ("enforce-version", "v1.30")];
     assert_eq!(
         modes(&labels),
         "baseline:v1.30 privileged:latest baseline:v1.30 0"
     );
+
     labels.push(("warn", "privileged"));
     assert_eq!(
         modes(&labels),
@@ -63,6 +65,7 @@ fn invalid_labels_fail_closed_for_enforcement_only() {
         modes(&labels),
         "restricted:latest privileged:latest privileged:latest 3"
     );
+
     for version in [
         "",
         "1.30",
@@ -85,6 +88,7 @@ fn invalid_labels_fail_closed_for_enforcement_only() {
         &policy(&labels),
         &json!({"spec": {"containers": [{"name": "c"}]}}),
     );
+
     assert!(verdict.denial.is_some());
     assert_eq!(verdict.annotations[0].0, "error");
 }
@@ -118,6 +122,7 @@ fn a_user_namespace_relaxes_checks_since_1_35() {
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
     });
     let as_root = "procMount, runAsNonRoot != true, runAsUser=0";
+
     for (level, version, host_users, expected) in [
         ("baseline", "latest", false, ""),
         ("baseline", "latest", true, "procMount"),
@@ -130,8 +135,9 @@ fn a_user_namespace_relaxes_checks_since_1_35() {
         let standard = policy(&[("enforce", level), ("enforce-version", version)]).enforce;
         let reasons: Vec<&str> = violations(standard, &pod)
             .iter()
-            .map(|each| each.reason)
+            .map(|violation| violation.reason)
             .collect();
+
         assert_eq!(reasons.join(", "), expected, "{standard} {host_users}");
     }
 }

@@ -88,11 +88,13 @@ enum Content<'a> {
     Bytes(&'a [u8]),
 }
 
-fn malformed(why: &str) -> ApiError {
-    ApiError::bad_request(format!("the body is not a Kubernetes object in protobuf: {why}"))
+fn malformed(reason: &str) -> ApiError {
+    ApiError::bad_request(format!(
+        "the body is not a Kubernetes object in protobuf: {reason}"
+    ))
 }
 
-fn undecodable(_: prost::DecodeError) -> ApiError {
+fn decode_error(_: prost::DecodeError) -> ApiError {
     malformed("it is truncated or malformed")
 }
 
@@ -101,9 +103,9 @@ fn for_each<'a>(
     mut visit: impl FnMut(u32, Content<'a>) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
     while !bytes.is_empty() {
-        let (number, wire) = decode_key(&mut bytes).map_err(undecodable)?;
+        let (number, wire) = decode_key(&mut bytes).map_err(decode_error)?;
         let content = match wire {
-            WireType::Varint => Content::Varint(decode_varint(&mut bytes).map_err(undecodable)?),
+            WireType::Varint => Content::Varint(decode_varint(&mut bytes).map_err(decode_error)?),
             WireType::SixtyFourBit => {
                 let (head, rest) = bytes
                     .split_first_chunk()
@@ -112,7 +114,7 @@ fn for_each<'a>(
                 Content::Fixed64(u64::from_le_bytes(*head))
             }
             WireType::LengthDelimited => {
-                let length = decode_varint(&mut bytes).map_err(undecodable)?;
+                let length = decode_varint(&mut bytes).map_err(decode_error)?;
                 let length = usize::try_from(length).map_err(|_| malformed("a length is out of range"))?;
                 let (head, rest) = bytes
                     .split_at_checked(length)
@@ -198,7 +200,7 @@ fn map_entry(type_: Type, content: Content<'_>, depth: usize) -> Result<(String,
 
     let value = match (value, type_) {
         (Some(value), _) => value,
-        (None, Type::Message(_) | Type::Texts) => value_to_json(type_, Content::Bytes(&[]), depth)?,
+        (None, Type::Message(_) | Type::Strings) => value_to_json(type_, Content::Bytes(&[]), depth)?,
         (None, _) => Value::String(String::new()),
     };
     Ok((key, value))
@@ -216,7 +218,7 @@ fn value_to_json(type_: Type, content: Content<'_>, depth: usize) -> Result<Valu
         (Type::IntOrString, Content::Bytes(bytes)) => scalar::int_or_string(bytes)?,
         (Type::Quantity, Content::Bytes(bytes)) => scalar::quantity(bytes)?,
         (Type::Json, Content::Bytes(bytes)) => scalar::json(bytes)?,
-        (Type::Texts, Content::Bytes(bytes)) => scalar::texts(bytes)?,
+        (Type::Strings, Content::Bytes(bytes)) => scalar::strings(bytes)?,
         (Type::Int32 | Type::Int64, Content::Varint(bits)) => bits.cast_signed().into(),
         (Type::Bool, Content::Varint(bits)) => (bits != 0).into(),
         (Type::Double, Content::Fixed64(bits)) => scalar::double(bits)?,

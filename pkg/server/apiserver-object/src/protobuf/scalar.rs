@@ -82,17 +82,17 @@ pub(super) fn json(bytes: &[u8]) -> Result<Value, ApiError> {
 }
 
 /// `ExtraValue`: strings in field 1.
-pub(super) fn texts(bytes: &[u8]) -> Result<Value, ApiError> {
-    let mut texts = Vec::new();
+pub(super) fn strings(bytes: &[u8]) -> Result<Value, ApiError> {
+    let mut strings = Vec::new();
     for_each(bytes, |number, content| {
         if number == 1
             && let Content::Bytes(bytes) = content
         {
-            texts.push(text(bytes)?);
+            strings.push(text(bytes)?);
         }
         Ok(())
     })?;
-    Ok(texts.into())
+    Ok(strings.into())
 }
 
 fn first_field(bytes: &[u8]) -> Result<&[u8], ApiError> {

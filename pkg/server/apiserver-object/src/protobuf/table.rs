@@ -33,7 +33,7 @@ pub(super) enum Type {
     /// JSON as bytes (`FieldsV1`, `RawExtension`, and a schema's `JSON`).
     Json,
     /// `ExtraValue`: a list of strings.
-    Texts,
+    Strings,
     Message(&'static str),
 }
 
@@ -77,15 +77,20 @@ pub(super) fn message(name: &str) -> &'static [Field] {
 
 fn table() -> &'static Table {
     static TABLE: OnceLock<Table> = OnceLock::new();
-    TABLE.get_or_init(|| include_str!("messages.txt").lines().filter_map(line).collect())
+    TABLE.get_or_init(|| {
+        include_str!("messages.txt")
+            .lines()
+            .filter_map(parse_line)
+            .collect()
+    })
 }
 
-fn line(line: &'static str) -> Option<(&'static str, Vec<Field>)> {
+fn parse_line(line: &'static str) -> Option<(&'static str, Vec<Field>)> {
     let mut words = line.split_whitespace();
-    Some((words.next()?, words.filter_map(field).collect()))
+    Some((words.next()?, words.filter_map(parse_field).collect()))
 }
 
-fn field(word: &'static str) -> Option<Field> {
+fn parse_field(word: &'static str) -> Option<Field> {
     let mut parts = word.splitn(3, ':');
     let number = parts.next()?.parse().ok()?;
     let name = parts.next()?;
@@ -127,7 +132,7 @@ impl Type {
             "IntOrString" => Self::IntOrString,
             "Quantity" => Self::Quantity,
             "FieldsV1" | "RawExtension" | "JSON" => Self::Json,
-            "ExtraValue" => Self::Texts,
+            "ExtraValue" => Self::Strings,
             name => Self::Message(name),
         }
     }
@@ -140,11 +145,13 @@ mod tests {
     #[test]
     fn every_named_message_exists() {
         assert!(table().len() > 100);
+
         for (name, fields) in table() {
             assert!(
                 !fields.is_empty() || name.ends_with("SubresourceStatus"),
                 "{name} has no fields"
             );
+
             for field in fields {
                 if let Type::Message(inner) = field.type_ {
                     assert!(table().contains_key(inner), "{name}.{} names {inner}", field.name);

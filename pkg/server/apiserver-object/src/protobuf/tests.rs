@@ -37,17 +37,19 @@ fn body(api_version: &str, kind: &str, raw: Writer) -> Vec<u8> {
 
 #[test]
 fn a_body_weighs_at_least_as_much_as_what_it_decodes_to() {
-    let label = |index: u32| Writer::default().bytes(1, index.to_string()).0;
     let port = Writer::default().int(3, 80).0;
     let owner = Writer::default()
         .bytes(1, "a")
         .bytes(7, Writer::default().bytes(1, r#"{"f:a":{"f:b":{}}}"#).0);
+
     let mut metadata = Writer::default();
     let mut spec = Writer::default();
-    for index in 0..1000 {
-        metadata = metadata.bytes(11, label(index));
+    for index in 0..1000_u32 {
+        let label = Writer::default().bytes(1, index.to_string());
+        metadata = metadata.bytes(11, label.0);
         spec = spec.bytes(1, &port).bytes(1, "");
     }
+
     for _ in 0..1000 {
         metadata = metadata.bytes(17, &owner.0);
     }
@@ -57,12 +59,13 @@ fn a_body_weighs_at_least_as_much_as_what_it_decodes_to() {
         "Service",
         Writer::default().bytes(1, metadata.0).bytes(2, spec.0),
     );
-    let decoded = crate::weight::of(&decode(&body).unwrap());
+    let actual = crate::weight::of(&decode(&body).unwrap());
     // The envelope's `apiVersion` and `kind` are not counted.
-    let weighed = weight(&body, usize::MAX) + 200;
+    let estimate = weight(&body, usize::MAX) + 200;
+
     assert!(
-        (decoded..2 * decoded).contains(&weighed),
-        "{weighed}, not {decoded}"
+        (actual..2 * actual).contains(&estimate),
+        "{estimate}, not {actual}"
     );
 }
 
@@ -92,6 +95,7 @@ fn a_service_as_kubectl_sends_it() {
         .bytes(1, meta.0)
         .bytes(2, spec.0)
         .bytes(3, Writer::default().bytes(1, "").0);
+
     assert_eq!(
         decode(&body("v1", "Service", raw)).unwrap(),
         json!({
@@ -118,13 +122,16 @@ fn embedded_structs_times_and_bytes_take_their_json_form() {
         Writer::default().bytes(1, meta.0).bytes(2, data.0),
     ))
     .unwrap();
+
     assert_eq!(secret["data"], json!({"key": "/wA="}));
     assert_eq!(secret["metadata"]["creationTimestamp"], "2023-11-14T22:13:20Z");
+
     // Volume embeds VolumeSource: { name, volumeSource: { emptyDir } } is { name, emptyDir }.
     let source = Writer::default().bytes(2, Writer::default().bytes(1, "Memory").0);
     let volume = Writer::default().bytes(1, "tmp").bytes(2, source.0);
     let pod = Writer::default().bytes(2, Writer::default().bytes(1, volume.0).0);
     let pod = decode(&body("v1", "Pod", pod)).unwrap();
+
     assert_eq!(
         pod["spec"]["volumes"],
         json!([{"name": "tmp", "emptyDir": {"medium": "Memory"}}])
@@ -148,6 +155,7 @@ fn an_ingress_as_kubectl_sends_it() {
         .bytes(1, Writer::default().bytes(1, "web").0)
         .bytes(2, spec.0)
         .bytes(3, Writer::default().bytes(1, "").0);
+
     assert_eq!(
         decode(&body("networking.k8s.io/v1", "Ingress", raw)).unwrap()["spec"],
         json!({"ingressClassName": "nginx", "rules": [{"host": "a.example.com", "http": {"paths": [
@@ -165,6 +173,7 @@ fn zeros_that_a_client_has_set_are_kept() {
         decode(&body("v1", "DeleteOptions", options)).unwrap(),
         json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0, "orphanDependents": false})
     );
+
     let security = Writer::default().int(4, 0).int(7, 0);
     let container = Writer::default()
         .bytes(1, "c")
@@ -177,6 +186,7 @@ fn zeros_that_a_client_has_set_are_kept() {
         .int(11, 0)
         .bytes(22, toleration.0);
     let pod = decode(&body("v1", "Pod", Writer::default().bytes(2, spec.0))).unwrap();
+
     assert_eq!(
         pod["spec"],
         json!({
@@ -195,13 +205,14 @@ fn volumes_of_the_downward_api_keep_their_source() {
     let volume = Writer::default().bytes(1, "info").bytes(2, source.0);
     let pod = Writer::default().bytes(2, Writer::default().bytes(1, volume.0).0);
     let pod = decode(&body("v1", "Pod", pod)).unwrap();
+
     assert_eq!(
         pod["spec"]["volumes"][0]["downwardAPI"]["items"],
         json!([{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}])
     );
 }
 
-/// As a kubelet asks about a client with a certificate.
+/// The review that a kubelet sends for a client with a certificate.
 #[test]
 fn extra_values_of_a_user_are_lists() {
     let extra = Writer::default()
@@ -210,6 +221,7 @@ fn extra_values_of_a_user_are_lists() {
     let spec = Writer::default().bytes(3, "alice").bytes(5, extra.0);
     let raw = Writer::default().bytes(2, spec.0);
     let review = decode(&body("authorization.k8s.io/v1", "SubjectAccessReview", raw)).unwrap();
+
     assert_eq!(
         review["spec"],
         json!({"user": "alice", "extra": {"authentication.kubernetes.io/credential-id": ["X509SHA256=ab"]}})
@@ -226,6 +238,7 @@ fn a_deployment_may_have_no_replicas() {
         .int(5, 0)
         .int(7, 0);
     let deployment = decode(&body("apps/v1", "Deployment", Writer::default().bytes(2, spec.0))).unwrap();
+
     assert_eq!(
         deployment["spec"],
         json!({"replicas": 0, "strategy": {"rollingUpdate": {"maxSurge": 0}}})

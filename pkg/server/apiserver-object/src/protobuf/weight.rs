@@ -16,7 +16,7 @@ pub fn weight(body: &[u8], max: usize) -> usize {
     weigher.weight()
 }
 
-fn stop(_: TooHeavy) -> ApiError {
+fn limit_error(_: TooHeavy) -> ApiError {
     ApiError::new(Reason::RequestEntityTooLarge, "too heavy")
 }
 
@@ -48,7 +48,7 @@ fn add_message(
         if previous == Some(number) {
             index += 1;
         } else {
-            weigher.entry(entries, field.name.len()).map_err(stop)?;
+            weigher.entry(entries, field.name.len()).map_err(limit_error)?;
             entries += 1;
             previous = Some(number);
             index = 0;
@@ -60,9 +60,9 @@ fn add_message(
 
         let is_empty = add_value(weigher, field.type_, content, depth)?;
         if field.repeated {
-            weigher.item(index).map_err(stop)?;
+            weigher.item(index).map_err(limit_error)?;
             if is_empty {
-                weigher.empty_item().map_err(stop)?;
+                weigher.empty_item().map_err(limit_error)?;
             }
         }
         Ok(())
@@ -96,9 +96,9 @@ fn add_map_entry(
     })?;
 
     if !has_value {
-        weigher.string(0).map_err(stop)?;
+        weigher.string(0).map_err(limit_error)?;
     }
-    weigher.entry(index, key_length).map_err(stop)
+    weigher.entry(index, key_length).map_err(limit_error)
 }
 
 /// Returns whether the value is a message without fields.
@@ -113,16 +113,16 @@ fn add_value(
             return Ok(add_message(weigher, table::message(name), bytes, depth + 1)? == 0);
         }
         (Type::Json, Content::Bytes(bytes)) => for_each(bytes, |_, content| match content {
-            Content::Bytes(json) => weigher.json(json).map_err(stop),
+            Content::Bytes(json) => weigher.json(json).map_err(limit_error),
             _ => Ok(()),
         })?,
-        (Type::Texts, Content::Bytes(bytes)) => for_each(bytes, |_, content| {
+        (Type::Strings, Content::Bytes(bytes)) => for_each(bytes, |_, content| {
             add_value(weigher, Type::String, content, depth).map(drop)
         })?,
         // In Base64.
-        (Type::Bytes, Content::Bytes(bytes)) => weigher.string(bytes.len() / 3 * 4).map_err(stop)?,
-        (_, Content::Bytes(bytes)) => weigher.string(bytes.len()).map_err(stop)?,
-        _ => weigher.number().map_err(stop)?,
+        (Type::Bytes, Content::Bytes(bytes)) => weigher.string(bytes.len() / 3 * 4).map_err(limit_error)?,
+        (_, Content::Bytes(bytes)) => weigher.string(bytes.len()).map_err(limit_error)?,
+        _ => weigher.number().map_err(limit_error)?,
     }
 
     Ok(false)

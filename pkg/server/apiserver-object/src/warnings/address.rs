@@ -9,7 +9,7 @@ use svcnet_api::types::legacy;
 
 /// The warning about an address, if there is one.
 pub(super) fn of_address(path: &FieldPath, text: &str) -> Option<String> {
-    let read = legacy::address(text)?;
+    let parsed = legacy::address(text)?;
     // Go's strict parser accepts the same addresses as Rust's.
     match text.parse::<IpAddr>() {
         Ok(strict) if strict.to_canonical() == strict => {
@@ -21,7 +21,7 @@ pub(super) fn of_address(path: &FieldPath, text: &str) -> Option<String> {
             ))
         }
         _ => Some(format!(
-            "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes release: use \"{read}\""
+            "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes release: use \"{parsed}\""
         )),
     }
 }
@@ -33,13 +33,13 @@ pub(super) fn of_network(path: &FieldPath, text: &str) -> Vec<String> {
     };
 
     let (address, length) = text.split_once('/').unwrap_or((text, ""));
-    let written: Option<IpAddr> = address.parse().ok();
-    let mapped = written.is_some_and(|a| a.to_canonical() != a);
+    let strict: Option<IpAddr> = address.parse().ok();
+    let is_mapped = strict.is_some_and(|a| a.to_canonical() != a);
 
     let mut warnings = Vec::new();
     if net.addr() != net.network() {
         // As in Kubernetes, the length is that of an IPv6 address if the address is mapped.
-        let bits = if mapped { 128 } else { net.max_prefix_len() };
+        let bits = if is_mapped { 128 } else { net.max_prefix_len() };
         warnings.push(format!(
             "{path}: CIDR value {text:?} is ambiguous in this context (should be \"{}\" or \"{}/{bits}\"?)",
             net.trunc(),
@@ -47,8 +47,8 @@ pub(super) fn of_network(path: &FieldPath, text: &str) -> Vec<String> {
         ));
     }
 
-    let zeros = length.len() > 1 && length.starts_with('0');
-    if mapped || zeros || written.is_none() {
+    let has_leading_zeros = length.len() > 1 && length.starts_with('0');
+    if is_mapped || has_leading_zeros || strict.is_none() {
         warnings.push(format!(
             "{path}: non-standard CIDR value {text:?} will be considered invalid in a future Kubernetes release: use \"{}\"",
             net.trunc()
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn unusual_notations_are_reported_with_the_canonical_one() {
         let path = FieldPath::new("p");
-        for (text, words) in [
+        for (text, expected) in [
             ("10.0.0.1", None),
             ("2001:db8::1", None),
             ("None", None),
@@ -94,11 +94,12 @@ mod tests {
         ] {
             assert_eq!(
                 of_address(&path, text),
-                words.map(|w| format!("p: {w}")),
+                expected.map(|w| format!("p: {w}")),
                 "{text}"
             );
         }
-        for (text, words) in [
+
+        for (text, expected) in [
             ("10.0.0.0/8", &[][..]),
             ("x", &[]),
             (
@@ -131,8 +132,8 @@ mod tests {
                 &["IPv6 CIDR value \"FD00::/64\" should be in RFC 5952 canonical format (\"fd00::/64\")"],
             ),
         ] {
-            let words: Vec<String> = words.iter().map(|w| format!("p: {w}")).collect();
-            assert_eq!(of_network(&path, text), words, "{text}");
+            let expected: Vec<String> = expected.iter().map(|w| format!("p: {w}")).collect();
+            assert_eq!(of_network(&path, text), expected, "{text}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Accounts for every field of the API: some code carries it out, clients use it, or writing it gives a
+//! Accounts for every field of the API: a module implements it, clients use it, or writing it causes a
 //! warning.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,24 +19,30 @@ struct Entry {
     /// `*` is every kind.
     kind: String,
     field: String,
-    by: String,
+    /// The module that implements the field, [`CLIENTS`] or [`NO_EFFECT`].
+    consumer: String,
 }
 
 impl Entry {
-    /// How closely this entry fits a field of a kind, or `None`.
-    fn fit(&self, kind: &str, field: &str) -> Option<(usize, bool)> {
-        let below = self.field.strip_suffix(".*").unwrap_or(&self.field);
-        let rest = field.strip_prefix(below)?;
-        let is_subtree = below.len() < self.field.len() || self.by == NO_EFFECT;
+    /// How specifically this entry matches a field of a kind, or `None` if it does not match.
+    fn specificity(&self, kind: &str, field: &str) -> Option<(usize, bool)> {
+        let prefix = self.field.strip_suffix(".*").unwrap_or(&self.field);
+        let rest = field.strip_prefix(prefix)?;
+        let is_subtree = prefix.len() < self.field.len() || self.consumer == NO_EFFECT;
         let covers = rest.is_empty() || is_subtree && rest.starts_with(['.', '[']);
-        let of_kind = self.kind == kind;
-        (covers && (of_kind || self.kind == "*")).then_some((self.field.len(), of_kind))
+        let is_same_kind = self.kind == kind;
+        if !covers || !(is_same_kind || self.kind == "*") {
+            return None;
+        }
+
+        Some((self.field.len(), is_same_kind))
     }
 
-    /// Last name of the field, as JSON and Rust have it.
+    /// The last segment of the field's path, in camel case and in snake case.
     fn names(&self) -> [String; 2] {
         let last = self.field.trim_end_matches(".*").trim_end_matches("[]");
         let name = last.rsplit('.').next().unwrap().to_string();
+
         let mut snake = String::new();
         for letter in name.chars() {
             if letter.is_uppercase() && snake.ends_with(|before: char| before.is_lowercase()) {
@@ -45,6 +51,7 @@ impl Entry {
             // `IP` and `CIDR` are words: only their first letter gets an underscore.
             snake.push(letter);
         }
+
         [name, snake.to_lowercase()]
     }
 }
@@ -52,30 +59,36 @@ impl Entry {
 fn entries() -> Vec<Entry> {
     let mut kinds: Vec<&str> = Vec::new();
     let mut entries = Vec::new();
-    let mut begins = true;
+    let mut is_section_start = true;
+
     let text = fs::read_to_string(repository().join("pkg/server/apiserver-object/src/warnings/coverage.txt"))
         .unwrap();
     for line in text.lines().filter(|l| !l.starts_with('#')) {
         let mut words = line.split_whitespace();
         if line.is_empty() {
-            begins = true;
-        } else if std::mem::take(&mut begins) {
+            is_section_start = true;
+        } else if is_section_start {
+            is_section_start = false;
             kinds = words.collect();
         } else {
-            let by = words.next().unwrap();
-            let fields = words.flat_map(|field| kinds.iter().map(move |kind| (kind, field)));
-            entries.extend(fields.map(|(kind, field)| Entry {
-                kind: (*kind).to_string(),
-                field: field.to_string(),
-                by: by.to_string(),
-            }));
+            let consumer = words.next().unwrap();
+            for field in words {
+                for kind in &kinds {
+                    entries.push(Entry {
+                        kind: (*kind).to_string(),
+                        field: field.to_string(),
+                        consumer: consumer.to_string(),
+                    });
+                }
+            }
         }
     }
-    let without = ROWS.iter().filter(|row| matches!(row.rule, Rule::NoEffect(_)));
-    entries.extend(without.map(|row| Entry {
+
+    let no_effect_rows = ROWS.iter().filter(|row| matches!(row.rule, Rule::NoEffect(_)));
+    entries.extend(no_effect_rows.map(|row| Entry {
         kind: row.kind.to_string(),
         field: row.path.to_string(),
-        by: NO_EFFECT.to_string(),
+        consumer: NO_EFFECT.to_string(),
     }));
     entries
 }
@@ -89,15 +102,15 @@ fn fields() -> BTreeSet<(String, String)> {
         let document: Value = serde_json::from_slice(&schema::document(path).unwrap().json()).unwrap();
         let schemas = document["components"]["schemas"].as_object().unwrap();
         for schema in schemas.values() {
-            let named = &schema["x-kubernetes-group-version-kind"][0];
+            let gvk = &schema["x-kubernetes-group-version-kind"][0];
             let [group, version, kind] =
-                ["group", "version", "kind"].map(|part| named[part].as_str().unwrap_or_default());
+                ["group", "version", "kind"].map(|part| gvk[part].as_str().unwrap_or_default());
             let stored = registry::by_kind(format!("{group}/{version}").trim_start_matches('/'), kind);
-            let refused = stored.is_some_and(|kind| kind.always_empty.is_some());
+            let is_read_only = stored.is_some_and(|kind| kind.always_empty.is_some());
             let has_metadata = schema["properties"]["metadata"]
                 .to_string()
                 .contains("v1.ObjectMeta\"");
-            if !kind.is_empty() && has_metadata && !refused {
+            if !kind.is_empty() && has_metadata && !is_read_only {
                 let mut found = Vec::new();
                 walk(&document, schema, "", &mut found);
                 fields.extend(found.into_iter().map(|field| (kind.to_string(), field)));
@@ -107,16 +120,17 @@ fn fields() -> BTreeSet<(String, String)> {
     fields
 }
 
-fn walk(document: &Value, schema: &Value, at: &str, found: &mut Vec<String>) {
+fn walk(document: &Value, schema: &Value, path: &str, found: &mut Vec<String>) {
     let reference = schema.get("$ref").or_else(|| schema["allOf"][0].get("$ref"));
     if let Some(reference) = reference.and_then(Value::as_str) {
         // A schema is recursive, and counts as one field.
         if reference.ends_with(".JSONSchemaProps") {
-            return found.push(at.to_string());
+            return found.push(path.to_string());
         }
         let target = document.pointer(reference.trim_start_matches('#')).unwrap();
-        return walk(document, target, at, found);
+        return walk(document, target, path, found);
     }
+
     let items = schema.get("items").filter(|items| {
         let text = items.to_string();
         text.contains("$ref") || text.contains("properties")
@@ -124,27 +138,31 @@ fn walk(document: &Value, schema: &Value, at: &str, found: &mut Vec<String>) {
     match (schema["properties"].as_object(), items) {
         (Some(properties), _) => {
             for (name, schema) in properties {
-                let at = if at.is_empty() {
+                let path = if path.is_empty() {
                     name.clone()
                 } else {
-                    format!("{at}.{name}")
+                    format!("{path}.{name}")
                 };
-                walk(document, schema, &at, found);
+                walk(document, schema, &path, found);
             }
         }
-        (None, Some(items)) => walk(document, items, &format!("{at}[]"), found),
-        (None, None) => found.push(at.to_string()),
+        (None, Some(items)) => walk(document, items, &format!("{path}[]"), found),
+        (None, None) => found.push(path.to_string()),
     }
 }
 
 /// Each field with the entry that accounts for it.
-fn accounted(entries: &[Entry]) -> BTreeMap<(String, String), Option<&Entry>> {
-    let account = |(kind, field): (String, String)| {
-        let fitting = entries.iter().filter_map(|e| Some((e.fit(&kind, &field)?, e)));
-        let closest = fitting.max_by_key(|(fit, _)| *fit).map(|(_, entry)| entry);
-        ((kind, field), closest)
-    };
-    fields().into_iter().map(account).collect()
+fn coverage(entries: &[Entry]) -> BTreeMap<(String, String), Option<&Entry>> {
+    let mut coverage = BTreeMap::new();
+    for (kind, field) in fields() {
+        let best = entries
+            .iter()
+            .filter_map(|entry| Some((entry.specificity(&kind, &field)?, entry)))
+            .max_by_key(|(specificity, _)| *specificity)
+            .map(|(_, entry)| entry);
+        coverage.insert((kind, field), best);
+    }
+    coverage
 }
 
 fn repository() -> PathBuf {
@@ -159,10 +177,12 @@ fn source(module: &str) -> String {
         .into_iter()
         .find(|folder| folder.is_dir())
         .unwrap_or_else(|| panic!("coverage.txt: no crate {krate}"));
+
     let base = folder.join("src").join(path.replace("::", "/"));
     let text =
         fs::read_to_string(base.with_extension("rs")).or_else(|_| fs::read_to_string(base.join("mod.rs")));
     let text = text.unwrap_or_else(|error| panic!("coverage.txt: module {module}: {error}"));
+
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
@@ -171,14 +191,15 @@ fn source(module: &str) -> String {
 #[test]
 fn every_field_is_accounted_for() {
     let entries = entries();
-    let accounted = accounted(&entries);
-    let missing: Vec<String> = accounted
+    let coverage = coverage(&entries);
+    let missing: Vec<String> = coverage
         .iter()
         .filter(|(_, entry)| entry.is_none())
         .map(|((kind, field), _)| format!("{kind}.{field}"))
         .collect();
-    let used: BTreeSet<&Entry> = accounted.values().flatten().copied().collect();
+    let used: BTreeSet<&Entry> = coverage.values().flatten().copied().collect();
     let unused: Vec<&Entry> = entries.iter().filter(|e| !used.contains(e)).collect();
+
     assert!(
         missing.is_empty() && unused.is_empty(),
         "coverage.txt and fields.rs lack these fields: {missing:#?}\nand these rows match no field: {unused:#?}"
@@ -187,18 +208,19 @@ fn every_field_is_accounted_for() {
 
 #[test]
 fn modules_name_the_fields_that_they_implement() {
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for entry in entries() {
-        if entry.by != CLIENTS && entry.by != NO_EFFECT {
-            let source = source(&entry.by);
+        if entry.consumer != CLIENTS && entry.consumer != NO_EFFECT {
+            let source = source(&entry.consumer);
             if !entry.names().iter().any(|name| source.contains(name)) {
-                wrong.push(format!("{} {}.{}", entry.by, entry.kind, entry.field));
+                mismatches.push(format!("{} {}.{}", entry.consumer, entry.kind, entry.field));
             }
         }
     }
+
     assert!(
-        wrong.is_empty(),
-        "these modules do not name the field: {wrong:#?}"
+        mismatches.is_empty(),
+        "these modules do not name the field: {mismatches:#?}"
     );
 }
 
@@ -206,24 +228,34 @@ fn modules_name_the_fields_that_they_implement() {
 #[test]
 fn the_documentation_lists_fields_without_effect() {
     let entries = entries();
-    let accounted = accounted(&entries);
-    let count = |wanted: fn(&str) -> bool| {
-        let by = accounted.values().flatten().filter(|entry| wanted(&entry.by));
-        by.count()
-    };
+    let coverage = coverage(&entries);
+    let mut implemented = 0;
+    let mut for_clients = 0;
+    let mut ignored = 0;
+
+    for entry in coverage.values().flatten() {
+        match entry.consumer.as_str() {
+            CLIENTS => for_clients += 1,
+            NO_EFFECT => ignored += 1,
+            _ => implemented += 1,
+        }
+    }
+
     let mut text = format!(
         "The API has {} fields. svcnet acts on {}, stores {} for clients, and ignores {}: the following, and their subfields.\n\n\
          | Field | Warning |\n|---|---|\n",
-        accounted.len(),
-        count(|by| by != CLIENTS && by != NO_EFFECT),
-        count(|by| by == CLIENTS),
-        count(|by| by == NO_EFFECT),
+        coverage.len(),
+        implemented,
+        for_clients,
+        ignored,
     );
+
     for Row { kind, path, rule } in ROWS {
-        if let Rule::NoEffect(why) = rule {
-            text += &format!("| `{kind}.{path}` | {why} |\n");
+        if let Rule::NoEffect(warning) = rule {
+            text += &format!("| `{kind}.{path}` | {warning} |\n");
         }
     }
+
     let page = fs::read_to_string(repository().join("docs/differences.md")).unwrap();
     assert!(
         page.contains(&text),

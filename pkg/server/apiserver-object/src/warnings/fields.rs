@@ -175,10 +175,10 @@ pub(super) static ROWS: &[Row] = &[
 /// The rows for a write of an object or subresource. A write of the object leaves its status alone.
 pub(super) fn rows(kind: &Kind, subresource: &str) -> impl Iterator<Item = &'static Row> {
     let name = kind.kind;
-    let of_status = subresource == "status";
-    let applies = of_status || subresource.is_empty();
+    let is_status_write = subresource == "status";
+    let applies = is_status_write || subresource.is_empty();
     ROWS.iter()
-        .filter(move |row| applies && row.kind == name && row.is_in_status() == of_status)
+        .filter(move |row| applies && row.kind == name && row.is_in_status() == is_status_write)
 }
 
 /// The paths that the rows about a status read, each up to its first list.
@@ -190,20 +190,17 @@ pub(super) fn status_paths() -> impl Iterator<Item = &'static str> {
 
 /// Whether a write can cause a row's warning. For fields without effect, only the write that sets the field
 /// does.
-pub(super) fn sets(
+pub(super) fn is_triggered(
     Row { path, rule, .. }: &Row,
-    before: &LazyCell<Option<Value>, impl FnOnce() -> Option<Value>>,
-    now: &Value,
+    old: &LazyCell<Option<Value>, impl FnOnce() -> Option<Value>>,
+    new: &Value,
 ) -> bool {
     if !matches!(rule, Rule::NoEffect(_)) {
         return true;
     }
 
-    let now = values_at(now, path);
-    !now.is_empty()
-        && before
-            .as_ref()
-            .is_none_or(|before| values_at(before, path) != now)
+    let new = values_at(new, path);
+    !new.is_empty() && old.as_ref().is_none_or(|old| values_at(old, path) != new)
 }
 
 fn values_at(object: &Value, path: &str) -> Vec<Value> {
@@ -217,18 +214,20 @@ fn values_at(object: &Value, path: &str) -> Vec<Value> {
 /// The warnings of one row about an object.
 pub(super) fn warnings(Row { path, rule, .. }: &Row, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    visit(object, path, &FieldPath::default(), &mut |at, value| {
+    visit(object, path, &FieldPath::default(), &mut |field_path, value| {
         let text = value.as_str().unwrap_or_default();
         let warning = match rule {
-            Rule::Address => of_address(at, text),
-            Rule::EntryAddress => of_address(at, value.text("ip")),
+            Rule::Address => of_address(field_path, text),
+            Rule::EntryAddress => of_address(field_path, value.text("ip")),
             Rule::Network => {
                 // kube-apiserver accepts white space around source ranges (pkg/apis/core/validation).
-                found.extend(of_network(at, text.trim()));
+                found.extend(of_network(field_path, text.trim()));
                 return;
             }
             // One line, however many items have the field.
-            Rule::NoEffect(why) if found.is_empty() && !is_empty(value) => Some(format!("{at}: {why}")),
+            Rule::NoEffect(message) if found.is_empty() && !is_empty(value) => {
+                Some(format!("{field_path}: {message}"))
+            }
             Rule::NoEffect(_) => None,
         };
 
@@ -252,22 +251,22 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Calls `found` with the path and value of each field at `path`.
-fn visit(value: &Value, path: &str, at: &FieldPath, found: &mut dyn FnMut(&FieldPath, &Value)) {
+fn visit(value: &Value, path: &str, field_path: &FieldPath, visitor: &mut dyn FnMut(&FieldPath, &Value)) {
     if path.is_empty() {
-        return found(at, value);
+        return visitor(field_path, value);
     }
 
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     let (name, is_list) = name.strip_suffix("[]").map_or((name, false), |name| (name, true));
     let Some(value) = value.get(name) else { return };
-    let at = at.child(name);
+    let field_path = field_path.child(name);
 
     if is_list {
         for (index, item) in value.as_array().into_iter().flatten().enumerate() {
-            visit(item, rest, &at.index(index), found);
+            visit(item, rest, &field_path.index(index), visitor);
         }
     } else {
-        visit(value, rest, &at, found);
+        visit(value, rest, &field_path, visitor);
     }
 }
 
@@ -278,22 +277,26 @@ mod tests {
 
     use super::*;
 
-    fn said(version: &str, kind: &str, object: &Value) -> Vec<String> {
+    fn warnings_of(version: &str, kind: &str, object: &Value) -> Vec<String> {
         let rows = rows(registry::by_kind(version, kind).unwrap(), "");
         rows.flat_map(|row| warnings(row, object)).collect()
     }
 
+    fn flocker_volume(name: &str) -> Value {
+        json!({"name": name, "flocker": {"datasetName": name}})
+    }
+
     #[test]
     fn fields_without_effect_get_one_line_each() {
-        let volume = |name: &str| json!({"name": name, "flocker": {"datasetName": name}});
-        let pod = json!({"spec": {"volumes": [volume("a"), volume("b")]}});
+        let pod = json!({"spec": {"volumes": [flocker_volume("a"), flocker_volume("b")]}});
         assert_eq!(
-            said("v1", "Pod", &pod),
+            warnings_of("v1", "Pod", &pod),
             [format!("spec.volumes[0].flocker: {REMOVED_IN_1_25}")]
         );
+
         let lease = json!({"spec": {"strategy": "OldestEmulationVersion", "holderIdentity": "a"}});
         assert_eq!(
-            said("coordination.k8s.io/v1", "Lease", &lease),
+            warnings_of("coordination.k8s.io/v1", "Lease", &lease),
             [format!("spec.strategy: {NO_ELECTIONS}")]
         );
     }
@@ -302,6 +305,6 @@ mod tests {
     fn defaults_get_no_warning() {
         let node =
             json!({"spec": {"unschedulable": false, "taints": [], "externalID": "", "configSource": null}});
-        assert!(said("v1", "Node", &node).is_empty());
+        assert!(warnings_of("v1", "Node", &node).is_empty());
     }
 }

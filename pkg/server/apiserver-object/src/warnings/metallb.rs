@@ -28,7 +28,7 @@ pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
     }
 
     let kind = object.text("kind");
-    let what = if annotation(object, ANNOTATION_IGNORED).is_some() {
+    let message = if annotation(object, ANNOTATION_IGNORED).is_some() {
         format!("this {kind} has no effect: create it in the namespace {NAMESPACE_METALLB:?}")
     } else {
         format!(
@@ -36,7 +36,7 @@ pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
              {NAMESPACE_METALLB:?}: create it there, then delete it here"
         )
     };
-    vec![format!("metadata.namespace: {what}")]
+    vec![format!("metadata.namespace: {message}")]
 }
 
 #[cfg(test)]
@@ -45,31 +45,33 @@ mod tests {
 
     use super::*;
 
+    fn range_warnings(range: &str) -> String {
+        let pool = json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": [range]}});
+        of_pool(&pool, true).concat()
+    }
+
     #[test]
     fn a_pool_with_special_addresses_gets_a_warning() {
-        let warned = |range: &str| {
-            let pool = json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": [range]}});
-            of_pool(&pool, true).concat()
-        };
-        assert_eq!(warned("169.254.0.0/16"), "");
+        assert_eq!(range_warnings("169.254.0.0/16"), "");
         assert_eq!(
-            warned("223.255.255.250-224.0.0.1"),
+            range_warnings("223.255.255.250-224.0.0.1"),
             "spec.addresses: the range 223.255.255.250-224.0.0.1 contains a multicast address: such \
              addresses are not assigned to any Service"
         );
     }
 
+    fn namespace_warnings(metadata: Value) -> String {
+        let pool = json!({"kind": "IPAddressPool", "metadata": metadata});
+        of_metallb(&pool, true).concat()
+    }
+
     #[test]
     fn the_warning_names_the_right_namespace() {
-        let said = |metadata: Value| {
-            let pool = json!({"kind": "IPAddressPool", "metadata": metadata});
-            of_metallb(&pool, true).concat()
-        };
-        assert_eq!(said(json!({"namespace": "metallb-system"})), "");
+        assert_eq!(namespace_warnings(json!({"namespace": "metallb-system"})), "");
         assert_eq!(
-            said(json!({"namespace": "default", "annotations": {ANNOTATION_IGNORED: "x"}})),
+            namespace_warnings(json!({"namespace": "default", "annotations": {ANNOTATION_IGNORED: "x"}})),
             "metadata.namespace: this IPAddressPool has no effect: create it in the namespace \"metallb-system\""
         );
-        assert!(said(json!({"namespace": "default"})).contains("create it there"));
+        assert!(namespace_warnings(json!({"namespace": "default"})).contains("create it there"));
     }
 }

@@ -40,9 +40,9 @@ const MANAGED_BY: [(&str, &str); 3] = [
     ("endpoints.kubernetes.io/managed-by", "endpoint-controller"),
 ];
 /// kube-apiserver's limit on the total length of a response's warnings, in characters.
-const TOTAL_MAX: usize = 4096;
+const TOTAL_CHARS_MAX: usize = 4096;
 /// kube-apiserver's limit on each warning, applied if the total is too long.
-const ITEM_MAX: usize = 256;
+const WARNING_CHARS_MAX: usize = 256;
 
 /// The fields that the warnings about a status read.
 static STATUS_FIELDS: LazyLock<Projection> =
@@ -68,15 +68,15 @@ fn rule(kind: &Kind) -> Option<Rule> {
 
 /// The warnings after a write of an object or a subresource. A new object has no `before`.
 pub fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written: &Bytes) -> Vec<String> {
-    let whole = subresource.is_empty();
-    let rule = if whole { rule(kind) } else { None };
-    let custom = whole && kind.is_custom();
+    let is_main_resource = subresource.is_empty();
+    let rule = if is_main_resource { rule(kind) } else { None };
+    let is_custom = is_main_resource && kind.is_custom();
     let mut rows = fields::rows(kind, subresource).peekable();
-    if rule.is_none() && !custom && rows.peek().is_none() {
+    if rule.is_none() && !is_custom && rows.peek().is_none() {
         return Vec::new();
     }
 
-    let decoded = if whole {
+    let decoded = if is_main_resource {
         projection::without_managed_fields(written)
     } else {
         STATUS_FIELDS.decode(written)
@@ -87,11 +87,18 @@ pub fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written: &Byte
 
     // Controllers write canonical addresses.
     let labels = &object["metadata"]["labels"];
-    if MANAGED_BY.iter().any(|(label, by)| labels[*label] == *by) {
+    if MANAGED_BY
+        .iter()
+        .any(|(label, controller)| labels[*label] == *controller)
+    {
         return Vec::new();
     }
 
-    let mut warnings = if custom { finalizers(&object) } else { Vec::new() };
+    let mut warnings = if is_custom {
+        finalizers(&object)
+    } else {
+        Vec::new()
+    };
     if let Some(rule) = rule {
         warnings.extend(rule(&object, before.is_none()));
     }
@@ -99,7 +106,7 @@ pub fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written: &Byte
     // Parsed only if a row needs it.
     let before = LazyCell::new(|| projection::without_managed_fields(before?).ok());
     for row in rows {
-        if fields::sets(row, &before, &object) {
+        if fields::is_triggered(row, &before, &object) {
             warnings.extend(fields::warnings(row, &object));
         }
     }
@@ -118,16 +125,16 @@ pub fn bounded(warnings: &[String]) -> Vec<String> {
     }
 
     let total: usize = kept.iter().map(|warning| warning.chars().count()).sum();
-    if total <= TOTAL_MAX {
+    if total <= TOTAL_CHARS_MAX {
         return kept;
     }
 
     let mut total = 0;
     let mut fitting = 0;
     for warning in &mut kept {
-        *warning = warning.chars().take(ITEM_MAX).collect();
+        *warning = warning.chars().take(WARNING_CHARS_MAX).collect();
         total += warning.chars().count();
-        if total <= TOTAL_MAX {
+        if total <= TOTAL_CHARS_MAX {
             fitting += 1;
         }
     }
@@ -224,13 +231,11 @@ mod tests {
 
     use super::*;
 
-    fn of_kind(version: &str, kind: &str, object: &Value, is_new: bool) -> Vec<String> {
-        of(
-            registry::by_kind(version, kind).unwrap(),
-            "",
-            (!is_new).then_some(&Bytes::from_static(b"{}")),
-            &object.to_string().into(),
-        )
+    fn warnings_of(version: &str, kind: &str, object: &Value, is_new: bool) -> Vec<String> {
+        let kind = registry::by_kind(version, kind).unwrap();
+        let empty = Bytes::from_static(b"{}");
+        let before = if is_new { None } else { Some(&empty) };
+        of(kind, "", before, &object.to_string().into())
     }
 
     #[test]
@@ -242,8 +247,9 @@ mod tests {
                 "loadBalancerIP": "2001:DB8::3", "loadBalancerSourceRanges": ["192.12.2.8/24", " 10.0.0.0/8 ", "fd00:0::/64"],
             },
         });
+
         assert_eq!(
-            of_kind("v1", "Service", &service, false),
+            warnings_of("v1", "Service", &service, false),
             [
                 "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
                 "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
@@ -255,10 +261,16 @@ mod tests {
                 "spec.loadBalancerSourceRanges[2]: IPv6 CIDR value \"fd00:0::/64\" should be in RFC 5952 canonical format (\"fd00::/64\")",
             ]
         );
+
         let mode = json!({"metadata": {"annotations": {"service.kubernetes.io/topology-mode": "Auto"}}});
-        assert!(of_kind("v1", "Service", &mode, true).is_empty());
+        assert!(warnings_of("v1", "Service", &mode, true).is_empty());
+
         let plain = json!({"metadata": {}, "spec": {"clusterIPs": ["None"], "loadBalancerIP": "10.0.0.1"}});
-        assert!(of_kind("v1", "Service", &plain, true).is_empty());
+        assert!(warnings_of("v1", "Service", &plain, true).is_empty());
+    }
+
+    fn ingress_warnings(object: &Value, is_new: bool) -> Vec<String> {
+        warnings_of("networking.k8s.io/v1", "Ingress", object, is_new)
     }
 
     #[test]
@@ -266,29 +278,37 @@ mod tests {
         let annotations = json!({"kubernetes.io/ingress.class": "x"});
         let old = json!({"metadata": {"annotations": annotations}, "spec": {}});
         let both = json!({"metadata": {"annotations": annotations}, "spec": {"ingressClassName": "x"}});
-        let said = |object: &Value, is_new| of_kind("networking.k8s.io/v1", "Ingress", object, is_new);
         assert_eq!(
-            said(&old, true),
+            ingress_warnings(&old, true),
             [
                 "annotation \"kubernetes.io/ingress.class\" is deprecated, please use 'spec.ingressClassName' instead"
             ]
         );
-        assert!(said(&old, false).is_empty() && said(&both, true).is_empty());
+        assert!(ingress_warnings(&old, false).is_empty());
+        assert!(ingress_warnings(&both, true).is_empty());
     }
 
     #[test]
     fn finalizers_of_custom_resources_should_have_a_domain() {
         let object = json!({"metadata": {"namespace": "metallb-system", "finalizers": ["foo", "orphan", "example.com/x"]}});
-        let said = of_kind("metallb.io/v1beta1", "IPAddressPool", &object, false);
-        assert_eq!(said.len(), 1, "{said:?}");
+        let warnings = warnings_of("metallb.io/v1beta1", "IPAddressPool", &object, false);
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(
-            said[0].starts_with("metadata.finalizers: \"foo\": prefer a domain-qualified"),
-            "{said:?}"
+            warnings[0].starts_with("metadata.finalizers: \"foo\": prefer a domain-qualified"),
+            "{warnings:?}"
         );
-        assert!(of_kind("v1", "ConfigMap", &object, true).is_empty());
+        assert!(warnings_of("v1", "ConfigMap", &object, true).is_empty());
     }
 
     const NOT_STANDARD: &str = "non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"";
+
+    fn endpoints_warnings(object: &Value) -> Vec<String> {
+        warnings_of("v1", "Endpoints", object, true)
+    }
+
+    fn slice_warnings(object: &Value) -> Vec<String> {
+        warnings_of("discovery.k8s.io/v1", "EndpointSlice", object, true)
+    }
 
     #[test]
     fn addresses_are_checked_in_all_kinds() {
@@ -296,8 +316,9 @@ mod tests {
         let policy = json!({"metadata": {}, "spec": {"ingress": [{"from": [{"podSelector": {}}, block]}], "egress": [{"to": [block]}]}});
         let cidr = "non-standard CIDR value \"10.0.0.0/08\" will be considered invalid in a future Kubernetes release: use \"10.0.0.0/8\"";
         let except = "CIDR value \"10.1.0.1/16\" is ambiguous in this context (should be \"10.1.0.0/16\" or \"10.1.0.1/32\"?)";
+
         assert_eq!(
-            of_kind("networking.k8s.io/v1", "NetworkPolicy", &policy, false),
+            warnings_of("networking.k8s.io/v1", "NetworkPolicy", &policy, false),
             [
                 format!("spec.ingress[0].from[1].ipBlock.cidr: {cidr}"),
                 format!("spec.ingress[0].from[1].ipBlock.except[1]: {except}"),
@@ -305,31 +326,38 @@ mod tests {
                 format!("spec.egress[0].to[0].ipBlock.except[1]: {except}"),
             ]
         );
+
         let mut slice =
             json!({"metadata": {}, "addressType": "IPv4", "endpoints": [{"addresses": ["010.0.0.1"]}]});
-        let said = |object: &Value| of_kind("discovery.k8s.io/v1", "EndpointSlice", object, true);
         assert_eq!(
-            said(&slice),
+            slice_warnings(&slice),
             [format!("endpoints[0].addresses[0]: {NOT_STANDARD}")]
         );
+
         slice["metadata"]["labels"] =
             json!({"endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io"});
-        assert!(said(&slice).is_empty());
+        assert!(slice_warnings(&slice).is_empty());
+
         let names = json!({"metadata": {}, "addressType": "FQDN"});
-        assert_eq!(said(&names), ["spec.addressType: FQDN endpoints are deprecated"]);
+        assert_eq!(
+            slice_warnings(&names),
+            ["spec.addressType: FQDN endpoints are deprecated"]
+        );
+
         let mut endpoints =
             json!({"metadata": {}, "subsets": [{"notReadyAddresses": [{"ip": "010.0.0.1"}]}]});
-        let said = |object: &Value| of_kind("v1", "Endpoints", object, true);
         assert_eq!(
-            said(&endpoints),
+            endpoints_warnings(&endpoints),
             [format!("subsets[0].notReadyAddresses[0].ip: {NOT_STANDARD}")]
         );
+
         endpoints["metadata"]["labels"] =
             json!({"endpoints.kubernetes.io/managed-by": "endpoint-controller"});
-        assert!(said(&endpoints).is_empty());
+        assert!(endpoints_warnings(&endpoints).is_empty());
+
         let node = json!({"metadata": {}, "spec": {"externalID": "x", "podCIDRs": ["10.0.0.0/08"]}});
         assert_eq!(
-            of_kind("v1", "Node", &node, true),
+            warnings_of("v1", "Node", &node, true),
             [
                 "spec.externalID: this field is deprecated, and is unused by Kubernetes",
                 &format!("spec.podCIDRs[0]: {cidr}"),
@@ -337,23 +365,26 @@ mod tests {
         );
     }
 
+    fn status_warnings(kind: &str, object: Value) -> Vec<String> {
+        let kind = registry::by_kind("v1", kind).unwrap();
+        of(kind, "status", None, &object.to_string().into())
+    }
+
     #[test]
     fn a_status_write_gets_warnings_only_about_the_status() {
-        let status = |kind: &str, object: Value| {
-            let kind = registry::by_kind("v1", kind).unwrap();
-            of(kind, "status", None, &object.to_string().into())
-        };
         let service = json!({
             "metadata": {}, "spec": {"externalIPs": ["010.0.0.1"]},
             "status": {"loadBalancer": {"ingress": [{"hostname": "x"}, {"ip": "010.0.0.1"}]}},
         });
+
         assert_eq!(
-            status("Service", service),
+            status_warnings("Service", service),
             [format!("status.loadBalancer.ingress[1]: {NOT_STANDARD}")]
         );
+
         let pod = json!({"metadata": {}, "spec": {"imagePullSecrets": [{}]}, "status": {"podIPs": [{"ip": "010.0.0.1"}]}});
         assert_eq!(
-            status("Pod", pod),
+            status_warnings("Pod", pod),
             [format!("status.podIPs[0].ip: {NOT_STANDARD}")]
         );
     }
@@ -362,29 +393,39 @@ mod tests {
     fn the_warnings_of_a_response_are_limited() {
         let few = ["a", "b", "a"].map(str::to_string);
         assert_eq!(bounded(&few), ["a", "b"]);
+
         let many: Vec<String> = (0..1000)
             .map(|i| format!("endpoints[{i}]: {}", "x".repeat(300)))
             .collect();
         let kept = bounded(&many);
+
         assert_eq!(kept.len(), 17);
         assert_eq!(kept[16], "984 more warnings are not shown");
-        assert_eq!(kept[0].len(), ITEM_MAX);
+        assert_eq!(kept[0].len(), WARNING_CHARS_MAX);
+    }
+
+    fn to_bytes(object: Value) -> Bytes {
+        Bytes::from(object.to_string())
     }
 
     #[test]
     fn only_the_write_that_sets_a_field_without_effect_gets_a_warning() {
         let node = registry::by_kind("v1", "Node").unwrap();
-        let bytes = |object: Value| Bytes::from(object.to_string());
-        let free = bytes(json!({"spec": {}}));
-        let named = bytes(json!({"spec": {"externalID": "x"}}));
-        let labelled = bytes(json!({"metadata": {"labels": {"a": "b"}}, "spec": {"externalID": "x"}}));
-        for (before, now, warnings) in [
-            (None, &named, 1),
-            (Some(&free), &named, 1),
-            (Some(&named), &labelled, 0),
-            (Some(&named), &free, 0),
+        let without_id = to_bytes(json!({"spec": {}}));
+        let with_id = to_bytes(json!({"spec": {"externalID": "x"}}));
+        let labelled = to_bytes(json!({"metadata": {"labels": {"a": "b"}}, "spec": {"externalID": "x"}}));
+
+        for (before, after, warnings) in [
+            (None, &with_id, 1),
+            (Some(&without_id), &with_id, 1),
+            (Some(&with_id), &labelled, 0),
+            (Some(&with_id), &without_id, 0),
         ] {
-            assert_eq!(of(node, "", before, now).len(), warnings, "{before:?} {now:?}");
+            assert_eq!(
+                of(node, "", before, after).len(),
+                warnings,
+                "{before:?} {after:?}"
+            );
         }
     }
 
@@ -392,13 +433,20 @@ mod tests {
     fn quotas_and_csi_drivers_get_advice() {
         let quota = json!({"spec": {"hard": {"cpu": "2", "limits.cpu": "1", "requests.memory": "1Gi", "limits.memory": "2Gi"}}});
         assert_eq!(
-            of_kind("v1", "ResourceQuota", &quota, true),
+            warnings_of("v1", "ResourceQuota", &quota, true),
             ["ResourceQuota cpu (2) should be less than limits.cpu (1)"]
         );
 
         let mut driver = json!({"spec": {"tokenRequests": [{"audience": "a"}]}});
-        assert_eq!(of_kind("storage.k8s.io/v1", "CSIDriver", &driver, true).len(), 1);
+        assert_eq!(
+            warnings_of("storage.k8s.io/v1", "CSIDriver", &driver, true).len(),
+            1
+        );
+
         driver["spec"]["serviceAccountTokenInSecrets"] = json!(false);
-        assert_eq!(of_kind("storage.k8s.io/v1", "CSIDriver", &driver, true), [""; 0]);
+        assert_eq!(
+            warnings_of("storage.k8s.io/v1", "CSIDriver", &driver, true),
+            [""; 0]
+        );
     }
 }

@@ -59,8 +59,10 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
     } in NODE_LABELS
     {
         if spec["nodeSelector"].get(previous).is_some() {
-            let at = selector.key(previous);
-            warnings.push(format!("{at}: deprecated since v{since}; use \"{name}\" instead"));
+            let field_path = selector.key(previous);
+            warnings.push(format!(
+                "{field_path}: deprecated since v{since}; use \"{name}\" instead"
+            ));
         }
     }
 
@@ -68,16 +70,16 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
     warnings.extend(duplicates(spec, &path, "imagePullSecrets", "name"));
 
     let containers = containers(spec, &path);
-    for (at, container) in &containers {
-        warnings.extend(environment(container, at));
+    for (field_path, container) in &containers {
+        warnings.extend(environment(container, field_path));
     }
     warnings.extend(ports(&containers));
     warnings.extend(port_names(&containers));
 
     if spec.number("terminationGracePeriodSeconds") < 0 {
-        let at = path.child("terminationGracePeriodSeconds");
+        let field_path = path.child("terminationGracePeriodSeconds");
         warnings.push(format!(
-            "{at}: must be >= 0; negative values are invalid and will be treated as 1"
+            "{field_path}: must be >= 0; negative values are invalid and will be treated as 1"
         ));
     }
 
@@ -91,8 +93,8 @@ fn duplicates(spec: &Value, path: &FieldPath, field: &str, key: &str) -> Vec<Str
     for (index, item) in spec.list(field).iter().enumerate() {
         let value = item.text(key);
         if !seen.insert(value) {
-            let at = path.child(field).index(index).child(key);
-            warnings.push(format!("{at}: duplicate {key} {value:?}"));
+            let field_path = path.child(field).index(index).child(key);
+            warnings.push(format!("{field_path}: duplicate {key} {value:?}"));
         }
     }
     warnings
@@ -102,9 +104,9 @@ fn duplicates(spec: &Value, path: &FieldPath, field: &str, key: &str) -> Vec<Str
 fn containers<'a>(spec: &'a Value, path: &FieldPath) -> Vec<(FieldPath, &'a Value)> {
     let mut containers = Vec::new();
     for field in ["initContainers", "containers", "ephemeralContainers"] {
-        let at = path.child(field);
+        let field_path = path.child(field);
         for (index, container) in spec.list(field).iter().enumerate() {
-            containers.push((at.index(index), container));
+            containers.push((field_path.index(index), container));
         }
     }
     containers
@@ -123,9 +125,9 @@ fn environment(container: &Value, path: &FieldPath) -> Vec<String> {
         // `X=$(X)123` extends the earlier value, anything else hides it.
         let previous = format!("$({name})");
         if !variable["valueFrom"].is_null() || value == previous || !value.contains(&previous) {
-            let at = path.child("env").index(index);
+            let field_path = path.child("env").index(index);
             warnings.push(format!(
-                "{at}: hides previous definition of {name:?}, which may be dropped when using apply"
+                "{field_path}: hides previous definition of {name:?}, which may be dropped when using apply"
             ));
         }
     }
@@ -137,35 +139,37 @@ fn ports(containers: &[(FieldPath, &Value)]) -> Vec<String> {
     let mut seen: BTreeMap<_, Vec<(FieldPath, &Value)>> = BTreeMap::new();
     for (path, container) in containers {
         for (index, port) in container.list("ports").iter().enumerate() {
-            let at = path.child("ports").index(index);
+            let field_path = path.child("ports").index(index);
             let ip = port.text("hostIP");
-            let host = port.number("hostPort");
+            let host_port = port.number("hostPort");
             let container_port = port.number("containerPort");
             let protocol = port.text("protocol");
 
-            if !ip.is_empty() && host == 0 {
+            if !ip.is_empty() && host_port == 0 {
                 let name = port.text("name");
                 warnings.push(format!(
-                    "{at}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{container_port} Protocol:{protocol} HostIP:{ip}}}"
+                    "{field_path}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{container_port} Protocol:{protocol} HostIP:{ip}}}"
                 ));
             }
 
-            let same = seen.entry((container_port, protocol)).or_default();
-            for (other_at, other) in same.iter().take(COMPARED_PORTS_MAX) {
+            let earlier = seen.entry((container_port, protocol)).or_default();
+            for (other_path, other) in earlier.iter().take(COMPARED_PORTS_MAX) {
                 let other_ip = other.text("hostIP");
-                let other_host = other.number("hostPort");
-                let how = if ip == other_ip && host == other_host {
+                let other_host_port = other.number("hostPort");
+                let adjective = if ip == other_ip && host_port == other_host_port {
                     "duplicate"
-                } else if host == 0 || other_host == 0 {
+                } else if host_port == 0 || other_host_port == 0 {
                     "overlapping"
-                } else if host == other_host && ip.is_empty() != other_ip.is_empty() {
+                } else if host_port == other_host_port && ip.is_empty() != other_ip.is_empty() {
                     "dangerously ambiguous"
                 } else {
                     continue;
                 };
-                warnings.push(format!("{at}: {how} port definition with {other_at}"));
+                warnings.push(format!(
+                    "{field_path}: {adjective} port definition with {other_path}"
+                ));
             }
-            same.push((at, port));
+            earlier.push((field_path, port));
         }
     }
     warnings
@@ -181,13 +185,13 @@ fn port_names(containers: &[(FieldPath, &Value)]) -> Vec<String> {
                 continue;
             }
 
-            let at = path.child("ports").index(index);
+            let field_path = path.child("ports").index(index);
             if let Some(other) = seen.get(name) {
                 warnings.push(format!(
-                    "{at}: duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"
+                    "{field_path}: duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"
                 ));
             } else {
-                seen.insert(name, at);
+                seen.insert(name, field_path);
             }
         }
     }
@@ -217,6 +221,7 @@ mod tests {
                 {"containerPort": 80, "protocol": "UDP", "hostIP": "10.0.0.1"},
             ]}],
         }});
+
         assert_eq!(
             of_pod(&pod, false),
             [
@@ -235,6 +240,7 @@ mod tests {
                 "spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1",
             ]
         );
+
         let plain = json!({"metadata": {}, "spec": {"containers": [{"name": "a", "image": "x"}]}});
         assert!(of_pod(&plain, false).is_empty());
     }

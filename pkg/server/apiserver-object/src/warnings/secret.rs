@@ -23,7 +23,7 @@ pub(super) fn of_secret(secret: &Value, _: bool) -> Vec<String> {
         return Vec::new();
     }
 
-    match of_pair(&data(secret, "tls.crt"), &data(secret, "tls.key")) {
+    match key_pair_warning(&data(secret, "tls.crt"), &data(secret, "tls.key")) {
         Some(warning) => vec![warning],
         None => Vec::new(),
     }
@@ -37,14 +37,14 @@ fn is_key_label(label: &str) -> bool {
     label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY")
 }
 
-fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
+fn key_pair_warning(certificate: &[u8], key: &[u8]) -> Option<String> {
     let certificate = match first_block(certificate, |label| label == "CERTIFICATE") {
         Ok(der) => der,
-        Err(others) => return Some(no_certificate(&others)),
+        Err(labels) => return Some(no_certificate(&labels)),
     };
     let key = match first_block(key, is_key_label) {
         Ok(der) => der,
-        Err(others) => return Some(no_key(&others)),
+        Err(labels) => return Some(no_key(&labels)),
     };
 
     let Ok((_, certificate)) = parse_x509_certificate(&certificate) else {
@@ -57,7 +57,7 @@ fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.as_slice())),
         PrivateKeyDer::Sec1(PrivateSec1KeyDer::from(key.as_slice())),
     ];
-    let Some(read) = forms.iter().find_map(|form| any_supported_type(form).ok()) else {
+    let Some(signing_key) = forms.iter().find_map(|form| any_supported_type(form).ok()) else {
         // Go may support a curve or key length that this library does not.
         if is_sequence(&key) {
             return None;
@@ -69,10 +69,14 @@ fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
     let oid = public.algorithm.algorithm.to_id_string();
     match KEYS.iter().find(|(known, _)| *known == oid) {
         None => Some("tls: unknown public key algorithm".to_string()),
-        Some((_, algorithm)) if *algorithm != read.algorithm() => {
+        Some((_, algorithm)) if *algorithm != signing_key.algorithm() => {
             Some("tls: private key type does not match public key type".to_string())
         }
-        Some(_) if read.public_key().is_some_and(|own| own.as_ref() != public.raw) => {
+        Some(_)
+            if signing_key
+                .public_key()
+                .is_some_and(|derived| derived.as_ref() != public.raw) =>
+        {
             Some("tls: private key does not match public key".to_string())
         }
         Some(_) => None,
@@ -80,19 +84,19 @@ fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
 }
 
 /// The first block with a wanted label, or else the labels of all blocks.
-fn first_block(pem: &[u8], wanted: impl Fn(&str) -> bool) -> Result<Vec<u8>, Vec<String>> {
-    let mut others = Vec::new();
+fn first_block(pem: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<u8>, Vec<String>> {
+    let mut labels = Vec::new();
     for block in Pem::iter_from_buffer(pem).flatten() {
-        if wanted(&block.label) {
+        if is_wanted(&block.label) {
             return Ok(block.contents);
         }
-        others.push(block.label);
+        labels.push(block.label);
     }
-    Err(others)
+    Err(labels)
 }
 
-fn no_certificate(others: &[String]) -> String {
-    match others {
+fn no_certificate(labels: &[String]) -> String {
+    match labels {
         [] => "tls: failed to find any PEM data in certificate input".to_string(),
         [only] if only.ends_with("PRIVATE KEY") => {
             "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been \
@@ -101,13 +105,13 @@ fn no_certificate(others: &[String]) -> String {
         }
         _ => format!(
             "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [{}]",
-            others.join(" ")
+            labels.join(" ")
         ),
     }
 }
 
-fn no_key(others: &[String]) -> String {
-    match others {
+fn no_key(labels: &[String]) -> String {
+    match labels {
         [] => "tls: failed to find any PEM data in key input".to_string(),
         [only] if only == "CERTIFICATE" => {
             "tls: found a certificate rather than a key in the PEM for the private key".to_string()
@@ -115,7 +119,7 @@ fn no_key(others: &[String]) -> String {
         _ => format!(
             "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following \
              types: [{}]",
-            others.join(" ")
+            labels.join(" ")
         ),
     }
 }
@@ -133,29 +137,34 @@ mod tests {
 
     use super::*;
 
+    fn tls_warnings(certificate: &str, key: &str) -> Vec<String> {
+        let data = json!({"tls.crt": STANDARD.encode(certificate), "tls.key": STANDARD.encode(key)});
+        of_secret(&json!({"type": "kubernetes.io/tls", "data": data}), true)
+    }
+
     #[test]
     fn the_key_must_belong_to_the_certificate() {
-        let (own, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-        let of_other_kind = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-        assert!(own.is_compatible(&PKCS_ECDSA_P256_SHA256));
-        let certificate = CertificateParams::default().self_signed(&own).unwrap().pem();
-        let said = |certificate: &str, key: &str| {
-            let data = json!({"tls.crt": STANDARD.encode(certificate), "tls.key": STANDARD.encode(key)});
-            of_secret(&json!({"type": "kubernetes.io/tls", "data": data}), true)
-        };
+        let key_pair = KeyPair::generate().unwrap();
+        let other = KeyPair::generate().unwrap();
+        let ed25519 = KeyPair::generate_for(&PKCS_ED25519).unwrap();
+        assert!(key_pair.is_compatible(&PKCS_ECDSA_P256_SHA256));
+
+        let certificate = CertificateParams::default().self_signed(&key_pair).unwrap().pem();
         let garbage = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
         let block = "-----BEGIN X-----\nAAAA\n-----END X-----\n";
-        let key = own.serialize_pem();
-        for (certificate, key, words) in [
-            (&*certificate, &*key, ""),
+        let key = key_pair.serialize_pem();
+
+        assert!(tls_warnings(&certificate, &key).is_empty());
+
+        for (certificate, key, expected) in [
             (
-                &certificate,
-                &other.serialize_pem(),
+                certificate.as_str(),
+                other.serialize_pem().as_str(),
                 "tls: private key does not match public key",
             ),
             (
                 &certificate,
-                &of_other_kind.serialize_pem(),
+                &ed25519.serialize_pem(),
                 "tls: private key type does not match public key type",
             ),
             (&certificate, "", "tls: failed to find any PEM data in key input"),
@@ -182,9 +191,9 @@ mod tests {
                 "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following types: [X]",
             ),
         ] {
-            let words: Vec<&str> = Some(words).filter(|w| !w.is_empty()).into_iter().collect();
-            assert_eq!(said(certificate, key), words);
+            assert_eq!(tls_warnings(certificate, key), [expected]);
         }
+
         let opaque = json!({"type": "Opaque", "data": {"tls.crt": "eA=="}});
         assert!(of_secret(&opaque, true).is_empty());
     }

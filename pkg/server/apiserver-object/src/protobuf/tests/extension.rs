@@ -1,6 +1,7 @@
 //! The kinds that extend the API.
 
 use serde_json::{Value, json};
+use svcnet_api::ApiError;
 use svcnet_api::registry::by_kind;
 
 use super::{WireType, Writer, body, decode, encode_key};
@@ -22,10 +23,15 @@ fn double(mut writer: Writer, number: u32, value: f64) -> Writer {
 
 /// A schema with the zero values that Go always sends.
 fn schema(type_: &str) -> Writer {
-    let texts = [1, 2, 4, 6, 7, 15].into_iter();
-    let schema = texts.fold(message(5, type_), |schema, number| schema.bytes(number, ""));
-    let flags = [10, 12, 18, 37, 39, 40].into_iter();
-    flags.fold(schema, |schema, number| schema.int(number, 0))
+    let mut schema = message(5, type_);
+    for string_field in [1, 2, 4, 6, 7, 15] {
+        schema = schema.bytes(string_field, "");
+    }
+
+    for bool_field in [10, 12, 18, 37, 39, 40] {
+        schema = schema.int(bool_field, 0);
+    }
+    schema
 }
 
 fn property(name: &str, schema: Writer) -> Vec<u8> {
@@ -40,7 +46,7 @@ fn definition(schema: Writer) -> Vec<u8> {
     body(VERSION, KIND, message(2, message(7, version.0).int(10, 0).0))
 }
 
-fn stored(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), String> {
+fn decode_definition(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), String> {
     object(
         by_kind(VERSION, KIND).unwrap(),
         None,
@@ -57,29 +63,37 @@ fn from_json(schema: &Value) -> Result<(Value, Vec<String>), String> {
         "schema": {"openAPIV3Schema": schema}, "subresources": {"status": {}},
     });
     let definition = json!({"spec": {"versions": [version], "preserveUnknownFields": false}});
-    stored("application/json", definition.to_string().as_bytes())
+    decode_definition("application/json", definition.to_string().as_bytes())
 }
 
 fn schema_of(definition: &Value) -> &Value {
     &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 }
 
+fn raw_json(text: &str) -> Vec<u8> {
+    message(1, text).0
+}
+
 #[test]
 fn a_schema_is_the_same_in_protobuf_and_json() {
-    let raw = |text: &str| message(1, text).0;
-    let number = double(double(schema("number"), 11, 0.0), 9, 1.5).bytes(8, raw("0"));
-    let text = schema("string").int(14, 0).int(37, 1).bytes(8, raw(r#""""#));
-    let text = text.bytes(20, raw(r#""""#)).bytes(20, "");
+    let number = double(double(schema("number"), 11, 0.0), 9, 1.5).bytes(8, raw_json("0"));
+    let text = schema("string").int(14, 0).int(37, 1).bytes(8, raw_json(r#""""#));
+    let text = text.bytes(20, raw_json(r#""""#)).bytes(20, "");
+
     let closed = schema("object").bytes(30, Writer::default().int(1, 0).0);
-    let closed = closed.bytes(8, raw("{}")).bytes(36, raw(r#"{"a":null,"b":[]}"#));
+    let closed = closed
+        .bytes(8, raw_json("{}"))
+        .bytes(36, raw_json(r#"{"a":null,"b":[]}"#));
+
     let map = schema("object").bytes(
         30,
         Writer::default().int(1, 1).bytes(2, schema("").int(38, 1).0).0,
     );
-    let list = schema("array").bytes(24, message(1, schema("boolean").bytes(8, raw("false")).0).0);
+    let list = schema("array").bytes(24, message(1, schema("boolean").bytes(8, raw_json("false")).0).0);
     let tuple = schema("array")
         .bytes(24, message(2, schema("string").0).0)
         .bytes(42, "set");
+
     let root = schema("object")
         .bytes(29, property("number", number))
         .bytes(29, property("text", text))
@@ -89,6 +103,7 @@ fn a_schema_is_the_same_in_protobuf_and_json() {
         .bytes(29, property("tuple", tuple))
         .bytes(32, property("map", message(2, "list")))
         .bytes(44, message(1, "true").bytes(2, "").int(6, 0).0);
+
     let expected = json!({
         "type": "object", "dependencies": {"map": ["list"]},
         "x-kubernetes-validations": [{"rule": "true", "optionalOldSelf": false}],
@@ -102,7 +117,7 @@ fn a_schema_is_the_same_in_protobuf_and_json() {
         },
     });
 
-    let decoded = stored(PROTOBUF, &definition(root)).unwrap();
+    let decoded = decode_definition(PROTOBUF, &definition(root)).unwrap();
     assert_eq!(schema_of(&decoded.0), &expected);
     assert_eq!(decoded, from_json(&expected).unwrap());
 }
@@ -115,6 +130,7 @@ fn schemas_in_json_are_decoded_as_in_go() {
         "properties": {}, "enum": [], "default": null, "items": "x",
     });
     let (definition, warnings) = from_json(&json!({"foo": 1, "items": items})).unwrap();
+
     assert_eq!(
         schema_of(&definition),
         &json!({"items": {"type": "number", "minimum": 0}})
@@ -125,7 +141,7 @@ fn schemas_in_json_are_decoded_as_in_go() {
     );
 
     let field = "Go struct field JSONSchemaProps.spec.versions.schema.openAPIV3Schema";
-    for (schema, end) in [
+    for (schema, suffix) in [
         (
             json!({"items": {"type": 5}}),
             format!("number into {field}.items of type string"),
@@ -148,18 +164,28 @@ fn schemas_in_json_are_decoded_as_in_go() {
         ),
     ] {
         let error = from_json(&schema).unwrap_err();
-        assert!(error.ends_with(&end), "{error}");
+        assert!(error.ends_with(&suffix), "{error}");
     }
+}
+
+fn decode_nested(levels: usize) -> Result<Value, ApiError> {
+    let mut root = schema("string");
+    for _ in 0..levels {
+        root = schema("object").bytes(29, property("a", root));
+    }
+
+    decode(&definition(root))
 }
 
 #[test]
 fn schemas_have_a_limited_depth_and_finite_numbers() {
-    let nested = |levels: usize| {
-        let wrap = |inner, _| schema("object").bytes(29, property("a", inner));
-        decode(&definition((0..levels).fold(schema("string"), wrap)))
-    };
-    assert!(nested(55).is_ok());
-    assert!(nested(1000).unwrap_err().message.contains("nested too deeply"));
+    assert!(decode_nested(55).is_ok());
+    assert!(
+        decode_nested(1000)
+            .unwrap_err()
+            .message
+            .contains("nested too deeply")
+    );
 
     let error = decode(&definition(double(schema("number"), 9, f64::NAN))).unwrap_err();
     assert!(error.message.contains("not finite"), "{error}");
@@ -175,6 +201,7 @@ fn rules_of_policies_embed_two_structs() {
         "ValidatingAdmissionPolicy",
         message(2, spec.0),
     );
+
     assert_eq!(
         decode(&body).unwrap()["spec"]["matchConstraints"]["resourceRules"],
         json!([{"resourceNames": ["web"], "operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}])
