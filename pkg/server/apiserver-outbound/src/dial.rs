@@ -22,9 +22,9 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 pub async fn first(
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, TcpStream), Option<(SocketAddr, String)>> {
-    let mut last = None;
+    let mut last_failure = None;
     for &address in addresses.iter().take(ATTEMPTS_MAX) {
-        let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        let reason = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 _ = stream.set_nodelay(true);
                 _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
@@ -33,7 +33,7 @@ pub async fn first(
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer".to_string(),
         };
-        last = Some((address, why));
+        last_failure = Some((address, reason));
     }
-    Err(last)
+    Err(last_failure)
 }

@@ -38,10 +38,12 @@ mod tests {
     #[tokio::test]
     async fn bytes_and_values_are_limited() {
         assert_eq!(read(Body::from("[1,2]"), 5).await.unwrap(), b"[1,2]");
+
         let error = read(Body::from("[1,2]"), 4).await.unwrap_err();
         assert_eq!(error.to_string(), "the response is larger than 4 bytes");
 
         assert_eq!(decode::<Vec<u8>>(b"[1,2]", 2).unwrap(), [1, 2]);
+
         let error = decode::<Vec<u8>>(b"[1,2,3]", 2).unwrap_err();
         assert_eq!(error.to_string(), "the response has more than 2 values");
     }

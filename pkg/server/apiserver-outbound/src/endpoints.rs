@@ -161,18 +161,18 @@ mod tests {
                 {"addresses": ["127.0.0.1"]},
             ],
         });
-        let at = |port| of_service(&service, port, std::iter::once(slice.clone()));
+        let resolve = |port| of_service(&service, port, std::iter::once(slice.clone()));
 
         assert_eq!(
-            at(443),
+            resolve(443),
             Ok(Route::Endpoints(vec!["10.244.1.2:8443".parse().unwrap()]))
         );
         assert_eq!(
-            at(80).unwrap_err().to_string(),
+            resolve(80).unwrap_err().to_string(),
             "no endpoints available for service \"hook\""
         );
         assert_eq!(
-            at(81).unwrap_err().to_string(),
+            resolve(81).unwrap_err().to_string(),
             "no service port 81 found for service \"hook\""
         );
     }

@@ -62,13 +62,13 @@ mod tests {
         failures.record("a", Some("timed out"));
         failures.record("b", Some("refused"));
         let listed = failures.list();
-        assert_eq!(
-            (listed[0].message.as_str(), listed[0].since),
-            ("timed out", since)
-        );
+
+        assert_eq!(listed[0].message.as_str(), "timed out");
+        assert_eq!(listed[0].since, since);
 
         failures.record("a", None);
         assert_eq!(failures.list(), listed[1..]);
+
         failures.forget(&|caller| caller == "b");
         assert_eq!(failures.list(), []);
     }

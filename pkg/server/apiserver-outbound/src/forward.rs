@@ -68,14 +68,14 @@ impl Forwarder {
         if is_pooled && let Some(mut idle) = self.pool.take(target, &route) {
             // The backend may be closing the connection. As in Go's net/http, a request moves to a new one
             // if nothing of it was written, or if it has no side effects.
-            let copy = copy_if_repeatable(&request);
+            let copy = copy_if_replayable(&request);
             match idle.sender.try_send_request(request).await {
                 Ok(response) => {
                     self.recycle(idle);
                     return Ok(response);
                 }
                 Err(mut failed) => match failed.take_message().or(copy) {
-                    Some(again) => request = again,
+                    Some(retry) => request = retry,
                     None => return Err(Error::caused_by(&failed.into_error())),
                 },
             }
@@ -99,8 +99,8 @@ impl Forwarder {
         target: &Target,
         route: &Route,
     ) -> Result<Connection, Error> {
-        let opening = outbound.open(target, route, Some(self.identity.clone()));
-        let (peer, stream) = timeout(CONNECT_TIMEOUT, opening)
+        let connecting = outbound.open(target, route, Some(self.identity.clone()));
+        let (peer, stream) = timeout(CONNECT_TIMEOUT, connecting)
             .await
             .map_err(|_| Error::new("timed out while connecting"))??;
 
@@ -126,7 +126,7 @@ impl Forwarder {
     }
 }
 
-fn copy_if_repeatable(request: &Request<Body>) -> Option<Request<Body>> {
+fn copy_if_replayable(request: &Request<Body>) -> Option<Request<Body>> {
     if !request.method().is_safe() || !request.body().is_end_stream() {
         return None;
     }

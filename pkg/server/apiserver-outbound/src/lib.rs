@@ -89,33 +89,37 @@ impl Outbound {
         }
     }
 
-    /// Posts JSON, and reserves the memory for decoding the response. The limit covers the whole call. The caller
-    /// decodes the response, and then calls [`Self::record`].
+    /// Posts JSON, and reserves the memory for decoding the response. The timeout covers the whole call. The
+    /// caller decodes the response, and then calls [`Self::record`].
     pub async fn exchange(
         &self,
         budget: &Budget,
         target: &Target,
         body: Vec<u8>,
-        limit: Duration,
+        call_timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let path = format!("{}?timeout={}s", target.path, limit.as_millis().div_ceil(1000));
+        let path = format!(
+            "{}?timeout={}s",
+            target.path,
+            call_timeout.as_millis().div_ceil(1000)
+        );
         let mut is_connected = false;
-        let sent = self.send(budget, target, &path, body.into(), &mut is_connected);
+        let exchange = self.send(budget, target, &path, body.into(), &mut is_connected);
 
-        let why = match timeout(limit, sent).await {
+        let message = match timeout(call_timeout, exchange).await {
             Ok(Ok((status, body))) if status.is_success() => {
                 reserve_for_response(budget, &body).await?;
                 return Ok(body);
             }
             Ok(Ok((status, body))) => return Err(status_error(status, &body).into()),
             Ok(Err(CallError::Overloaded)) => return Err(CallError::Overloaded),
-            Ok(Err(CallError::Failed(why))) => why,
+            Ok(Err(CallError::Failed(message))) => message,
             Err(_) if is_connected => "context deadline exceeded".to_string(),
             Err(_) => self.with_hint(target, "context deadline exceeded".to_string()),
         };
 
         Err(CallError::Failed(format!(
-            "Post \"https://{}{path}\": {why}",
+            "Post \"https://{}{path}\": {message}",
             target.authority
         )))
     }
@@ -207,15 +211,17 @@ impl Outbound {
                 .map_err(|error| Error(format!("dial tcp: lookup {host}: {error}")))?,
         };
         let (peer, stream) = dial::first(&addresses).await.map_err(|failure| match failure {
-            Some((address, why)) => Error(self.with_hint(target, format!("dial tcp {address}: {why}"))),
+            Some((address, message)) => {
+                Error(self.with_hint(target, format!("dial tcp {address}: {message}")))
+            }
             None => Error::new("dial tcp: the host has no address"),
         })?;
 
-        let secured = TlsConnector::from(config)
+        let tls_stream = TlsConnector::from(config)
             .connect(name, stream)
             .await
             .map_err(|error| Error(trust::describe(&error)))?;
-        Ok((peer, secured))
+        Ok((peer, tls_stream))
     }
 
     fn with_hint(&self, target: &Target, mut message: String) -> String {
@@ -236,7 +242,7 @@ fn post(target: &Target, path: &str, body: &Bytes) -> Result<Request<Body>, Erro
         .map_err(|error| Error(error.to_string()))
 }
 
-/// Avoids the C library's resolver, whose thread would delay a stop while a name server is silent.
+/// Avoids the C library's resolver, whose thread would delay shutdown while a name server is unresponsive.
 async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
@@ -253,7 +259,7 @@ fn describe(error: &hyper::Error) -> String {
     }
 }
 
-/// The error for a status other than 2xx, in the words of client-go. Redirects are not followed.
+/// The error for a status other than 2xx, with the messages of client-go. Redirects are not followed.
 fn status_error(status: StatusCode, body: &[u8]) -> Error {
     let text = String::from_utf8_lossy(body.get(..QUOTED_BYTES_MAX).unwrap_or(body));
     Error(match status.as_u16() {

@@ -24,15 +24,15 @@ impl CallError {
     #[must_use]
     pub fn with_prefix(self, prefix: &str) -> Self {
         match self {
-            Self::Failed(why) => Self::Failed(format!("{prefix}{why}")),
+            Self::Failed(message) => Self::Failed(format!("{prefix}{message}")),
             Self::Overloaded => Self::Overloaded,
         }
     }
 }
 
 impl From<String> for CallError {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+    fn from(message: String) -> Self {
+        Self::Failed(message)
     }
 }
 

@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    fn parsed(config: &Value) -> Result<String, String> {
+    fn parse_summary(config: &Value) -> Result<String, String> {
         let target = Target::parse(config)?;
         Ok(format!(
             "{} {} {}{}",
@@ -138,8 +138,9 @@ mod tests {
                 "s.n.svc 1 s.n.svc:1/a/",
             ),
         ] {
-            assert_eq!(parsed(&config).as_deref(), Ok(expected));
+            assert_eq!(parse_summary(&config).as_deref(), Ok(expected));
         }
+
         for config in [
             json!({}),
             json!({"url": "http://example.com"}),
@@ -148,7 +149,7 @@ mod tests {
             json!({"url": "https://example.com", "caBundle": "?"}),
             json!({"service": {"namespace": "n", "name": "s", "port": 1_i64 << 31}}),
         ] {
-            assert!(parsed(&config).is_err(), "{config}");
+            assert!(parse_summary(&config).is_err(), "{config}");
         }
     }
 }

@@ -13,7 +13,7 @@ use svcnet_apiserver_auth::pki::common_name;
 use svcnet_tls::{Unverified, client_config, system_roots, verify_chain};
 
 /// The host's CAs, loaded by the first connection that needs them.
-static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| Arc::new(system_roots()));
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| Arc::new(system_roots()));
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Trust {
@@ -59,7 +59,7 @@ impl Trust {
 impl Verifier {
     fn of_system() -> Self {
         Self {
-            roots: SYSTEM.clone(),
+            roots: SYSTEM_ROOTS.clone(),
             pinned: Vec::new(),
         }
     }
@@ -129,13 +129,13 @@ fn reject_kubelet(certificate: &[u8]) -> Result<(), CertificateError> {
     Ok(())
 }
 
-/// Describes a failed handshake. The commonest cause has Go's words, which troubleshooting guides quote.
+/// Describes a failed handshake. The most common cause has Go's message, which troubleshooting guides quote.
 pub(super) fn describe(error: &io::Error) -> String {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
             "tls: failed to verify certificate: x509: certificate signed by unknown authority".to_string()
         }
-        Some(Error::InvalidCertificate(why)) => format!("tls: failed to verify certificate: {why}"),
+        Some(Error::InvalidCertificate(reason)) => format!("tls: failed to verify certificate: {reason}"),
         _ => format!("tls: {error}"),
     }
 }
