@@ -177,19 +177,19 @@ impl FieldError {
     }
 
     fn body(&self) -> String {
-        let head = match &self.problem {
-            Problem::Invalid(value) => format!("Invalid value: {}", go_value(value)),
+        let summary = match &self.problem {
+            Problem::Invalid(value) => format!("Invalid value: {}", format_go_value(value)),
             Problem::InvalidStruct(value) if value.is_empty() => "Internal error".to_string(),
             Problem::InvalidStruct(value) => format!("Invalid value: {value}"),
             Problem::Required => "Required value".to_string(),
-            Problem::NotFound(value) => format!("Not found: {}", go_value(value)),
-            Problem::Duplicate(value) => format!("Duplicate value: {}", go_value(value)),
+            Problem::NotFound(value) => format!("Not found: {}", format_go_value(value)),
+            Problem::Duplicate(value) => format!("Duplicate value: {}", format_go_value(value)),
             Problem::DuplicateStruct(value) => format!("Duplicate value: {value}"),
             Problem::NotSupported(value, known) => {
                 let known: Vec<String> = known.iter().map(|k| format!("\"{k}\"")).collect();
                 format!(
                     "Unsupported value: {}: supported values: {}",
-                    go_value(value),
+                    format_go_value(value),
                     known.join(", ")
                 )
             }
@@ -201,9 +201,9 @@ impl FieldError {
         };
 
         if self.detail.is_empty() {
-            head
+            summary
         } else {
-            format!("{head}: {}", self.detail)
+            format!("{summary}: {}", self.detail)
         }
     }
 }
@@ -216,7 +216,7 @@ impl fmt::Display for FieldError {
 
 /// Formats a value like kube-apiserver: strings in quotes, lists of strings as `[]string{"a"}`, objects as
 /// JSON.
-fn go_value(value: &Value) -> String {
+fn format_go_value(value: &Value) -> String {
     match value {
         Value::Array(items) if items.iter().all(Value::is_string) => {
             let items: Vec<String> = items.iter().map(Value::to_string).collect();
@@ -238,11 +238,13 @@ mod tests {
             error.to_string(),
             "spec.ports[0].nodePort: Invalid value: 33333: provided port is not in the valid range"
         );
+
         let ips = FieldError::invalid(
             FieldPath::new("spec").child("clusterIPs"),
             json!(["10.96.0.1"]),
             "taken",
         );
+
         assert_eq!(
             ips.to_string(),
             "spec.clusterIPs: Invalid value: []string{\"10.96.0.1\"}: taken"

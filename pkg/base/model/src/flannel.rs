@@ -107,8 +107,8 @@ impl Announcement {
     /// Whether flannel, rather than svcnet, runs the node's pod network. Without encapsulation, their
     /// annotations are identical.
     pub fn is_of_flannel(&self, node: &str) -> bool {
-        let own = vxlan_mac(node);
-        self.vteps().any(|vtep| vtep.mac != own)
+        let svcnet_mac = vxlan_mac(node);
+        self.vteps().any(|vtep| vtep.mac != svcnet_mac)
     }
 
     pub fn vteps(&self) -> impl Iterator<Item = Vtep> {
@@ -126,7 +126,7 @@ impl Announcement {
             HOST_GW
         };
 
-        let mut all = BTreeMap::from([
+        let mut annotations = BTreeMap::from([
             (MANAGED, Some("true".to_string())),
             (BACKEND, Some(backend.to_string())),
         ]);
@@ -136,14 +136,14 @@ impl Announcement {
                 Some(vtep) => vtep.to_json(),
                 None => "null".to_string(),
             });
-            all.insert(keys.data, data);
-            all.insert(
+            annotations.insert(keys.data, data);
+            annotations.insert(
                 keys.address,
                 endpoint.map(|endpoint| endpoint.address.to_string()),
             );
         }
 
-        all
+        annotations
     }
 }
 
@@ -204,18 +204,18 @@ impl WireguardAnnouncement {
 
     /// All of flannel's annotations. A value of `None` removes the annotation.
     pub fn annotations(&self) -> BTreeMap<&'static str, Option<String>> {
-        let mut all = BTreeMap::from([
+        let mut annotations = BTreeMap::from([
             (MANAGED, Some("true".to_string())),
             (BACKEND, Some(WIREGUARD.to_string())),
         ]);
 
         let text = serde_json::to_string(&WireguardData { key: self.key }).ok();
         for (keys, address) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
-            all.insert(keys.data, address.and(text.clone()));
-            all.insert(keys.address, address.map(|address| address.to_string()));
+            annotations.insert(keys.data, address.and(text.clone()));
+            annotations.insert(keys.address, address.map(|address| address.to_string()));
         }
 
-        all
+        annotations
     }
 }
 
@@ -229,17 +229,13 @@ mod tests {
         serde_json::from_value(json!({ "metadata": { "name": "n1", "annotations": annotations } })).unwrap()
     }
 
-    fn written(announcement: &Announcement) -> Node {
-        let annotations = announcement.annotations();
-        node(json!(
-            annotations
-                .into_iter()
-                .filter(|(_, text)| text.is_some())
-                .collect::<BTreeMap<_, _>>()
-        ))
+    fn annotated_node(announcement: &Announcement) -> Node {
+        let mut annotations = announcement.annotations();
+        annotations.retain(|_, text| text.is_some());
+        node(json!(annotations))
     }
 
-    fn end(address: &str, mac: Option<&str>) -> Option<FlannelEndpoint> {
+    fn endpoint(address: &str, mac: Option<&str>) -> Option<FlannelEndpoint> {
         let vtep = mac.map(|mac| Vtep {
             mac: mac.parse().unwrap(),
             vni: Some(1),
@@ -257,50 +253,59 @@ mod tests {
             "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
         });
         let announcement = Announcement {
-            v4: end("172.30.0.12", Some("c6:3e:32:b2:0a:7f")),
+            v4: endpoint("172.30.0.12", Some("c6:3e:32:b2:0a:7f")),
             v6: None,
         };
+
         assert_eq!(Announcement::of(&node(flannel.clone())), Some(announcement));
-        assert_eq!(written(&announcement), node(flannel));
+        assert_eq!(annotated_node(&announcement), node(flannel));
     }
 
     #[test]
     fn both_families_and_backends_are_read_as_written() {
         for mac in [Some("c6:3e:32:b2:0a:7f"), None] {
             for (v4, v6) in [
-                (end("172.30.0.12", mac), end("fd00::12", mac)),
-                (None, end("fd00::12", mac)),
+                (endpoint("172.30.0.12", mac), endpoint("fd00::12", mac)),
+                (None, endpoint("fd00::12", mac)),
             ] {
                 let announcement = Announcement { v4, v6 };
-                assert_eq!(Announcement::of(&written(&announcement)), Some(announcement));
+                assert_eq!(
+                    Announcement::of(&annotated_node(&announcement)),
+                    Some(announcement)
+                );
             }
         }
-        let host_gw = written(&Announcement {
-            v4: end("172.30.0.12", None),
+
+        let host_gw = annotated_node(&Announcement {
+            v4: endpoint("172.30.0.12", None),
             v6: None,
         });
         let annotations = host_gw.metadata.annotations.unwrap();
+
         assert_eq!(annotations["flannel.alpha.coreos.com/backend-data"], "null");
         assert_eq!(annotations["flannel.alpha.coreos.com/backend-type"], "host-gw");
     }
 
+    fn parse_annotations(backend: &str, data: &str, managed: &str) -> Option<Announcement> {
+        Announcement::of(&node(json!({
+            "flannel.alpha.coreos.com/backend-data": data,
+            "flannel.alpha.coreos.com/backend-type": backend,
+            "flannel.alpha.coreos.com/kube-subnet-manager": managed,
+            "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
+        })))
+    }
+
     #[test]
     fn other_backends_and_damaged_annotations_count_as_none() {
-        let with = |backend: &str, data: &str, managed: &str| {
-            Announcement::of(&node(json!({
-                "flannel.alpha.coreos.com/backend-data": data,
-                "flannel.alpha.coreos.com/backend-type": backend,
-                "flannel.alpha.coreos.com/kube-subnet-manager": managed,
-                "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
-            })))
-        };
         let data = r#"{"VtepMAC":"c6:3e:32:b2:0a:7f"}"#;
-        let vtep = with("vxlan", data, "true").unwrap().v4.unwrap().vtep.unwrap();
+        let announcement = parse_annotations("vxlan", data, "true").unwrap();
+        let vtep = announcement.v4.unwrap().vtep.unwrap();
+
         assert_eq!(vtep.vni, None, "an old release");
-        assert_eq!(with("wireguard", data, "true"), None);
-        assert_eq!(with("vxlan", data, "false"), None);
-        assert_eq!(with("vxlan", "null", "true"), None);
-        assert_eq!(with("vxlan", r#"{"VtepMAC":"c6:3e"}"#, "true"), None);
+        assert_eq!(parse_annotations("wireguard", data, "true"), None);
+        assert_eq!(parse_annotations("vxlan", data, "false"), None);
+        assert_eq!(parse_annotations("vxlan", "null", "true"), None);
+        assert_eq!(parse_annotations("vxlan", r#"{"VtepMAC":"c6:3e"}"#, "true"), None);
         assert_eq!(Announcement::of(&Node::default()), None);
     }
 
@@ -317,10 +322,12 @@ mod tests {
             v4: Some([172, 30, 0, 12].into()),
             v6: None,
         };
+
         assert_eq!(
             WireguardAnnouncement::of(&node(flannel.clone())),
             Some(announcement)
         );
+
         let mut annotations = announcement.annotations();
         annotations.retain(|_, text| text.is_some());
         assert_eq!(json!(annotations), flannel);
@@ -329,9 +336,10 @@ mod tests {
     #[test]
     fn svcnets_own_annotations_are_not_flannels() {
         let announcement = Announcement {
-            v4: end("172.30.0.12", Some(&vxlan_mac("n1").to_string())),
+            v4: endpoint("172.30.0.12", Some(&vxlan_mac("n1").to_string())),
             v6: None,
         };
+
         assert!(!announcement.is_of_flannel("n1"));
         assert!(announcement.is_of_flannel("n2"));
     }

@@ -67,6 +67,7 @@ mod tests {
         let node = json!({"metadata": {"annotations": {ANNOTATION_INGRESS_PORTS: ports}}});
         let node = serde_json::from_value(node).unwrap();
         let found: Vec<String> = ForwardedPort::of(&node).map(|port| port.to_string()).collect();
+
         assert_eq!(found, ["53/UDP=d/dns"]);
     }
 }

@@ -31,19 +31,19 @@ impl Reference<'_> {
     }
 
     fn is_granted(&self, spec: &Value) -> bool {
-        let from = spec.list("from").iter().any(|from| {
+        let matches_from = spec.list("from").iter().any(|from| {
             from.text("group") == GROUP
                 && from.text("kind") == self.from_kind
                 && from.text("namespace") == self.from_namespace
         });
-        let to = spec.list("to").iter().any(|to| {
+        let matches_to = spec.list("to").iter().any(|to| {
             let any_name = to.text("name").is_empty();
             to.text("group").is_empty()
                 && to.text("kind") == self.kind
                 && (any_name || to.text("name") == self.name)
         });
 
-        from && to
+        matches_from && matches_to
     }
 }
 
@@ -95,12 +95,16 @@ mod tests {
 
     use super::*;
 
+    fn milliseconds(text: &str) -> Option<u128> {
+        duration(text).map(|parsed| parsed.as_millis())
+    }
+
     #[test]
     fn durations_have_units() {
-        let milliseconds = |text| duration(text).map(|found| found.as_millis());
         assert_eq!(milliseconds("500ms"), Some(500));
         assert_eq!(milliseconds("1m30s"), Some(90_000));
         assert_eq!(milliseconds("0s"), Some(0));
+
         for text in ["", "5", "s", "1.5s", "123456s", "1s1s1s1s1s"] {
             assert_eq!(duration(text), None, "{text}");
         }
@@ -122,6 +126,7 @@ mod tests {
             };
             reference.is_permitted([("b", &grant)].into_iter())
         };
+
         assert!(permitted("HTTPRoute", "a", "Service", "b", "web"));
         assert!(permitted("HTTPRoute", "a", "Secret", "b", "any"));
         assert!(permitted("HTTPRoute", "c", "Service", "c", "own"));

@@ -34,7 +34,7 @@ pub fn owner(class: &IngressClass) -> Owner {
     match controller {
         // As in ingress-nginx, a controller serves all classes that have its name.
         Some(CONTROLLER_SVCNET | CONTROLLER_NGINX) => Owner::BuiltIn,
-        Some(CONTROLLER_INTERNAL) if is_requested(class) => Owner::BuiltIn,
+        Some(CONTROLLER_INTERNAL) if is_opted_in(class) => Owner::BuiltIn,
         Some(CONTROLLER_INTERNAL) => Owner::SecondInstallation,
         _ => Owner::Foreign,
     }
@@ -55,6 +55,6 @@ pub fn why_not_served(class: &str) -> String {
     )
 }
 
-fn is_requested(class: &IngressClass) -> bool {
+fn is_opted_in(class: &IngressClass) -> bool {
     annotation(&class.metadata, ANNOTATION_SERVE) == Some("true")
 }

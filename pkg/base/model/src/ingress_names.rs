@@ -22,7 +22,7 @@ pub fn service_name(gateway: &str) -> String {
     if name.len() <= NAME_MAX && !name.contains('.') {
         name
     } else {
-        shortened(&name, gateway)
+        truncate_with_hash(&name, gateway)
     }
 }
 
@@ -31,15 +31,15 @@ pub fn label_value(gateway: &str) -> String {
     if gateway.len() <= NAME_MAX {
         gateway.to_string()
     } else {
-        shortened(gateway, gateway)
+        truncate_with_hash(gateway, gateway)
     }
 }
 
-fn shortened(name: &str, gateway: &str) -> String {
+fn truncate_with_hash(name: &str, gateway: &str) -> String {
     // The hash distinguishes names that are truncated or differ only by dots.
     let hash = fnv1a_32(BASIS_32, gateway.as_bytes());
-    let start: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
-    format!("{}-{hash:08x}", start.trim_end_matches('-'))
+    let prefix: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
+    format!("{}-{hash:08x}", prefix.trim_end_matches('-'))
 }
 
 #[cfg(test)]

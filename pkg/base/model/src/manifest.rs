@@ -47,7 +47,7 @@ pub fn parse(text: &str) -> Result<Vec<RawObject>, ManifestError> {
         None => yaml_documents(text)?,
     };
 
-    let mut found = Vec::new();
+    let mut objects = Vec::new();
     for Document {
         line,
         value,
@@ -57,10 +57,10 @@ pub fn parse(text: &str) -> Result<Vec<RawObject>, ManifestError> {
         if !value.is_object() {
             return Err(ManifestError::NotAnObject { line });
         }
-        flatten(line, RawObject { value, duplicates }, &mut found)?;
+        flatten(line, RawObject { value, duplicates }, &mut objects)?;
     }
 
-    Ok(found)
+    Ok(objects)
 }
 
 struct Document {
@@ -152,7 +152,7 @@ fn parse_yaml(first_line: usize, document: &str) -> Result<Option<Document>, Man
     }
 }
 
-fn flatten(line: usize, mut object: RawObject, into: &mut Vec<RawObject>) -> Result<(), ManifestError> {
+fn flatten(line: usize, mut object: RawObject, objects: &mut Vec<RawObject>) -> Result<(), ManifestError> {
     if object.kind().is_empty() {
         return Err(ManifestError::Missing { line, field: "Kind" });
     }
@@ -168,7 +168,7 @@ fn flatten(line: usize, mut object: RawObject, into: &mut Vec<RawObject>) -> Res
     let item_kind = match object.kind().strip_suffix("List") {
         Some(item_kind) if is_list => item_kind.to_string(),
         _ => {
-            into.push(object);
+            objects.push(object);
             return Ok(());
         }
     };
@@ -187,7 +187,7 @@ fn flatten(line: usize, mut object: RawObject, into: &mut Vec<RawObject>) -> Res
         }
 
         let duplicates = object.duplicates.clone();
-        flatten(line, RawObject { value, duplicates }, into)?;
+        flatten(line, RawObject { value, duplicates }, objects)?;
     }
 
     Ok(())
@@ -198,58 +198,63 @@ mod tests {
     use super::*;
 
     fn kinds(text: &str) -> Vec<String> {
-        let found = parse(text).unwrap();
-        found
+        let objects = parse(text).unwrap();
+        objects
             .iter()
             .map(|o| format!("{} {}", o.kind(), o.value["metadata"]["name"]))
             .collect()
     }
 
-    fn refusal(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         parse(text).unwrap_err().to_string()
     }
 
     #[test]
     fn all_forms_of_manifests_parse() {
-        let one = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n";
+        let yaml = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n";
         assert_eq!(
-            kinds(&format!("# first\n---\n{one}---  # next\n{one}---\n")),
+            kinds(&format!("# first\n---\n{yaml}---  # next\n{yaml}---\n")),
             ["Service \"a\""; 2]
         );
+
         let json = r#"{"apiVersion": "v1", "kind": "Service", "metadata": {"name": "a"}}"#;
         assert_eq!(kinds(&format!("{json}\n{json}")), ["Service \"a\""; 2]);
         assert_eq!(
             kinds("{apiVersion: v1, kind: Service, metadata: {name: a}}"),
             ["Service \"a\""]
         );
+
         let list = format!(r#"{{"apiVersion": "v1", "kind": "List", "items": [{json}, {json}]}}"#);
         assert_eq!(kinds(&list), ["Service \"a\""; 2]);
+
         let typed = "apiVersion: v1\nkind: ServiceList\nitems:\n- metadata: {name: a}\n";
         assert_eq!(kinds(typed), ["Service \"a\""]);
         assert_eq!(kinds("\n# nothing\n"), [""; 0]);
+
         let custom = "apiVersion: example.com/v1\nkind: AllowList\nmetadata: {name: a}\n";
         assert_eq!(kinds(custom), ["AllowList \"a\""]);
-        let modes = parse(&format!("{one}modes: [0644, 0, 10]")).unwrap();
+
+        let modes = parse(&format!("{yaml}modes: [0644, 0, 10]")).unwrap();
         assert_eq!(modes[0].value["modes"], serde_json::json!([420, 0, 10]));
     }
 
     #[test]
     fn errors_name_the_line() {
         assert_eq!(
-            refusal("a: 1\n----\nb: 1\n"),
+            error_message("a: 1\n----\nb: 1\n"),
             "line 2: invalid Yaml document separator: -"
         );
-        assert_eq!(refusal("a: 1\n"), "line 1: Object 'Kind' is missing");
+        assert_eq!(error_message("a: 1\n"), "line 1: Object 'Kind' is missing");
         assert_eq!(
-            refusal("---\nkind: Service\n"),
+            error_message("---\nkind: Service\n"),
             "line 2: Object 'apiVersion' is missing"
         );
         assert_eq!(
-            refusal("---\nhello\n"),
+            error_message("---\nhello\n"),
             "line 2: this document is not an object with apiVersion and kind"
         );
         assert_eq!(
-            refusal("kind: A\n---\nkind: A\nkind: B\n"),
+            error_message("kind: A\n---\nkind: A\nkind: B\n"),
             "error converting YAML to JSON: yaml: unmarshal errors:\n  line 4: key \"kind\" already set in map"
         );
     }

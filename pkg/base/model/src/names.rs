@@ -51,22 +51,22 @@ pub enum Wording {
 
 impl NameFormat {
     pub fn validate(self, value: &str, wording: Wording) -> Vec<String> {
-        let (length_max, syntax_problem) = match self {
-            Self::Label => (63, label_problem(value, wording)),
-            Self::Subdomain => (253, subdomain_problem(value)),
-            Self::Label1035 => (63, label_1035_problem(value)),
-            Self::LabelValue => (63, label_value_problem(value)),
-            Self::QualifiedName => return qualified_name_problems(value, wording),
+        let (length_max, syntax_error) = match self {
+            Self::Label => (63, label_error(value, wording)),
+            Self::Subdomain => (253, subdomain_error(value)),
+            Self::Label1035 => (63, label_1035_error(value)),
+            Self::LabelValue => (63, label_value_error(value)),
+            Self::QualifiedName => return qualified_name_errors(value, wording),
         };
 
-        let mut problems = wording.too_long(value, length_max);
-        problems.extend(syntax_problem);
-        problems
+        let mut errors = wording.check_length(value, length_max);
+        errors.extend(syntax_error);
+        errors
     }
 }
 
 impl Wording {
-    fn too_long(self, value: &str, max: usize) -> Vec<String> {
+    fn check_length(self, value: &str, max: usize) -> Vec<String> {
         if value.len() <= max {
             return Vec::new();
         }
@@ -103,7 +103,7 @@ pub fn label_value(value: &str) -> Vec<String> {
     NameFormat::LabelValue.validate(value, Wording::Api)
 }
 
-fn label_problem(value: &str, wording: Wording) -> Option<String> {
+fn label_error(value: &str, wording: Wording) -> Option<String> {
     if is_label(value) {
         return None;
     }
@@ -116,7 +116,7 @@ fn label_problem(value: &str, wording: Wording) -> Option<String> {
     Some(regex_message(message, LABEL_1123, &["my-name", "123-abc"]))
 }
 
-fn subdomain_problem(value: &str) -> Option<String> {
+fn subdomain_error(value: &str) -> Option<String> {
     if is_subdomain(value) {
         return None;
     }
@@ -126,7 +126,7 @@ fn subdomain_problem(value: &str) -> Option<String> {
     Some(regex_message(message, SUBDOMAIN_1123, &["example.com"]))
 }
 
-fn label_1035_problem(value: &str) -> Option<String> {
+fn label_1035_error(value: &str) -> Option<String> {
     if is_label(value) && value.starts_with(|c: char| c.is_ascii_lowercase()) {
         return None;
     }
@@ -136,7 +136,7 @@ fn label_1035_problem(value: &str) -> Option<String> {
     Some(regex_message(message, LABEL_1035, &["my-name", "abc-123"]))
 }
 
-fn label_value_problem(value: &str) -> Option<String> {
+fn label_value_error(value: &str) -> Option<String> {
     if value.is_empty() || is_qualified(value) {
         return None;
     }
@@ -147,20 +147,20 @@ fn label_value_problem(value: &str) -> Option<String> {
     Some(regex_message(message, &regex, &["MyValue", "my_value", "12345"]))
 }
 
-fn qualified_name_problems(value: &str, wording: Wording) -> Vec<String> {
-    let mut problems = Vec::new();
+fn qualified_name_errors(value: &str, wording: Wording) -> Vec<String> {
+    let mut errors = Vec::new();
     let parts: Vec<&str> = value.split('/').collect();
     let name = match parts.as_slice() {
         [name] => name,
         [prefix, name] => {
             if prefix.is_empty() {
-                problems.push("prefix part must be non-empty".to_string());
+                errors.push("prefix part must be non-empty".to_string());
             } else {
-                problems.extend(
+                errors.extend(
                     NameFormat::Subdomain
                         .validate(prefix, wording)
                         .into_iter()
-                        .map(|m| format!("prefix part {m}")),
+                        .map(|message| format!("prefix part {message}")),
                 );
             }
             name
@@ -174,29 +174,29 @@ fn qualified_name_problems(value: &str, wording: Wording) -> Vec<String> {
     };
 
     if name.is_empty() {
-        problems.push("name part must be non-empty".to_string());
+        errors.push("name part must be non-empty".to_string());
     } else {
-        problems.extend(
+        errors.extend(
             wording
-                .too_long(name, 63)
+                .check_length(name, 63)
                 .into_iter()
-                .map(|m| format!("name part {m}")),
+                .map(|message| format!("name part {message}")),
         );
     }
     if !is_qualified(name) {
         let message = regex_message(QUALIFIED_MESSAGE, QUALIFIED, &["MyName", "my.name", "123-abc"]);
-        problems.push(format!("name part {message}"));
+        errors.push(format!("name part {message}"));
     }
 
-    problems
+    errors
 }
 
 /// Key of a ConfigMap or Secret.
 pub fn config_key(value: &str) -> Vec<String> {
-    let mut problems = Wording::Api.too_long(value, 253);
+    let mut errors = Wording::Api.check_length(value, 253);
     if !consists_of(value, "-._") {
         let message = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
-        problems.push(regex_message(
+        errors.push(regex_message(
             message,
             "[-._a-zA-Z0-9]+",
             &["key.name", "KEY_NAME", "key-name"],
@@ -204,32 +204,32 @@ pub fn config_key(value: &str) -> Vec<String> {
     }
 
     match value {
-        "." => problems.push("must not be '.'".to_string()),
-        ".." => problems.push("must not be '..'".to_string()),
-        _ if value.starts_with("..") => problems.push("must not start with '..'".to_string()),
+        "." => errors.push("must not be '.'".to_string()),
+        ".." => errors.push("must not be '..'".to_string()),
+        _ if value.starts_with("..") => errors.push("must not start with '..'".to_string()),
         _ => {}
     }
 
-    problems
+    errors
 }
 
 /// Name of a container port (an IANA service name, RFC 6335).
 pub fn port_name(value: &str) -> Vec<String> {
-    let mut problems = Wording::Api.too_long(value, 15);
+    let mut errors = Wording::Api.check_length(value, 15);
     if value.is_empty() || !value.chars().all(|c| is_lowercase_alphanumeric(c) || c == '-') {
-        problems.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_string());
+        errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_string());
     }
     if !value.contains(|c: char| c.is_ascii_lowercase()) {
-        problems.push("must contain at least one letter (a-z)".to_string());
+        errors.push("must contain at least one letter (a-z)".to_string());
     }
     if value.contains("--") {
-        problems.push("must not contain consecutive hyphens".to_string());
+        errors.push("must not contain consecutive hyphens".to_string());
     }
     if value.starts_with('-') || value.ends_with('-') {
-        problems.push("must not begin or end with a hyphen".to_string());
+        errors.push("must not begin or end with a hyphen".to_string());
     }
 
-    problems
+    errors
 }
 
 const INVALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
@@ -280,15 +280,15 @@ pub fn strict_cidr(value: &str) -> Vec<String> {
 
 /// A host name whose first label is `*`: `*.example.com` (`IsWildcardDNS1123Subdomain`).
 pub fn wildcard_subdomain(value: &str) -> Vec<String> {
-    let mut problems = Wording::Api.too_long(value, 253);
+    let mut errors = Wording::Api.check_length(value, 253);
     let rest = value.strip_prefix("*.");
     if !rest.is_some_and(is_subdomain) {
         let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must \
                        consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
         let regex = format!("\\*\\.{SUBDOMAIN_1123}");
-        problems.push(regex_message(message, &regex, &["*.example.com"]));
+        errors.push(regex_message(message, &regex, &["*.example.com"]));
     }
-    problems
+    errors
 }
 
 /// The path of a URL (RFC 3986), as in names of controllers.
@@ -465,17 +465,23 @@ mod tests {
 
     #[test]
     fn valid_names_pass() {
-        assert!(dns_label("a-1").is_empty() && dns_subdomain("a.b-c.d").is_empty());
-        assert!(qualified_name("kubernetes.io/service-name").is_empty() && label_value("").is_empty());
-        assert!(config_key("tls.crt").is_empty() && port_name("http-web").is_empty());
-        assert!(!port_name("80").is_empty() && !port_name("a--b").is_empty() && !config_key("..").is_empty());
+        assert!(dns_label("a-1").is_empty());
+        assert!(dns_subdomain("a.b-c.d").is_empty());
+        assert!(qualified_name("kubernetes.io/service-name").is_empty());
+        assert!(label_value("").is_empty());
+        assert!(config_key("tls.crt").is_empty());
+        assert!(port_name("http-web").is_empty());
+        assert!(!port_name("80").is_empty());
+        assert!(!port_name("a--b").is_empty());
+        assert!(!config_key("..").is_empty());
         assert!(object_name(NameRule::Subdomain, "web-", true).is_empty());
         assert!(!object_name(NameRule::Subdomain, "web-", false).is_empty());
     }
 
     #[test]
     fn only_newer_fields_reject_leading_zeros() {
-        assert!(ip_address("10.0.0.05").is_empty() && cidr("010.0.0.0/8").is_empty());
+        assert!(ip_address("10.0.0.05").is_empty());
+        assert!(cidr("010.0.0.0/8").is_empty());
         assert_eq!(strict_ip_address("10.0.0.05"), [INVALID_IP]);
         assert!(!strict_cidr("010.0.0.0/8").is_empty());
         assert_eq!(strict_cidr("10.0.0"), [INVALID_CIDR]);

@@ -147,36 +147,42 @@ mod tests {
 
     use super::*;
 
+    /// The results of `is_requested` without and with the server's flag.
+    fn is_requested_by_flag(metadata: Value, class: Option<&str>) -> [bool; 2] {
+        let spec = json!({"type": "LoadBalancer", "loadBalancerClass": class});
+        let service: Service = from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+        [false, true].map(|flag| is_requested(&service, flag))
+    }
+
     #[test]
     fn the_flag_applies_to_services_that_request_nothing_else() {
-        let requested = |metadata: Value, class: Option<&str>| {
-            let service =
-                json!({"metadata": metadata, "spec": {"type": "LoadBalancer", "loadBalancerClass": class}});
-            let service: Service = from_value(service).unwrap();
-            [false, true].map(|flag| is_requested(&service, flag))
-        };
-        assert_eq!(requested(json!({}), Some(CLASS)), [true, true]);
-        assert_eq!(requested(json!({}), None), [false, true]);
-        assert_eq!(requested(json!({}), Some("example.com/other")), [false, false]);
+        assert_eq!(is_requested_by_flag(json!({}), Some(CLASS)), [true, true]);
+        assert_eq!(is_requested_by_flag(json!({}), None), [false, true]);
         assert_eq!(
-            requested(json!({"annotations": {"metallb.io/address-pool": "a"}}), None),
+            is_requested_by_flag(json!({}), Some("example.com/other")),
             [false, false]
         );
         assert_eq!(
-            requested(json!({"namespace": NAMESPACE, "name": CONTROLLER}), None),
+            is_requested_by_flag(json!({"annotations": {"metallb.io/address-pool": "a"}}), None),
+            [false, false]
+        );
+        assert_eq!(
+            is_requested_by_flag(json!({"namespace": NAMESPACE, "name": CONTROLLER}), None),
             [false, false]
         );
     }
 
+    fn parse_grants(annotation: &str) -> Grants {
+        let node = json!({"metadata": {"annotations": {ANNOTATION_PORTS: annotation}}});
+        grants(&from_value(node).unwrap())
+    }
+
     #[test]
     fn an_invalid_annotation_grants_nothing() {
-        let read = |text: &str| {
-            grants(&from_value(json!({"metadata": {"annotations": {ANNOTATION_PORTS: text}}})).unwrap())
-        };
-        let valid = read(r#"{"default/web": {"ports": ["53/UDP"]}}"#);
+        let valid = parse_grants(r#"{"default/web": {"ports": ["53/UDP"]}}"#);
         assert_eq!(valid["default/web"].ports, [Port(53, Protocol::Udp)].into());
         assert_eq!(
-            read(r#"{"default/web": {"ports": ["2147483648/TCP"]}}"#),
+            parse_grants(r#"{"default/web": {"ports": ["2147483648/TCP"]}}"#),
             Grants::new()
         );
     }

@@ -3,16 +3,20 @@
 
 use serde_json::Value;
 
+use crate::fields::Fields as _;
+
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";
 const RESIZE_POD_LEVEL: &str = "InPlacePodLevelResourcesVerticalScaling";
 const RESIZE_INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContainers";
 
 /// The features that a node needs to run a pod with this spec.
-pub(crate) fn needed_to_run(spec: &Value) -> Vec<&'static str> {
-    let restarts_all = items(spec, "containers")
-        .chain(items(spec, "initContainers"))
-        .flat_map(|container| items(container, "restartPolicyRules"))
-        .any(|rule| rule["action"] == "RestartAllContainers");
+pub(crate) fn required_for_scheduling(spec: &Value) -> Vec<&'static str> {
+    let restarts_all = spec
+        .list("containers")
+        .iter()
+        .chain(spec.list("initContainers"))
+        .flat_map(|container| container.list("restartPolicyRules"))
+        .any(|rule| rule.text("action") == "RestartAllContainers");
 
     if restarts_all {
         vec![RESTART_ALL_CONTAINERS]
@@ -28,9 +32,11 @@ pub fn needed_to_resize(old: &Value, new: &Value) -> Vec<&'static str> {
         features.push(RESIZE_POD_LEVEL);
     }
 
-    let resizes_init_container = items(old, "initContainers")
-        .zip(items(new, "initContainers"))
-        .any(|(old, new)| old["restartPolicy"] != "Always" && is_resized(old, new));
+    let resizes_init_container = old
+        .list("initContainers")
+        .iter()
+        .zip(new.list("initContainers"))
+        .any(|(old, new)| old.text("restartPolicy") != "Always" && is_resized(old, new));
     if resizes_init_container {
         features.push(RESIZE_INIT_CONTAINERS);
     }
@@ -46,8 +52,4 @@ fn is_resized(old: &Value, new: &Value) -> bool {
 
 fn amounts<'a>(owner: &'a Value, part: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
     owner["resources"][part].as_object().into_iter().flatten()
-}
-
-fn items<'a>(owner: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
-    owner[list].as_array().into_iter().flatten()
 }

@@ -72,15 +72,15 @@ pub struct ClusterNetwork {
 impl Announcement {
     /// Reads the annotation. Returns `None` if it is missing, or if flannel has since taken over the node.
     pub fn of(node: &Node) -> Option<Self> {
-        let announced: Self = serde_json::from_str(annotation(node, ANNOTATION)?).ok()?;
+        let announcement: Self = serde_json::from_str(annotation(node, ANNOTATION)?).ok()?;
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let has_flannel = flannel::Announcement::of(node).is_some_and(|vxlan| vxlan.is_of_flannel(name))
-            || WireguardAnnouncement::of(node).is_some_and(|flannel| flannel.key != announced.key);
+            || WireguardAnnouncement::of(node).is_some_and(|flannel| flannel.key != announcement.key);
         if has_flannel {
             return None;
         }
 
-        Some(announced)
+        Some(announcement)
     }
 
     pub fn text(&self) -> String {
@@ -128,6 +128,7 @@ mod tests {
     fn keys_are_32_bytes_of_base64() {
         assert_eq!(KEY.parse(), Ok(PublicKey([1; 32])));
         assert_eq!(PublicKey([1; 32]).to_string(), KEY);
+
         for bad in ["", "AQEB", "not base64", &KEY.repeat(2)] {
             assert_eq!(bad.parse::<PublicKey>(), Err(BadKey));
         }
@@ -148,6 +149,7 @@ mod tests {
             let node = json!({ "metadata": { "name": "n1", "annotations": annotations } });
             Announcement::of(&serde_json::from_value(node).unwrap())
         };
+
         assert_eq!(with_flannel([1; 32]).unwrap().text(), text);
         assert_eq!(with_flannel([2; 32]), None);
     }

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn conflicts_name_both_sides() {
-        let around = Neighbours {
+        let neighbours = Neighbours {
             pools: vec![(
                 "first".to_string(),
                 vec!["172.30.0.220-172.30.0.229".parse().unwrap()],
@@ -108,10 +108,11 @@ mod tests {
             pods: vec!["10.244.0.0/16".parse().unwrap()],
         };
         let conflict = |range: &str| {
-            around
+            neighbours
                 .conflict("second", range.parse().unwrap())
                 .map(|c| c.to_string())
         };
+
         for (range, expected) in [
             (
                 "172.30.0.225-172.30.0.240",
@@ -137,6 +138,7 @@ mod tests {
         ] {
             assert_eq!(conflict(range).as_deref(), Some(expected));
         }
+
         // The range itself counts, not the smallest network around it.
         assert_eq!(conflict("172.30.0.12-172.30.0.219"), None);
     }

@@ -62,7 +62,7 @@ pub enum Unadvertised {
     ServiceSelector,
 }
 
-fn selectors(list: &[meta::LabelSelector]) -> Result<Vec<LabelSelector>, SelectorError> {
+fn parse_selectors(list: &[meta::LabelSelector]) -> Result<Vec<LabelSelector>, SelectorError> {
     list.iter().map(LabelSelector::try_from).collect()
 }
 
@@ -81,7 +81,9 @@ impl Pool {
 
         Ok(Some(Self {
             rank,
-            ranges: pool.ranges().map_err(|(at, error)| Invalid::Range(at, error))?,
+            ranges: pool
+                .ranges()
+                .map_err(|(index, error)| Invalid::Range(index, error))?,
             labels: pool.metadata.labels.clone().unwrap_or_default(),
         }))
     }
@@ -121,9 +123,9 @@ impl Advertisement {
                 .unwrap_or_default()
                 .into(),
             pools: spec.ip_address_pools.clone(),
-            pool_selectors: selectors(&spec.ip_address_pool_selectors)?,
-            service_selectors: selectors(&spec.service_selectors)?,
-            node_selectors: selectors(&spec.node_selectors)?,
+            pool_selectors: parse_selectors(&spec.ip_address_pool_selectors)?,
+            service_selectors: parse_selectors(&spec.service_selectors)?,
+            node_selectors: parse_selectors(&spec.node_selectors)?,
             preferences: spec
                 .preferred_node_selectors
                 .iter()
@@ -170,7 +172,7 @@ impl Advertisement {
     }
 
     /// Whether it selects the pool. Without names and selectors, it selects every pool in its namespace.
-    pub(super) fn covers(&self, pool: &Pool) -> bool {
+    pub(super) fn selects_pool(&self, pool: &Pool) -> bool {
         if *self.namespace != *pool.rank.namespace() {
             return false;
         }
@@ -202,12 +204,12 @@ impl<'a> Coverage<'a> {
     ) {
         let start = self.pools.len();
         self.pools.extend(pools.into_iter().map(|pool| {
-            let covering = advertisements
+            let matching = advertisements
                 .clone()
                 .into_iter()
-                .filter(|advertisement| advertisement.covers(pool))
+                .filter(|advertisement| advertisement.selects_pool(pool))
                 .collect();
-            (pool, covering)
+            (pool, matching)
         }));
         self.pools[start..].compact_sort_by(|(a, _), (b, _)| a.rank.cmp(&b.rank));
     }
@@ -223,15 +225,15 @@ impl<'a> Coverage<'a> {
             return Err(Unadvertised::NoAdvertisement);
         }
 
-        let selecting: Vec<_> = advertisements
+        let matching: Vec<_> = advertisements
             .iter()
             .copied()
             .filter(|advertisement| advertisement.selects_service(service))
             .collect();
-        if selecting.is_empty() {
+        if matching.is_empty() {
             return Err(Unadvertised::ServiceSelector);
         }
-        Ok(selecting)
+        Ok(matching)
     }
 }
 
@@ -332,25 +334,30 @@ mod tests {
         .unwrap()
     }
 
+    fn unadvertised_reason(pools: &[IPAddressPool], spec: Value, exposure: &str) -> Option<Unadvertised> {
+        let config = Announcing::read(pools, &[advertisement("metallb-system", spec)], None);
+        config.omits(&service(exposure)).map(|(_, reason)| reason)
+    }
+
     #[test]
     fn selectors_choose_pools_and_services() {
         let pools = [pool("metallb-system", "first", "10.0.0.0/24")];
         let public = json!({"serviceSelectors": [{"matchLabels": {"exposure": "public"}}]});
-        let omitted = |pools: &[IPAddressPool], spec: Value, exposure: &str| {
-            let announcing = Announcing::read(pools, &[advertisement("metallb-system", spec)], None);
-            announcing.omits(&service(exposure)).map(|(_, why)| why)
-        };
-        assert_eq!(omitted(&pools, public.clone(), "public"), None);
+        assert_eq!(unadvertised_reason(&pools, public.clone(), "public"), None);
         assert_eq!(
-            omitted(&pools, public, "private"),
+            unadvertised_reason(&pools, public, "private"),
             Some(Unadvertised::ServiceSelector)
         );
+
         let other = json!({"ipAddressPools": ["second"]});
         assert_eq!(
-            omitted(&pools, other, "public"),
+            unadvertised_reason(&pools, other, "public"),
             Some(Unadvertised::NoAdvertisement)
         );
-        assert_eq!(omitted(&[], json!({}), "public"), Some(Unadvertised::NoPool));
+        assert_eq!(
+            unadvertised_reason(&[], json!({}), "public"),
+            Some(Unadvertised::NoPool)
+        );
     }
 
     #[test]
@@ -359,11 +366,19 @@ mod tests {
             pool("a", "first", "10.0.0.0/24"),
             pool("metallb-system", "first", "10.0.0.0/24"),
         ];
-        let elsewhere = [advertisement("a", json!({}))];
-        let why = Announcing::read(&pools, &elsewhere, None).omits(&service("public"));
-        assert_eq!(why.map(|(_, why)| why), Some(Unadvertised::NoAdvertisement));
-        let alone = Announcing::read(&pools[..1], &elsewhere, None).omits(&service("public"));
-        assert_eq!(alone, None, "a pool elsewhere stays in effect until it is moved");
+        let advertisements = [advertisement("a", json!({}))];
+
+        let omitted = Announcing::read(&pools, &advertisements, None).omits(&service("public"));
+        assert_eq!(
+            omitted.map(|(_, reason)| reason),
+            Some(Unadvertised::NoAdvertisement)
+        );
+
+        let omitted = Announcing::read(&pools[..1], &advertisements, None).omits(&service("public"));
+        assert_eq!(
+            omitted, None,
+            "a pool elsewhere stays in effect until it is moved"
+        );
     }
 
     #[test]
@@ -375,7 +390,7 @@ mod tests {
                 {"weight": 50, "preference": {"matchLabels": {"fast": "yes"}}},
             ],
         });
-        let read = Advertisement::read(&advertisement("metallb-system", spec))
+        let parsed = Advertisement::read(&advertisement("metallb-system", spec))
             .unwrap()
             .unwrap();
         let score = |labels: &[(&str, &str)]| {
@@ -383,8 +398,9 @@ mod tests {
                 .iter()
                 .map(|(k, v)| ((*k).to_string(), (*v).to_string()))
                 .collect();
-            read.preference(&labels)
+            parsed.preference(&labels)
         };
+
         assert_eq!(score(&[("role", "lb"), ("zone", "a"), ("fast", "yes")]), 110);
         assert_eq!(score(&[("role", "lb"), ("zone", "a")]), 60);
         assert_eq!(score(&[("role", "lb")]), 0);

@@ -59,16 +59,15 @@ pub enum LegacyError {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct File {
+struct ConfigFile {
     // `peers` and `bgp-communities` are ignored: BGP is configured with objects only.
     #[serde(default)]
-    address_pools: Vec<Entry>,
+    address_pools: Vec<PoolEntry>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-#[derive(Default)]
-struct Entry {
+struct PoolEntry {
     name: String,
     protocol: String,
     addresses: Vec<String>,
@@ -103,16 +102,16 @@ impl LegacyConfig {
             return Ok(Self::default());
         }
 
-        let file: File = match serde_saphyr::from_str(text) {
+        let file: ConfigFile = match serde_saphyr::from_str(text) {
             Ok(file) => file,
             // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
             // text.
-            Err(error) => serde_saphyr::from_str(&without_tabs(text))
+            Err(error) => serde_saphyr::from_str(&expand_tabs(text))
                 .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string()))?,
         };
 
         let mut config = Self::default();
-        let mut taken: Vec<AddressRange> = Vec::new();
+        let mut defined: Vec<AddressRange> = Vec::new();
         for (index, entry) in file.address_pools.into_iter().enumerate() {
             if entry.name.is_empty() {
                 return Err(LegacyError::Unnamed(index + 1));
@@ -125,16 +124,16 @@ impl LegacyConfig {
                 return Err(LegacyError::Duplicate(entry.name));
             }
 
-            let ranges = ranges(&entry)?;
+            let ranges = parse_ranges(&entry)?;
             for &range in &ranges {
-                if let Some(&other) = taken.iter().find(|o| o.overlaps(range)) {
+                if let Some(&other) = defined.iter().find(|o| o.overlaps(range)) {
                     return Err(LegacyError::Overlap {
                         pool: entry.name,
                         range,
                         other,
                     });
                 }
-                taken.push(range);
+                defined.push(range);
             }
             config.add(entry)?;
         }
@@ -142,7 +141,7 @@ impl LegacyConfig {
         Ok(config)
     }
 
-    fn add(&mut self, entry: Entry) -> Result<(), LegacyError> {
+    fn add(&mut self, entry: PoolEntry) -> Result<(), LegacyError> {
         let metadata = ObjectMeta {
             name: Some(entry.name.clone()),
             namespace: Some(NAMESPACE_METALLB.to_string()),
@@ -183,7 +182,7 @@ impl LegacyConfig {
 }
 
 /// Replaces each tab in the indentation with two spaces, the depth of the keys below `- name`.
-fn without_tabs(text: &str) -> String {
+fn expand_tabs(text: &str) -> String {
     text.lines()
         .map(|line| {
             let rest = line.trim_start_matches([' ', '\t']);
@@ -193,7 +192,7 @@ fn without_tabs(text: &str) -> String {
         .collect()
 }
 
-fn ranges(entry: &Entry) -> Result<Vec<AddressRange>, LegacyError> {
+fn parse_ranges(entry: &PoolEntry) -> Result<Vec<AddressRange>, LegacyError> {
     if entry.addresses.is_empty() {
         return Err(LegacyError::Empty(entry.name.clone()));
     }
@@ -222,10 +221,12 @@ mod tests {
         let [pool] = config.pools.as_slice() else {
             panic!("one pool: {config:?}")
         };
+
         assert_eq!(pool.metadata.name.as_deref(), Some("default"));
         assert_eq!(pool.metadata.namespace.as_deref(), Some("metallb-system"));
         assert!(!pool.auto_assign());
         assert_eq!(pool.ranges().unwrap().len(), 2);
+
         let [advertisement] = config.advertisements.as_slice() else {
             panic!("one advertisement: {config:?}")
         };
@@ -237,8 +238,16 @@ mod tests {
         let text = "peers:\n- my-asn: 64512\n  peer-asn: 64512\n  peer-address: 10.0.0.1\n\
                     address-pools:\n- {name: a, protocol: bgp, addresses: [10.1.0.0/24]}\n";
         let config = LegacyConfig::parse(text).unwrap();
-        assert_eq!((config.pools.len(), config.advertisements.len()), (1, 0));
+        assert_eq!(config.pools.len(), 1);
+        assert_eq!(config.advertisements.len(), 0);
         assert_eq!(LegacyConfig::parse("").unwrap(), LegacyConfig::default());
+    }
+
+    fn binary_config_map(bytes: Vec<u8>) -> ConfigMap {
+        ConfigMap {
+            binary_data: Some([("config".to_string(), k8s_openapi::ByteString(bytes))].into()),
+            ..ConfigMap::default()
+        }
     }
 
     #[test]
@@ -246,28 +255,36 @@ mod tests {
         let plain = "address-pools:\n- name: default # B\u{fc}ro\n  protocol: layer2\n  addresses:\n  - 172.30.0.240/30\n";
         let expected = LegacyConfig::parse(plain).unwrap();
         assert_eq!(expected.pools.len(), 1);
-        let marked = format!("{BYTE_ORDER_MARK}{plain}");
+
+        let with_bom = format!("{BYTE_ORDER_MARK}{plain}");
+
         for text in [
-            marked.clone(),
+            with_bom.clone(),
             plain.replace('\n', "\r\n"),
             plain.replace("\n  ", "\n\t"),
         ] {
             assert_eq!(LegacyConfig::parse(&text).as_ref(), Ok(&expected), "{text:?}");
         }
-        let map = |bytes: Vec<u8>| ConfigMap {
-            binary_data: Some([("config".to_string(), k8s_openapi::ByteString(bytes))].into()),
-            ..ConfigMap::default()
-        };
-        let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for bytes in [little, big] {
-            assert_eq!(LegacyConfig::read(&map(bytes)).as_ref(), Ok(&expected));
+
+        let little_endian = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big_endian = with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
+
+        for bytes in [little_endian, big_endian] {
+            assert_eq!(
+                LegacyConfig::read(&binary_config_map(bytes)).as_ref(),
+                Ok(&expected)
+            );
         }
+
         let code_page = plain
             .chars()
             .map(|c| u8::try_from(u32::from(c)).unwrap())
             .collect();
-        assert_eq!(LegacyConfig::read(&map(code_page)), Err(LegacyError::Encoding));
+
+        assert_eq!(
+            LegacyConfig::read(&binary_config_map(code_page)),
+            Err(LegacyError::Encoding)
+        );
         assert_eq!(
             LegacyConfig::read(&ConfigMap::default()),
             Ok(LegacyConfig::default())
@@ -282,9 +299,12 @@ mod tests {
         assert!(error.contains("line 3") && error.lines().count() == 1, "{error}");
     }
 
+    fn pool(fields: &str) -> String {
+        format!("address-pools:\n- {{name: a, {fields}}}\n")
+    }
+
     #[test]
     fn invalid_configurations_are_rejected() {
-        let pool = |body: &str| format!("address-pools:\n- {{name: a, {body}}}\n");
         for (text, expected) in [
             ("address-pools: 5".to_string(), "could not parse config"),
             (

@@ -224,7 +224,9 @@ mod tests {
             },
         });
         let pool: IPAddressPool = from_value(wire.clone()).unwrap();
-        assert!(!pool.auto_assign() && pool.avoid_buggy_ips());
+
+        assert!(!pool.auto_assign());
+        assert!(pool.avoid_buggy_ips());
         assert_eq!(pool.ranges().unwrap().len(), 1);
         assert_eq!(to_value(&pool).unwrap(), wire);
     }
@@ -242,6 +244,7 @@ mod tests {
             },
         });
         let advertisement: L2Advertisement = from_value(wire.clone()).unwrap();
+
         assert_eq!(to_value(&advertisement).unwrap(), wire);
     }
 
@@ -251,6 +254,7 @@ mod tests {
             "apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": {"name": "all"},
         });
         let advertisement: L2Advertisement = from_value(wire).unwrap();
+
         assert_eq!(advertisement.spec, L2AdvertisementSpec::default());
     }
 }

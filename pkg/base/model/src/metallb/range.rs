@@ -34,24 +34,24 @@ pub enum RangeError {
 
 impl AddressRange {
     /// Both ends must be of one family, and in ascending order.
-    pub(super) const fn between(first: IpAddr, last: IpAddr) -> Self {
+    pub(super) const fn new(first: IpAddr, last: IpAddr) -> Self {
         Self { first, last }
     }
 
     /// The parts below and above another range.
-    pub(super) fn without(self, other: Self) -> Vec<Self> {
+    pub(super) fn subtract(self, other: Self) -> Vec<Self> {
         if !self.overlaps(other) {
             return vec![self];
         }
 
         let mut parts = Vec::new();
         if self.first < other.first {
-            let last = address(number(other.first) - 1, self.is_v6());
-            parts.push(Self::between(self.first, last));
+            let last = from_bits(to_bits(other.first) - 1, self.is_v6());
+            parts.push(Self::new(self.first, last));
         }
         if other.last < self.last {
-            let first = address(number(other.last) + 1, self.is_v6());
-            parts.push(Self::between(first, self.last));
+            let first = from_bits(to_bits(other.last) + 1, self.is_v6());
+            parts.push(Self::new(first, self.last));
         }
 
         parts
@@ -81,13 +81,13 @@ impl AddressRange {
 
     /// The number of addresses, at most `u128::MAX`.
     pub fn size(self) -> u128 {
-        (number(self.last) - number(self.first)).saturating_add(1)
+        (to_bits(self.last) - to_bits(self.first)).saturating_add(1)
     }
 
     /// All addresses in ascending order.
     pub fn iter(self) -> impl Iterator<Item = IpAddr> {
         let v6 = self.is_v6();
-        (number(self.first)..=number(self.last)).map(move |n| address(n, v6))
+        (to_bits(self.first)..=to_bits(self.last)).map(move |n| from_bits(n, v6))
     }
 }
 
@@ -145,14 +145,14 @@ impl fmt::Display for AddressRange {
     }
 }
 
-fn number(address: IpAddr) -> u128 {
+fn to_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => u128::from(v4.to_bits()),
         IpAddr::V6(v6) => v6.to_bits(),
     }
 }
 
-fn address(number: u128, v6: bool) -> IpAddr {
+fn from_bits(number: u128, v6: bool) -> IpAddr {
     match u32::try_from(number) {
         Ok(bits) if !v6 => IpAddr::V4(Ipv4Addr::from_bits(bits)),
         _ => IpAddr::V6(Ipv6Addr::from_bits(number)),
@@ -168,15 +168,16 @@ mod tests {
     #[test]
     fn networks_and_ranges_parse() {
         let range: AddressRange = "172.30.0.240-172.30.0.250".parse().unwrap();
-        assert_eq!(
-            (range.size(), range.to_string().as_str()),
-            (11, "172.30.0.240-172.30.0.250")
-        );
+        assert_eq!(range.size(), 11);
+        assert_eq!(range.to_string(), "172.30.0.240-172.30.0.250");
         assert_eq!(range.iter().count(), 11);
+
         let spaced: AddressRange = "172.30.0.240 - 172.30.0.250".parse().unwrap();
         assert_eq!(spaced, range);
+
         let net: AddressRange = "192.168.10.7/24".parse().unwrap();
         assert_eq!(net.to_string(), "192.168.10.0-192.168.10.255");
+
         let v6: AddressRange = "fc00:f853:0ccd:e799::/124".parse().unwrap();
         assert_eq!(v6.size(), 16);
         assert_eq!("::/0".parse::<AddressRange>().unwrap().size(), u128::MAX);
@@ -184,7 +185,7 @@ mod tests {
 
     #[test]
     fn errors_are_those_of_metallb() {
-        for (item, words) in [
+        for (item, expected) in [
             ("10.0.0.1", "invalid CIDR \"10.0.0.1\""),
             ("10.0.0.0/33", "invalid CIDR \"10.0.0.0/33\""),
             (
@@ -197,8 +198,9 @@ mod tests {
                 "invalid IP range \"10.0.0.9-10.0.0.1\": start IP \"10.0.0.9\" is after the end IP \"10.0.0.1\"",
             ),
         ] {
-            assert_eq!(item.parse::<AddressRange>().unwrap_err().to_string(), words);
+            assert_eq!(item.parse::<AddressRange>().unwrap_err().to_string(), expected);
         }
+
         assert!("10.0.0.1-fd00::1".parse::<AddressRange>().is_err());
     }
 

@@ -30,7 +30,7 @@ impl NamespaceEffect {
         } else if meta
             .annotations
             .as_ref()
-            .is_some_and(|all| all.contains_key(ANNOTATION_IGNORED))
+            .is_some_and(|annotations| annotations.contains_key(ANNOTATION_IGNORED))
         {
             Self::Ignored
         } else {
@@ -87,23 +87,30 @@ mod tests {
         Rank::of(&serde_json::from_value(metadata).unwrap())
     }
 
+    fn in_metallb_system(name: &str, created: &str) -> Value {
+        json!({"namespace": "metallb-system", "name": name, "creationTimestamp": created})
+    }
+
     #[test]
     fn pools_in_metallb_system_come_first_then_older_ones() {
-        let (old, new) = ("2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z");
-        let home = |name: &str, at: &str| json!({"namespace": "metallb-system", "name": name, "creationTimestamp": at});
+        let old = "2026-01-01T00:00:00Z";
+        let new = "2026-01-02T00:00:00Z";
         let mut ranks = [
             rank(json!({"namespace": "a", "name": "ignored", "annotations": {ANNOTATION_IGNORED: "x"}})),
             rank(json!({"namespace": "a", "name": "elsewhere", "creationTimestamp": old})),
-            rank(home("b", new)),
-            rank(home("a", new)),
-            rank(home("z", old)),
+            rank(in_metallb_system("b", new)),
+            rank(in_metallb_system("a", new)),
+            rank(in_metallb_system("z", old)),
         ];
+
         ranks.sort();
+
         let names: Vec<&str> = ranks.iter().map(Rank::name).collect();
         assert_eq!(names, ["z", "a", "b", "elsewhere", "ignored"]);
-        let standings = ranks.map(|rank| rank.standing());
+
+        let effects = ranks.map(|rank| rank.standing());
         assert_eq!(
-            standings[2..],
+            effects[2..],
             [
                 NamespaceEffect::Home,
                 NamespaceEffect::Older,
@@ -114,8 +121,8 @@ mod tests {
 
     #[test]
     fn the_annotation_has_no_effect_in_metallb_system() {
-        let marked =
+        let annotated =
             json!({"namespace": "metallb-system", "name": "a", "annotations": {ANNOTATION_IGNORED: "x"}});
-        assert_eq!(rank(marked).standing(), NamespaceEffect::Home);
+        assert_eq!(rank(annotated).standing(), NamespaceEffect::Home);
     }
 }

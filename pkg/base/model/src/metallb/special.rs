@@ -10,7 +10,7 @@ use super::AddressRange;
 pub struct SpecialRange {
     range: AddressRange,
     /// Describes an address of the range, for messages.
-    purpose: &'static str,
+    description: &'static str,
 }
 
 const UNSPECIFIED: &str = "the unspecified address";
@@ -40,7 +40,7 @@ impl SpecialRange {
         for special in ALL {
             parts = parts
                 .into_iter()
-                .flat_map(|part| part.without(special.range))
+                .flat_map(|part| part.subtract(special.range))
                 .collect();
         }
 
@@ -61,21 +61,21 @@ impl SpecialRange {
         warnings
     }
 
-    const fn v4(first: [u8; 4], last: [u8; 4], purpose: &'static str) -> Self {
+    const fn v4(first: [u8; 4], last: [u8; 4], description: &'static str) -> Self {
         let first = IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(first)));
         let last = IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(last)));
         Self {
-            range: AddressRange::between(first, last),
-            purpose,
+            range: AddressRange::new(first, last),
+            description,
         }
     }
 
-    const fn v6(first: u128, last: u128, purpose: &'static str) -> Self {
+    const fn v6(first: u128, last: u128, description: &'static str) -> Self {
         let first = IpAddr::V6(Ipv6Addr::from_bits(first));
         let last = IpAddr::V6(Ipv6Addr::from_bits(last));
         Self {
-            range: AddressRange::between(first, last),
-            purpose,
+            range: AddressRange::new(first, last),
+            description,
         }
     }
 }
@@ -83,6 +83,6 @@ impl SpecialRange {
 /// Completes the sentence "the address is ...".
 impl fmt::Display for SpecialRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.purpose)
+        f.write_str(self.description)
     }
 }

@@ -31,11 +31,11 @@ pub struct Tls<'a> {
 pub struct RawIngress<'a>(&'a Value);
 
 pub fn class(ingress: &Ingress) -> ClassName {
-    let named = ingress
+    let from_spec = ingress
         .spec
         .as_ref()
         .and_then(|spec| spec.ingress_class_name.as_deref());
-    class_name(named, annotation(&ingress.metadata, ANNOTATION_CLASS))
+    class_name(from_spec, annotation(&ingress.metadata, ANNOTATION_CLASS))
 }
 
 /// The hosts of the rules.
@@ -79,9 +79,9 @@ impl<'a> RawIngress<'a> {
 
     /// An empty `ingressClassName` reads as absent.
     pub fn class(self) -> ClassName {
-        let named = self.0["spec"]["ingressClassName"].as_str();
+        let from_spec = self.0["spec"]["ingressClassName"].as_str();
         class_name(
-            named.filter(|name| !name.is_empty()),
+            from_spec.filter(|name| !name.is_empty()),
             self.annotation(ANNOTATION_CLASS),
         )
     }
@@ -98,8 +98,8 @@ impl<'a> RawIngress<'a> {
     }
 }
 
-fn class_name(named: Option<&str>, annotated: Option<&str>) -> ClassName {
-    match (named, annotated) {
+fn class_name(from_spec: Option<&str>, from_annotation: Option<&str>) -> ClassName {
+    match (from_spec, from_annotation) {
         (Some(name), _) => ClassName::Spec(name.to_string()),
         (None, Some(name)) => ClassName::Annotation(name.to_string()),
         (None, None) => ClassName::Default,

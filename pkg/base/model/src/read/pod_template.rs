@@ -74,6 +74,7 @@ mod tests {
             "volumes": [{"name": "v", "emptyDir": {}}], "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
             "containers": [{"name": "c", "ports": [{"containerPort": 80}], "env": [{"name": "E"}]}],
         }});
+
         assert_eq!(template, expected);
     }
 }

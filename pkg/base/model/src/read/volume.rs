@@ -450,9 +450,9 @@ fn node_selector_term(topology: &Value) -> Value {
 mod tests {
     use super::*;
 
-    fn read<T>(of: fn(&ObjectMeta, &Map<String, Value>) -> T, object: &Value) -> T {
+    fn read<T>(parse: fn(&ObjectMeta, &Map<String, Value>) -> T, object: &Value) -> T {
         let meta = serde_json::from_value(object["metadata"].clone()).unwrap();
-        of(&meta, object.as_object().unwrap())
+        parse(&meta, object.as_object().unwrap())
     }
 
     fn claim(class: Option<&str>) -> Claim {
@@ -493,12 +493,27 @@ mod tests {
         assert_eq!(claim(Some("a")).mismatch(&tape), Some(Mismatch::Selector));
     }
 
+    fn volume_of_size(size: &str) -> Volume {
+        volume("ssd", "capacity", json!({"storage": size}))
+    }
+
     #[test]
     fn the_smallest_unclaimed_volume_is_the_best_match() {
-        let sized = |size: &str| volume("ssd", "capacity", json!({"storage": size}));
-        let taken = volume("ssd", "claimRef", json!({"name": "other"}));
-        let volumes = [sized("10Gi"), sized("1Mi"), taken, sized("3Gi")];
+        let claimed = volume("ssd", "claimRef", json!({"name": "other"}));
+        let volumes = [
+            volume_of_size("10Gi"),
+            volume_of_size("1Mi"),
+            claimed,
+            volume_of_size("3Gi"),
+        ];
+
         assert_eq!(claim(Some("a")).best_match(volumes.iter()), Some(&volumes[3]));
+    }
+
+    fn class_name(requested: Option<&str>, classes: &[Class]) -> Option<String> {
+        claim(requested)
+            .class_among(classes.iter())
+            .map(|class| class.name)
     }
 
     #[test]
@@ -508,12 +523,10 @@ mod tests {
             Class::of,
             &json!({"metadata": {"name": "fast", "annotations": annotations}}),
         )];
-        let name =
-            |class, classes: &[Class]| claim(class).class_among(classes.iter()).map(|class| class.name);
 
-        assert_eq!(name(None, &fast).as_deref(), Some("fast"));
-        assert_eq!(name(None, &[]).as_deref(), Some(BUILT_IN_CLASS));
-        assert_eq!(name(Some(""), &fast), None);
-        assert_eq!(name(Some("slow"), &fast), None);
+        assert_eq!(class_name(None, &fast).as_deref(), Some("fast"));
+        assert_eq!(class_name(None, &[]).as_deref(), Some(BUILT_IN_CLASS));
+        assert_eq!(class_name(Some(""), &fast), None);
+        assert_eq!(class_name(Some("slow"), &fast), None);
     }
 }

@@ -107,11 +107,11 @@ impl Requirement {
         for (index, value) in values.iter().enumerate() {
             let quoted = format!("\"{value}\"");
             if is_number && value.parse::<i64>().is_err() {
-                let why = "for 'Gt', 'Lt' operators, the value must be an integer";
-                return Err(invalid_value("values[0]", &quoted, why));
+                let detail = "for 'Gt', 'Lt' operators, the value must be an integer";
+                return Err(invalid_value("values[0]", &quoted, detail));
             }
-            if let Some(why) = names::label_value(value).first() {
-                return Err(invalid_value(&format!("values[{index}][{key}]"), &quoted, why));
+            if let Some(detail) = names::label_value(value).first() {
+                return Err(invalid_value(&format!("values[{index}][{key}]"), &quoted, detail));
             }
         }
 
@@ -161,7 +161,7 @@ impl Requirement {
 }
 
 fn check_value_count(operator: Operator, values: &[String]) -> Result<(), SelectorError> {
-    let why = match (operator, values.len()) {
+    let detail = match (operator, values.len()) {
         (Operator::In | Operator::NotIn, 0) => "for 'in', 'notin' operators, values set can't be empty",
         (Operator::Equals | Operator::NotEquals, 0 | 2..) => {
             "exact-match compatibility requires one single value"
@@ -177,23 +177,23 @@ fn check_value_count(operator: Operator, values: &[String]) -> Result<(), Select
 
     Err(invalid_value(
         "values",
-        &format!("[]string{{{}}}", quoted(values)),
-        why,
+        &format!("[]string{{{}}}", quote_all(values)),
+        detail,
     ))
 }
 
-fn invalid_value(path: &str, value: &str, why: &str) -> SelectorError {
-    SelectorError(format!("{path}: Invalid value: {value}: {why}"))
+fn invalid_value(path: &str, value: &str, detail: &str) -> SelectorError {
+    SelectorError(format!("{path}: Invalid value: {value}: {detail}"))
 }
 
 pub(super) fn check_key(key: &str) -> Result<(), SelectorError> {
     match names::qualified_name(key).first() {
-        Some(why) => Err(SelectorError(format!("key: Invalid value: \"{key}\": {why}"))),
+        Some(detail) => Err(SelectorError(format!("key: Invalid value: \"{key}\": {detail}"))),
         None => Ok(()),
     }
 }
 
-fn quoted(values: &[String]) -> String {
+fn quote_all(values: &[String]) -> String {
     values
         .iter()
         .map(|v| format!("\"{v}\""))
@@ -300,10 +300,13 @@ mod tests {
         selector.parse::<LabelSelector>().unwrap().matches_object(&object)
     }
 
+    fn labels() -> Value {
+        json!({"app": "nginx", "n": "5"})
+    }
+
     #[test]
     fn every_operator_selects() {
-        let labels = || json!({"app": "nginx", "n": "5"});
-        for yes in [
+        for selector in [
             "",
             "app=nginx",
             "app==nginx",
@@ -313,9 +316,10 @@ mod tests {
             "app",
             "!x",
         ] {
-            assert!(selects(yes, labels()), "{yes}");
+            assert!(selects(selector, labels()), "{selector}");
         }
-        for yes in [
+
+        for selector in [
             "x!=1",
             "x notin (1)",
             "app=nginx,n",
@@ -324,9 +328,10 @@ mod tests {
             "n gt 4",
             " app = nginx , n = 5 ",
         ] {
-            assert!(selects(yes, labels()), "{yes}");
+            assert!(selects(selector, labels()), "{selector}");
         }
-        for no in [
+
+        for selector in [
             "app=x",
             "app in (a)",
             "app notin (nginx)",
@@ -337,8 +342,9 @@ mod tests {
             "x>1",
             "app=nginx,x",
         ] {
-            assert!(!selects(no, labels()), "{no}");
+            assert!(!selects(selector, labels()), "{selector}");
         }
+
         assert!(selects("x=", json!({"x": ""})));
     }
 
@@ -350,7 +356,7 @@ mod tests {
 
     #[test]
     fn errors_are_those_of_kube_apiserver() {
-        for (text, words) in [
+        for (text, expected) in [
             ("a=b=c", "found '=', expected: ',' or 'end of string'"),
             ("a in b", "unable to parse requirement: found 'b' expected: '('"),
             ("=a", "found '=', expected: !, identifier, or 'end of string'"),
@@ -369,7 +375,7 @@ mod tests {
         ] {
             assert_eq!(
                 text.parse::<LabelSelector>().unwrap_err().to_string(),
-                words,
+                expected,
                 "{text}"
             );
         }
@@ -385,10 +391,12 @@ mod tests {
         }))
         .unwrap();
         let selector = LabelSelector::try_from(&typed).unwrap();
+
         assert_eq!(selector.to_string(), "app=nginx,tier in (a,b),!x");
-        let wrong: meta::LabelSelector =
+
+        let invalid: meta::LabelSelector =
             serde_json::from_value(json!({"matchExpressions": [{"key": "a", "operator": "Is"}]})).unwrap();
-        let error = LabelSelector::try_from(&wrong).unwrap_err().to_string();
+        let error = LabelSelector::try_from(&invalid).unwrap_err().to_string();
         assert_eq!(error, "\"Is\" is not a valid label selector operator");
     }
 

@@ -48,7 +48,7 @@ impl NodeSelector {
             terms
                 .iter()
                 .filter_map(|term| RawTerm::deserialize(term).ok())
-                .filter_map(|term| Term::of(&term))
+                .filter_map(|term| Term::parse(&term))
                 .collect()
         });
 
@@ -69,7 +69,7 @@ impl NodeSelector {
 
 impl Term {
     /// `None` for an empty term, which matches no node.
-    fn of(raw: &RawTerm) -> Option<Self> {
+    fn parse(raw: &RawTerm) -> Option<Self> {
         if raw.match_expressions.is_empty() && raw.match_fields.is_empty() {
             return None;
         }
@@ -143,19 +143,25 @@ mod tests {
         assert!(matches(
             json!([{"matchExpressions": [large]}, {"matchExpressions": [ssd]}])
         ));
-        assert!(!matches(json!([{}])) && !matches(json!([])));
+        assert!(!matches(json!([{}])));
+        assert!(!matches(json!([])));
+    }
+
+    fn name_terms(name: &str) -> Value {
+        json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]}])
     }
 
     #[test]
     fn nodes_are_selected_by_name() {
-        let name = |name: &str| json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]}]);
-        assert!(matches(name("n1")) && !matches(name("n2")));
+        assert!(matches(name_terms("n1")));
+        assert!(!matches(name_terms("n2")));
     }
 
     #[test]
     fn node_selectors_need_all_labels() {
         let labels = BTreeMap::from([("disk".to_string(), "ssd".to_string())]);
         let selector = NodeSelector::new(&labels, None);
-        assert!(selector.matches("n", &labels) && !selector.matches("n", &BTreeMap::new()));
+        assert!(selector.matches("n", &labels));
+        assert!(!selector.matches("n", &BTreeMap::new()));
     }
 }

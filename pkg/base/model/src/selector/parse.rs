@@ -29,7 +29,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
     match parser.peek() {
         Token::End => return Ok(requirements),
         Token::Word(_) | Token::Symbol("!") => {}
-        other => return fail(other, ", expected: !, identifier, or 'end of string'"),
+        other => return unexpected_token(other, ", expected: !, identifier, or 'end of string'"),
     }
 
     loop {
@@ -42,14 +42,14 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
             Token::End => return Ok(requirements),
             Token::Symbol(",") => match parser.peek() {
                 Token::Word(_) | Token::Symbol("!") => {}
-                other => return fail(other, ", expected: identifier after ','"),
+                other => return unexpected_token(other, ", expected: identifier after ','"),
             },
-            other => return fail(other, ", expected: ',' or 'end of string'"),
+            other => return unexpected_token(other, ", expected: ',' or 'end of string'"),
         }
     }
 }
 
-fn fail<T>(found: Token<'_>, expected: &str) -> Result<T, SelectorError> {
+fn unexpected_token<T>(found: Token<'_>, expected: &str) -> Result<T, SelectorError> {
     Err(SelectorError(format!("found '{}'{expected}", found.text())))
 }
 
@@ -77,7 +77,7 @@ impl<'a> Parser<'a> {
         }
 
         let Token::Word(key) = token else {
-            return fail(token, ", expected: identifier");
+            return unexpected_token(token, ", expected: identifier");
         };
         check_key(key)?;
         if negated {
@@ -94,7 +94,7 @@ impl<'a> Parser<'a> {
             Token::Symbol("<") | Token::Word("lt") => Operator::LessThan,
             Token::Word("in") => Operator::In,
             Token::Word("notin") => Operator::NotIn,
-            other => return fail(other, ", expected: in, notin, =, ==, !=, gt, lt"),
+            other => return unexpected_token(other, ", expected: in, notin, =, ==, !=, gt, lt"),
         };
 
         let values = match operator {
@@ -111,14 +111,14 @@ impl<'a> Parser<'a> {
                 self.next();
                 Ok(word.to_string())
             }
-            other => fail(other, ", expected: identifier"),
+            other => unexpected_token(other, ", expected: identifier"),
         }
     }
 
     fn list(&mut self) -> Result<Vec<String>, SelectorError> {
         let open = self.next();
         if open != Token::Symbol("(") {
-            return fail(open, " expected: '('");
+            return unexpected_token(open, " expected: '('");
         }
 
         let mut values = Vec::new();
@@ -130,13 +130,13 @@ impl<'a> Parser<'a> {
                     values.push(word.to_string());
                 }
                 Token::Symbol("," | ")") => values.push(String::new()),
-                other => return fail(other, ", expected: ',', ')' or identifier"),
+                other => return unexpected_token(other, ", expected: ',', ')' or identifier"),
             }
 
             match self.next() {
                 Token::Symbol(",") => {}
                 Token::Symbol(")") => return Ok(values),
-                other => return fail(other, ", expected: ',' or ')'"),
+                other => return unexpected_token(other, ", expected: ',' or ')'"),
             }
         }
     }

@@ -213,18 +213,28 @@ mod tests {
         );
     }
 
+    fn nth(net: &str, number: u32) -> Option<String> {
+        nth_host(net.parse().unwrap(), number).map(|host| host.to_string())
+    }
+
     #[test]
     fn hosts_are_counted_from_1_in_both_families() {
-        let nth = |net: &str, number| nth_host(net.parse().unwrap(), number).map(|host| host.to_string());
         assert_eq!(nth("10.96.0.0/12", 10).as_deref(), Some("10.96.0.10"));
         assert_eq!(nth("fd00:10:96::/112", 10).as_deref(), Some("fd00:10:96::a"));
         assert_eq!(nth("fd00:10:96::/112", 1).as_deref(), Some("fd00:10:96::1"));
         assert_eq!(nth("10.96.0.0/30", 4), None);
     }
 
+    fn relay(net: &str) -> Option<String> {
+        net.parse::<PodCidr>().unwrap().relay().map(|ip| ip.to_string())
+    }
+
+    fn agent(net: &str) -> Option<String> {
+        net.parse::<PodCidr>().unwrap().agent().map(|ip| ip.to_string())
+    }
+
     #[test]
     fn relays_have_the_last_address() {
-        let relay = |net: &str| net.parse::<PodCidr>().unwrap().relay().map(|ip| ip.to_string());
         assert_eq!(relay("10.244.1.0/24").as_deref(), Some("10.244.1.255"));
         assert_eq!(
             relay("fd00:10:244:1::/64").as_deref(),
@@ -232,7 +242,7 @@ mod tests {
         );
         assert_eq!(relay("10.244.1.0/31"), None);
         assert_eq!(relay("10.244.1.0/32"), None);
-        let agent = |net: &str| net.parse::<PodCidr>().unwrap().agent().map(|ip| ip.to_string());
+
         assert_eq!(agent("10.244.1.0/24").as_deref(), Some("10.244.1.254"));
         assert_eq!(agent("10.244.1.0/29").as_deref(), Some("10.244.1.6"));
         assert_eq!(agent("10.244.1.0/30").as_deref(), Some("10.244.1.2"));
@@ -244,6 +254,7 @@ mod tests {
         let list: CidrList = "10.96.0.0/12,fd00:96::/108".parse().unwrap();
         assert_eq!(list.iter().count(), 2);
         assert!("10.96.0.0/12,10.244.0.0/16".parse::<CidrList>().is_err());
+
         let pods: CidrList = "10.100.0.0/16".parse().unwrap();
         assert!(list.overlap(&pods).is_some());
     }

@@ -25,7 +25,7 @@ pub struct CronSchedule(Rule);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Rule {
     Every(SignedDuration),
-    Times(Fields),
+    Calendar(Fields),
 }
 
 /// The five fields of a schedule, each as a bit mask of the matching values.
@@ -37,7 +37,7 @@ struct Fields {
     months: u64,
     weekdays: u64,
     /// Whether a day must match both `days` and `weekdays`, as when either is `*`. Otherwise one match suffices.
-    needs_both_days: bool,
+    requires_day_and_weekday: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,17 +45,17 @@ struct Fields {
 pub struct CronError(String);
 
 impl CronError {
-    fn duration(text: &str, why: &dyn fmt::Display) -> Self {
-        Self(format!("failed to parse duration {text}: {why}"))
+    fn duration(text: &str, reason: &dyn fmt::Display) -> Self {
+        Self(format!("failed to parse duration {text}: {reason}"))
     }
 
-    fn range(text: &str, why: &str) -> Self {
-        Self(format!("{why}: {text}"))
+    fn range(text: &str, reason: &str) -> Self {
+        Self(format!("{reason}: {text}"))
     }
 }
 
 /// The values that a field or one of its ranges matches.
-struct Values {
+struct FieldValues {
     bits: u64,
     /// Whether the text is `*` or `?`.
     is_wildcard: bool,
@@ -90,13 +90,13 @@ impl FromStr for CronSchedule {
         let months = parse_field(months, &(1..=12), &MONTHS)?;
         let weekdays = parse_field(weekdays, &(0..=6), &WEEKDAYS)?;
 
-        Ok(Self(Rule::Times(Fields {
+        Ok(Self(Rule::Calendar(Fields {
             minutes: minutes.bits,
             hours: hours.bits,
             days: days.bits,
             months: months.bits,
             weekdays: weekdays.bits,
-            needs_both_days: days.is_wildcard || weekdays.is_wildcard,
+            requires_day_and_weekday: days.is_wildcard || weekdays.is_wildcard,
         })))
     }
 }
@@ -106,9 +106,11 @@ fn parse_every(text: &str) -> Result<CronSchedule, CronError> {
         return Err(CronError(format!("unrecognized descriptor: {text}")));
     };
 
-    let parsed: GoDuration = duration.parse().map_err(|why| CronError::duration(text, &why))?;
+    let parsed: GoDuration = duration
+        .parse()
+        .map_err(|reason| CronError::duration(text, &reason))?;
     let interval = SignedDuration::try_from(parsed.positive().unwrap_or_default())
-        .map_err(|why| CronError::duration(text, &why))?;
+        .map_err(|reason| CronError::duration(text, &reason))?;
 
     // Kubernetes rounds to whole seconds.
     let seconds = interval.as_secs().max(1);
@@ -116,7 +118,7 @@ fn parse_every(text: &str) -> Result<CronSchedule, CronError> {
 }
 
 /// Parses ranges that are separated by commas, such as `1-5,*/15`.
-fn parse_field(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
+fn parse_field(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<FieldValues, CronError> {
     let mut bits = 0;
     let mut is_wildcard = false;
     for range in text.split(',').filter(|range| !range.is_empty()) {
@@ -125,10 +127,10 @@ fn parse_field(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
         is_wildcard |= values.is_wildcard;
     }
 
-    Ok(Values { bits, is_wildcard })
+    Ok(FieldValues { bits, is_wildcard })
 }
 
-fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
+fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<FieldValues, CronError> {
     let min = *allowed.start();
     let max = *allowed.end();
 
@@ -137,8 +139,8 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
     let is_any = ["*", "?"].contains(&bounds[0]);
     let (start, mut end) = match bounds[..] {
         _ if is_any => (min, max),
-        [one] => (number(one, min, names)?, number(one, min, names)?),
-        [start, end] => (number(start, min, names)?, number(end, min, names)?),
+        [one] => (parse_number(one, min, names)?, parse_number(one, min, names)?),
+        [start, end] => (parse_number(start, min, names)?, parse_number(end, min, names)?),
         _ => return Err(CronError::range(text, "too many hyphens")),
     };
 
@@ -149,25 +151,25 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
             if bounds.len() == 1 {
                 end = max;
             }
-            number(step, 0, &[])?
+            parse_number(step, 0, &[])?
         }
         _ => return Err(CronError::range(text, "too many slashes")),
     };
 
     if start < min {
-        let why = format!("beginning of range ({start}) below minimum ({min})");
-        return Err(CronError::range(text, &why));
+        let reason = format!("beginning of range ({start}) below minimum ({min})");
+        return Err(CronError::range(text, &reason));
     }
     if end > max {
-        let why = format!("end of range ({end}) above maximum ({max})");
-        return Err(CronError::range(text, &why));
+        let reason = format!("end of range ({end}) above maximum ({max})");
+        return Err(CronError::range(text, &reason));
     }
     if start > end {
-        let why = format!("beginning of range ({start}) beyond end of range ({end})");
-        return Err(CronError::range(text, &why));
+        let reason = format!("beginning of range ({start}) beyond end of range ({end})");
+        return Err(CronError::range(text, &reason));
     }
 
-    let Some(by) = usize::try_from(step).ok().filter(|step| *step > 0) else {
+    let Some(step_size) = usize::try_from(step).ok().filter(|step| *step > 0) else {
         return Err(CronError::range(
             text,
             "step of range should be a positive number",
@@ -175,16 +177,16 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
     };
 
     let bits = (start..=end)
-        .step_by(by)
+        .step_by(step_size)
         .fold(0, |bits, value| bits | 1_u64 << value);
-    Ok(Values {
+    Ok(FieldValues {
         bits,
         is_wildcard: is_any && step == 1,
     })
 }
 
 /// Parses a number or one of `names`. The first name has the value `first`.
-fn number(text: &str, first: u32, names: &[&str]) -> Result<u32, CronError> {
+fn parse_number(text: &str, first: u32, names: &[&str]) -> Result<u32, CronError> {
     let lower = text.to_lowercase();
     if let Some((_, value)) = names.iter().zip(first..).find(|(name, _)| **name == lower) {
         return Ok(value);
@@ -202,11 +204,11 @@ impl CronSchedule {
     /// The first time after `after`.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
-            Rule::Every(every) => {
-                let whole = Timestamp::from_second(after.as_second()).ok()?;
-                whole.checked_add(*every).ok()
+            Rule::Every(interval) => {
+                let start = Timestamp::from_second(after.as_second()).ok()?;
+                start.checked_add(*interval).ok()
             }
-            Rule::Times(fields) => {
+            Rule::Calendar(fields) => {
                 let mut day = after.to_zoned(zone.clone()).date();
                 for _ in 0..DAYS_MAX {
                     let found = fields.times(day, zone).into_iter().find(|time| *time > after);
@@ -223,16 +225,16 @@ impl CronSchedule {
     /// The last time after `after` and not after `until`.
     pub fn last(&self, after: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
-            Rule::Every(every) => {
+            Rule::Every(interval) => {
                 let elapsed = until.as_second() - after.as_second();
-                let count = elapsed / every.as_secs();
+                let count = elapsed / interval.as_secs();
                 if count <= 0 {
                     return None;
                 }
 
-                Timestamp::from_second(after.as_second() + count * every.as_secs()).ok()
+                Timestamp::from_second(after.as_second() + count * interval.as_secs()).ok()
             }
-            Rule::Times(fields) => {
+            Rule::Calendar(fields) => {
                 let first = after.to_zoned(zone.clone()).date();
                 let mut day = until.to_zoned(zone.clone()).date();
 
@@ -258,23 +260,23 @@ fn has_bit(bits: u64, value: i8) -> bool {
 }
 
 impl Fields {
-    fn has_day(&self, day: Date) -> bool {
+    fn matches_day(&self, day: Date) -> bool {
         let month_day = has_bit(self.days, day.day());
         let weekday = has_bit(self.weekdays, day.weekday().to_sunday_zero_offset());
-        let is_day = if self.needs_both_days {
+        let is_day_match = if self.requires_day_and_weekday {
             month_day && weekday
         } else {
             month_day || weekday
         };
 
-        has_bit(self.months, day.month()) && is_day
+        has_bit(self.months, day.month()) && is_day_match
     }
 
     /// The matching times on a day. Times that a daylight saving change skips are missing, and repeated ones
     /// appear twice.
     fn times(&self, day: Date, zone: &TimeZone) -> Vec<Timestamp> {
         let mut times = Vec::new();
-        if !self.has_day(day) {
+        if !self.matches_day(day) {
             return times;
         }
 
@@ -310,6 +312,7 @@ mod tests {
     #[test]
     fn the_next_time_matches_all_fields() {
         let after = "2026-01-01T00:00:00Z";
+
         for (schedule, expected) in [
             ("*/5 * * * *", "2026-01-01T00:05:00Z"),
             ("0 0 * * *", "2026-01-02T00:00:00Z"),
@@ -321,6 +324,7 @@ mod tests {
         ] {
             assert_eq!(next(schedule, after, "UTC0"), expected, "{schedule}");
         }
+
         let never: CronSchedule = "0 0 31 2 *".parse().unwrap();
         assert_eq!(never.next(after.parse().unwrap(), &TimeZone::UTC), None);
     }
@@ -328,6 +332,7 @@ mod tests {
     #[test]
     fn changes_of_the_clock_skip_and_repeat_times() {
         const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
+
         for (after, expected) in [
             ("2026-03-28T02:00:00Z", "2026-03-30T00:30:00Z"),
             ("2026-10-24T22:00:00Z", "2026-10-25T00:30:00Z"),
@@ -341,10 +346,11 @@ mod tests {
     fn the_last_time_is_found_after_a_long_pause() {
         let schedule: CronSchedule = "0 12 * * *".parse().unwrap();
         let last = |after: &str, until: &str| {
-            let last = schedule.last(after.parse().unwrap(), until.parse().unwrap(), &TimeZone::UTC);
-            last.map(|last| last.to_string())
+            let time = schedule.last(after.parse().unwrap(), until.parse().unwrap(), &TimeZone::UTC);
+            time.map(|time| time.to_string())
         };
         let noon = Some("2026-03-01T12:00:00Z".to_string());
+
         assert_eq!(last("2025-01-01T00:00:00Z", "2026-03-02T11:59:59Z"), noon);
         assert_eq!(last("2026-03-01T12:00:00Z", "2026-03-02T11:59:59Z"), None);
     }

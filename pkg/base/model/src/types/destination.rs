@@ -16,10 +16,15 @@ pub fn is_remote_unicast(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
 
+    fn is_allowed(text: &str) -> bool {
+        is_remote_unicast(text.parse().unwrap())
+    }
+
     #[test]
     fn local_and_group_addresses_are_refused() {
-        let is_allowed = |text: &str| is_remote_unicast(text.parse().unwrap());
-        assert!(is_allowed("10.244.1.2") && is_allowed("fd00::2"));
+        assert!(is_allowed("10.244.1.2"));
+        assert!(is_allowed("fd00::2"));
+
         for text in [
             "127.0.0.2",
             "::1",

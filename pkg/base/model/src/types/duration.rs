@@ -99,7 +99,7 @@ fn is_number(c: char) -> bool {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Option<Duration>, String> {
+    fn parse_positive(text: &str) -> Result<Option<Duration>, String> {
         let duration = text.parse::<GoDuration>().map_err(|e| e.to_string())?;
         Ok(duration.positive())
     }
@@ -116,11 +116,18 @@ mod tests {
             ("250ms", 0.25),
             ("1h1.5m", 3690.0),
         ] {
-            assert_eq!(read(text), Ok(Some(Duration::from_secs_f64(seconds))), "{text}");
+            assert_eq!(
+                parse_positive(text),
+                Ok(Some(Duration::from_secs_f64(seconds))),
+                "{text}"
+            );
         }
-        assert_eq!(read("-5s"), Ok(None));
+
+        assert_eq!(parse_positive("-5s"), Ok(None));
+
         let month = GoDuration::with_days("30d").unwrap();
         assert_eq!(month.positive(), Some(Duration::from_secs(2_592_000)));
+
         for (text, message) in [
             ("", "time: invalid duration \"\""),
             ("abc", "time: invalid duration \"abc\""),
@@ -135,15 +142,15 @@ mod tests {
                 "time: invalid duration \"99999999999999999999999h\"",
             ),
         ] {
-            assert_eq!(read(text).unwrap_err(), message);
+            assert_eq!(parse_positive(text).unwrap_err(), message);
         }
     }
 
     proptest::proptest! {
         #[test]
         fn no_text_panics(text in "[-+.0-9a-zµ]{0,12}", other in ".{0,12}") {
-            _ = read(&text);
-            _ = read(&other);
+            _ = parse_positive(&text);
+            _ = parse_positive(&other);
         }
     }
 }

@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn leading_zeros_are_ignored_and_mapped_addresses_are_ipv4() {
-        for (text, is) in [
+        for (text, expected) in [
             ("10.0.0.1", Some("10.0.0.1")),
             ("010.000.0.001", Some("10.0.0.1")),
             ("0000010.0.0.1", Some("10.0.0.1")),
@@ -82,9 +82,10 @@ mod tests {
             ("x", None),
         ] {
             let parsed = address(text).map(|a| a.to_string());
-            assert_eq!(parsed.as_deref(), is, "{text}");
+            assert_eq!(parsed.as_deref(), expected, "{text}");
         }
-        for (text, is) in [
+
+        for (text, expected) in [
             ("10.0.0.0/8", Some("10.0.0.0/8")),
             ("010.1.0.0/08", Some("10.1.0.0/8")),
             ("::ffff:10.0.0.0/104", Some("10.0.0.0/8")),
@@ -96,7 +97,7 @@ mod tests {
             ("10.0.0.0", None),
         ] {
             let parsed = network(text).map(|n| n.to_string());
-            assert_eq!(parsed.as_deref(), is, "{text}");
+            assert_eq!(parsed.as_deref(), expected, "{text}");
         }
     }
 

@@ -78,9 +78,11 @@ mod tests {
         ] {
             assert_eq!(valid.parse::<NodeIps>().unwrap().to_string(), valid);
         }
-        let both: NodeIps = "fd00::11, 172.30.0.11".parse().unwrap();
-        assert_eq!(both.iter().count(), 2);
-        assert!(both.primary().is_ipv6());
+
+        let dual_stack: NodeIps = "fd00::11, 172.30.0.11".parse().unwrap();
+        assert_eq!(dual_stack.iter().count(), 2);
+        assert!(dual_stack.primary().is_ipv6());
+
         for invalid in [
             "",
             "n1",

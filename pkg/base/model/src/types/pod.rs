@@ -135,8 +135,8 @@ impl Amounts {
         let mut amounts = Self::default();
         for (name, quantity) in quantities {
             match name {
-                "cpu" => amounts.cpu_milli = units(quantity, 1000),
-                "memory" => amounts.memory = units(quantity, 1),
+                "cpu" => amounts.cpu_milli = to_units(quantity, 1000),
+                "memory" => amounts.memory = to_units(quantity, 1),
                 _ => {}
             }
         }
@@ -168,10 +168,10 @@ impl Amounts {
 }
 
 /// An amount in fractions of a unit, rounded up.
-fn units(quantity: &str, per_unit: i128) -> u64 {
+fn to_units(quantity: &str, per_unit: i128) -> u64 {
     let nano = nano_quantity(quantity).unwrap_or_default().max(0);
-    let nano_each = 1_000_000_000 / per_unit;
-    u64::try_from((nano + nano_each - 1) / nano_each).unwrap_or(u64::MAX)
+    let nano_per_fraction = 1_000_000_000 / per_unit;
+    u64::try_from((nano + nano_per_fraction - 1) / nano_per_fraction).unwrap_or(u64::MAX)
 }
 
 impl From<BTreeMap<String, Value>> for Amounts {
@@ -279,31 +279,29 @@ mod tests {
 
     use super::*;
 
+    fn container(requests: Value) -> Container {
+        let resources = json!({"requests": requests, "limits": {}});
+        serde_json::from_value(json!({"name": "c", "resources": resources})).unwrap()
+    }
+
     #[test]
     fn requests_are_counted_in_whole_units() {
-        let container = |requests: Value| -> Container {
-            serde_json::from_value(json!({"name": "c", "resources": {"requests": requests, "limits": {}}}))
-                .unwrap()
-        };
-        let given = container(json!({"cpu": "0.1", "memory": "1Ki", "example.com/gpu": "1"}));
+        let parsed = container(json!({"cpu": "0.1", "memory": "1Ki", "example.com/gpu": "1"}));
         let amounts = Amounts {
             cpu_milli: 100,
             memory: 1024,
         };
-        assert_eq!(given.resources.unwrap().requests, amounts);
-        let written = serde_json::to_value(&given).unwrap();
+
+        assert_eq!(parsed.resources.unwrap().requests, amounts);
+
+        let serialized = serde_json::to_value(&parsed).unwrap();
         assert_eq!(
-            written["resources"]["requests"],
+            serialized["resources"]["requests"],
             json!({"cpu": "100m", "memory": "1024"})
         );
-        assert_eq!(serde_json::from_value::<Container>(written).unwrap(), given);
-        assert_eq!(
-            container(json!({"cpu": "1n", "memory": "x"}))
-                .resources
-                .unwrap()
-                .requests
-                .cpu_milli,
-            1
-        );
+        assert_eq!(serde_json::from_value::<Container>(serialized).unwrap(), parsed);
+
+        let tiny = container(json!({"cpu": "1n", "memory": "x"}));
+        assert_eq!(tiny.resources.unwrap().requests.cpu_milli, 1);
     }
 }

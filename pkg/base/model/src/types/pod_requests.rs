@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::{Pod, ResizeStatus, nano_quantity};
+use crate::fields::Fields as _;
 use crate::node_features;
 
 /// A pod as the scheduler watches it. Other roles watch [`Pod`], which does not store these amounts.
@@ -88,7 +89,7 @@ impl ResourceAmounts {
         }
     }
 
-    fn of_json(quantities: &Value) -> Self {
+    fn from_json(quantities: &Value) -> Self {
         let texts: Vec<(&str, String)> = quantities
             .as_object()
             .into_iter()
@@ -109,8 +110,8 @@ impl ResourceAmounts {
         let mut amounts = Self::default();
         for (owner, field) in resize.sources(container, "requests") {
             // A limit is the default of a missing request.
-            let mut requests = Self::of_json(&owner["limits"]);
-            requests.0.extend(Self::of_json(&owner[field]).0);
+            let mut requests = Self::from_json(&owner["limits"]);
+            requests.0.extend(Self::from_json(&owner[field]).0);
             amounts.raise_to(requests);
         }
 
@@ -124,32 +125,32 @@ impl ResourceAmounts {
         let mut running = Self::default();
         let mut peak = Self::default();
 
-        for container in spec["initContainers"].as_array().into_iter().flatten() {
-            let mut own = Self::of_container(container, &resize);
-            if container["restartPolicy"] == "Always" {
-                running.add(&own);
+        for container in spec.list("initContainers") {
+            let mut requests = Self::of_container(container, &resize);
+            if container.text("restartPolicy") == "Always" {
+                running.add(&requests);
                 continue;
             }
 
-            for (name, amount) in &mut own.0 {
+            for (name, amount) in &mut requests.0 {
                 *amount = amount.saturating_add(running.get(name).unwrap_or_default());
             }
-            peak.combine(&own, u128::max);
+            peak.combine(&requests, u128::max);
         }
 
-        for container in spec["containers"].as_array().into_iter().flatten() {
+        for container in spec.list("containers") {
             running.add(&Self::of_container(container, &resize));
         }
         peak.combine(&running, u128::max);
 
         // Pod-level requests replace those of the containers. They default to the limits where no container
         // has a request, and always for huge pages, which cannot be overcommitted.
-        let mut pod_level = Self::of_json(&spec["resources"]["limits"]).0;
+        let mut pod_level = Self::from_json(&spec["resources"]["limits"]).0;
         pod_level.retain(|name, _| name.starts_with("hugepages-") || peak.get(name).is_none());
 
         let mut requested = Self::default();
         for (owner, field) in resize.pod_sources("requests") {
-            requested.raise_to(Self::of_json(&owner[field]));
+            requested.raise_to(Self::from_json(&owner[field]));
         }
         requested
             .0
@@ -158,7 +159,7 @@ impl ResourceAmounts {
         pod_level.retain(|name, _| is_pod_level(name));
         peak.0.extend(pod_level);
 
-        peak.add(&Self::of_json(&spec["overhead"]));
+        peak.add(&Self::from_json(&spec["overhead"]));
         peak
     }
 }
@@ -173,7 +174,7 @@ impl<'de> Deserialize<'de> for PodWithRequests {
         let object = Value::deserialize(deserializer)?;
         Ok(Self {
             requests: ResourceAmounts::of_pod(&object),
-            node_features: node_features::needed_to_run(&object["spec"]),
+            node_features: node_features::required_for_scheduling(&object["spec"]),
             pod: serde_json::from_value(object).map_err(serde::de::Error::custom)?,
         })
     }
@@ -237,41 +238,51 @@ mod tests {
         let card = json!({"resources": {"limits": {"example.com/card": 1}}});
         let spec = json!({"containers": [container("cpu", "1"), card], "resources": resources});
         let expected = [("cpu", "2"), ("memory", "1Ki"), ("example.com/card", "1")];
+
         assert_eq!(
             ResourceAmounts::of_pod(&json!({"spec": spec})),
             ResourceAmounts::of(expected)
         );
     }
 
+    /// The effective CPU request of a pod whose resize is pending for this reason.
+    fn cpu_requests(desired: &str, allocated: &str, actual: &str, reason: &str) -> u128 {
+        let container_status = json!({
+            "name": "c",
+            "allocatedResources": {"cpu": allocated},
+            "resources": {"requests": {"cpu": actual}},
+        });
+        let status = json!({
+            "containerStatuses": [container_status],
+            "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
+        });
+        let pod = json!({"spec": {"containers": [container("cpu", desired)]}, "status": status});
+
+        ResourceAmounts::of_pod(&pod).get("cpu").unwrap()
+    }
+
     #[test]
     fn a_resized_pod_needs_the_larger_of_its_desired_and_actual_requests() {
-        let needed = |desired: &str, allocated: &str, actual: &str, pending: &str| {
-            let status = json!({
-                "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": actual}}}],
-                "conditions": [{"type": "PodResizePending", "status": "True", "reason": pending}],
-            });
-            let pod = json!({"spec": {"containers": [container("cpu", desired)]}, "status": status});
-            ResourceAmounts::of_pod(&pod).get("cpu").unwrap()
-        };
-
-        assert_eq!(needed("3", "1", "1", "Deferred"), 3000);
-        assert_eq!(needed("1", "3", "2", "Deferred"), 3000);
-        assert_eq!(needed("1", "1", "2", "Deferred"), 2000);
-        assert_eq!(needed("900", "1", "1", "Infeasible"), 1000);
+        assert_eq!(cpu_requests("3", "1", "1", "Deferred"), 3000);
+        assert_eq!(cpu_requests("1", "3", "2", "Deferred"), 3000);
+        assert_eq!(cpu_requests("1", "1", "2", "Deferred"), 2000);
+        assert_eq!(cpu_requests("900", "1", "1", "Infeasible"), 1000);
     }
 
     #[test]
     fn huge_amounts_do_not_corrupt_a_sum() {
-        let (huge, small) = (
-            ResourceAmounts::of([("cpu", "9e99")]),
-            ResourceAmounts::of([("cpu", "1n")]),
-        );
-        let mut sum = small.clone();
-        (0..3).for_each(|_| sum.add(&huge));
-        (0..3).for_each(|_| sum.subtract(&huge));
-        assert_eq!(
-            (sum.get("cpu"), huge.get("cpu")),
-            (Some(1), Some(u64::MAX.into()))
-        );
+        let huge = ResourceAmounts::of([("cpu", "9e99")]);
+        let mut sum = ResourceAmounts::of([("cpu", "1n")]);
+
+        for _ in 0..3 {
+            sum.add(&huge);
+        }
+
+        for _ in 0..3 {
+            sum.subtract(&huge);
+        }
+
+        assert_eq!(sum.get("cpu"), Some(1));
+        assert_eq!(huge.get("cpu"), Some(u64::MAX.into()));
     }
 }

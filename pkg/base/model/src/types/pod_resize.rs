@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
+use crate::fields::Fields as _;
+
 /// The resources of a pod and its containers, as reported by the kubelet.
 pub struct ResizeStatus<'a> {
     pod: &'a Value,
@@ -16,25 +18,30 @@ pub struct ResizeStatus<'a> {
 impl<'a> ResizeStatus<'a> {
     pub fn of(pod: &'a Value) -> Self {
         let status = &pod["status"];
-        let statuses = items(&status["containerStatuses"])
-            .chain(items(&status["initContainerStatuses"]))
+        let statuses = status
+            .list("containerStatuses")
+            .iter()
+            .chain(status.list("initContainerStatuses"))
             .filter(|status| status["resources"].is_object())
             .filter_map(|status| Some((status["name"].as_str()?, status)))
             .collect();
-        let pending = items(&status["conditions"]).find(|condition| condition["type"] == "PodResizePending");
+        let pending = status
+            .list("conditions")
+            .iter()
+            .find(|condition| condition.text("type") == "PodResizePending");
 
         Self {
             pod,
             statuses,
-            is_infeasible: pending.is_some_and(|condition| condition["reason"] == "Infeasible"),
+            is_infeasible: pending.is_some_and(|condition| condition.text("reason") == "Infeasible"),
         }
     }
 
     /// The resource lists whose maximum is the effective `requests` or `limits` of a container. Each list is
     /// returned as a JSON object and the name of the field that holds it.
     pub fn sources<'b>(&'b self, container: &'b Value, part: &'b str) -> Vec<(&'b Value, &'b str)> {
-        let name = container["name"].as_str().unwrap_or_default();
-        self.lists(container, self.statuses.get(name).copied(), part)
+        let name = container.text("name");
+        self.resource_lists(container, self.statuses.get(name).copied(), part)
     }
 
     /// Like [`Self::sources`], for pod-level resources. A kubelet also reports amounts that the pod does not
@@ -45,10 +52,10 @@ impl<'a> ResizeStatus<'a> {
         } else {
             None
         };
-        self.lists(&self.pod["spec"], status, part)
+        self.resource_lists(&self.pod["spec"], status, part)
     }
 
-    fn lists<'b>(
+    fn resource_lists<'b>(
         &self,
         spec: &'b Value,
         status: Option<&'b Value>,
@@ -69,9 +76,4 @@ impl<'a> ResizeStatus<'a> {
         }
         sources
     }
-}
-
-/// The items of a list that may be missing.
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

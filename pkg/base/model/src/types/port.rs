@@ -94,8 +94,11 @@ mod tests {
         let range: NodePortRange = "30000-32767".parse().unwrap();
         assert_eq!("30000:32767".parse(), Ok(range));
         assert_eq!(range.size(), 2768);
-        assert!(range.port(30000).is_some() && range.port(32767).is_some());
-        assert!(range.port(29999).is_none() && range.port(32768).is_none());
+        assert!(range.port(30000).is_some());
+        assert!(range.port(32767).is_some());
+        assert!(range.port(29999).is_none());
+        assert!(range.port(32768).is_none());
+
         for bad in ["", "x", "32767-30000", "0-10", "30000-99999", "1-2-3"] {
             assert!(bad.parse::<NodePortRange>().is_err(), "{bad}");
         }

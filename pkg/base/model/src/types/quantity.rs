@@ -8,9 +8,9 @@ use std::fmt;
 const SHORT_DIGITS: usize = 18;
 /// Amounts are counted in billionths, 10⁻⁹, the smallest unit.
 const NANO: i64 = 9;
-const PER_UNIT: u128 = 1_000_000_000;
+const NANO_PER_UNIT: u128 = 1_000_000_000;
 /// The cap for amounts.
-const MAX: u128 = (i64::MAX as u128) * PER_UNIT;
+const NANO_MAX: u128 = (i64::MAX as u128) * NANO_PER_UNIT;
 
 /// The messages are those of kube-apiserver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +116,7 @@ pub fn canonical_quantity(text: &str) -> Result<String, QuantityError> {
         return Ok(text.to_string());
     }
 
-    let nano = nano(&parts);
+    let nano = to_nano(&parts);
     let sign = if parts.negative && nano > 0 { "-" } else { "" };
     Ok(format!("{sign}{}", format_nano(parts.format, nano)))
 }
@@ -124,8 +124,8 @@ pub fn canonical_quantity(text: &str) -> Result<String, QuantityError> {
 fn format_nano(format: Format, nano: u128) -> String {
     match format {
         _ if nano == 0 => "0".to_string(),
-        Format::Binary(_) if nano >= 1024 * PER_UNIT && nano.is_multiple_of(PER_UNIT) => {
-            format_binary(nano / PER_UNIT)
+        Format::Binary(_) if nano >= 1024 * NANO_PER_UNIT && nano.is_multiple_of(NANO_PER_UNIT) => {
+            format_binary(nano / NANO_PER_UNIT)
         }
         Format::Exponent(_) => {
             let (amount, exponent) = split_exponent(nano);
@@ -140,7 +140,7 @@ fn format_nano(format: Format, nano: u128) -> String {
                 amount *= 1000;
                 exponent -= 3;
             }
-            let suffix = DECIMAL.iter().find(|(_, of)| *of == exponent);
+            let suffix = DECIMAL.iter().find(|(_, known)| *known == exponent);
             format!("{amount}{}", suffix.map_or("", |(suffix, _)| suffix))
         }
     }
@@ -160,7 +160,7 @@ pub struct Total {
 impl Total {
     pub fn count(count: usize) -> Self {
         Self {
-            nano: (count as u128).saturating_mul(PER_UNIT),
+            nano: (count as u128).saturating_mul(NANO_PER_UNIT),
             is_binary: false,
         }
     }
@@ -169,7 +169,7 @@ impl Total {
     pub fn of(text: &str) -> Self {
         match QuantityParts::parse(text.trim()) {
             Ok(parts) if !parts.negative => Self {
-                nano: nano(&parts),
+                nano: to_nano(&parts),
                 is_binary: matches!(parts.format, Format::Binary(_)),
             },
             _ => Self::default(),
@@ -205,7 +205,7 @@ impl Total {
 
     /// The amount in thousandths, rounded up.
     pub fn millis(self) -> u128 {
-        self.nano.div_ceil(PER_UNIT / 1000)
+        self.nano.div_ceil(NANO_PER_UNIT / 1000)
     }
 
     pub fn exceeds(self, limit: Self) -> bool {
@@ -227,7 +227,7 @@ impl fmt::Display for Total {
 /// The amount in billionths, for comparisons. It saturates at Go's maximum.
 pub fn nano_quantity(text: &str) -> Result<i128, QuantityError> {
     let parts = QuantityParts::parse(text.trim())?;
-    let nano = i128::try_from(nano(&parts)).unwrap_or(i128::MAX);
+    let nano = i128::try_from(to_nano(&parts)).unwrap_or(i128::MAX);
     Ok(if parts.negative { -nano } else { nano })
 }
 
@@ -276,7 +276,7 @@ fn is_canonical(parts: &QuantityParts<'_>) -> bool {
 }
 
 /// The amount in billionths, rounded up.
-fn nano(parts: &QuantityParts<'_>) -> u128 {
+fn to_nano(parts: &QuantityParts<'_>) -> u128 {
     let digits = format!("{}{}", parts.whole, parts.fraction);
     let digits = digits.trim_start_matches('0');
     if digits.is_empty() {
@@ -284,31 +284,31 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
     }
 
     // Digits beyond 36 have no effect after rounding and capping.
-    let kept = &digits[..digits.len().min(36)];
-    let dropped = i64::try_from(digits.len() - kept.len()).unwrap_or(i64::MAX);
+    let significant = &digits[..digits.len().min(36)];
+    let dropped = i64::try_from(digits.len() - significant.len()).unwrap_or(i64::MAX);
     let fraction = i64::try_from(parts.fraction.len()).unwrap_or(i64::MAX);
     let factor = 1_u128 << parts.binary_exponent();
     let scale = parts.decimal_exponent() + NANO + dropped - fraction;
 
-    let Some(value) = kept
+    let Some(value) = significant
         .parse::<u128>()
         .ok()
         .and_then(|value| value.checked_mul(factor))
     else {
-        return MAX;
+        return NANO_MAX;
     };
 
     let power = u32::try_from(scale.unsigned_abs())
         .ok()
-        .and_then(|by| 10_u128.checked_pow(by));
+        .and_then(|exponent| 10_u128.checked_pow(exponent));
     let nano = match (scale >= 0, power) {
-        (true, Some(power)) => value.checked_mul(power).unwrap_or(MAX),
-        (true, None) => MAX,
+        (true, Some(power)) => value.checked_mul(power).unwrap_or(NANO_MAX),
+        (true, None) => NANO_MAX,
         (false, Some(power)) => value.div_ceil(power),
         (false, None) => 1,
     };
 
-    nano.min(MAX)
+    nano.min(NANO_MAX)
 }
 
 /// Splits billionths into an amount and a power of 1000, as an exponent of ten.
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn canonical_forms_are_those_of_kubernetes() {
-        for (given, shown) in [
+        for (input, expected) in [
             ("1", "1"),
             ("0.5", "500m"),
             ("1.5", "1500m"),
@@ -382,13 +382,13 @@ mod tests {
             ("1e99", "1e99"),
             ("1e-99", "1e-9"),
         ] {
-            assert_eq!(canonical_quantity(given).as_deref(), Ok(shown), "{given}");
+            assert_eq!(canonical_quantity(input).as_deref(), Ok(expected), "{input}");
         }
     }
 
     #[test]
     fn invalid_quantities_are_rejected() {
-        for (given, why) in [
+        for (input, expected) in [
             ("", QuantityError::Format),
             ("abc", QuantityError::Format),
             ("1 Gi", QuantityError::Format),
@@ -400,15 +400,15 @@ mod tests {
             ("1e", QuantityError::Suffix),
             ("1e99999999999", QuantityError::Suffix),
         ] {
-            assert_eq!(canonical_quantity(given), Err(why), "{given}");
+            assert_eq!(canonical_quantity(input), Err(expected), "{input}");
         }
     }
 
     proptest! {
         #[test]
         fn canonical_forms_are_stable(text in "[+-]?[0-9]{0,40}[.]?[0-9]{0,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,12})?") {
-            if let Ok(once) = canonical_quantity(&text) {
-                prop_assert_eq!(canonical_quantity(&once), Ok(once.clone()));
+            if let Ok(canonical) = canonical_quantity(&text) {
+                prop_assert_eq!(canonical_quantity(&canonical), Ok(canonical.clone()));
             }
         }
     }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::community::{Community, CommunityRef, FORMAT};
-use super::{number, parse_optional};
+use super::{parse_optional, read_number};
 use crate::field::FieldError;
 use crate::fields::Field;
 use crate::metallb::layer2::{self, Labels, Pool};
@@ -44,21 +44,22 @@ impl Advertisement {
         let spec = Field::of(object, "spec");
         let mut errors = Vec::new();
 
-        let aggregation_length_v4 = number(&spec.get("aggregationLength"), 1, 32, &mut errors).unwrap_or(32);
+        let aggregation_length_v4 =
+            read_number(&spec.get("aggregationLength"), 1, 32, &mut errors).unwrap_or(32);
         let aggregation_length_v6 =
-            number(&spec.get("aggregationLengthV6"), 1, 128, &mut errors).unwrap_or(128);
-        let aggregates = aggregation_length_v4 != 32 || aggregation_length_v6 != 128;
+            read_number(&spec.get("aggregationLengthV6"), 1, 128, &mut errors).unwrap_or(128);
+        let is_aggregated = aggregation_length_v4 != 32 || aggregation_length_v6 != 128;
         let services = spec.get("serviceSelectors");
-        if aggregates && services.items().next().is_some() {
+        if is_aggregated && services.items().next().is_some() {
             errors.push(services.forbidden(
                 "an aggregate would attract the traffic of other Services: remove the aggregation lengths",
             ));
         }
 
-        let local_preference = number(&spec.get("localPref"), 0, u32::MAX.into(), &mut errors);
-        let listed = spec.get("communities");
-        errors.extend(listed.check_count(COMMUNITIES_MAX));
-        let communities = listed
+        let local_preference = read_number(&spec.get("localPref"), 0, u32::MAX.into(), &mut errors);
+        let community_list = spec.get("communities");
+        errors.extend(community_list.check_count(COMMUNITIES_MAX));
+        let communities = community_list
             .items()
             .filter_map(|item| parse_optional(&item, CommunityRef::parse, FORMAT, &mut errors))
             .collect();
@@ -98,7 +99,7 @@ impl Advertisement {
 
     /// Whether it selects a Service with these labels and an address from the pool.
     pub fn selects(&self, pool: &Pool, service: &Labels) -> bool {
-        self.selection.covers(pool) && self.selection.selects_service(service)
+        self.selection.selects_pool(pool) && self.selection.selects_service(service)
     }
 
     pub fn selects_node(&self, node: &Labels) -> bool {

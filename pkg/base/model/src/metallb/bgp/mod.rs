@@ -20,7 +20,12 @@ pub const PEER_VERSION: &str = "v1beta2";
 pub const ANNOTATION_POD_NETWORK: &str = "svcnet.io/advertise-pod-network";
 
 /// Reads an optional integer, and records an error if it is out of range.
-fn number<T: TryFrom<i64>>(field: &Field<'_>, min: i64, max: i64, errors: &mut Vec<FieldError>) -> Option<T> {
+fn read_number<T: TryFrom<i64>>(
+    field: &Field<'_>,
+    min: i64,
+    max: i64,
+    errors: &mut Vec<FieldError>,
+) -> Option<T> {
     if field.value.is_null() {
         return None;
     }

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{ANNOTATION_POD_NETWORK, number, parse_optional};
+use super::{ANNOTATION_POD_NETWORK, parse_optional, read_number};
 use crate::field::FieldError;
 use crate::fields::{Field, Fields as _};
 use crate::metallb::layer2::{Labels, matches_any};
@@ -79,14 +79,20 @@ impl Peer {
             }
         }
 
-        let (address, source) = addresses(&spec, &mut errors);
-        let port = number(&spec.get("peerPort"), 1, u16::MAX.into(), &mut errors).unwrap_or(PORT);
-        let asns = asns(&spec, &mut errors);
-        let router_id = parse_optional(&spec.get("routerID"), router_id, "an IPv4 address", &mut errors);
+        let address = read_address(&spec, &mut errors);
+        let source = read_source(&spec, address, &mut errors);
+        let port = read_number(&spec.get("peerPort"), 1, u16::MAX.into(), &mut errors).unwrap_or(PORT);
+        let asns = read_asns(&spec, &mut errors);
+        let router_id = parse_optional(
+            &spec.get("routerID"),
+            parse_router_id,
+            "an IPv4 address",
+            &mut errors,
+        );
 
         let timers = Timers::read(&spec, &mut errors);
-        let password = password(&spec, &mut errors);
-        let node_selectors = node_selectors(&spec, &mut errors);
+        let password = read_password(&spec, &mut errors);
+        let node_selectors = read_node_selectors(&spec, &mut errors);
 
         if !errors.is_empty() {
             return Err(errors);
@@ -118,7 +124,7 @@ impl Peer {
     /// Reads a stored object. Earlier releases accepted a `holdTime` below one second, which counts as the
     /// minimum: refusing it would close the session, and truncating it would disable failure detection.
     pub fn read_stored(object: &Value) -> Result<Self, Vec<FieldError>> {
-        let hold_time = duration(object["spec"].text("holdTime"));
+        let hold_time = parse_duration(object["spec"].text("holdTime"));
         if hold_time.is_none_or(|time| time.is_zero() || time.as_secs() > 0) {
             return Self::read(object);
         }
@@ -158,20 +164,20 @@ impl Timers {
     fn read(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Self {
         let hold_time = parse_optional(
             &spec.get("holdTime"),
-            |text| seconds(duration(text).filter(|time| time.is_zero() || *time >= HOLD_TIME_MIN)?),
+            |text| seconds(parse_duration(text).filter(|time| time.is_zero() || *time >= HOLD_TIME_MIN)?),
             "0s, or from 3s to 65535s",
             errors,
         );
         let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
         let keepalive = parse_optional(
             &spec.get("keepaliveTime"),
-            |text| duration(text).filter(|time| time.as_secs() <= hold_time.into()),
+            |text| parse_duration(text).filter(|time| time.as_secs() <= hold_time.into()),
             "a duration up to holdTime",
             errors,
         );
         let connect_interval = parse_optional(
             &spec.get("connectTime"),
-            |text| duration(text).filter(|time| seconds(*time).is_some_and(|seconds| seconds >= 1)),
+            |text| parse_duration(text).filter(|time| seconds(*time).is_some_and(|seconds| seconds >= 1)),
             "from 1s to 65535s",
             errors,
         );
@@ -187,7 +193,7 @@ impl Timers {
     }
 }
 
-fn duration(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     text.parse::<GoDuration>().ok()?.positive()
 }
 
@@ -195,11 +201,11 @@ fn seconds(duration: Duration) -> Option<u16> {
     u16::try_from(duration.as_secs()).ok()
 }
 
-fn router_id(text: &str) -> Option<Ipv4Addr> {
+fn parse_router_id(text: &str) -> Option<Ipv4Addr> {
     text.parse().ok().filter(|id: &Ipv4Addr| !id.is_unspecified())
 }
 
-fn unicast(text: &str) -> Option<IpAddr> {
+fn parse_unicast(text: &str) -> Option<IpAddr> {
     let address = text.parse::<IpAddr>().ok()?.to_canonical();
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     if address.is_unspecified() || address.is_multicast() || is_link_local {
@@ -209,45 +215,48 @@ fn unicast(text: &str) -> Option<IpAddr> {
     Some(address)
 }
 
-/// The peer's address and the source address.
-fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>, Option<IpAddr>) {
+fn read_address(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<IpAddr> {
     let field = spec.get("peerAddress");
     if field.text().is_empty() {
         errors.push(field.required("the router's IP address"));
     }
-    let address = parse_optional(
+
+    parse_optional(
         &field,
-        unicast,
+        parse_unicast,
         "a unicast IP address that is not link-local",
         errors,
-    );
-
-    let source = parse_optional(
-        &spec.get("sourceAddress"),
-        |text| unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4())),
-        "an IP address of the same family as peerAddress",
-        errors,
-    );
-    (address, source)
+    )
 }
 
-fn asns(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<(u32, RemoteAsn)> {
+fn read_source(spec: &Field<'_>, address: Option<IpAddr>, errors: &mut Vec<FieldError>) -> Option<IpAddr> {
+    parse_optional(
+        &spec.get("sourceAddress"),
+        |text| {
+            parse_unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4()))
+        },
+        "an IP address of the same family as peerAddress",
+        errors,
+    )
+}
+
+fn read_asns(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<(u32, RemoteAsn)> {
     let max = u32::MAX.into();
-    let own = spec.get("myASN");
+    let my_asn = spec.get("myASN");
     let peer = spec.get("peerASN");
     let dynamic = spec.get("dynamicASN");
-    if !own.is_set() {
-        errors.push(own.required("the cluster's AS number"));
+    if !my_asn.is_set() {
+        errors.push(my_asn.required("the cluster's AS number"));
     }
 
-    let own: u32 = number(&own, 1, max, errors)?;
-    let local = number(&spec.get("localASN"), 1, max, errors).unwrap_or(own);
+    let my_asn: u32 = read_number(&my_asn, 1, max, errors)?;
+    let local_asn = read_number(&spec.get("localASN"), 1, max, errors).unwrap_or(my_asn);
 
-    let peer_asn = number::<u32>(&peer, 0, max, errors).filter(|asn| *asn != 0);
+    let peer_asn = read_number::<u32>(&peer, 0, max, errors).filter(|asn| *asn != 0);
     let error = match (peer_asn, dynamic.text()) {
-        (Some(asn), "") => return Some((local, RemoteAsn::Exactly(asn))),
-        (None, "internal") => return Some((local, RemoteAsn::Exactly(local))),
-        (None, "external") => return Some((local, RemoteAsn::External)),
+        (Some(asn), "") => return Some((local_asn, RemoteAsn::Exactly(asn))),
+        (None, "internal") => return Some((local_asn, RemoteAsn::Exactly(local_asn))),
+        (None, "external") => return Some((local_asn, RemoteAsn::External)),
         (None, "") => peer.required("the router's AS number, unless dynamicASN is set"),
         (Some(_), _) => dynamic.forbidden("may not be set together with peerASN"),
         (None, _) => dynamic.invalid("must be internal or external"),
@@ -257,7 +266,7 @@ fn asns(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<(u32, RemoteAs
     None
 }
 
-fn password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> {
+fn read_password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> {
     let inline = spec.get("password");
     let secret = spec.get("passwordSecret");
 
@@ -281,7 +290,7 @@ fn password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> 
     }
 }
 
-fn node_selectors(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Vec<LabelSelector> {
+fn read_node_selectors(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Vec<LabelSelector> {
     let mut selectors = Vec::new();
     for item in spec.get("nodeSelectors").items() {
         let typed = match meta::LabelSelector::deserialize(item.value) {

@@ -13,13 +13,13 @@ fn peer(changes: Value) -> Result<Peer, String> {
 
 #[test]
 fn a_peer_has_metallbs_defaults() {
-    let read = peer(json!({})).unwrap();
-    assert_eq!(read.address.to_string(), "10.0.0.1:179");
-    assert_eq!(
-        (read.hold_time, read.remote_asn),
-        (90, RemoteAsn::Exactly(4_200_000_000))
-    );
-    assert!(!read.graceful_restart && !read.carries("fd00::1".parse().unwrap()));
+    let parsed = peer(json!({})).unwrap();
+    assert_eq!(parsed.address.to_string(), "10.0.0.1:179");
+    assert_eq!(parsed.hold_time, 90);
+    assert_eq!(parsed.remote_asn, RemoteAsn::Exactly(4_200_000_000));
+    assert!(!parsed.graceful_restart);
+    assert!(!parsed.carries("fd00::1".parse().unwrap()));
+
     let internal = peer(json!({"peerASN": null, "dynamicASN": "internal"})).unwrap();
     assert_eq!(internal.remote_asn, RemoteAsn::Exactly(64500));
 }
@@ -61,6 +61,7 @@ fn invalid_peers_are_refused_with_the_field() {
         let error = peer(changes).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+
     let error = peer(json!({"password": "secret".repeat(14)})).unwrap_err();
     assert!(
         error.contains("spec.password: Too long") && !error.contains("secret"),
@@ -73,9 +74,10 @@ fn fractions_of_a_second_do_not_disable_timers() {
     let stored = json!({"spec": {
         "myASN": 1, "peerASN": 2, "peerAddress": "10.0.0.1", "holdTime": "900ms", "keepaliveTime": "300ms",
     }});
-    let read = Peer::read_stored(&stored).unwrap();
-    assert_eq!(read.hold_time, 3);
-    assert_eq!(read.keepalive_interval, Some(std::time::Duration::from_secs(1)));
+    let parsed = Peer::read_stored(&stored).unwrap();
+
+    assert_eq!(parsed.hold_time, 3);
+    assert_eq!(parsed.keepalive_interval, Some(std::time::Duration::from_secs(1)));
     assert_eq!(peer(json!({"holdTime": "0s"})).unwrap().hold_time, 0);
 }
 
@@ -89,15 +91,19 @@ fn an_aggregate_stays_within_its_pool() {
         let advertisement = Advertisement::read(&json!({"spec": {"aggregationLength": length}})).unwrap();
         advertisement.prefix("10.1.0.9".parse().unwrap(), &pool)
     };
+
     assert_eq!(prefix(24), Ok("10.1.0.0/24".parse().unwrap()));
     assert_eq!(prefix(23), Err("10.1.0.0/23".parse().unwrap()));
 }
 
+fn with_communities(communities: Value) -> Result<Advertisement, Vec<FieldError>> {
+    Advertisement::read(&json!({"spec": {"communities": communities}}))
+}
+
 #[test]
 fn communities_are_values_or_names() {
-    let read = |list: Value| Advertisement::read(&json!({"spec": {"communities": list}}));
     assert_eq!(
-        read(json!(["65535:65282", "large:1:2:4294967295", "vpn"]))
+        with_communities(json!(["65535:65282", "large:1:2:4294967295", "vpn"]))
             .unwrap()
             .communities,
         [
@@ -106,7 +112,9 @@ fn communities_are_values_or_names() {
             CommunityRef::Alias("vpn".to_string())
         ]
     );
-    assert!(read(json!(["65536:1"])).is_err() && read(json!(vec!["1:1"; 64])).is_err());
+    assert!(
+        with_communities(json!(["65536:1"])).is_err() && with_communities(json!(vec!["1:1"; 64])).is_err()
+    );
 
     let alias = json!({"name": "vpn", "value": "1:2"});
     let errors = aliases(&json!({"spec": {"communities": [alias, alias]}})).unwrap_err();

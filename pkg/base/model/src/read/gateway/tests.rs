@@ -44,6 +44,7 @@ fn malformed_fields_read_as_absent() {
     assert!(gateway.status().conditions().find_false("Accepted").is_none());
 
     assert_eq!(gateway.listeners().count(), 2);
+
     for listener in gateway.listeners() {
         assert_eq!(listener.hostname(), None);
         assert_eq!(listener.port(), 0);
