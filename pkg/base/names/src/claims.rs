@@ -131,7 +131,7 @@ impl Claims {
             let mut words = line.split_whitespace();
             let Some(name) = words.next() else { continue };
             for claim in words.filter_map(Claim::parse) {
-                claims.append(name, claim);
+                claims.push_if_absent(name, claim);
             }
         }
 
@@ -162,7 +162,7 @@ impl Claims {
     }
 
     /// Adds a claim after all others, unless its object already has one.
-    pub(crate) fn append(&mut self, name: &str, claim: Claim) {
+    pub(crate) fn push_if_absent(&mut self, name: &str, claim: Claim) {
         if self.find(name, &claim.claimant).is_none() {
             self.push(name.to_string(), claim);
         }

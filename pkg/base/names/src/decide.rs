@@ -16,7 +16,7 @@ const NAMESPACE_BYTES_MAX: usize = 100_000;
 const TOTAL_BYTES_MAX: usize = 900_000;
 /// The first decision ignores the per-namespace limit until this total is reached, which leaves room for
 /// later claims.
-const FIRST_BYTES_MAX: usize = 700_000;
+const INITIAL_BYTES_MAX: usize = 700_000;
 
 /// Why a claim is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(crate) enum History<'a> {
 pub(crate) struct Decision {
     pub(crate) claims: Claims,
     /// The limit that each rejected request exceeded, by object and name.
-    pub(crate) refused: BTreeMap<Claimant, BTreeMap<String, Limit>>,
+    pub(crate) rejected: BTreeMap<Claimant, BTreeMap<String, Limit>>,
 }
 
 /// A request for one name that has no claim yet.
@@ -51,7 +51,7 @@ struct Candidate<'a> {
     claimant: &'a Claimant,
     request: &'a Request,
     has_address: bool,
-    verdict: Result<(), Limit>,
+    admission: Result<(), Limit>,
 }
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ pub(crate) fn decide(
     if let History::Claims(previous) = history {
         for (name, claim) in previous.iter() {
             let request = requests.get(&claim.claimant);
-            if request.is_some_and(|request| request.keeps(name)) || is_unknown(&claim.claimant) {
+            if request.is_some_and(|request| request.retains_claim(name)) || is_unknown(&claim.claimant) {
                 usage.add(name, &claim.claimant);
                 decision.claims.push(name.to_string(), claim.clone());
             }
@@ -88,14 +88,14 @@ pub(crate) fn decide(
     let mut candidates = candidates(requests, &decision.claims);
     usage.admit(&mut candidates, NAMESPACE_BYTES_MAX, TOTAL_BYTES_MAX);
     if matches!(history, History::Unrecorded { .. }) {
-        usage.admit(&mut candidates, usize::MAX, FIRST_BYTES_MAX);
+        usage.admit(&mut candidates, usize::MAX, INITIAL_BYTES_MAX);
     }
 
     for candidate in candidates {
         let name = candidate.name.to_string();
         let claimant = candidate.claimant.clone();
-        if let Err(limit) = candidate.verdict {
-            decision.refused.entry(claimant).or_default().insert(name, limit);
+        if let Err(limit) = candidate.admission {
+            decision.rejected.entry(claimant).or_default().insert(name, limit);
             continue;
         }
 
@@ -135,20 +135,21 @@ fn inherit_positions(previous: &[Claim], claims: &mut [Claim]) {
     }
 }
 
-/// Classifies a new claim for certificates. `earlier` holds the claims that precede it.
+/// Classifies a new claim for certificates. `preceding` holds the claims that precede it.
 fn certificate_status(
     candidate: &Candidate<'_>,
     history: History<'_>,
-    earlier: &Claims,
+    preceding: &Claims,
 ) -> CertificateStatus {
     let name = candidate.name;
     let namespace = &candidate.claimant.key.namespace;
     let previous = match history {
         History::Unrecorded { has_certificates } => {
-            if has_certificates && candidate.has_address && candidate.request.certified.contains(name) {
+            if has_certificates && candidate.has_address && candidate.request.certificate_hosts.contains(name)
+            {
                 return CertificateStatus::Certified;
             }
-            earlier
+            preceding
         }
         History::Claims(previous) => previous,
     };
@@ -157,7 +158,7 @@ fn certificate_status(
         claim.claimant.key.namespace == *namespace
             && claim.certificate_status != CertificateStatus::BelowWildcard
     });
-    match earlier.wildcard_holder(name) {
+    match preceding.wildcard_holder(name) {
         Some(holder) if holder.key.namespace != *namespace && !precedes_wildcard => {
             CertificateStatus::BelowWildcard
         }
@@ -177,14 +178,18 @@ fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>>
                     claimant,
                     request,
                     has_address: !addresses.is_empty(),
-                    verdict: Err(Limit::Cluster),
+                    admission: Err(Limit::Cluster),
                 });
             }
         }
     }
 
-    candidates
-        .compact_sort_by_key(|candidate| (!candidate.has_address, candidate.request.since(candidate.name)));
+    candidates.compact_sort_by_key(|candidate| {
+        (
+            !candidate.has_address,
+            candidate.request.requested_since(candidate.name),
+        )
+    });
     candidates
 }
 
@@ -216,7 +221,7 @@ impl Usage {
     ) {
         for candidate in candidates
             .iter_mut()
-            .filter(|candidate| candidate.verdict.is_err())
+            .filter(|candidate| candidate.admission.is_err())
         {
             let bytes = candidate.claimant.stored_bytes(candidate.name);
             let namespace = self
@@ -225,7 +230,7 @@ impl Usage {
                 .copied()
                 .unwrap_or_default();
 
-            candidate.verdict =
+            candidate.admission =
                 if is_local(candidate.name) && namespace.local_names >= LOCAL_NAMES_PER_NAMESPACE_MAX {
                     Err(Limit::LocalNames)
                 } else if namespace.bytes + bytes > namespace_bytes_max {

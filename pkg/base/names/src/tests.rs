@@ -7,7 +7,7 @@ use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::Change;
 
 use crate::tracker::Source;
-use crate::view::Event as Watched;
+use crate::view::Event as ViewEvent;
 use crate::{Claimant, Event, Holders, Kind, Limit, Refusal, Tracker};
 
 /// Objects and the recorded claims. Each step uses a new tracker, as after a restart.
@@ -32,14 +32,14 @@ impl Cluster {
         let mut tracker = Tracker::default();
         tracker.has_certificates = self.has_certificates;
         for event in [
-            Watched::Namespace(self.list("Namespace")),
-            Watched::Service(self.list("Service")),
-            Watched::Ingress(self.list("Ingress")),
-            Watched::Gateway(self.list("Gateway")),
-            Watched::ListenerSet(self.list("ListenerSet")),
-            Watched::Route(0, self.list("HTTPRoute")),
-            Watched::Route(1, self.list("GRPCRoute")),
-            Watched::Route(2, self.list("TLSRoute")),
+            ViewEvent::Namespace(self.list("Namespace")),
+            ViewEvent::Service(self.list("Service")),
+            ViewEvent::Ingress(self.list("Ingress")),
+            ViewEvent::Gateway(self.list("Gateway")),
+            ViewEvent::ListenerSet(self.list("ListenerSet")),
+            ViewEvent::Route(0, self.list("HTTPRoute")),
+            ViewEvent::Route(1, self.list("GRPCRoute")),
+            ViewEvent::Route(2, self.list("TLSRoute")),
         ] {
             tracker.observe(Event(Source::View(event)));
         }
@@ -53,7 +53,7 @@ impl Cluster {
         tracker
     }
 
-    /// Records the claims, and returns what a node then sees.
+    /// Records the claims, and returns the holders that a node then computes.
     fn record(&mut self) -> Holders {
         self.recorded = Some(self.tracker().update().decision.claims.to_string());
         let holders = self.tracker().update();
@@ -76,10 +76,13 @@ impl Cluster {
     }
 
     fn delete(&mut self, object: &Value) {
-        let key = |object: &Value| ["namespace", "name"].map(|field| object["metadata"][field].clone());
         self.objects
             .retain(|other| other["kind"] != object["kind"] || key(other) != key(object));
     }
+}
+
+fn key(object: &Value) -> [Value; 2] {
+    ["namespace", "name"].map(|field| object["metadata"][field].clone())
 }
 
 /// Objects of `red` are the oldest, and those of `blue` the newest.
@@ -138,7 +141,7 @@ fn listener_set(namespace: &str, hostname: &str, programmed: &str) -> Value {
     })
 }
 
-fn object(kind: Kind, namespace: &str) -> Claimant {
+fn claimant(kind: Kind, namespace: &str) -> Claimant {
     Claimant::new(kind, ObjectKey::new(namespace, "web"))
 }
 
@@ -156,10 +159,11 @@ fn the_first_claim_wins_and_passes_to_the_next_one() {
     cluster.apply(service("blue", "Shop.local.", "10.0.0.2"));
     cluster.apply(service("green", "shop.local", "10.0.0.3"));
     let holders = cluster.apply(service("red", "shop.local", "10.0.0.1"));
+
     assert_eq!(published(&holders), ["shop.local: Service blue/web"]);
     assert_eq!(
-        holders.check_address("shop.local", &object(Kind::Service, "red")),
-        Err(Refusal::HeldBy(&object(Kind::Service, "blue")))
+        holders.check_address("shop.local", &claimant(Kind::Service, "red")),
+        Err(Refusal::HeldBy(&claimant(Kind::Service, "blue")))
     );
 
     let without_address = cluster.apply(service("blue", "shop.local", ""));
@@ -181,8 +185,9 @@ fn a_claim_has_no_effect_until_it_is_recorded() {
 
     let holders = cluster.tracker().update();
     assert_eq!(published(&holders), [""; 0]);
-    let verdict = holders.check_certificate("shop.local", &object(Kind::Ingress, "blue"));
-    assert_eq!(verdict, Err(Refusal::Pending));
+
+    let result = holders.check_certificate("shop.local", &claimant(Kind::Ingress, "blue"));
+    assert_eq!(result, Err(Refusal::Pending));
 }
 
 #[test]
@@ -193,23 +198,27 @@ fn without_a_record_a_node_keeps_the_order_that_it_has_seen() {
     tracker.update();
 
     cluster.put(service("red", "shop.local", "10.0.0.1"));
-    tracker.observe(Event(Source::View(Watched::Service(cluster.list("Service")))));
+    tracker.observe(Event(Source::View(ViewEvent::Service(cluster.list("Service")))));
     assert_eq!(published(&tracker.update()), ["shop.local: Service blue/web"]);
+}
+
+/// 5000 comma-separated host names.
+fn many_hosts(suffix: &str) -> String {
+    let hosts: Vec<String> = (0..5000).map(|number| format!("a{number:04}.{suffix}")).collect();
+    hosts.join(",")
 }
 
 #[test]
 fn limits_refuse_only_new_claims_of_one_namespace() {
-    let many =
-        |suffix: &str| Vec::from_iter((0..5000).map(|number| format!("a{number:04}.{suffix}"))).join(",");
-    let red = object(Kind::Service, "red");
+    let red = claimant(Kind::Service, "red");
     let mut cluster = Cluster::default();
     cluster.apply(service("red", "z.local", "10.0.0.1"));
 
-    let names = format!("z.local,{},{}", many("local"), many("test"));
+    let names = format!("z.local,{},{}", many_hosts("local"), many_hosts("test"));
     cluster.apply(service("red", &names, "10.0.0.1"));
     let holders = cluster.apply(service("blue", "shop.local", "10.0.0.2"));
     assert_eq!(
-        holders.check_address("shop.local", &object(Kind::Service, "blue")),
+        holders.check_address("shop.local", &claimant(Kind::Service, "blue")),
         Ok(())
     );
     assert_eq!(holders.check_address("z.local", &red), Ok(()));
@@ -225,14 +234,15 @@ fn limits_refuse_only_new_claims_of_one_namespace() {
     for tenant in 0..10 {
         cluster.put(service(
             &format!("t{tenant}"),
-            &many(&format!("t{tenant}")),
+            &many_hosts(&format!("t{tenant}")),
             "10.0.0.3",
         ));
     }
+
     let holders = cluster.record();
     assert!(holders.decision.claims.to_string().len() < 1_000_000);
     assert_eq!(
-        holders.check_address("shop.local", &object(Kind::Service, "blue")),
+        holders.check_address("shop.local", &claimant(Kind::Service, "blue")),
         Ok(())
     );
 }
@@ -244,8 +254,8 @@ fn names_and_certificates_stay_with_their_holders_at_the_upgrade() {
             has_certificates,
             ..Cluster::default()
         };
-        let many = Vec::from_iter((0..5000).map(|number| format!("a{number}.test"))).join(",");
-        cluster.put(service("green", &many, "10.0.0.3"));
+        let hosts = Vec::from_iter((0..5000).map(|number| format!("a{number}.test"))).join(",");
+        cluster.put(service("green", &hosts, "10.0.0.3"));
         cluster.put(service("red", "shop.test", ""));
         cluster.put(ingress("green", "shop.test"));
         cluster.put(ingress("blue", "shop.test"));
@@ -256,7 +266,7 @@ fn names_and_certificates_stay_with_their_holders_at_the_upgrade() {
             published(&holders).last().unwrap(),
             "shop.test: Ingress green/web"
         );
-        let renewal = holders.check_certificate("shop.test", &object(Kind::Ingress, "blue"));
+        let renewal = holders.check_certificate("shop.test", &claimant(Kind::Ingress, "blue"));
         assert_eq!(renewal.is_ok(), has_certificates);
     }
 }
@@ -270,8 +280,8 @@ fn ingresses_share_a_host_but_only_its_holder_gets_a_certificate() {
     cluster.apply(ingress("blue", "shop.test"));
     let holders = cluster.apply(ingress("red", "shop.test"));
 
-    let blue = object(Kind::Ingress, "blue");
-    let red = object(Kind::Ingress, "red");
+    let blue = claimant(Kind::Ingress, "blue");
+    let red = claimant(Kind::Ingress, "red");
     assert_eq!(holders.check_address("shop.test", &red), Ok(()));
     assert_eq!(holders.check_certificate("shop.test", &blue), Ok(()));
     assert_eq!(
@@ -288,12 +298,14 @@ fn a_route_has_only_the_names_that_a_listener_admits() {
     cluster.put(json!({
         "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "blue", "labels": {"team": "blue"}},
     }));
+
     cluster.put(gateway(&json!([
         {"protocol": "HTTP", "hostname": "*.apps.test", "allowedRoutes": all},
         {"protocol": "HTTP", "hostname": "*.blue.test", "allowedRoutes": selected},
         {"protocol": "TLS", "allowedRoutes": all},
         {"protocol": "HTTP"},
     ])));
+
     cluster.put(route(
         "red",
         &["red.apps.test", "red.blue.test", "bank.test"],
@@ -316,7 +328,7 @@ fn a_route_has_only_the_names_that_a_listener_admits() {
     let holders = cluster.apply(gateway(&https));
     assert_eq!(published(&holders), ["red.apps.test: HTTPRoute red/web"]);
     assert_eq!(
-        holders.check_certificate("red.apps.test", &object(Kind::Gateway, "infra")),
+        holders.check_certificate("red.apps.test", &claimant(Kind::Gateway, "infra")),
         Ok(())
     );
 }
@@ -363,9 +375,18 @@ fn a_route_keeps_its_name_while_it_is_not_accepted() {
     let holders = cluster.apply(route("blue", &["shop.test"], "False"));
     assert_eq!(published(&holders), [""; 0]);
     assert_eq!(
-        holders.check_certificate("shop.test", &object(Kind::Ingress, "red")),
-        Err(Refusal::HeldBy(&object(Kind::HttpRoute, "blue")))
+        holders.check_certificate("shop.test", &claimant(Kind::Ingress, "red")),
+        Err(Refusal::HeldBy(&claimant(Kind::HttpRoute, "blue")))
     );
+}
+
+/// The namespaces that claim `shop.test`, in order.
+fn claim_order(holders: Holders) -> Vec<String> {
+    let claims = holders.decision.claims.of("shop.test");
+    claims
+        .iter()
+        .map(|claim| claim.claimant.key.namespace.to_string())
+        .collect()
 }
 
 #[test]
@@ -375,24 +396,21 @@ fn a_namespace_keeps_its_position_for_the_name_of_a_listener() {
     cluster.apply(gateway(&json!([listener])));
     cluster.apply(route("blue", &[], "True"));
     cluster.apply(ingress("red", "shop.test"));
-    let order = |holders: Holders| -> Vec<String> {
-        let claims = holders.decision.claims.of("shop.test").iter();
-        claims
-            .map(|claim| claim.claimant.key.namespace.to_string())
-            .collect()
-    };
 
     assert_eq!(
-        order(cluster.apply(route("blue", &[], "False"))),
+        claim_order(cluster.apply(route("blue", &[], "False"))),
         ["infra", "blue", "red"]
     );
 
     let mut successor = route("blue", &[], "True");
     successor["metadata"]["name"] = json!("successor");
-    assert_eq!(order(cluster.apply(successor)), ["infra", "blue", "red", "blue"]);
+    assert_eq!(
+        claim_order(cluster.apply(successor)),
+        ["infra", "blue", "red", "blue"]
+    );
 
     cluster.delete(&route("blue", &[], "False"));
-    assert_eq!(order(cluster.record()), ["infra", "blue", "red"]);
+    assert_eq!(claim_order(cluster.record()), ["infra", "blue", "red"]);
 }
 
 #[test]
@@ -402,10 +420,10 @@ fn a_wildcard_reserves_the_certificates_of_later_names_below_it() {
     cluster.apply(ingress("blue", "*.blue.test"));
     let holders = cluster.apply(ingress("red", "login.blue.test"));
 
-    let blue = object(Kind::Ingress, "blue");
-    let red = object(Kind::Ingress, "red");
+    let blue = claimant(Kind::Ingress, "blue");
+    let red = claimant(Kind::Ingress, "red");
     assert_eq!(
-        holders.check_certificate("old.blue.test", &object(Kind::Ingress, "green")),
+        holders.check_certificate("old.blue.test", &claimant(Kind::Ingress, "green")),
         Ok(())
     );
     assert_eq!(
@@ -415,6 +433,7 @@ fn a_wildcard_reserves_the_certificates_of_later_names_below_it() {
 
     let holders = cluster.apply(ingress("blue", "*.test"));
     assert_eq!(holders.check_certificate("login.blue.test", &red), Ok(()));
+
     let holders = cluster.apply(ingress("red", "red.test"));
     assert_eq!(holders.check_certificate("red.test", &red), Ok(()));
 }
@@ -429,23 +448,24 @@ fn an_ingress_also_holds_the_host_that_it_redirects() {
 
     let holders = cluster.apply(ingress("red", "www.shop.test"));
     assert_eq!(
-        holders.check_certificate("www.shop.test", &object(Kind::Ingress, "red")),
-        Err(Refusal::HeldBy(&object(Kind::Ingress, "blue")))
+        holders.check_certificate("www.shop.test", &claimant(Kind::Ingress, "red")),
+        Err(Refusal::HeldBy(&claimant(Kind::Ingress, "blue")))
     );
 }
 
 #[test]
 fn a_listener_set_holds_its_hostname_and_publishes_it_once_it_is_served() {
-    let blue = object(Kind::ListenerSet, "blue");
+    let blue = claimant(Kind::ListenerSet, "blue");
     let mut cluster = Cluster::default();
     cluster.apply(listener_set("blue", "shop.test", "False"));
     cluster.put(ingress("red", "shop.test"));
 
     let holders = cluster.apply(gateway(&json!([{"protocol": "HTTPS", "hostname": "shop.test"}])));
     assert_eq!(published(&holders), [""; 0]);
-    for rival in [object(Kind::Ingress, "red"), object(Kind::Gateway, "infra")] {
+
+    for claimant in [claimant(Kind::Ingress, "red"), claimant(Kind::Gateway, "infra")] {
         assert_eq!(
-            holders.check_certificate("shop.test", &rival),
+            holders.check_certificate("shop.test", &claimant),
             Err(Refusal::HeldBy(&blue))
         );
     }
@@ -462,6 +482,7 @@ fn a_route_has_the_names_that_its_listener_set_admits() {
     let mut cluster = Cluster::default();
     cluster.put(gateway(&json!([])));
     cluster.put(listener_set("blue", "*.blue.test", "True"));
+
     for (namespace, host) in [("blue", "shop.blue.test"), ("red", "red.blue.test")] {
         let mut attached = route(namespace, &[host, "bank.test"], "True");
         attached["status"]["parents"][0]["parentRef"] =
@@ -481,8 +502,8 @@ fn a_route_has_the_names_that_its_listener_set_admits() {
 
     let holders = cluster.apply(ingress("red", "login.blue.test"));
     assert_eq!(
-        holders.check_certificate("login.blue.test", &object(Kind::Ingress, "red")),
-        Err(Refusal::HeldBy(&object(Kind::ListenerSet, "blue")))
+        holders.check_certificate("login.blue.test", &claimant(Kind::Ingress, "red")),
+        Err(Refusal::HeldBy(&claimant(Kind::ListenerSet, "blue")))
     );
 }
 
@@ -497,7 +518,7 @@ fn a_route_claims_the_name_of_its_listener_after_the_gateway() {
     cluster.put(ingress("blue", "shop.test"));
     cluster.record();
 
-    // A later claim in the holder's namespace overtakes nobody.
+    // A later claim in the holder's namespace does not move ahead of earlier ones.
     cluster.apply(route("infra", &["*.test"], "True"));
     assert_eq!(
         cluster.recorded.unwrap(),

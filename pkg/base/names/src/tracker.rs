@@ -28,7 +28,7 @@ pub struct Tracker {
     view: View,
     records: Index<Record>,
     /// The result of the last decision, which may not be recorded yet.
-    decided: Option<Claims>,
+    last_claims: Option<Claims>,
     /// Whether ACME has ordered certificates in this cluster.
     pub(crate) has_certificates: bool,
 }
@@ -86,16 +86,16 @@ impl Tracker {
             .get(&ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_NAMES))
             .cloned();
 
-        let previous = match (&record, self.decided.take()) {
+        let previous = match (&record, self.last_claims.take()) {
             // The recorded order comes first, so that an administrator can change it.
-            (Some(record), decided) => {
+            (Some(record), last_claims) => {
                 let mut claims = record.claims.clone();
-                for (name, claim) in decided.iter().flat_map(Claims::iter) {
-                    claims.append(name, claim.clone());
+                for (name, claim) in last_claims.iter().flat_map(Claims::iter) {
+                    claims.push_if_absent(name, claim.clone());
                 }
                 Some(claims)
             }
-            (None, decided) => decided,
+            (None, last_claims) => last_claims,
         };
 
         let unrecorded = History::Unrecorded {
@@ -105,7 +105,7 @@ impl Tracker {
 
         let requests = self.view.requests();
         let decision = decide(history, &requests, |claimant| self.view.is_unknown(claimant));
-        self.decided = Some(decision.claims.clone());
+        self.last_claims = Some(decision.claims.clone());
 
         Holders {
             requests,
@@ -208,7 +208,7 @@ impl Holders {
 
         let limit = self
             .decision
-            .refused
+            .rejected
             .get(claimant)
             .and_then(|names| names.get(name));
         Err(limit.map_or(Refusal::Pending, |limit| Refusal::Limit(*limit)))

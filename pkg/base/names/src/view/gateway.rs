@@ -104,7 +104,7 @@ impl Gateway {
             let hostname = listener.hostname().unwrap_or_default();
             request.add(hostname, &addresses);
             if listener.has_tls() && acme::is_requested(&object.metadata) {
-                request.certified.insert(hostname.to_ascii_lowercase());
+                request.certificate_hosts.insert(hostname.to_ascii_lowercase());
             }
         }
 
@@ -228,7 +228,7 @@ impl Route {
         let hostnames: Vec<String> = route.hostnames().map(str::to_string).collect();
 
         let mut request = Request::new(&object.metadata);
-        request.listed = hostnames.iter().cloned().collect();
+        request.referenced_hosts = hostnames.iter().cloned().collect();
 
         Some(Self {
             request,
@@ -248,7 +248,7 @@ impl Route {
             };
             for listener in listeners {
                 if self.inherits(&listener.hostname) {
-                    request.listed.insert(listener.hostname.clone());
+                    request.referenced_hosts.insert(listener.hostname.clone());
                 }
             }
         }
@@ -289,7 +289,7 @@ impl Route {
 
     /// Whether the route serves a listener's name without listing it, because it has no names or a wider one.
     fn inherits(&self, hostname: &str) -> bool {
-        if hostname.is_empty() || self.request.listed.contains(hostname) {
+        if hostname.is_empty() || self.request.referenced_hosts.contains(hostname) {
             return false;
         }
         self.hostnames.is_empty() || self.hostnames.iter().any(|wide| covers(wide, hostname))

@@ -20,7 +20,7 @@ use self::gateway::{Gateway, ListenerSet, Parents, Route};
 use crate::claims::{Claimant, Kind};
 
 /// Annotations of a Service with its names, comma-separated.
-const ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
+const ANNOTATIONS_HOSTNAME: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 const ANNOTATION_ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
 const ANNOTATION_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
 /// The maximum number of addresses per name. More would not fit into one packet.
@@ -46,11 +46,11 @@ pub struct Request {
     pub(crate) names: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The names in a route's spec and in the listeners that it refers to. Claims to them are kept while no
     /// Gateway accepts the route, because another tenant may be able to cause that.
-    listed: BTreeSet<String>,
+    referenced_hosts: BTreeSet<String>,
     /// The names that a route has from a listener, each with the creation time of the listener's object.
     inherited: BTreeMap<String, i64>,
     /// The names for which the object requests a certificate.
-    pub(crate) certified: BTreeSet<String>,
+    pub(crate) certificate_hosts: BTreeSet<String>,
     /// The Gateways whose own listeners serve a route.
     pub(crate) gateways: BTreeSet<ObjectKey>,
 }
@@ -219,15 +219,15 @@ impl Request {
 
     /// The earliest time at which the object can have requested a name. A route never precedes the listener
     /// from which it has the name.
-    pub(crate) fn since(&self, name: &str) -> i64 {
+    pub(crate) fn requested_since(&self, name: &str) -> i64 {
         self.inherited
             .get(name)
             .map_or(self.created, |created| self.created.max(*created))
     }
 
     /// Whether the object keeps an existing claim to the name.
-    pub(crate) fn keeps(&self, name: &str) -> bool {
-        self.names.contains_key(name) || self.listed.contains(name)
+    pub(crate) fn retains_claim(&self, name: &str) -> bool {
+        self.names.contains_key(name) || self.referenced_hosts.contains(name)
     }
 
     fn new(meta: &ObjectMeta) -> Self {
@@ -238,9 +238,9 @@ impl Request {
                 .as_ref()
                 .map_or(0, |time| time.0.as_second()),
             names: BTreeMap::new(),
-            listed: BTreeSet::new(),
+            referenced_hosts: BTreeSet::new(),
             inherited: BTreeMap::new(),
-            certified: BTreeSet::new(),
+            certificate_hosts: BTreeSet::new(),
             gateways: BTreeSet::new(),
         }
     }
@@ -256,7 +256,7 @@ impl Request {
     }
 
     fn of_service(object: &Service) -> Option<Self> {
-        let hosts = ANNOTATIONS
+        let hosts = ANNOTATIONS_HOSTNAME
             .iter()
             .find_map(|name| annotation(&object.metadata, name))?;
         if !service::is_load_balancer(object) {
@@ -300,7 +300,7 @@ impl Request {
         for host in ingress::tls(object).flat_map(|tls| tls.hosts) {
             request.add(host, &[]);
             if acme::is_requested(&object.metadata) {
-                request.certified.insert(host.to_ascii_lowercase());
+                request.certificate_hosts.insert(host.to_ascii_lowercase());
             }
         }
 
