@@ -24,7 +24,7 @@ const SEARCH_STEPS_PER_WORK: u64 = 4;
 const MEMORY_BYTES_MAX: usize = 32_000_000;
 
 thread_local! {
-/// The memory of the outer evaluations that are suspended while a lazy field is computed.
+    /// The memory of the outer evaluations that are suspended while a lazy field is computed.
     static SUSPENDED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -131,14 +131,14 @@ impl Meter {
         self.cost.max((self.work / WORK_PER_COST).min(self.limit + 1))
     }
 
-    pub(crate) fn cost(&mut self, cost: u64) -> Result<()> {
+    pub(crate) fn charge_cost(&mut self, cost: u64) -> Result<()> {
         self.cost = self.cost.saturating_add(cost);
-        self.check()
+        self.check_limit()
     }
 
     /// Accounts for `work` bytes, both as work and as memory. Call this before allocating them.
-    pub(crate) fn work(&mut self, work: usize) -> Result<()> {
-        self.visit(work as u64)?;
+    pub(crate) fn charge_work(&mut self, work: usize) -> Result<()> {
+        self.add_work(work as u64)?;
         self.allocate(work)
     }
 
@@ -169,12 +169,12 @@ impl Meter {
         host()
     }
 
-    pub(crate) fn step(&mut self) -> Result<()> {
-        self.visit(WORK_PER_STEP)
+    pub(crate) fn charge_step(&mut self) -> Result<()> {
+        self.add_work(WORK_PER_STEP)
     }
 
-    pub(crate) fn scan(&mut self, bytes: usize) -> Result<()> {
-        self.visit((bytes / SCANNED_BYTES_PER_WORK) as u64)
+    pub(crate) fn charge_scan(&mut self, bytes: usize) -> Result<()> {
+        self.add_work((bytes / SCANNED_BYTES_PER_WORK) as u64)
     }
 
     /// The steps that a regular expression search may take. Pass them to [`Meter::charge_search`] afterwards.
@@ -184,21 +184,21 @@ impl Meter {
     }
 
     pub(crate) fn charge_search<T>(&mut self, steps: &Steps, result: Result<T, OutOfSteps>) -> Result<T> {
-        self.visit(steps.taken() as u64 / SEARCH_STEPS_PER_WORK)?;
+        self.add_work(steps.taken() as u64 / SEARCH_STEPS_PER_WORK)?;
         result.map_err(|_| EvalError::CostLimit)
     }
 
-    fn visit(&mut self, work: u64) -> Result<()> {
+    fn add_work(&mut self, work: u64) -> Result<()> {
         self.work = self.work.saturating_add(work);
-        self.check()
+        self.check_limit()
     }
 
     /// Accounts for allocating the items of a list.
-    pub(crate) fn items(&mut self, count: usize) -> Result<()> {
-        self.work(count.saturating_mul(32))
+    pub(crate) fn charge_items(&mut self, count: usize) -> Result<()> {
+        self.charge_work(count.saturating_mul(32))
     }
 
-    fn check(&self) -> Result<()> {
+    fn check_limit(&self) -> Result<()> {
         if self.spent() > self.limit {
             Err(EvalError::CostLimit)
         } else {
@@ -208,23 +208,23 @@ impl Meter {
 }
 
 /// Multiplies a size by one of Kubernetes' cost factors. Its rounding of floating-point numbers is observable.
-pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
+pub(crate) fn scale_cost(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
 /// The cost of reading a string or bytes.
-pub(crate) fn traversal(size: u64) -> u64 {
-    scaled(size, 0.1)
+pub(crate) fn traversal_cost(size: u64) -> u64 {
+    scale_cost(size, 0.1)
 }
 
 /// The cost of searching a text for a regular expression.
 pub(crate) fn regex_cost(text_size: u64, pattern_size: u64) -> u64 {
-    traversal(text_size.saturating_add(1)).saturating_mul(scaled(pattern_size, 0.25))
+    traversal_cost(text_size.saturating_add(1)).saturating_mul(scale_cost(pattern_size, 0.25))
 }
 
 /// The cost of parsing a field or label selector.
 pub(crate) fn selector_cost(size: u64) -> u64 {
-    scaled(scaled(size, 0.5), 50.0)
-        .saturating_add(traversal(size))
+    scale_cost(scale_cost(size, 0.5), 50.0)
+        .saturating_add(traversal_cost(size))
         .saturating_add(10)
 }

@@ -3,7 +3,9 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-/// Everything that is wrong with an expression. For each problem, it displays `ERROR: <input>:1:5: ...`, the line of
+use svcnet_sort::CompactSort as _;
+
+/// The errors in an expression. For each one, it displays `ERROR: <input>:1:5: ...`, the line of
 /// the source and a caret. Kubernetes puts `compilation failed: ` before that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompileError {
@@ -43,9 +45,9 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 pub(crate) const NO_OVERLOAD: &str = "no such overload";
 
 /// A writer that fails when it is full.
-struct Message(String);
+struct BoundedWriter(String);
 
-impl fmt::Write for Message {
+impl fmt::Write for BoundedWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let capacity = MESSAGE_BYTES_MAX - self.0.len();
         let end = (0..=capacity.min(text.len())).rfind(|end| text.is_char_boundary(*end));
@@ -61,7 +63,7 @@ impl fmt::Write for Message {
 
 impl CompileError {
     pub(crate) fn new(source: &str, mut issues: Vec<Issue>) -> Self {
-        svcnet_sort::CompactSort::compact_sort_by_key(&mut issues[..], |issue| issue.offset);
+        issues.compact_sort_by_key(|issue| issue.offset);
 
         let mut text = String::new();
         for Issue { offset, message } in issues {
@@ -124,7 +126,7 @@ impl EvalError {
     }
 
     pub(crate) fn formatted(arguments: fmt::Arguments<'_>) -> Self {
-        let mut message = Message(String::new());
+        let mut message = BoundedWriter(String::new());
         if message.write_fmt(arguments).is_err() {
             message.0.push_str("...");
         }

@@ -122,6 +122,7 @@ mod tests {
         for property in ["", "1a", "a b", "é"] {
             assert_eq!(escape(property), None);
         }
+
         for identifier in ["__unknown__", "a__if__"] {
             assert_eq!(unescape(identifier), None);
         }

@@ -58,10 +58,10 @@ pub(crate) fn run<'a>(
     let guard = StackBaseGuard {
         previous: STACK_BASE.get(),
     };
-    let here = std::ptr::from_ref(&guard).addr();
-    let base = guard.previous.unwrap_or(here);
+    let frame_address = std::ptr::from_ref(&guard).addr();
+    let base = guard.previous.unwrap_or(frame_address);
 
-    if base.abs_diff(here) > NESTED_STACK_BYTES_MAX {
+    if base.abs_diff(frame_address) > NESTED_STACK_BYTES_MAX {
         fail!("variables are nested too deeply");
     }
     STACK_BASE.set(Some(base));
@@ -87,10 +87,10 @@ struct Evaluator<'e, 'a> {
 
 impl<'a> Evaluator<'_, 'a> {
     fn eval(&mut self, expr: &Expr) -> Result<Value<'a>> {
-        self.context.meter.step()?;
+        self.context.meter.charge_step()?;
         let memory = self.context.meter.memory();
 
-        let result = self.node(expr);
+        let result = self.eval_node(expr);
         // Values are immutable, so only the result can refer to what its computation has allocated.
         if !result.as_ref().is_ok_and(Value::may_own_memory) {
             self.context.meter.release_to(memory);
@@ -99,24 +99,24 @@ impl<'a> Evaluator<'_, 'a> {
         result
     }
 
-    fn node(&mut self, expr: &Expr) -> Result<Value<'a>> {
+    fn eval_node(&mut self, expr: &Expr) -> Result<Value<'a>> {
         match &expr.kind {
             Kind::Literal(literal) => Ok(literal_value(literal)),
-            Kind::Variable(_) | Kind::Local(_) => self.name(expr, 1),
-            Kind::Select(field, selection) => self.select(expr, field, *selection),
-            Kind::Call(call) => self.call(call, &expr.operands),
-            Kind::Logical { decisive } => self.logical(*decisive, &expr.operands),
-            Kind::List(optional) => self.list(expr, optional),
-            Kind::Map(optional) => self.map(expr, optional),
-            Kind::Loop(names) => self.iteration(&expr.operands, names.len()),
-            Kind::Bind(_) | Kind::MapOptional { .. } => self.binding(expr),
-            Kind::Message(message) => self.message(message, &expr.operands),
+            Kind::Variable(_) | Kind::Local(_) => self.eval_name(expr, 1),
+            Kind::Select(field, selection) => self.eval_select(expr, field, *selection),
+            Kind::Call(call) => self.eval_call(call, &expr.operands),
+            Kind::Logical { short_circuit } => self.eval_logical(*short_circuit, &expr.operands),
+            Kind::List(optional) => self.eval_list(expr, optional),
+            Kind::Map(optional) => self.eval_map(expr, optional),
+            Kind::Loop(names) => self.eval_comprehension(&expr.operands, names.len()),
+            Kind::Bind(_) | Kind::MapOptional { .. } => self.eval_binding(expr),
+            Kind::Message(message) => self.eval_message(message, &expr.operands),
             Kind::Name(_) | Kind::Apply { .. } => Err(EvalError::no_overload()),
         }
     }
 
-    fn name(&mut self, expr: &Expr, cost: u64) -> Result<Value<'a>> {
-        self.context.meter.cost(cost)?;
+    fn eval_name(&mut self, expr: &Expr, cost: u64) -> Result<Value<'a>> {
+        self.context.meter.charge_cost(cost)?;
         match &expr.kind {
             Kind::Local(position) => self.locals[*position].clone(),
             Kind::Variable(name) => match self.variables.variable(name) {
@@ -127,17 +127,19 @@ impl<'a> Evaluator<'_, 'a> {
         }
     }
 
-    fn select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Result<Value<'a>> {
+    fn eval_select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Result<Value<'a>> {
         let operand = self.eval(&expr.operands[0])?;
         let value = library::select(&operand, field, selection, &mut self.context.meter)?;
         self.context.meter.allocate(value.header_bytes())?;
         Ok(value)
     }
 
-    fn call(&mut self, call: &Call, operands: &[Expr]) -> Result<Value<'a>> {
+    fn eval_call(&mut self, call: &Call, operands: &[Expr]) -> Result<Value<'a>> {
         match (call.declaration.function, operands) {
-            (Function::Conditional, _) => self.conditional(operands),
-            (Function::Or | Function::OrValue, _) => self.alternative(call.declaration.function, operands),
+            (Function::Conditional, _) => self.eval_conditional(operands),
+            (Function::Or | Function::OrValue, _) => {
+                self.eval_alternative(call.declaration.function, operands)
+            }
             (Function::NotFalse, _) => self.is_not_false(&operands[0]),
             (Function::In, [item, list]) if list.is_constant && matches!(list.kind, Kind::List(_)) => {
                 self.is_in_constants(item, list)
@@ -155,7 +157,7 @@ impl<'a> Evaluator<'_, 'a> {
                 self.accumulate(*position, call.declaration.function, &operands[1..])
             }
             _ => {
-                let arguments = self.arguments(operands)?;
+                let arguments = self.eval_arguments(operands)?;
                 let value = library::call(call, &arguments, &mut self.context)?;
                 self.context.meter.allocate(value.header_bytes())?;
                 Ok(value)
@@ -163,7 +165,7 @@ impl<'a> Evaluator<'_, 'a> {
         }
     }
 
-    fn arguments(&mut self, operands: &[Expr]) -> Result<Vec<Value<'a>>> {
+    fn eval_arguments(&mut self, operands: &[Expr]) -> Result<Vec<Value<'a>>> {
         let mut arguments = Vec::with_capacity(operands.len());
         for operand in operands {
             arguments.push(self.eval(operand)?);
@@ -171,7 +173,7 @@ impl<'a> Evaluator<'_, 'a> {
         Ok(arguments)
     }
 
-    fn conditional(&mut self, operands: &[Expr]) -> Result<Value<'a>> {
+    fn eval_conditional(&mut self, operands: &[Expr]) -> Result<Value<'a>> {
         let condition = self
             .eval(&operands[0])?
             .as_bool()
@@ -179,10 +181,10 @@ impl<'a> Evaluator<'_, 'a> {
         let branch = if condition { &operands[1] } else { &operands[2] };
 
         // cel-go does not charge for a branch that is a variable.
-        self.name(branch, 0)
+        self.eval_name(branch, 0)
     }
 
-    fn alternative(&mut self, function: Function, operands: &[Expr]) -> Result<Value<'a>> {
+    fn eval_alternative(&mut self, function: Function, operands: &[Expr]) -> Result<Value<'a>> {
         match self.eval(&operands[0])? {
             Value::Optional(None) => self.eval(&operands[1]),
             Value::Optional(Some(value)) if function == Function::OrValue => Ok((*value).clone()),
@@ -192,7 +194,7 @@ impl<'a> Evaluator<'_, 'a> {
     }
 
     fn is_not_false(&mut self, operand: &Expr) -> Result<Value<'a>> {
-        self.context.meter.cost(1)?;
+        self.context.meter.charge_cost(1)?;
         match self.eval(operand) {
             Err(error) if error.is_fatal() => Err(error),
             other => Ok(Value::Bool(!matches!(other, Ok(Value::Bool(false))))),
@@ -220,27 +222,27 @@ impl<'a> Evaluator<'_, 'a> {
             }
             _ => (operands, 2),
         };
-        self.context.meter.cost(cost)?;
+        self.context.meter.charge_cost(cost)?;
 
-        let arguments = self.arguments(operands)?;
+        let arguments = self.eval_arguments(operands)?;
         let accumulator = std::mem::replace(&mut self.locals[position], Ok(Value::Null))?;
         library::accumulate(accumulator, arguments, &mut self.context.meter)
     }
 
-    /// Evaluates `&&` or `||`. An operand with the `decisive` value determines the result, even if an earlier
+    /// Evaluates `&&` or `||`. An operand with the `short_circuit` value determines the result, even if an earlier
     /// operand has failed.
-    fn logical(&mut self, decisive: bool, operands: &[Expr]) -> Result<Value<'a>> {
+    fn eval_logical(&mut self, short_circuit: bool, operands: &[Expr]) -> Result<Value<'a>> {
         let mut failure = None;
         for operand in operands {
             let error = match self.eval(operand) {
-                Ok(Value::Bool(value)) if value == decisive => return Ok(Value::Bool(decisive)),
+                Ok(Value::Bool(value)) if value == short_circuit => return Ok(Value::Bool(short_circuit)),
                 Ok(Value::Bool(_)) => continue,
                 Ok(_) => EvalError::no_overload(),
                 Err(error) => error,
             };
 
             match &error {
-                EvalError::Failed(message) => self.context.meter.work(message.len())?,
+                EvalError::Failed(message) => self.context.meter.charge_work(message.len())?,
                 _ => return Err(error),
             }
             failure.get_or_insert(error);
@@ -248,44 +250,48 @@ impl<'a> Evaluator<'_, 'a> {
 
         match failure {
             Some(error) => Err(error),
-            None => Ok(Value::Bool(!decisive)),
+            None => Ok(Value::Bool(!short_circuit)),
         }
     }
 
-    fn list(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
-        self.context.meter.cost(if expr.is_constant { 0 } else { 10 })?;
-        self.context.meter.items(optional.len() + 2)?;
-        let values = self.arguments(&expr.operands)?;
+    fn eval_list(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
+        self.context
+            .meter
+            .charge_cost(if expr.is_constant { 0 } else { 10 })?;
+        self.context.meter.charge_items(optional.len() + 2)?;
+        let values = self.eval_arguments(&expr.operands)?;
         library::build_list(values, optional)
     }
 
-    fn map(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
-        self.context.meter.cost(if expr.is_constant { 0 } else { 30 })?;
-        let values = self.arguments(&expr.operands)?;
+    fn eval_map(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
+        self.context
+            .meter
+            .charge_cost(if expr.is_constant { 0 } else { 30 })?;
+        let values = self.eval_arguments(&expr.operands)?;
         library::build_map(values, optional, &mut self.context.meter)
     }
 
-    fn message(&mut self, message: &Message, operands: &[Expr]) -> Result<Value<'a>> {
-        self.context.meter.cost(40)?;
-        let values = self.arguments(operands)?;
+    fn eval_message(&mut self, message: &Message, operands: &[Expr]) -> Result<Value<'a>> {
+        self.context.meter.charge_cost(40)?;
+        let values = self.eval_arguments(operands)?;
         library::build_message(message, values, &mut self.context.meter)
     }
 
-    fn iteration(&mut self, operands: &[Expr], variables: usize) -> Result<Value<'a>> {
-        let range = self.range(&operands[0])?;
+    fn eval_comprehension(&mut self, operands: &[Expr], variables: usize) -> Result<Value<'a>> {
+        let range = self.eval_range(&operands[0])?;
         let initial = self.eval(&operands[1]);
 
         let outer = self.locals.len();
         self.locals.push(initial);
 
         let result = self
-            .repeat(&range, operands, variables)
+            .run_loop(&range, operands, variables)
             .and_then(|()| self.eval(&operands[4]));
         self.locals.truncate(outer);
         result
     }
 
-    fn range(&mut self, expr: &Expr) -> Result<Box<Range<'a>>> {
+    fn eval_range(&mut self, expr: &Expr) -> Result<Box<Range<'a>>> {
         Ok(Box::new(match self.eval(expr)? {
             Value::List(list) => Range::List(list),
             Value::Map(map) => Range::Map(map.keys(&mut self.context.meter)?, map),
@@ -293,7 +299,7 @@ impl<'a> Evaluator<'_, 'a> {
         }))
     }
 
-    fn repeat(&mut self, range: &Range<'a>, operands: &[Expr], variables: usize) -> Result<()> {
+    fn run_loop(&mut self, range: &Range<'a>, operands: &[Expr], variables: usize) -> Result<()> {
         let accumulator = self.locals.len() - 1;
         for index in 0..range.len() {
             if self.eval(&operands[2])?.as_bool() == Some(false) {
@@ -314,7 +320,7 @@ impl<'a> Evaluator<'_, 'a> {
         Ok(())
     }
 
-    fn binding(&mut self, expr: &Expr) -> Result<Value<'a>> {
+    fn eval_binding(&mut self, expr: &Expr) -> Result<Value<'a>> {
         let value = match (self.eval(&expr.operands[0])?, &expr.kind) {
             (value, Kind::Bind(_)) => value,
             (Value::Optional(Some(value)), _) => (*value).clone(),
@@ -322,14 +328,14 @@ impl<'a> Evaluator<'_, 'a> {
             _ => return Err(EvalError::no_overload()),
         };
 
-        self.context.meter.cost(2)?;
+        self.context.meter.charge_cost(2)?;
         self.locals.push(Ok(value));
         let result = self.eval(&expr.operands[1]);
         self.locals.pop();
 
         match expr.kind {
             Kind::MapOptional { is_flat: false, .. } => {
-                let value = Value::present(result?)?;
+                let value = Value::try_some(result?)?;
                 self.context.meter.allocate(value.header_bytes())?;
                 Ok(value)
             }
@@ -376,7 +382,7 @@ impl<'a> Range<'a> {
             }
         }
 
-        meter.step()
+        meter.charge_step()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The body of the fuzz target `cel`.
 
-use crate::{Budget, Env, Pattern, Type, Value};
+use crate::{Budget, Env, Pattern, Program, Type, Value};
 
 /// Small enough for thousands of runs per second.
 const BUDGET: u64 = 20_000;
@@ -20,15 +20,33 @@ pub fn expression(data: &[u8]) {
     else {
         return;
     };
-    let object = serde_json::json!({"name": "wéb", "count": 3, "ratio": 0.5, "tags": ["a", "b"], "labels": {"a": null}});
-    let run = || {
-        let mut budget = Budget::new(BUDGET);
-        let result = program.eval(&[("self", Value::json(&object))], &mut budget);
-        let patches = result.as_ref().ok();
-        let patches = patches.map(|value| (value.to_apply_configuration(), value.to_json_patch()));
-        (format!("{result:?} {patches:?}"), budget.remaining())
-    };
-    assert_eq!(run(), run());
+
+    assert_eq!(evaluate(&program), evaluate(&program));
+}
+
+#[derive(Debug, PartialEq)]
+struct Evaluation {
+    /// The result and its conversions to patches, formatted with `Debug`.
+    output: String,
+    remaining_budget: u64,
+}
+
+fn evaluate(program: &Program) -> Evaluation {
+    let object = serde_json::json!({
+        "name": "wéb", "count": 3, "ratio": 0.5, "tags": ["a", "b"], "labels": {"a": null},
+    });
+    let mut budget = Budget::new(BUDGET);
+
+    let result = program.eval(&[("self", Value::json(&object))], &mut budget);
+    let patches = result
+        .as_ref()
+        .ok()
+        .map(|value| (value.to_apply_configuration(), value.to_json_patch()));
+
+    Evaluation {
+        output: format!("{result:?} {patches:?}"),
+        remaining_budget: budget.remaining(),
+    }
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Env {
         }
 
         let estimated_cost = estimate::estimate(&root, &self.variables);
-        let result_type = root.checked.clone();
+        let result_type = root.ty.clone();
         Ok(Program {
             root,
             result_type,

@@ -207,9 +207,9 @@ impl Type {
         }
     }
 
-    /// The type as the checker sees it.
-    pub(crate) fn plain(&self) -> Self {
-        self.map_parameters(&mut Self::plain)
+    /// The type without bounds and list kinds, which the checker ignores.
+    pub(crate) fn erased(&self) -> Self {
+        self.map_parameters(&mut Self::erased)
     }
 }
 

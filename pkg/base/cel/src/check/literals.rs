@@ -6,7 +6,7 @@ use crate::error::{ISSUES_MAX, Issue};
 use crate::eval::literal_value;
 use crate::functions::{Function, Library};
 use crate::library;
-use crate::scalar::{self, Piece, Timestamp};
+use crate::scalar::{self, Segment, Timestamp};
 use crate::syntax::{Call, Expr, Kind, Literal};
 use crate::types::Type;
 use crate::value::{List, Map, Value};
@@ -19,13 +19,13 @@ const PATTERN_BYTES_MAX: usize = 32 << 20;
 pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
     let mut validator = Validator {
         issues: Vec::new(),
-        late_issue: None,
+        program_issue: None,
         pattern_bytes: 0,
     };
     validator.visit(root, false);
 
     if validator.issues.is_empty() {
-        return Ok(validator.late_issue);
+        return Ok(validator.program_issue);
     }
 
     validator.issues.truncate(ISSUES_MAX);
@@ -35,7 +35,7 @@ pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
 struct Validator {
     issues: Vec<Issue>,
     /// The first issue that cel-go would find when it builds the program. It is reported only if `issues` is empty.
-    late_issue: Option<Issue>,
+    program_issue: Option<Issue>,
     pattern_bytes: usize,
 }
 
@@ -43,16 +43,16 @@ impl Validator {
     /// `is_in_format` is set within a call of `format`, whose list of arguments may mix types.
     fn visit(&mut self, expr: &mut Expr, mut is_in_format: bool) {
         match &expr.kind {
-            Kind::List(optional) if !is_in_format => self.homogeneous(&expr.operands, 1, optional),
+            Kind::List(optional) if !is_in_format => self.check_homogeneous(&expr.operands, 1, optional),
             Kind::Map(optional) if !is_in_format && !optional.is_empty() => {
-                self.homogeneous(&expr.operands, 2, &[]);
-                self.homogeneous(&expr.operands[1..], 2, optional);
+                self.check_homogeneous(&expr.operands, 2, &[]);
+                self.check_homogeneous(&expr.operands[1..], 2, optional);
             }
             Kind::Call(call) if call.declaration.function == Function::Format => {
                 is_in_format = true;
-                self.format(expr);
+                self.check_format(expr);
             }
-            Kind::Call(call) => self.conversion(call.declaration.function, expr),
+            Kind::Call(call) => self.check_conversion(call.declaration.function, expr),
             _ => {}
         }
 
@@ -61,14 +61,14 @@ impl Validator {
         }
 
         match &expr.kind {
-            Kind::Call(call) if call.declaration.library == Library::Regex => self.pattern(expr),
-            Kind::Call(call) => self.constant_operand(call, &expr.operands),
+            Kind::Call(call) if call.declaration.library == Library::Regex => self.compile_pattern(expr),
+            Kind::Call(call) => self.check_constant_operand(call, &expr.operands),
             _ => {}
         }
     }
 
     /// cel-go converts constants and prepares constant keys in advance, and rejects the expression if that fails.
-    fn constant_operand(&mut self, call: &Call, operands: &[Expr]) {
+    fn check_constant_operand(&mut self, call: &Call, operands: &[Expr]) {
         let Some(operand) = operands.last() else { return };
 
         let error = match call.declaration.function {
@@ -82,14 +82,14 @@ impl Validator {
         };
 
         if let Some(error) = error {
-            self.report_late(operand, error.to_string());
+            self.report_program_issue(operand, error.to_string());
         }
     }
 
-    fn homogeneous(&mut self, items: &[Expr], stride: usize, optional: &[bool]) {
+    fn check_homogeneous(&mut self, items: &[Expr], stride: usize, optional: &[bool]) {
         let mut expected = None;
         for (index, item) in items.iter().step_by(stride).enumerate() {
-            let found = match &item.checked {
+            let found = match &item.ty {
                 Type::Optional(inner) if optional.get(index) == Some(&true) => inner,
                 other => other,
             };
@@ -101,7 +101,7 @@ impl Validator {
         }
     }
 
-    fn conversion(&mut self, function: Function, expr: &Expr) {
+    fn check_conversion(&mut self, function: Function, expr: &Expr) {
         let Some(argument) = expr.operands.first() else {
             return;
         };
@@ -123,7 +123,7 @@ impl Validator {
         self.report(argument, format!("invalid {name} argument"));
     }
 
-    fn pattern(&mut self, expr: &mut Expr) {
+    fn compile_pattern(&mut self, expr: &mut Expr) {
         let Kind::Call(call) = &mut expr.kind else {
             return;
         };
@@ -149,11 +149,11 @@ impl Validator {
             Err(_) if call.declaration.function == Function::Matches && call.is_member => {
                 self.report(argument, "invalid matches argument".into());
             }
-            Err(message) => self.report_late(argument, message),
+            Err(message) => self.report_program_issue(argument, message),
         }
     }
 
-    fn format(&mut self, expr: &Expr) {
+    fn check_format(&mut self, expr: &Expr) {
         let [template, list] = &expr.operands[..] else {
             return;
         };
@@ -164,9 +164,9 @@ impl Validator {
 
         let mut used = 0;
         while !rest.is_empty() {
-            let verb = match scalar::next_piece(&mut rest) {
-                Ok(Piece::Text(_)) => continue,
-                Ok(Piece::Clause(verb, _)) => verb,
+            let verb = match scalar::next_segment(&mut rest) {
+                Ok(Segment::Text(_)) => continue,
+                Ok(Segment::Clause(verb, _)) => verb,
                 Err(error) => return self.report(expr, error.to_string()),
             };
 
@@ -174,7 +174,7 @@ impl Validator {
                 return self.report(expr, format!("index {used} out of range"));
             };
 
-            if let Some(name) = argument.checked.runtime_name()
+            if let Some(name) = argument.ty.runtime_name()
                 && let Err(error) = scalar::check_clause(verb, name)
             {
                 return self.report(argument, error.to_string());
@@ -192,8 +192,8 @@ impl Validator {
         }
     }
 
-    fn report_late(&mut self, expr: &Expr, message: String) {
-        self.late_issue.get_or_insert(Issue {
+    fn report_program_issue(&mut self, expr: &Expr, message: String) {
+        self.program_issue.get_or_insert(Issue {
             offset: expr.offset,
             message,
         });
@@ -215,7 +215,7 @@ fn constant<'a>(expr: &Expr) -> Option<Value<'a>> {
 
     match &expr.kind {
         Kind::Literal(literal) => Some(literal_value(literal)),
-        Kind::List(_) => List::value(Vec::new()).ok(),
+        Kind::List(_) => List::new_value(Vec::new()).ok(),
         Kind::Map(_) => Some(Value::Map(Map::empty())),
         Kind::Call(call) => library::convert_constant(call, constant(expr.operands.first()?)?).ok(),
         _ => None,

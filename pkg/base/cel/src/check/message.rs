@@ -6,17 +6,17 @@ use crate::syntax::{Expr, Initializer, Kind};
 use crate::types::{JSON_PATCH, OBJECT, ObjectType, Type};
 
 impl Checker<'_> {
-    pub(super) fn message(&mut self, expr: &mut Expr) -> Type {
+    pub(super) fn check_message(&mut self, expr: &mut Expr) -> Type {
         let Kind::Message(message) = &expr.kind else {
             return Type::Error;
         };
         let Some(Type::Object(declared)) = self.message_type(&message.type_name) else {
-            return self.undeclared(expr.offset, &message.type_name);
+            return self.report_undeclared(expr.offset, &message.type_name);
         };
 
         for (field, value) in message.fields.iter().zip(&mut expr.operands) {
             self.check(value);
-            self.initializer(&declared, field, value);
+            self.check_initializer(&declared, field, value);
         }
         Type::Object(declared)
     }
@@ -35,13 +35,13 @@ impl Checker<'_> {
         }
     }
 
-    fn initializer(&mut self, declared: &ObjectType, field: &Initializer, value: &Expr) {
-        let mut provided = self.types.resolve(&value.checked);
+    fn check_initializer(&mut self, declared: &ObjectType, field: &Initializer, value: &Expr) {
+        let mut provided = self.types.resolve(&value.ty);
         if field.is_optional {
             match &provided {
                 Type::Optional(inner) => provided = Type::clone(inner),
                 Type::Dyn | Type::Error => {}
-                other => self.mismatch(value, &Type::optional(other.clone())),
+                other => self.report_mismatch(value, &Type::optional(other.clone())),
             }
         }
 

@@ -56,15 +56,15 @@ struct Checker<'e> {
 impl Checker<'_> {
     fn check(&mut self, expr: &mut Expr) {
         self.types.begin_node();
-        expr.checked = match &expr.kind {
+        expr.ty = match &expr.kind {
             Kind::Literal(literal) => literal_type(literal),
-            Kind::Name(_) | Kind::Select(..) => self.reference(expr),
-            Kind::Apply { .. } => self.call(expr),
-            Kind::Logical { .. } => self.logical(expr),
-            Kind::List(_) | Kind::Map(_) => self.aggregate(expr),
-            Kind::Message(_) => self.message(expr),
-            Kind::Loop(_) => self.iteration(expr),
-            Kind::Bind(_) | Kind::MapOptional { .. } => self.binding(expr),
+            Kind::Name(_) | Kind::Select(..) => self.check_reference(expr),
+            Kind::Apply { .. } => self.check_call(expr),
+            Kind::Logical { .. } => self.check_logical(expr),
+            Kind::List(_) | Kind::Map(_) => self.check_aggregate(expr),
+            Kind::Message(_) => self.check_message(expr),
+            Kind::Loop(_) => self.check_comprehension(expr),
+            Kind::Bind(_) | Kind::MapOptional { .. } => self.check_binding(expr),
             Kind::Variable(_) | Kind::Local(_) | Kind::Call(_) => return,
         };
     }
@@ -76,7 +76,7 @@ impl Checker<'_> {
     }
 
     fn finish(&mut self, expr: &mut Expr) {
-        expr.checked = self.types.resolve_final(&expr.checked);
+        expr.ty = self.types.resolve_final(&expr.ty);
         for operand in &mut expr.operands {
             self.finish(operand);
         }
@@ -92,7 +92,7 @@ impl Checker<'_> {
         };
     }
 
-    fn reference(&mut self, expr: &mut Expr) -> Type {
+    fn check_reference(&mut self, expr: &mut Expr) -> Type {
         if let Some((kind, found)) = qualified_name(expr).and_then(|name| self.look_up(&name)) {
             expr.kind = kind;
             expr.operands.clear();
@@ -101,8 +101,8 @@ impl Checker<'_> {
 
         self.check_operands(expr);
         match &expr.kind {
-            Kind::Select(field, selection) => self.select(expr, field, *selection),
-            _ => self.undeclared(expr.offset, &qualified_name(expr).unwrap_or_default()),
+            Kind::Select(field, selection) => self.check_select(expr, field, *selection),
+            _ => self.report_undeclared(expr.offset, &qualified_name(expr).unwrap_or_default()),
         }
     }
 
@@ -113,15 +113,15 @@ impl Checker<'_> {
         }
 
         if let Some((_, declared)) = self.variables.iter().find(|(variable, _)| variable == name) {
-            return Some((Kind::Variable(name.into()), declared.plain()));
+            return Some((Kind::Variable(name.into()), declared.erased()));
         }
 
         let (name, named) = named_type(name)?;
         Some((Kind::Literal(Literal::Type(name)), Type::Type(Arc::new(named))))
     }
 
-    fn select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Type {
-        let operand = self.types.resolve(&expr.operands[0].checked);
+    fn check_select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Type {
+        let operand = self.types.resolve(&expr.operands[0].ty);
         let (target, is_optional) = match &operand {
             Type::Optional(inner) => (&**inner, true),
             other => (other, selection == Selection::Optional),
@@ -129,7 +129,7 @@ impl Checker<'_> {
 
         let declared = match target {
             Type::Map(_, values) => Some((**values).clone()),
-            Type::Object(object) => object.field(field).map(Type::plain),
+            Type::Object(object) => object.field(field).map(Type::erased),
             Type::Opaque(opaque) if !matches!(opaque, Opaque::Ip | Opaque::Cidr) => None,
             Type::Dyn | Type::Error | Type::Param(_) => {
                 self.types.assign(&Type::Dyn, target);
@@ -154,7 +154,7 @@ impl Checker<'_> {
         }
     }
 
-    fn call(&mut self, expr: &mut Expr) -> Type {
+    fn check_call(&mut self, expr: &mut Expr) -> Type {
         let Kind::Apply { name, is_member } = &expr.kind else {
             return Type::Error;
         };
@@ -174,7 +174,7 @@ impl Checker<'_> {
         self.check_operands(expr);
         match qualified.or_else(|| functions::find(&name)) {
             Some(declaration) => self.resolve_overloads(expr, declaration, is_member),
-            None => self.undeclared(expr.offset, &name),
+            None => self.report_undeclared(expr.offset, &name),
         }
     }
 
@@ -188,11 +188,7 @@ impl Checker<'_> {
         declaration: &'static Declaration,
         is_member: bool,
     ) -> Type {
-        let arguments: Vec<Type> = expr
-            .operands
-            .iter()
-            .map(|operand| operand.checked.clone())
-            .collect();
+        let arguments: Vec<Type> = expr.operands.iter().map(|operand| operand.ty.clone()).collect();
         let signatures = declaration.signatures(is_member, self.types.next_variable());
         self.types.reserve(signatures.len() as u32 * functions::VARIABLES);
 
@@ -201,9 +197,9 @@ impl Checker<'_> {
         for signature in signatures {
             if self.types.assign_all(&arguments, &signature.parameters) {
                 overloads.push(signature.overload());
-                let returned = self.types.resolve(&signature.result);
-                result = Some(if result.is_none_or(|other| other == returned) {
-                    returned
+                let return_type = self.types.resolve(&signature.result);
+                result = Some(if result.is_none_or(|other| other == return_type) {
+                    return_type
                 } else {
                     Type::Dyn
                 });
@@ -224,7 +220,8 @@ impl Checker<'_> {
             pattern: None,
         }));
 
-        result.unwrap_or_else(|| self.no_overload(expr.offset, declaration.name, is_member, &arguments))
+        result
+            .unwrap_or_else(|| self.report_no_overload(expr.offset, declaration.name, is_member, &arguments))
     }
 
     /// Whether an operand is the accumulator of a macro that builds a list or map.
@@ -234,29 +231,29 @@ impl Checker<'_> {
         };
 
         let (name, _) = &self.locals[position];
-        **name == *ACCUMULATOR && matches!(operand.checked, Type::List(..) | Type::Map(..))
+        **name == *ACCUMULATOR && matches!(operand.ty, Type::List(..) | Type::Map(..))
     }
 
-    fn no_overload(&mut self, offset: u32, name: &str, is_member: bool, arguments: &[Type]) -> Type {
-        let mut shown: Vec<String> = arguments
+    fn report_no_overload(&mut self, offset: u32, name: &str, is_member: bool, arguments: &[Type]) -> Type {
+        let mut type_names: Vec<String> = arguments
             .iter()
             .map(|argument| self.types.resolve_final(argument).to_string())
             .collect();
 
         let receiver = if is_member {
-            shown.remove(0) + "."
+            type_names.remove(0) + "."
         } else {
             String::new()
         };
 
-        let arguments = shown.join(", ");
+        let arguments = type_names.join(", ");
         self.report(
             offset,
             format!("found no matching overload for '{name}' applied to '{receiver}({arguments})'"),
         )
     }
 
-    fn logical(&mut self, expr: &mut Expr) -> Type {
+    fn check_logical(&mut self, expr: &mut Expr) -> Type {
         self.check_operands(expr);
         let mut result = Type::Bool;
         for operand in &expr.operands {
@@ -267,7 +264,7 @@ impl Checker<'_> {
         result
     }
 
-    fn aggregate(&mut self, expr: &mut Expr) -> Type {
+    fn check_aggregate(&mut self, expr: &mut Expr) -> Type {
         self.check_operands(expr);
         match &expr.kind {
             Kind::List(optional) => Type::list(self.join(&expr.operands, 1, optional)),
@@ -283,12 +280,12 @@ impl Checker<'_> {
     fn join(&mut self, items: &[Expr], stride: usize, optional: &[bool]) -> Type {
         let mut joined: Option<Type> = None;
         for (index, item) in items.iter().step_by(stride).enumerate() {
-            let mut current = &item.checked;
+            let mut current = &item.ty;
             if optional.get(index) == Some(&true) {
                 match current {
                     Type::Optional(inner) => current = inner,
                     Type::Dyn => {}
-                    _ => self.mismatch(item, &Type::optional(current.clone())),
+                    _ => self.report_mismatch(item, &Type::optional(current.clone())),
                 }
             }
 
@@ -304,7 +301,7 @@ impl Checker<'_> {
         joined.unwrap_or_else(|| self.types.fresh())
     }
 
-    fn iteration(&mut self, expr: &mut Expr) -> Type {
+    fn check_comprehension(&mut self, expr: &mut Expr) -> Type {
         let Kind::Loop(names) = &expr.kind else {
             return Type::Error;
         };
@@ -316,20 +313,20 @@ impl Checker<'_> {
         self.check(initial);
 
         let outer = self.locals.len();
-        self.locals.push((ACCUMULATOR.into(), initial.checked.clone()));
+        self.locals.push((ACCUMULATOR.into(), initial.ty.clone()));
         self.declare_loop_variables(names, range);
         self.check(condition);
         self.check(step);
-        self.expect(step, &initial.checked);
+        self.expect(step, &initial.ty);
 
         self.locals.truncate(outer + 1);
         self.check(result);
         self.locals.truncate(outer);
-        self.types.resolve(&result.checked)
+        self.types.resolve(&result.ty)
     }
 
     fn declare_loop_variables(&mut self, names: &[Box<str>], range: &Expr) {
-        let types = match self.types.resolve(&range.checked) {
+        let types = match self.types.resolve(&range.ty) {
             Type::List(items, _) if names.len() == 1 => [(*items).clone(), Type::Error],
             Type::List(items, _) => [Type::Int, (*items).clone()],
             Type::Map(keys, values) => [(*keys).clone(), (*values).clone()],
@@ -347,7 +344,7 @@ impl Checker<'_> {
         self.locals.extend(names.iter().cloned().zip(types));
     }
 
-    fn binding(&mut self, expr: &mut Expr) -> Type {
+    fn check_binding(&mut self, expr: &mut Expr) -> Type {
         let [value, body] = &mut expr.operands[..] else {
             return Type::Error;
         };
@@ -356,7 +353,7 @@ impl Checker<'_> {
 
         let local = match &expr.kind {
             Kind::MapOptional { name, .. } => (name.clone(), self.unwrap_optional(value, expr.offset)),
-            Kind::Bind(name) => (name.clone(), value.checked.clone()),
+            Kind::Bind(name) => (name.clone(), value.ty.clone()),
             _ => return Type::Error,
         };
 
@@ -364,14 +361,14 @@ impl Checker<'_> {
         self.check(body);
         self.locals.pop();
 
-        let result = self.types.resolve(&body.checked);
+        let result = self.types.resolve(&body.ty);
         match expr.kind {
             Kind::MapOptional { is_flat: false, .. } => Type::optional(result),
             Kind::MapOptional { is_flat: true, .. }
                 if !self.types.assign(&result, &Type::optional(Type::Dyn)) =>
             {
                 let arguments = [Type::Bool, result, Type::optional(Type::Dyn)];
-                self.no_overload(expr.offset, "_?_:_", false, &arguments)
+                self.report_no_overload(expr.offset, "_?_:_", false, &arguments)
             }
             _ => result,
         }
@@ -379,32 +376,32 @@ impl Checker<'_> {
 
     fn unwrap_optional(&mut self, value: &Expr, offset: u32) -> Type {
         let inner = self.types.fresh();
-        if self.types.assign(&value.checked, &Type::optional(inner.clone())) {
+        if self.types.assign(&value.ty, &Type::optional(inner.clone())) {
             return self.types.resolve(&inner);
         }
 
         // In cel-go, the macro expands to calls of both functions.
-        let receiver = std::slice::from_ref(&value.checked);
-        self.no_overload(offset, "hasValue", true, receiver);
-        self.no_overload(offset, "value", true, receiver)
+        let receiver = std::slice::from_ref(&value.ty);
+        self.report_no_overload(offset, "hasValue", true, receiver);
+        self.report_no_overload(offset, "value", true, receiver)
     }
 
     fn expect(&mut self, expr: &Expr, expected: &Type) -> bool {
-        let is_assignable = self.types.assign(&expr.checked, expected);
+        let is_assignable = self.types.assign(&expr.ty, expected);
         if !is_assignable {
-            self.mismatch(expr, expected);
+            self.report_mismatch(expr, expected);
         }
         is_assignable
     }
 
-    fn mismatch(&mut self, expr: &Expr, expected: &Type) {
+    fn report_mismatch(&mut self, expr: &Expr, expected: &Type) {
         self.report(
             expr.offset,
-            format!("expected type '{expected}' but found '{}'", expr.checked),
+            format!("expected type '{expected}' but found '{}'", expr.ty),
         );
     }
 
-    fn undeclared(&mut self, offset: u32, name: &str) -> Type {
+    fn report_undeclared(&mut self, offset: u32, name: &str) -> Type {
         self.report(
             offset,
             format!("undeclared reference to '{name}' (in container '')"),

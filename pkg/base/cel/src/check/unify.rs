@@ -24,8 +24,8 @@ enum Unbound {
     ToDyn,
 }
 
-fn is_dynamic(checked: &Type) -> bool {
-    matches!(checked, Type::Dyn | Type::Error)
+fn is_dynamic(ty: &Type) -> bool {
+    matches!(ty, Type::Dyn | Type::Error)
 }
 
 impl Unifier {
@@ -49,7 +49,7 @@ impl Unifier {
     /// Binds variables such that each type is assignable to its counterpart. If that fails, nothing changes.
     pub(super) fn assign_all(&mut self, from: &[Type], to: &[Type]) -> bool {
         self.trail.clear();
-        if from.len() == to.len() && from.iter().zip(to).all(|(from, to)| self.assignable(from, to)) {
+        if from.len() == to.len() && from.iter().zip(to).all(|(from, to)| self.is_assignable(from, to)) {
             return true;
         }
 
@@ -64,27 +64,27 @@ impl Unifier {
     }
 
     /// Replaces the bound type variables.
-    pub(super) fn resolve(&mut self, checked: &Type) -> Type {
-        self.substitute(checked, Unbound::Keep)
+    pub(super) fn resolve(&mut self, ty: &Type) -> Type {
+        self.substitute(ty, Unbound::Keep)
     }
 
     /// Replaces the bound type variables, and turns the unbound ones into `dyn`.
-    pub(super) fn resolve_final(&mut self, checked: &Type) -> Type {
-        self.substitute(checked, Unbound::ToDyn)
+    pub(super) fn resolve_final(&mut self, ty: &Type) -> Type {
+        self.substitute(ty, Unbound::ToDyn)
     }
 
-    fn substitute(&mut self, checked: &Type, unbound: Unbound) -> Type {
+    fn substitute(&mut self, ty: &Type, unbound: Unbound) -> Type {
         if !self.enter() {
             return Type::Error;
         }
 
-        let resolved = match checked {
+        let resolved = match ty {
             Type::Param(variable) => match (self.bindings[*variable as usize].clone(), unbound) {
                 (Some(bound), _) => self.substitute(&bound, unbound),
                 (None, Unbound::ToDyn) => Type::Dyn,
-                (None, Unbound::Keep) => checked.clone(),
+                (None, Unbound::Keep) => ty.clone(),
             },
-            _ => checked.map_parameters(&mut |parameter| self.substitute(parameter, unbound)),
+            _ => ty.map_parameters(&mut |parameter| self.substitute(parameter, unbound)),
         };
 
         self.depth -= 1;
@@ -103,13 +103,13 @@ impl Unifier {
         true
     }
 
-    fn assignable(&mut self, from: &Type, to: &Type) -> bool {
+    fn is_assignable(&mut self, from: &Type, to: &Type) -> bool {
         if !self.enter() {
             return true;
         }
 
-        let is_assignable = match (from, to) {
-            (_, Type::Param(variable)) => self.assignable_to_variable(from, *variable),
+        let result = match (from, to) {
+            (_, Type::Param(variable)) => self.is_assignable_to_variable(from, *variable),
             (Type::Param(variable), _) => self.bind(*variable, to),
             _ if is_dynamic(from) || is_dynamic(to) => true,
             (Type::Null, other) | (other, Type::Null) => matches!(
@@ -127,15 +127,15 @@ impl Unifier {
             | (Type::Optional(_), Type::Optional(_)) => from
                 .parameters()
                 .zip(to.parameters())
-                .all(|(from, to)| self.assignable(from, to)),
+                .all(|(from, to)| self.is_assignable(from, to)),
             _ => from == to,
         };
 
         self.depth -= 1;
-        is_assignable
+        result
     }
 
-    fn assignable_to_variable(&mut self, from: &Type, variable: u32) -> bool {
+    fn is_assignable_to_variable(&mut self, from: &Type, variable: u32) -> bool {
         let was_bound = self.bindings[variable as usize].is_some();
         if self.bind(variable, from) {
             return true;
@@ -151,16 +151,16 @@ impl Unifier {
         }
     }
 
-    fn bind(&mut self, variable: u32, checked: &Type) -> bool {
-        if *checked == Type::Param(variable) {
+    fn bind(&mut self, variable: u32, ty: &Type) -> bool {
+        if *ty == Type::Param(variable) {
             return true;
         }
 
         let previous = self.bindings[variable as usize].clone();
         let general = match &previous {
-            Some(bound) if !self.assignable(checked, bound) => return false,
-            Some(bound) => most_general(checked, bound),
-            None => checked,
+            Some(bound) if !self.is_assignable(ty, bound) => return false,
+            Some(bound) => most_general(ty, bound),
+            None => ty,
         };
 
         if self.occurs(variable, general) {

@@ -40,7 +40,7 @@ impl<'e> Estimator<'e> {
     /// Boxed to keep the frames of the recursion small.
     fn visit(&mut self, expr: &Expr) -> Box<NodeEstimate<'e>> {
         let mut estimate = match &expr.kind {
-            Kind::Loop(names) => self.iteration(expr, names.len()),
+            Kind::Loop(names) => self.comprehension(expr, names.len()),
             Kind::Bind(_) | Kind::MapOptional { .. } => self.binding(expr),
             _ => {
                 let mut operands = Vec::new();
@@ -51,7 +51,7 @@ impl<'e> Estimator<'e> {
             }
         };
 
-        estimate.complete(&expr.checked);
+        estimate.infer_size(&expr.ty);
         estimate
     }
 
@@ -82,7 +82,7 @@ impl<'e> Estimator<'e> {
             }
             Kind::Select(_, Selection::Optional) => NodeEstimate::with_cost(inner.saturating_add(1)),
             Kind::Select(field, Selection::Required) => {
-                let cost = match &expr.operands[0].checked {
+                let cost = match &expr.operands[0].ty {
                     Type::Map(..) | Type::Object(_) => 1,
                     _ => 0,
                 };
@@ -134,13 +134,13 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    fn iteration(&mut self, expr: &Expr, variables: usize) -> Box<NodeEstimate<'e>> {
+    fn comprehension(&mut self, expr: &Expr, variables: usize) -> Box<NodeEstimate<'e>> {
         let range = self.visit(&expr.operands[0]);
         let initial = self.visit(&expr.operands[1]);
 
         let outer = self.locals.len();
         self.locals.push(*initial);
-        self.declare_loop_variables(&range, &expr.operands[0].checked, variables);
+        self.declare_loop_variables(&range, &expr.operands[0].ty, variables);
 
         let condition = self.visit(&expr.operands[2]);
         let step = self.visit(&expr.operands[3]);
@@ -166,10 +166,10 @@ impl<'e> Estimator<'e> {
         result
     }
 
-    fn declare_loop_variables(&mut self, range: &NodeEstimate<'e>, checked: &Type, variables: usize) {
+    fn declare_loop_variables(&mut self, range: &NodeEstimate<'e>, ty: &Type, variables: usize) {
         let is_list = range
             .entries
-            .map_or(matches!(checked, Type::List(..)), |entries| entries.is_list);
+            .map_or(matches!(ty, Type::List(..)), |entries| entries.is_list);
         let key = NodeEstimate {
             path: range.path.keys(self.origin),
             size: range.entries.map(|entries| entries.keys),
@@ -206,7 +206,7 @@ impl<'e> Estimator<'e> {
         if let Kind::MapOptional { is_flat, .. } = expr.kind {
             let calls = if is_flat { 2 } else { 3 };
             *body = NodeEstimate::with_cost(body.cost.saturating_add(value.cost).saturating_add(calls));
-            if !size::is_scalar(&expr.checked) {
+            if !size::is_scalar(&expr.ty) {
                 body.size = Some(Size::UNKNOWN);
             }
         }

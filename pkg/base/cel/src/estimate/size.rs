@@ -54,16 +54,16 @@ impl NodeEstimate<'_> {
     }
 
     /// Derives a missing size from the path or the type.
-    pub(super) fn complete(&mut self, checked: &Type) {
+    pub(super) fn infer_size(&mut self, ty: &Type) {
         self.size = self.size.or(self.path.size());
-        if self.size.is_none() && is_scalar(checked) {
+        if self.size.is_none() && is_scalar(ty) {
             self.size = Some(Size::exactly(1));
         }
     }
 }
 
-pub(super) fn is_scalar(checked: &Type) -> bool {
-    match checked {
+pub(super) fn is_scalar(ty: &Type) -> bool {
+    match ty {
         Type::Optional(inner) => is_scalar(inner),
         other => matches!(
             other,

@@ -20,7 +20,7 @@ pub(crate) enum Library {
     Regex,
     List,
     Url,
-    Measure,
+    QuantityOrSemver,
     Network,
     Format,
     Authorization,

@@ -10,7 +10,7 @@ pub(crate) use declaration::{Declaration, Function, Library};
 
 use crate::types::{Opaque, Type};
 
-const ORDERED: [Type; 8] = [
+const ORDERED_TYPES: [Type; 8] = [
     Type::Int,
     Type::Uint,
     Type::Double,
@@ -60,10 +60,14 @@ impl Declaration {
                 continue;
             }
 
-            let repetitions = if text.contains('C') { ORDERED.len() } else { 1 };
-            for ordered in ORDERED.into_iter().take(repetitions) {
+            let repetitions = if text.contains('C') {
+                ORDERED_TYPES.len()
+            } else {
+                1
+            };
+            for ordered in ORDERED_TYPES.into_iter().take(repetitions) {
                 let variable = first_variable + signatures.len() as u32 * VARIABLES;
-                let mut reader = Reader {
+                let mut reader = SignatureReader {
                     rest: text,
                     ordered,
                     variable,
@@ -106,13 +110,13 @@ impl Shape {
     }
 }
 
-struct Reader {
+struct SignatureReader {
     rest: &'static str,
     ordered: Type,
     variable: u32,
 }
 
-impl Reader {
+impl SignatureReader {
     fn read(&mut self) -> Type {
         let rest = self.rest.trim_start_matches(['.', ',', '(', ')', '>']);
         let length = rest

@@ -30,7 +30,7 @@ pub(crate) fn select<'a>(
 
     // Selecting an absent optional field is free.
     let cost = if is_optional && found.is_none() { 0 } else { 1 };
-    meter.cost(cost)?;
+    meter.charge_cost(cost)?;
 
     match found {
         _ if is_optional => Ok(Value::optional(found)),
@@ -85,9 +85,9 @@ pub(super) fn index<'a>(
 }
 
 /// The value that an item adds to a list or map literal, if any. An item marked with `?` must be an optional.
-fn contribution(value: Value<'_>, is_marked: bool) -> Result<Option<Value<'_>>> {
+fn literal_element(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>> {
     match value {
-        _ if !is_marked => Ok(Some(value)),
+        _ if !is_optional => Ok(Some(value)),
         Value::Optional(inner) => Ok(inner.as_deref().cloned()),
         _ => fail!("cannot initialize optional element from non-optional value {value:?}"),
     }
@@ -95,13 +95,13 @@ fn contribution(value: Value<'_>, is_marked: bool) -> Result<Option<Value<'_>>> 
 
 pub(crate) fn build_list<'a>(values: Vec<Value<'a>>, optional: &[bool]) -> Result<Value<'a>> {
     let mut items = Vec::with_capacity(values.len());
-    for (value, is_marked) in values.into_iter().zip(optional) {
-        if let Some(item) = contribution(value, *is_marked)? {
+    for (value, is_optional) in values.into_iter().zip(optional) {
+        if let Some(item) = literal_element(value, *is_optional)? {
             items.push(item);
         }
     }
 
-    List::value(items)
+    List::new_value(items)
 }
 
 /// Keys and values alternate in `operands`. As in cel-go, the last of several equal keys wins.
@@ -110,10 +110,10 @@ pub(crate) fn build_map<'a>(
     optional: &[bool],
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
-    meter.items(2)?;
+    meter.charge_items(2)?;
     let mut map = Map::empty();
-    for (entry, is_marked) in operands.chunks_exact(2).zip(optional) {
-        if let Some(value) = contribution(entry[1].clone(), *is_marked)? {
+    for (entry, is_optional) in operands.chunks_exact(2).zip(optional) {
+        if let Some(value) = literal_element(entry[1].clone(), *is_optional)? {
             map.insert(entry[0].clone(), value, meter)?;
         }
     }
@@ -126,10 +126,10 @@ pub(crate) fn build_message<'a>(
     values: Vec<Value<'a>>,
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
-    meter.items(2)?;
+    meter.charge_items(2)?;
     let mut map = Map::message(message.type_name.clone());
     for (field, value) in message.fields.iter().zip(values) {
-        let Some(value) = contribution(value, field.is_optional)? else {
+        let Some(value) = literal_element(value, field.is_optional)? else {
             continue;
         };
 
@@ -180,13 +180,13 @@ pub(super) fn optional<'a>(function: F, arguments: &[Value<'a>], meter: &mut Met
     match (function, arguments) {
         (F::OptionalNone, _) => Ok(Value::Optional(None)),
         (F::OptionalOfNonZero, [value]) if is_zero(value) => Ok(Value::Optional(None)),
-        (F::OptionalOf | F::OptionalOfNonZero, [value]) => Value::present(value.clone()),
+        (F::OptionalOf | F::OptionalOfNonZero, [value]) => Value::try_some(value.clone()),
         (F::HasValue, [Value::Optional(inner)]) => Ok(Value::Bool(inner.is_some())),
         (F::OptionalValue, [Value::Optional(Some(value))]) => Ok((**value).clone()),
         (F::OptionalValue, [Value::Optional(None)]) => fail!("optional.none() dereference"),
         (F::First | F::Last, [Value::List(list)]) if list.is_empty() => Ok(Value::Optional(None)),
-        (F::First, [Value::List(list)]) => Value::present(list.get(0, meter)?),
-        (F::Last, [Value::List(list)]) => Value::present(list.get(list.len() - 1, meter)?),
+        (F::First, [Value::List(list)]) => Value::try_some(list.get(0, meter)?),
+        (F::Last, [Value::List(list)]) => Value::try_some(list.get(list.len() - 1, meter)?),
         (F::Unwrap, [Value::List(list)]) => unwrap_all(list.to_vec(meter)?),
         _ => Err(EvalError::no_overload()),
     }
@@ -204,7 +204,7 @@ fn unwrap_all(items: Vec<Value<'_>>) -> Result<Value<'_>> {
         }
     }
 
-    List::value(present)
+    List::new_value(present)
 }
 
 fn is_zero(value: &Value<'_>) -> bool {

@@ -40,7 +40,7 @@ impl Context {
             return Ok(zone.clone());
         }
 
-        self.meter.work(TIME_ZONE_WORK)?;
+        self.meter.charge_work(TIME_ZONE_WORK)?;
         let found = if name == "Local" {
             Some(TimeZone::system())
         } else {
@@ -62,7 +62,7 @@ impl Context {
         }
 
         let (compiled, bytes) = Pattern::compile(source);
-        self.meter.work(bytes + PATTERN_WORK)?;
+        self.meter.charge_work(bytes + PATTERN_WORK)?;
         let pattern = compiled.map_err(|message| EvalError::new(format!("{prefix}{message}")))?;
 
         self.patterns.truncate(CACHED_MAX - 1);

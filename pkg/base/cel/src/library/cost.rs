@@ -1,6 +1,6 @@
 //! The run-time cost of functions, in Kubernetes' units.
 
-use crate::budget::{Meter, regex_cost, scaled, selector_cost, traversal};
+use crate::budget::{Meter, regex_cost, scale_cost, selector_cost, traversal_cost};
 use crate::error::Result;
 use crate::functions::{Function as F, Library};
 use crate::syntax::Call;
@@ -14,14 +14,14 @@ pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) ->
         match (argument, call.declaration.library) {
             (_, Library::Operator | Library::Optional) => {}
             (Value::String(text), Library::String | Library::Regex | Library::List) => {
-                meter.scan(text.len())?
+                meter.charge_scan(text.len())?
             }
             // The other libraries parse or copy their arguments.
             (Value::String(text), _) if !matches!(function, F::ToString | F::ToDyn | F::TypeOf) => {
-                meter.work(text.len())?;
+                meter.charge_work(text.len())?;
             }
-            (Value::Bytes(bytes), _) => meter.work(bytes.len())?,
-            (Value::Extension(extension), _) => meter.work(extension.bytes())?,
+            (Value::Bytes(bytes), _) => meter.charge_work(bytes.len())?,
+            (Value::Extension(extension), _) => meter.charge_work(extension.bytes())?,
             _ => {}
         }
     }
@@ -29,7 +29,7 @@ pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) ->
     let cost = match (function, arguments) {
         _ if call.is_free => 0,
         (F::IsSorted | F::Sum | F::Min | F::Max | F::IndexOf | F::LastIndexOf, [first, ..]) => {
-            traversal_cost(first, meter)?
+            deep_traversal_cost(first, meter)?
         }
         (F::Equal | F::NotEqual, [left, right]) => comparison_cost(left, right, meter)?,
         // cel-go charges the standard functions by overload, so a call that is dispatched at run time costs 1.
@@ -43,23 +43,27 @@ pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) ->
         }
         _ => cost_by_size(call, arguments),
     };
-    meter.cost(cost)
+    meter.charge_cost(cost)
 }
 
 fn cost_by_size(call: &Call, arguments: &[Value<'_>]) -> u64 {
     // Counting the characters of a string takes linear time, so each arm reads only the sizes that it needs.
     match (call.declaration.function, arguments) {
         (F::Add, [Value::String(_) | Value::Bytes(_), _]) => {
-            traversal(size(arguments, 0) + size(arguments, 1))
+            traversal_cost(size(arguments, 0) + size(arguments, 1))
         }
         (F::In, [_, Value::List(_)]) => size(arguments, 1),
         (F::ToString, [Value::Bytes(_)])
         | (F::ToBytes | F::ToIp, [Value::String(_)])
         | (F::StartsWith | F::EndsWith | F::Quote | F::Format | F::LowerAscii | F::UpperAscii, _)
         | (F::Substring | F::Trim | F::EscapeKey | F::ToUrl | F::ToCidr | F::IsIp | F::IsCidr, _)
-        | (F::ToQuantity | F::IsQuantity | F::ToSemver | F::IsSemver, _) => traversal(size(arguments, 0)),
-        (F::Replace | F::Split | F::IsCanonical, _) => scaled(size(arguments, 0), 0.2),
-        (F::Contains, _) => traversal(size(arguments, 0)).saturating_mul(traversal(size(arguments, 1))),
+        | (F::ToQuantity | F::IsQuantity | F::ToSemver | F::IsSemver, _) => {
+            traversal_cost(size(arguments, 0))
+        }
+        (F::Replace | F::Split | F::IsCanonical, _) => scale_cost(size(arguments, 0), 0.2),
+        (F::Contains, _) => {
+            traversal_cost(size(arguments, 0)).saturating_mul(traversal_cost(size(arguments, 1)))
+        }
         (F::Matches, _) if !call.is_member => 1,
         (F::Matches | F::Find | F::FindAll, _) => regex_cost(size(arguments, 0), size(arguments, 1)),
         (F::Join | F::Validate, _) => 0,
@@ -71,8 +75,8 @@ fn cost_by_size(call: &Call, arguments: &[Value<'_>]) -> u64 {
         (F::Distinct | F::Sort | F::SortByKeys, _) => pairwise_cost(arguments, 0, 2.0).saturating_add(11),
         (F::SetContains | F::SetIntersects, _) => pairwise_cost(arguments, 1, 1.0).saturating_add(1),
         (F::SetEquivalent, _) => pairwise_cost(arguments, 1, 2.0).saturating_add(1),
-        (F::ContainsIp, [_, Value::String(_)]) => 1 + traversal(size(arguments, 1)),
-        (F::ContainsCidr, [_, Value::String(_)]) => 3 + traversal(size(arguments, 1)),
+        (F::ContainsIp, [_, Value::String(_)]) => 1 + traversal_cost(size(arguments, 1)),
+        (F::ContainsCidr, [_, Value::String(_)]) => 3 + traversal_cost(size(arguments, 1)),
         (F::ContainsCidr, _) => 3,
         (F::FieldSelector | F::LabelSelector, _) => selector_cost(size(arguments, 1)),
         (F::Check, _) => 350_000,
@@ -95,7 +99,7 @@ fn comparison_cost<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -
     } else {
         (right, left)
     };
-    meter.scan(size_bound(smaller) as usize)?;
+    meter.charge_scan(size_bound(smaller) as usize)?;
 
     // A string has at least a quarter as many characters as bytes, so a much longer one need not be counted.
     let mut size = smaller.size();
@@ -103,7 +107,7 @@ fn comparison_cost<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -
         size = size.min(larger.size());
     }
 
-    Ok(traversal(size))
+    Ok(traversal_cost(size))
 }
 
 /// An upper bound of [`Value::size`] that does not count the characters of a string.
@@ -114,20 +118,20 @@ fn size_bound(value: &Value<'_>) -> u64 {
     }
 }
 
-fn traversal_cost(value: &Value<'_>, meter: &mut Meter) -> Result<u64> {
+fn deep_traversal_cost(value: &Value<'_>, meter: &mut Meter) -> Result<u64> {
     let mut cost = 0;
     match value {
         Value::String(text) => cost = text.len() as u64 / 10,
         Value::Bytes(bytes) => cost = bytes.len() as u64 / 10,
         Value::List(list) => {
             for index in 0..list.len() {
-                cost += traversal_cost(&list.get(index, meter)?, meter)?;
+                cost += deep_traversal_cost(&list.get(index, meter)?, meter)?;
             }
         }
         Value::Map(map) => {
             for key in map.keys(meter)? {
                 let value = map.entry(&key, meter)?.unwrap_or(Value::Null);
-                cost += traversal_cost(&key, meter)? + traversal_cost(&value, meter)?;
+                cost += deep_traversal_cost(&key, meter)? + deep_traversal_cost(&value, meter)?;
             }
         }
         _ => cost = 1,

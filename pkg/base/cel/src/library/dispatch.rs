@@ -20,14 +20,14 @@ pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Mete
 
     if declaration.library == Library::Operator || declaration.function == F::Matches {
         return Ok(match arguments.first() {
-            Some(first) if !handles(first, declaration.function) => {
+            Some(first) if !supports_operator(first, declaration.function) => {
                 EvalError::new(format!("{NO_OVERLOAD}: {name}"))
             }
             _ => EvalError::no_overload(),
         });
     }
 
-    meter.work(SIGNATURES_WORK)?;
+    meter.charge_work(SIGNATURES_WORK)?;
 
     for signature in declaration.signatures(call.is_member, 0) {
         // `accepts` ignores the items of a list, by which `unwrapOpt` is selected.
@@ -46,7 +46,7 @@ pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Mete
 
 /// Whether cel-go passes an operator to its first operand, which does not know the operator's name (`traitMask` in
 /// common/types/types.go).
-fn handles(first: &Value<'_>, function: F) -> bool {
+fn supports_operator(first: &Value<'_>, function: F) -> bool {
     use Value::{Bool, Bytes, Double, Duration, Int, List, String, Timestamp, Uint};
 
     if matches!(first, String(_) | Duration(_) | Timestamp(_)) {

@@ -1,9 +1,11 @@
 //! `format`, as in version 2 of cel-go's string library, which prints numbers for the locale en-US.
 
+use svcnet_sort::CompactSort as _;
+
 use super::conversions::to_string;
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
-use crate::scalar::{self, Piece};
+use crate::scalar::{self, Segment};
 use crate::value::{List, Map, Value};
 
 /// Go keeps the precision in a byte.
@@ -14,16 +16,18 @@ pub(super) fn format<'a>(mut template: &str, values: &List<'a>, meter: &mut Mete
         text: String::new(),
         meter,
     };
-    let mut used = 0;
+    let mut next_argument = 0;
 
     while !template.is_empty() {
-        match scalar::next_piece(&mut template)? {
-            Piece::Text(text) => output.push(text)?,
-            Piece::Clause(..) if used == values.len() => fail!("index {used} out of range"),
-            Piece::Clause(verb, precision) => {
-                let value = values.get(used, output.meter)?;
-                output.clause(verb, precision.min(PRECISION_MAX), &value)?;
-                used += 1;
+        match scalar::next_segment(&mut template)? {
+            Segment::Text(text) => output.push(text)?,
+            Segment::Clause(..) if next_argument == values.len() => {
+                fail!("index {next_argument} out of range")
+            }
+            Segment::Clause(verb, precision) => {
+                let value = values.get(next_argument, output.meter)?;
+                output.write_clause(verb, precision.min(PRECISION_MAX), &value)?;
+                next_argument += 1;
             }
         }
     }
@@ -38,16 +42,16 @@ struct Output<'m> {
 
 impl Output<'_> {
     fn push(&mut self, text: &str) -> Result<()> {
-        self.meter.work(2 * text.len() + 8)?;
+        self.meter.charge_work(2 * text.len() + 8)?;
         self.text.push_str(text);
         Ok(())
     }
 
-    fn clause(&mut self, verb: char, precision: usize, value: &Value<'_>) -> Result<()> {
+    fn write_clause(&mut self, verb: char, precision: usize, value: &Value<'_>) -> Result<()> {
         scalar::check_clause(verb, value.type_name())?;
 
         let text = match (verb, value) {
-            ('s', Value::List(_) | Value::Map(_) | Value::Null) => return self.item(value),
+            ('s', Value::List(_) | Value::Map(_) | Value::Null) => return self.write_item(value),
             ('s', Value::Type(name)) => (*name).to_owned(),
             ('s', _) => match to_string(value) {
                 Ok(text) => text,
@@ -55,10 +59,10 @@ impl Output<'_> {
                     fail!("error during formatting: could not convert argument \"{error}\" to string")
                 }
             },
-            ('f' | 'e', Value::Double(value)) => decimal(verb, precision, *value),
+            ('f' | 'e', Value::Double(value)) => format_decimal(verb, precision, *value),
             ('f' | 'e', Value::String(text)) => match &**text {
                 "NaN" | "Infinity" | "-Infinity" => {
-                    decimal(verb, precision, text.parse().unwrap_or(f64::NAN))
+                    format_decimal(verb, precision, text.parse().unwrap_or(f64::NAN))
                 }
                 _ => {
                     let name = if verb == 'f' { "fixed-point" } else { "scientific" };
@@ -68,18 +72,18 @@ impl Output<'_> {
                 }
             },
             (_, Value::Bool(value)) => u8::from(*value).to_string(),
-            (_, Value::Int(value)) => integer(verb, *value < 0, value.unsigned_abs()),
-            (_, Value::Uint(value)) => integer(verb, false, *value),
-            (_, Value::String(text)) => return self.hexadecimal(verb, text.as_bytes()),
-            (_, Value::Bytes(bytes)) => return self.hexadecimal(verb, bytes),
+            (_, Value::Int(value)) => format_integer(verb, *value < 0, value.unsigned_abs()),
+            (_, Value::Uint(value)) => format_integer(verb, false, *value),
+            (_, Value::String(text)) => return self.write_hexadecimal(verb, text.as_bytes()),
+            (_, Value::Bytes(bytes)) => return self.write_hexadecimal(verb, bytes),
             _ => return Err(EvalError::no_overload()),
         };
 
         self.push(&text)
     }
 
-    fn hexadecimal(&mut self, verb: char, bytes: &[u8]) -> Result<()> {
-        self.meter.work(4 * bytes.len())?;
+    fn write_hexadecimal(&mut self, verb: char, bytes: &[u8]) -> Result<()> {
+        self.meter.charge_work(4 * bytes.len())?;
         let digits = if verb == 'X' {
             b"0123456789ABCDEF"
         } else {
@@ -95,10 +99,10 @@ impl Output<'_> {
     }
 
     /// Writes a value as it appears within a list or map.
-    fn item(&mut self, value: &Value<'_>) -> Result<()> {
+    fn write_item(&mut self, value: &Value<'_>) -> Result<()> {
         let text = match value {
-            Value::List(list) => return self.list(list),
-            Value::Map(map) => return self.map(map),
+            Value::List(list) => return self.write_list(list),
+            Value::Map(map) => return self.write_map(map),
             Value::Null => "null".to_owned(),
             Value::String(text) => self.quote(text)?,
             Value::Bytes(_) => format!("b{}", self.quote(&to_string(value)?)?),
@@ -124,40 +128,40 @@ impl Output<'_> {
         Ok(scalar::quote(text))
     }
 
-    fn list(&mut self, list: &List<'_>) -> Result<()> {
+    fn write_list(&mut self, list: &List<'_>) -> Result<()> {
         self.push("[")?;
         for index in 0..list.len() {
             let separator = if index == 0 { "" } else { ", " };
             self.push(separator)?;
             let item = list.get(index, self.meter)?;
-            self.item(&item)?;
+            self.write_item(&item)?;
         }
 
         self.push("]")
     }
 
-    fn map(&mut self, map: &Map<'_>) -> Result<()> {
+    fn write_map(&mut self, map: &Map<'_>) -> Result<()> {
         let mut keys = Vec::new();
         for key in map.keys(self.meter)? {
             let start = self.text.len();
-            self.item(&key)?;
+            self.write_item(&key)?;
             keys.push((self.text.split_off(start), key));
         }
-        svcnet_sort::CompactSort::compact_sort_by(&mut keys[..], |(left, _), (right, _)| left.cmp(right));
+        keys.compact_sort_by(|(left, _), (right, _)| left.cmp(right));
 
         self.push("{")?;
         for (index, (text, key)) in keys.iter().enumerate() {
             let separator = if index == 0 { "" } else { ", " };
             self.push(&format!("{separator}{text}:"))?;
             let value = map.entry(key, self.meter)?.unwrap_or(Value::Null);
-            self.item(&value)?;
+            self.write_item(&value)?;
         }
 
         self.push("}")
     }
 }
 
-fn integer(verb: char, is_negative: bool, magnitude: u64) -> String {
+fn format_integer(verb: char, is_negative: bool, magnitude: u64) -> String {
     let sign = if is_negative { "-" } else { "" };
     match verb {
         'b' => format!("{sign}{magnitude:b}"),
@@ -168,7 +172,7 @@ fn integer(verb: char, is_negative: bool, magnitude: u64) -> String {
     }
 }
 
-fn decimal(verb: char, precision: usize, value: f64) -> String {
+fn format_decimal(verb: char, precision: usize, value: f64) -> String {
     if value.is_nan() {
         return "NaN".into();
     }
@@ -184,11 +188,14 @@ fn decimal(verb: char, precision: usize, value: f64) -> String {
         let (mantissa, exponent) = plain.split_once('e').unwrap_or_default();
         let minus = if exponent.starts_with('-') { "⁻" } else { "" };
         let digits = format!("{:0>2}", exponent.trim_start_matches('-'));
-        let raised: String = digits
+        let superscript: String = digits
             .bytes()
             .filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth((digit - b'0').into()))
             .collect();
-        return format!("{:>precision$}", format!("{sign}{mantissa}×10{minus}{raised}"));
+        return format!(
+            "{:>precision$}",
+            format!("{sign}{mantissa}×10{minus}{superscript}")
+        );
     }
 
     let mut text = format!("{:.precision$}", value.abs());

@@ -39,22 +39,26 @@ pub(super) fn url<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -
 fn query<'a>(url: &Url, meter: &mut Meter) -> Result<Value<'a>> {
     let mut parameters = std::collections::BTreeMap::<String, Vec<Value<'a>>>::new();
     for (name, value) in url.query() {
-        meter.items(4)?;
+        meter.charge_items(4)?;
         parameters.entry(name).or_default().push(value.into());
     }
 
     let mut map = Map::empty();
     for (name, values) in parameters {
-        map.insert(name.into(), List::value(values)?, meter)?;
+        map.insert(name.into(), List::new_value(values)?, meter)?;
     }
 
     Ok(Value::Map(map))
 }
 
 /// The functions of quantities and semantic versions, which have comparison functions of the same names.
-pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+pub(super) fn quantity_or_semver<'a>(
+    function: F,
+    arguments: &[Value<'a>],
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
     if let [Value::String(text), rest @ ..] = arguments {
-        return parse_measure(function, text, rest, meter);
+        return parse_quantity_or_semver(function, text, rest, meter);
     }
 
     let second = arguments.get(1);
@@ -64,10 +68,10 @@ pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Mete
         second,
     ) {
         (Some(Extension::Quantity(left)), Some(Extension::Quantity(right)), _) => {
-            quantities(function, left, right)
+            quantity_operation(function, left, right)
         }
         (Some(Extension::Quantity(left)), _, Some(Value::Int(right))) if is_arithmetic(function) => {
-            quantities(function, left, &Quantity::from_integer(*right))
+            quantity_operation(function, left, &Quantity::from_integer(*right))
         }
         (Some(Extension::Quantity(quantity)), _, None) => match function {
             F::Sign => Ok(Value::Int(quantity.sign())),
@@ -95,7 +99,12 @@ pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Mete
     }
 }
 
-fn parse_measure<'a>(function: F, text: &str, rest: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+fn parse_quantity_or_semver<'a>(
+    function: F,
+    text: &str,
+    rest: &[Value<'a>],
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
     let parsed = match (function, rest) {
         (F::ToQuantity | F::IsQuantity, []) => Quantity::parse(text).map(Extension::Quantity),
         (F::ToSemver | F::IsSemver, [] | [Value::Bool(false)]) => Semver::parse(text).map(Extension::Semver),
@@ -106,7 +115,7 @@ fn parse_measure<'a>(function: F, text: &str, rest: &[Value<'a>], meter: &mut Me
     };
 
     // An exponent makes a quantity much longer than its text.
-    meter.work(parsed.as_ref().map_or(0, Extension::bytes))?;
+    meter.charge_work(parsed.as_ref().map_or(0, Extension::bytes))?;
 
     match function {
         F::IsQuantity | F::IsSemver => Ok(parsed.is_ok().into()),
@@ -118,7 +127,7 @@ fn is_arithmetic(function: F) -> bool {
     matches!(function, F::AddQuantity | F::SubtractQuantity)
 }
 
-fn quantities<'a>(function: F, left: &Quantity, right: &Quantity) -> Result<Value<'a>> {
+fn quantity_operation<'a>(function: F, left: &Quantity, right: &Quantity) -> Result<Value<'a>> {
     if is_arithmetic(function) {
         Ok(Extension::Quantity(left.plus(right, function == F::SubtractQuantity)).into())
     } else {
@@ -146,13 +155,13 @@ pub(super) fn format<'a>(
         }
         ([Value::String(name)], _) => Ok(Value::optional(named_format(name))),
         ([_, value @ Value::String(text)], Some(Extension::Format(format))) => {
-            meter.cost(regex_cost(value.size(), format.pattern_size()))?;
+            meter.charge_cost(regex_cost(value.size(), format.pattern_size()))?;
             let problems: Vec<_> = format.validate(text).into_iter().map(Value::from).collect();
             if problems.is_empty() {
                 return Ok(Value::optional(None));
             }
 
-            Ok(Value::optional(Some(List::value(problems)?)))
+            Ok(Value::optional(Some(List::new_value(problems)?)))
         }
         _ => Err(EvalError::no_overload()),
     }

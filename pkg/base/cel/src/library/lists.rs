@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use svcnet_sort::CompactSort as _;
 
 use super::operators::{arithmetic, contains};
-use crate::budget::{Meter, scaled};
+use crate::budget::{Meter, scale_cost};
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
 use crate::types::{ListKind, Type};
@@ -15,9 +15,9 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
     let (list, rest) = match arguments {
         [Value::Int(count)] if function == F::Range => {
             let count = (*count).max(0);
-            meter.cost(count as u64)?;
-            meter.items(count as usize)?;
-            return List::value((0..count).map(Value::Int).collect());
+            meter.charge_cost(count as u64)?;
+            meter.charge_items(count as usize)?;
+            return List::new_value((0..count).map(Value::Int).collect());
         }
         [Value::List(list), rest @ ..] => (list, rest),
         _ => return Err(EvalError::no_overload()),
@@ -34,13 +34,13 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
             let depth = if let [Value::Int(depth)] = rest { *depth } else { 1 };
             let mut items = Vec::new();
             flatten(list, depth, &mut items, meter)?;
-            List::value(items)
+            List::new_value(items)
         }
         (F::Sort, []) => sort(list, list, meter),
         (F::SortByKeys, [Value::List(keys)]) => sort(list, keys, meter),
         (F::Reverse, []) => {
-            meter.cost(list.len() as u64)?;
-            List::value(list.to_vec(meter)?.into_iter().rev().collect())
+            meter.charge_cost(list.len() as u64)?;
+            List::new_value(list.to_vec(meter)?.into_iter().rev().collect())
         }
         (F::Distinct, []) => {
             let mut distinct = List::build(Vec::new(), &ListKind::Atomic)?;
@@ -63,8 +63,8 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
 }
 
 /// The sum of an empty list.
-pub(super) fn zero<'a>(checked: &Type) -> Value<'a> {
-    match checked {
+pub(super) fn zero<'a>(ty: &Type) -> Value<'a> {
+    match ty {
         Type::Uint => Value::Uint(0),
         Type::Double => Value::Double(0.0),
         Type::Duration => Value::Duration(0),
@@ -111,14 +111,14 @@ fn join<'a>(list: &List<'a>, separator: &str, meter: &mut Meter) -> Result<Value
             fail!("join: invalid input: {item:?}")
         };
 
-        meter.work(2 * (text.len() + separator.len()))?;
+        meter.charge_work(2 * (text.len() + separator.len()))?;
         if index > 0 {
             joined.push_str(separator);
         }
         joined.push_str(text);
     }
 
-    meter.cost(scaled(joined.chars().count() as u64, 0.2))?;
+    meter.charge_cost(scale_cost(joined.chars().count() as u64, 0.2))?;
 
     Ok(joined.into())
 }
@@ -170,13 +170,13 @@ fn slice<'a>(list: &List<'a>, start: i64, end: i64, meter: &mut Meter) -> Result
         fail!("cannot slice({start}, {end}), list is length {}", list.len());
     }
 
-    meter.cost((end - start) as u64)?;
-    meter.items((end - start) as usize)?;
+    meter.charge_cost((end - start) as u64)?;
+    meter.charge_items((end - start) as usize)?;
 
     let items = (start..end)
         .map(|index| list.get(index as usize, meter))
         .collect::<Result<_>>()?;
-    List::value(items)
+    List::new_value(items)
 }
 
 fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>, meter: &mut Meter) -> Result<()> {
@@ -196,7 +196,7 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value
     for (key, _) in &pairs {
         // Each key is compared about ten times: the cost of sorting limits the list to 707 items.
         if matches!(key, Value::String(_) | Value::Bytes(_)) {
-            meter.work(key.size() as usize)?;
+            meter.charge_work(key.size() as usize)?;
         }
         if Some(key.type_name()) != key_type {
             fail!("list elements must have the same type");
@@ -214,5 +214,5 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value
         order(left, right, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal)
     });
 
-    List::value(sorted.into_iter().map(|(_, item)| item.clone()).collect())
+    List::new_value(sorted.into_iter().map(|(_, item)| item.clone()).collect())
 }

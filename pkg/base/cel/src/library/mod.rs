@@ -62,7 +62,7 @@ fn apply<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Context) -> Res
         (Library::String | Library::List, _) => lists::call(function, arguments, meter),
         (Library::Regex, _) => strings::search(call, arguments, context),
         (Library::Url, _) => kubernetes::url(function, arguments, meter),
-        (Library::Measure, _) => kubernetes::measure(function, arguments, meter),
+        (Library::QuantityOrSemver, _) => kubernetes::quantity_or_semver(function, arguments, meter),
         (Library::Format, _) => kubernetes::format(call.declaration, arguments, meter),
         (Library::Network, _) => network::call(function, arguments),
         (Library::Authorization, _) => authorization::call(function, arguments),

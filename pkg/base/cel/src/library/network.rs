@@ -84,16 +84,16 @@ fn parse_ip(text: &str) -> Result<IpAddr> {
 
 /// The error of Go's `netip.ParseAddr`, without its details for IPv6.
 fn address_error(text: &str) -> String {
-    let problem = match text.chars().find(|c| matches!(c, '.' | ':' | '%')) {
-        Some('.') => ipv4_problem(text),
+    let detail = match text.chars().find(|c| matches!(c, '.' | ':' | '%')) {
+        Some('.') => ipv4_error(text),
         Some('%') => "missing IPv6 address".to_owned(),
         _ => "unable to parse IP".to_owned(),
     };
 
-    format!("ParseAddr({}): {problem}", quote(text))
+    format!("ParseAddr({}): {detail}", quote(text))
 }
 
-fn ipv4_problem(text: &str) -> String {
+fn ipv4_error(text: &str) -> String {
     let mut dots = 0;
     let mut field: Option<u32> = None;
     for (position, character) in text.char_indices() {

@@ -22,7 +22,7 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
             return access::index(container, key, function == F::OptionalIndex, meter);
         }
         (F::Size, [value @ (Value::String(_) | Value::Bytes(_) | Value::List(_) | Value::Map(_))]) => {
-            meter.scan(value.as_str().map_or(0, str::len))?;
+            meter.charge_scan(value.as_str().map_or(0, str::len))?;
             return Ok(Value::Int(value.size() as i64));
         }
         (F::Negate, [Value::Double(value)]) => return Ok(Value::Double(-value)),
@@ -48,11 +48,11 @@ pub(super) fn contains<'a>(list: &List<'a>, item: &Value<'a>, meter: &mut Meter)
 fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<Value<'a>> {
     match (left, right) {
         (Value::String(left), Value::String(right)) => {
-            meter.work(left.len() + right.len())?;
+            meter.charge_work(left.len() + right.len())?;
             Ok([&**left, &**right].concat().into())
         }
         (Value::Bytes(left), Value::Bytes(right)) => {
-            meter.work(left.len() + right.len())?;
+            meter.charge_work(left.len() + right.len())?;
             Ok(Value::Bytes([&**left, &**right].concat().into()))
         }
         (Value::List(left), Value::List(right)) => concatenate(left, right, meter).map(Value::List),
@@ -64,14 +64,14 @@ pub(super) fn arithmetic<'a>(function: F, left: &Value<'a>, right: &Value<'a>) -
     use Value::{Double, Duration, Int, Timestamp, Uint};
 
     let sign = if function == F::Subtract { -1 } else { 1 };
-    let (result, overflowing) = match (left, function, right) {
+    let (result, type_name) = match (left, function, right) {
         (Int(i64::MIN), F::Remainder, Int(-1)) => (None, "integer"),
         (Int(left), _, Int(right)) => {
-            let result = integers(function, (*left).into(), (*right).into())?;
+            let result = integer_arithmetic(function, (*left).into(), (*right).into())?;
             (i64::try_from(result).ok().map(Int), "integer")
         }
         (Uint(left), _, Uint(right)) => {
-            let result = integers(function, (*left).into(), (*right).into())?;
+            let result = integer_arithmetic(function, (*left).into(), (*right).into())?;
             (u64::try_from(result).ok().map(Uint), "unsigned integer")
         }
         (Double(left), F::Add, Double(right)) => return Ok(Double(left + right)),
@@ -79,7 +79,7 @@ pub(super) fn arithmetic<'a>(function: F, left: &Value<'a>, right: &Value<'a>) -
         (Double(left), F::Multiply, Double(right)) => return Ok(Double(left * right)),
         (Double(left), F::Divide, Double(right)) => return Ok(Double(left / right)),
         (Duration(left), F::Add | F::Subtract, Duration(right)) => {
-            let result = integers(function, (*left).into(), (*right).into())?;
+            let result = integer_arithmetic(function, (*left).into(), (*right).into())?;
             (i64::try_from(result).ok().map(Duration), "integer")
         }
         (Timestamp(time), F::Add | F::Subtract, Duration(duration))
@@ -94,10 +94,10 @@ pub(super) fn arithmetic<'a>(function: F, left: &Value<'a>, right: &Value<'a>) -
         _ => return Err(EvalError::no_overload()),
     };
 
-    result.ok_or_else(|| overflow(overflowing))
+    result.ok_or_else(|| overflow(type_name))
 }
 
-fn integers(function: F, left: i128, right: i128) -> Result<i128> {
+fn integer_arithmetic(function: F, left: i128, right: i128) -> Result<i128> {
     Ok(match function {
         F::Add => left + right,
         F::Subtract => left - right,

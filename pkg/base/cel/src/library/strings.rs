@@ -19,14 +19,14 @@ pub(super) fn call<'a>(
     use Value::{Int, String as Str};
 
     if !matches!(function, F::Contains | F::StartsWith | F::EndsWith) {
-        meter.work(text.len())?;
+        meter.charge_work(text.len())?;
     }
 
     Ok(match (function, arguments) {
         (F::Contains, [Str(part)]) => text.contains(&**part).into(),
         (F::StartsWith, [Str(part)]) => text.starts_with(&**part).into(),
         (F::EndsWith, [Str(part)]) => text.ends_with(&**part).into(),
-        (F::CharAt, [Int(index)]) => text[position(text, *index)?..]
+        (F::CharAt, [Int(index)]) => text[byte_offset(text, *index)?..]
             .chars()
             .take(1)
             .collect::<String>()
@@ -38,11 +38,11 @@ pub(super) fn call<'a>(
         (F::LowerAscii, []) => text.to_ascii_lowercase().into(),
         (F::UpperAscii, []) => text.to_ascii_uppercase().into(),
         (F::Trim, []) => text.trim().to_owned().into(),
-        (F::Substring, [Int(start)]) => text[position(text, *start)?..].to_owned().into(),
+        (F::Substring, [Int(start)]) => text[byte_offset(text, *start)?..].to_owned().into(),
         (F::Substring, [Int(start), Int(end)]) if start > end => {
             fail!("invalid substring range. start: {start}, end: {end}")
         }
-        (F::Substring, [Int(start), Int(end)]) => text[position(text, *start)?..position(text, *end)?]
+        (F::Substring, [Int(start), Int(end)]) => text[byte_offset(text, *start)?..byte_offset(text, *end)?]
             .to_owned()
             .into(),
         (F::Replace, [Str(old), Str(new)]) => replace(text, old, new, usize::MAX, meter)?,
@@ -69,7 +69,7 @@ fn count_limit(count: i64) -> usize {
 }
 
 /// The byte offset of the code point at `index`. The index after the last code point is valid too.
-fn position(text: &str, index: i64) -> Result<usize> {
+fn byte_offset(text: &str, index: i64) -> Result<usize> {
     let mut positions = text
         .char_indices()
         .map(|(position, _)| position)
@@ -89,13 +89,13 @@ fn index_of(function: F, text: &str, part: &str, start: Option<i64>) -> Result<i
         (_, Some(start)) if part.is_empty() => return Ok(start),
         (_, Some(start)) if start >= length => None,
         (F::IndexOf, Some(start)) => {
-            let start = position(text, start)?;
+            let start = byte_offset(text, start)?;
             text[start..].find(part).map(|found| start + found)
         }
         (_, Some(start)) => {
-            position(text, start)?;
+            byte_offset(text, start)?;
             let end = length.min(start + part.chars().count() as i64);
-            text[..position(text, end)?].rfind(part)
+            text[..byte_offset(text, end)?].rfind(part)
         }
     };
 
@@ -104,18 +104,18 @@ fn index_of(function: F, text: &str, part: &str, start: Option<i64>) -> Result<i
 
 fn replace<'a>(text: &str, old: &str, new: &str, limit: usize, meter: &mut Meter) -> Result<Value<'a>> {
     let count = text.matches(old).take(limit).count();
-    meter.work(count.saturating_mul(new.len() + 1).saturating_add(old.len()))?;
+    meter.charge_work(count.saturating_mul(new.len() + 1).saturating_add(old.len()))?;
     Ok(text.replacen(old, new, count).into())
 }
 
 fn split<'a>(text: &str, separator: &str, limit: usize, meter: &mut Meter) -> Result<Value<'a>> {
-    meter.work(separator.len())?;
+    meter.charge_work(separator.len())?;
     let mut parts = Vec::new();
     if !separator.is_empty() {
         for part in text.splitn(limit, separator) {
             push_copy(&mut parts, part, meter)?;
         }
-        return List::value(parts);
+        return List::new_value(parts);
     }
 
     for (start, c) in text.char_indices().take(limit) {
@@ -127,11 +127,11 @@ fn split<'a>(text: &str, separator: &str, limit: usize, meter: &mut Meter) -> Re
         push_copy(&mut parts, &text[start..end], meter)?;
     }
 
-    List::value(parts)
+    List::new_value(parts)
 }
 
 fn push_copy(items: &mut Vec<Value<'_>>, text: &str, meter: &mut Meter) -> Result<()> {
-    meter.work(text.len() + 48)?;
+    meter.charge_work(text.len() + 48)?;
     items.push(text.to_owned().into());
     Ok(())
 }
@@ -182,27 +182,27 @@ pub(super) fn search<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Con
             Ok(meter.charge_search(&steps, is_match)?.into())
         }
         F::Find => {
-            let first = matches(pattern, text, 1, meter)?.pop();
+            let first = find_all(pattern, text, 1, meter)?.pop();
             Ok(first.unwrap_or_else(|| "".into()))
         }
-        _ => List::value(matches(pattern, text, limit, meter)?),
+        _ => List::new_value(find_all(pattern, text, limit, meter)?),
     }
 }
 
-fn matches<'a>(pattern: &Pattern, text: &str, limit: usize, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
+fn find_all<'a>(pattern: &Pattern, text: &str, limit: usize, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
     let mut items = Vec::new();
     if limit == 0 {
         return Ok(items);
     }
 
     let mut steps = meter.search_steps();
-    let mut copied = Ok(());
-    let searched = pattern.find_each(text, &mut steps, |range| {
-        copied = push_copy(&mut items, &text[range], meter);
-        copied.is_ok() && items.len() < limit
+    let mut copy_result = Ok(());
+    let search_result = pattern.find_each(text, &mut steps, |range| {
+        copy_result = push_copy(&mut items, &text[range], meter);
+        copy_result.is_ok() && items.len() < limit
     });
 
-    meter.charge_search(&steps, searched)?;
-    copied?;
+    meter.charge_search(&steps, search_result)?;
+    copy_result?;
     Ok(items)
 }

@@ -6,7 +6,7 @@ pub(crate) fn parse_double(text: &str) -> Option<f64> {
     let magnitude = match unsigned.as_str() {
         "nan" if unsigned.len() == text.len() => return Some(f64::NAN),
         "inf" | "infinity" => f64::INFINITY,
-        _ => finite(&unsigned)?,
+        _ => parse_finite(&unsigned)?,
     };
 
     Some(if text.starts_with('-') {
@@ -16,7 +16,7 @@ pub(crate) fn parse_double(text: &str) -> Option<f64> {
     })
 }
 
-fn finite(text: &str) -> Option<f64> {
+fn parse_finite(text: &str) -> Option<f64> {
     if !text.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
         return None;
     }
@@ -25,16 +25,16 @@ fn finite(text: &str) -> Option<f64> {
         Some(digits) => {
             // An underscore may follow the prefix.
             let digits = digits.strip_prefix('_').unwrap_or(digits);
-            hexadecimal(&without_underscores(digits, 16)?)?
+            parse_hexadecimal(&strip_underscores(digits, 16)?)?
         }
-        None => without_underscores(text, 10)?.parse().ok()?,
+        None => strip_underscores(text, 10)?.parse().ok()?,
     };
 
     if value.is_finite() { Some(value) } else { None }
 }
 
 /// Each underscore must separate two digits.
-fn without_underscores(text: &str, radix: u32) -> Option<String> {
+fn strip_underscores(text: &str, radix: u32) -> Option<String> {
     for (position, _) in text.match_indices('_') {
         let before = text[..position].chars().next_back()?;
         let after = text[position + 1..].chars().next()?;
@@ -47,7 +47,7 @@ fn without_underscores(text: &str, radix: u32) -> Option<String> {
 }
 
 /// As in `1.8p-2`. The exponent is required, and is a power of two.
-fn hexadecimal(text: &str) -> Option<f64> {
+fn parse_hexadecimal(text: &str) -> Option<f64> {
     let (digits, exponent) = text.split_once('p')?;
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     if whole.is_empty() && fraction.is_empty() {

@@ -9,7 +9,7 @@ use super::error::ScalarError;
 /// Kubernetes has no limit, and spends minutes on `1e2000000000`.
 const DIGITS_MAX: usize = 1000;
 /// The decimal places that a quantity has.
-const PLACES: usize = 9;
+const DECIMAL_PLACES: usize = 9;
 
 #[derive(Clone, Debug)]
 pub struct Quantity {
@@ -23,7 +23,7 @@ pub struct Quantity {
 impl Quantity {
     pub(crate) fn from_integer(value: i64) -> Self {
         let mut quantity = Self::new(value < 0, &value.unsigned_abs().to_string(), Some(0));
-        quantity.shift(PLACES as i64);
+        quantity.shift(DECIMAL_PLACES as i64);
         quantity
     }
 
@@ -34,30 +34,30 @@ impl Quantity {
 
         let parts = QuantityParts::parse(text).map_err(|error| error.to_string())?;
         let QuantityParts { whole, fraction, .. } = parts;
-        let tens = parts.decimal_exponent();
-        let kibis = parts.binary_exponent() as usize / 10;
+        let decimal_exponent = parts.decimal_exponent();
+        let kibi_exponent = parts.binary_exponent() as usize / 10;
 
         let length = whole.len().max(1) + fraction.len();
-        if length.saturating_add(tens.max(0) as usize) > DIGITS_MAX {
+        if length.saturating_add(decimal_exponent.max(0) as usize) > DIGITS_MAX {
             return Err("quantity has too many digits".into());
         }
 
-        let scale = tens - fraction.len() as i64;
-        let is_compact = match kibis {
-            0 => length <= 18 && scale >= -(PLACES as i64),
-            _ => fraction.is_empty() && length + 3 * kibis <= 14,
+        let scale = decimal_exponent - fraction.len() as i64;
+        let is_compact = match kibi_exponent {
+            0 => length <= 18 && scale >= -(DECIMAL_PLACES as i64),
+            _ => fraction.is_empty() && length + 3 * kibi_exponent <= 14,
         };
 
         let compact_scale = if is_compact { Some(scale as i32) } else { None };
 
         let mut quantity = Self::new(parts.negative, &format!("{whole}{fraction}"), compact_scale);
-        for _ in 0..kibis * 10 {
+        for _ in 0..kibi_exponent * 10 {
             quantity.digits = add(&quantity.digits, &quantity.digits, 1);
         }
-        quantity.shift(scale + PLACES as i64);
+        quantity.shift(scale + DECIMAL_PLACES as i64);
 
         let binary_max = Self::from_integer(i64::MAX).digits;
-        if kibis > 0 && compare(&quantity.digits, &binary_max).is_gt() {
+        if kibi_exponent > 0 && compare(&quantity.digits, &binary_max).is_gt() {
             quantity.digits = binary_max;
         }
 
@@ -112,8 +112,8 @@ impl Quantity {
         }
     }
 
-    pub(crate) fn plus(&self, other: &Self, is_subtracted: bool) -> Self {
-        let other_is_negative = other.is_negative != is_subtracted;
+    pub(crate) fn plus(&self, other: &Self, negate_other: bool) -> Self {
+        let other_is_negative = other.is_negative != negate_other;
         let direction = if self.is_negative == other_is_negative {
             1
         } else {
@@ -160,7 +160,7 @@ impl Quantity {
 
     pub(crate) fn as_float(&self) -> f64 {
         // Kubernetes multiplies in floating point, so that 0.3 becomes 0.30000000000000004.
-        let scale = self.scale.unwrap_or(-(PLACES as i32));
+        let scale = self.scale.unwrap_or(-(DECIMAL_PLACES as i32));
         let mantissa: f64 = self.mantissa(scale).parse().unwrap_or(f64::NAN);
         let power: f64 = format!("1e{scale}").parse().unwrap_or(f64::NAN);
         mantissa * power
@@ -168,7 +168,7 @@ impl Quantity {
 
     /// The signed digits of the value divided by ten to the power of `scale`, without a fraction.
     fn mantissa(&self, scale: i32) -> String {
-        let dropped = (scale + PLACES as i32) as usize;
+        let dropped = (scale + DECIMAL_PLACES as i32) as usize;
         let mut text = String::from(if self.sign() < 0 { "-0" } else { "0" });
         for digit in self.digits.iter().skip(dropped).rev() {
             text.push(char::from(b'0' + digit));

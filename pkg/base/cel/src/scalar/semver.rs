@@ -34,9 +34,9 @@ impl Semver {
         let (patch, prerelease) = split_suffix(rest, '-');
 
         let numbers = [
-            number(major, "Major")?,
-            number(minor, "Minor")?,
-            number(patch, "Patch")?,
+            parse_number(major, "Major")?,
+            parse_number(minor, "Minor")?,
+            parse_number(patch, "Patch")?,
         ];
 
         if let Some(prerelease) = prerelease {
@@ -115,7 +115,7 @@ fn check_prerelease(prerelease: &str) -> Result<(), ScalarError> {
                     format!("Numeric PreRelease version must not contain leading zeroes {part}").into(),
                 );
             }
-            number(part, "Prerelease")?;
+            parse_number(part, "Prerelease")?;
         }
     }
 
@@ -140,7 +140,7 @@ fn is_identifier(part: &str) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-fn number(text: &str, name: &str) -> Result<u64, ScalarError> {
+fn parse_number(text: &str, name: &str) -> Result<u64, ScalarError> {
     if !text.is_empty() && !is_digits(text) {
         let name = name.to_ascii_lowercase();
         return Err(format!("Invalid character(s) found in {name} number {}", quote(text)).into());

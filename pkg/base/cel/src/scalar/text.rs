@@ -57,24 +57,24 @@ pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 /// A part of a template.
-pub(crate) enum Piece<'t> {
+pub(crate) enum Segment<'t> {
     Text(&'t str),
     /// A verb, such as the `f` of `%.2f`, and its precision.
     Clause(char, usize),
 }
 
 /// Consumes the first piece of a template. The template must not be empty.
-pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, ScalarError> {
+pub(crate) fn next_segment<'t>(rest: &mut &'t str) -> Result<Segment<'t>, ScalarError> {
     const PREFIX: &str = "could not parse formatting clause";
 
     let Some(mut clause) = rest.strip_prefix('%') else {
         let (text, after) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
         *rest = after;
-        return Ok(Piece::Text(text));
+        return Ok(Segment::Text(text));
     };
     if let Some(after) = clause.strip_prefix('%') {
         *rest = after;
-        return Ok(Piece::Text("%"));
+        return Ok(Segment::Text("%"));
     }
 
     let mut precision = 6;
@@ -87,7 +87,7 @@ pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, ScalarErro
         None => Err("unexpected end of string".into()),
         Some(verb @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
             *rest = &clause[1..];
-            Ok(Piece::Clause(verb, precision))
+            Ok(Segment::Clause(verb, precision))
         }
         Some(other) => Err(format!("{PREFIX}: unrecognized formatting clause \"{other}\"").into()),
     }

@@ -9,7 +9,7 @@ use jiff::civil::{Date, DateTime, Time};
 pub(crate) const SECOND: i64 = 1_000_000_000;
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The years 1 to 9999. The last day is beyond the range of `jiff::Timestamp`.
-const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
+const SECONDS_RANGE: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 /// An instant, and the offset with which it was written.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,7 @@ pub struct Timestamp {
 
 impl Timestamp {
     pub(crate) fn from_seconds(seconds: i64) -> Option<Self> {
-        if !SECONDS.contains(&seconds) {
+        if !SECONDS_RANGE.contains(&seconds) {
             return None;
         }
 
@@ -36,7 +36,7 @@ impl Timestamp {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (date, time) = text.split_once('T')?;
         let (clock, rest) = time.split_at_checked(8)?;
-        let [hour, minute, second] = numbers(clock, ':', [2, 2, 2])?;
+        let [hour, minute, second] = parse_numbers(clock, ':', [2, 2, 2])?;
         let clock = Time::new(hour as i8, minute as i8, second as i8, 0).ok()?;
         let local = parse_date(date)?.to_datetime(clock);
 
@@ -113,7 +113,7 @@ fn parse_offset(zone: &str) -> Option<i32> {
         _ => return None,
     };
 
-    let [hours, minutes] = numbers(offset, ':', [2, 2])?;
+    let [hours, minutes] = parse_numbers(offset, ':', [2, 2])?;
     if hours > 24 || minutes > 60 {
         return None;
     }
@@ -122,7 +122,7 @@ fn parse_offset(zone: &str) -> Option<i32> {
 }
 
 pub(super) fn parse_date(text: &str) -> Option<Date> {
-    let [year, month, day] = numbers(text, '-', [4, 2, 2])?;
+    let [year, month, day] = parse_numbers(text, '-', [4, 2, 2])?;
     Date::new(year as i16, month as i8, day as i8).ok()
 }
 
@@ -131,7 +131,7 @@ pub(super) fn is_digits(text: &str) -> bool {
 }
 
 /// Reads separated numbers of fixed widths.
-fn numbers<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> Option<[i32; N]> {
+fn parse_numbers<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> Option<[i32; N]> {
     let mut parts = text.splitn(N, separator);
     let mut numbers = [0; N];
     for (number, width) in numbers.iter_mut().zip(widths) {

@@ -94,7 +94,7 @@ impl Url {
             {
                 return Err("net/url: invalid userinfo".into());
             }
-            url.user = lossy(&unescape(user)?);
+            url.user = to_string_lossy(&unescape(user)?);
         }
 
         unescape(path)?;
@@ -183,7 +183,7 @@ fn parse_host(host: &str) -> Result<String, ScalarError> {
         return Err(format!("invalid port {} after host", quote(port)).into());
     }
 
-    let decoded = lossy(&unescape(host)?);
+    let decoded = to_string_lossy(&unescape(host)?);
     for (index, byte) in host.bytes().enumerate() {
         // Only `%` itself and bytes beyond ASCII may be escaped.
         if byte == b'%'
@@ -215,13 +215,13 @@ fn is_alphanumeric_or(byte: u8, symbols: &str) -> bool {
     byte.is_ascii_alphanumeric() || symbols.as_bytes().contains(&byte)
 }
 
-fn lossy(bytes: &[u8]) -> String {
+fn to_string_lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn unescape_query(text: &str) -> Option<String> {
     let bytes = unescape(&text.replace('+', " ")).ok()?;
-    Some(lossy(&bytes))
+    Some(to_string_lossy(&bytes))
 }
 
 fn unescape(text: &str) -> Result<Vec<u8>, ScalarError> {
@@ -235,7 +235,7 @@ fn unescape(text: &str) -> Result<Vec<u8>, ScalarError> {
         }
 
         let Some(byte) = hex_byte(after) else {
-            let escape = lossy(&rest[..rest.len().min(3)]);
+            let escape = to_string_lossy(&rest[..rest.len().min(3)]);
             return Err(format!("invalid URL escape {}", quote(&escape)).into());
         };
         decoded.push(byte);

@@ -6,7 +6,7 @@ use super::tree::Literal;
 use crate::error::Issue;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Class {
+pub(super) enum TokenKind {
     Identifier,
     /// An operator, a bracket or `in`.
     Symbol,
@@ -18,7 +18,7 @@ pub(super) enum Class {
 
 #[derive(Clone, Debug)]
 pub(super) struct Token<'s> {
-    pub(super) class: Class,
+    pub(super) kind: TokenKind,
     pub(super) text: &'s str,
     pub(super) offset: u32,
 }
@@ -43,9 +43,9 @@ impl fmt::Display for TokenError<'_> {
 }
 
 /// The class of a token and its length in bytes.
-type Scanned<'s> = Result<(Class, usize), TokenError<'s>>;
+type ScanResult<'s> = Result<(TokenKind, usize), TokenError<'s>>;
 
-/// The last token is [`Class::End`].
+/// The last token is [`TokenKind::End`].
 pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
     let mut tokens = Vec::new();
     let mut rest = source;
@@ -59,19 +59,19 @@ pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
 
         if rest.is_empty() {
             tokens.push(Token {
-                class: Class::End,
+                kind: TokenKind::End,
                 text: "<EOF>",
                 offset,
             });
             return Ok(tokens);
         }
 
-        let (class, length) = token(rest).map_err(|error| Issue {
+        let (kind, length) = scan_token(rest).map_err(|error| Issue {
             offset,
             message: error.to_string(),
         })?;
         tokens.push(Token {
-            class,
+            kind,
             text: &rest[..length],
             offset,
         });
@@ -79,10 +79,10 @@ pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
     }
 }
 
-fn token(rest: &str) -> Scanned<'_> {
+fn scan_token(rest: &str) -> ScanResult<'_> {
     let after_point = rest.strip_prefix('.').unwrap_or(rest);
     if after_point.starts_with(|c: char| c.is_ascii_digit()) {
-        return number(rest);
+        return scan_number(rest);
     }
 
     let word = &rest[..span(rest, 0, |byte| byte.is_ascii_alphanumeric() || *byte == b'_')];
@@ -91,33 +91,33 @@ fn token(rest: &str) -> Scanned<'_> {
             .iter()
             .any(|prefix| prefix.eq_ignore_ascii_case(word))
     {
-        return quoted(rest, word);
+        return scan_string(rest, word);
     }
 
-    let class = match word {
-        "" => return symbol(rest),
-        "true" | "false" => Class::Literal(Literal::Bool(word == "true")),
-        "null" => Class::Literal(Literal::Null),
-        "in" => Class::Symbol,
-        _ => Class::Identifier,
+    let kind = match word {
+        "" => return scan_symbol(rest),
+        "true" | "false" => TokenKind::Literal(Literal::Bool(word == "true")),
+        "null" => TokenKind::Literal(Literal::Null),
+        "in" => TokenKind::Symbol,
+        _ => TokenKind::Identifier,
     };
 
-    Ok((class, word.len()))
+    Ok((kind, word.len()))
 }
 
-fn symbol(rest: &str) -> Scanned<'_> {
+fn scan_symbol(rest: &str) -> ScanResult<'_> {
     if ["==", "!=", "<=", ">=", "&&", "||"]
         .iter()
         .any(|symbol| rest.starts_with(symbol))
     {
-        return Ok((Class::Symbol, 2));
+        return Ok((TokenKind::Symbol, 2));
     }
     if rest.starts_with(|c| "<>[]{}().,-!?:+*/%".contains(c)) {
-        return Ok((Class::Symbol, 1));
+        return Ok((TokenKind::Symbol, 1));
     }
 
-    let shown = if rest.starts_with(['=', '&', '|']) { 2 } else { 1 };
-    let end = rest.chars().take(shown).map(char::len_utf8).sum();
+    let char_count = if rest.starts_with(['=', '&', '|']) { 2 } else { 1 };
+    let end = rest.chars().take(char_count).map(char::len_utf8).sum();
     Err(TokenError::Unrecognized(&rest[..end]))
 }
 
@@ -131,7 +131,7 @@ fn span(text: &str, start: usize, accept: fn(&u8) -> bool) -> usize {
     start + text.bytes().skip(start).take_while(accept).count()
 }
 
-fn number(rest: &str) -> Scanned<'_> {
+fn scan_number(rest: &str) -> ScanResult<'_> {
     let is_hex = rest.starts_with("0x") && byte_at(rest, 2).is_ascii_hexdigit();
     let (digits, radix) = if is_hex {
         (2..span(rest, 2, u8::is_ascii_hexdigit), 16)
@@ -154,7 +154,7 @@ fn number(rest: &str) -> Scanned<'_> {
 
     if end > digits.end {
         return match rest[..end].parse::<f64>() {
-            Ok(value) if value.is_finite() => Ok((Class::Literal(Literal::Double(value)), end)),
+            Ok(value) if value.is_finite() => Ok((TokenKind::Literal(Literal::Double(value)), end)),
             _ => Err(TokenError::InvalidLiteral("double")),
         };
     }
@@ -162,14 +162,14 @@ fn number(rest: &str) -> Scanned<'_> {
     let value = u64::from_str_radix(&rest[digits], radix);
     if matches!(byte_at(rest, end), b'u' | b'U') {
         let value = value.map_err(|_| TokenError::InvalidLiteral("uint"))?;
-        Ok((Class::Literal(Literal::Uint(value)), end + 1))
+        Ok((TokenKind::Literal(Literal::Uint(value)), end + 1))
     } else {
         let value = value.map_err(|_| TokenError::InvalidLiteral("int"))?;
-        Ok((Class::Integer(value), end))
+        Ok((TokenKind::Integer(value), end))
     }
 }
 
-fn quoted<'s>(source: &'s str, prefix: &str) -> Scanned<'s> {
+fn scan_string<'s>(source: &'s str, prefix: &str) -> ScanResult<'s> {
     let is_raw = prefix.contains(['r', 'R']);
     let is_bytes = prefix.contains(['b', 'B']);
     let after = &source[prefix.len()..];
@@ -214,7 +214,7 @@ fn quoted<'s>(source: &'s str, prefix: &str) -> Scanned<'s> {
     };
     let length = source.len() - rest.len() + delimiter.len();
 
-    Ok((Class::Literal(literal), length))
+    Ok((TokenKind::Literal(literal), length))
 }
 
 /// Decodes the escape sequence after a backslash. Returns the character and the length of the sequence.

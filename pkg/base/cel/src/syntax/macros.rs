@@ -23,7 +23,7 @@ pub(super) fn expand(
     offset: u32,
     mut operands: Vec<Expr>,
 ) -> Result<Expr, Issue> {
-    let (found, variables) = match (is_member, name, operands.len()) {
+    let (macro_kind, variables) = match (is_member, name, operands.len()) {
         (false, "has", 1) => return has(offset, operands),
         (true, "all", count @ (3 | 4)) => (Macro::All, count - 2),
         (true, "exists", count @ (3 | 4)) => (Macro::Exists, count - 2),
@@ -52,7 +52,7 @@ pub(super) fn expand(
 
     let mut names: Vec<Box<str>> = Vec::new();
     for variable in operands.drain(1..=variables) {
-        let message = match (variable.kind, found) {
+        let message = match (variable.kind, macro_kind) {
             (Kind::Name(name), _) if names.contains(&name) => format!("duplicate variable name: {name}"),
             (Kind::Name(name), _) if &*name == "__result__" => {
                 "iteration variable overwrites accumulator variable".into()
@@ -72,7 +72,7 @@ pub(super) fn expand(
     }
 
     let builder = Builder { offset, names };
-    match found {
+    match macro_kind {
         Macro::MapOptional { is_flat } => Expr::new(
             Kind::MapOptional {
                 name: builder.names[0].clone(),
@@ -85,7 +85,7 @@ pub(super) fn expand(
             let range = operands.remove(0);
             let body = operands.remove(operands.len() - 1);
             let filter = operands.pop();
-            builder.iteration(found, range, filter, body)
+            builder.comprehension(macro_kind, range, filter, body)
         }
     }
 }
@@ -111,9 +111,9 @@ struct Builder {
 }
 
 impl Builder {
-    fn iteration(
+    fn comprehension(
         &self,
-        found: Macro,
+        macro_kind: Macro,
         range: Expr,
         mut filter: Option<Expr>,
         body: Expr,
@@ -121,22 +121,22 @@ impl Builder {
         let mut condition = self.literal(Literal::Bool(true));
         let mut result = self.accumulator();
 
-        let (initial, mut step) = match found {
+        let (initial, mut step) = match macro_kind {
             Macro::All | Macro::Exists => {
-                let decisive = found == Macro::Exists;
-                let undecided = if decisive {
+                let short_circuit = macro_kind == Macro::Exists;
+                let should_continue = if short_circuit {
                     self.apply("!_", vec![self.accumulator()])?
                 } else {
                     self.accumulator()
                 };
-                condition = self.apply("@not_strictly_false", vec![undecided])?;
+                condition = self.apply("@not_strictly_false", vec![should_continue])?;
 
                 let step = Expr::new(
-                    Kind::Logical { decisive },
+                    Kind::Logical { short_circuit },
                     self.offset,
                     vec![self.accumulator(), body],
                 )?;
-                (self.literal(Literal::Bool(!decisive)), step)
+                (self.literal(Literal::Bool(!short_circuit)), step)
             }
             Macro::ExistsOne => {
                 filter = Some(body);
@@ -180,7 +180,7 @@ impl Builder {
 
     fn sort_by(&self, list: Expr, key: Expr) -> Result<Expr, Issue> {
         const INPUT: &str = "@input";
-        let keys = self.iteration(Macro::ToList, self.name(INPUT), None, key)?;
+        let keys = self.comprehension(Macro::ToList, self.name(INPUT), None, key)?;
         let function = Kind::Apply {
             name: "@sortByAssociatedKeys".into(),
             is_member: true,

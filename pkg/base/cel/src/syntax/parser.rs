@@ -1,6 +1,6 @@
 //! A recursive-descent parser. It stops at the first error, whose text follows that of cel-go's ANTLR parser.
 
-use super::lexer::{Class, Token, tokenize};
+use super::lexer::{Token, TokenKind, tokenize};
 use super::macros;
 use super::tree::{Expr, HEIGHT_MAX, Initializer, Kind, Literal, Message, Selection};
 use crate::error::{CompileError, Issue};
@@ -13,7 +13,7 @@ const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', N
                        BYTES, IDENTIFIER}";
 
 /// Boxed, because each level of nesting has several frames with many such temporaries.
-type Parsed = Result<Box<Expr>, Issue>;
+type ParseResult = Result<Box<Expr>, Issue>;
 
 pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
     let length = source.chars().count();
@@ -41,7 +41,7 @@ struct Parser<'s> {
     depth: u8,
 }
 
-fn node(kind: Kind, offset: u32, operands: Vec<Expr>) -> Parsed {
+fn node(kind: Kind, offset: u32, operands: Vec<Expr>) -> ParseResult {
     Expr::new(kind, offset, operands).map(Box::new)
 }
 
@@ -58,16 +58,16 @@ fn precedence(symbol: &str) -> Option<u8> {
 
 #[expect(clippy::boxed_local, reason = "see `Parsed`")]
 impl<'s> Parser<'s> {
-    fn parse_to_end(&mut self) -> Parsed {
+    fn parse_to_end(&mut self) -> ParseResult {
         let root = self.expression()?;
-        match self.peek(0).class {
-            Class::End => Ok(root),
-            _ if self.peek(1).class == Class::End => Err(self.unexpected("extraneous", "<EOF>")),
+        match self.peek(0).kind {
+            TokenKind::End => Ok(root),
+            _ if self.peek(1).kind == TokenKind::End => Err(self.unexpected("extraneous", "<EOF>")),
             _ => Err(self.unexpected("mismatched", "<EOF>")),
         }
     }
 
-    fn expression(&mut self) -> Parsed {
+    fn expression(&mut self) -> ParseResult {
         self.descend()?;
         let mut result = self.binary(1)?;
         if self.peek(0).text == "?" {
@@ -86,15 +86,15 @@ impl<'s> Parser<'s> {
         Ok(())
     }
 
-    fn conditional(&mut self, condition: Box<Expr>) -> Parsed {
+    fn conditional(&mut self, condition: Box<Expr>) -> ParseResult {
         let offset = self.advance();
-        let chosen = self.binary(1)?;
+        let if_true = self.binary(1)?;
         self.expect(":")?;
-        let otherwise = self.expression()?;
-        Expr::apply("_?_:_", offset, vec![*condition, *chosen, *otherwise]).map(Box::new)
+        let if_false = self.expression()?;
+        Expr::apply("_?_:_", offset, vec![*condition, *if_true, *if_false]).map(Box::new)
     }
 
-    fn binary(&mut self, precedence_min: u8) -> Parsed {
+    fn binary(&mut self, precedence_min: u8) -> ParseResult {
         let mut left = self.unary()?;
         while let Some(level) = precedence(self.peek(0).text)
             && level >= precedence_min
@@ -108,12 +108,12 @@ impl<'s> Parser<'s> {
     }
 
     /// A chain of `&&` or `||` becomes one node, so that its length is not limited.
-    fn operation(&mut self, left: Box<Expr>, level: u8) -> Parsed {
+    fn operation(&mut self, left: Box<Expr>, level: u8) -> ParseResult {
         let symbol = self.peek(0).text;
         let offset = self.advance();
         let kind = match symbol {
             "&&" | "||" => Kind::Logical {
-                decisive: symbol == "||",
+                short_circuit: symbol == "||",
             },
             "in" => Kind::Apply {
                 name: "@in".into(),
@@ -134,7 +134,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    fn unary(&mut self) -> Parsed {
+    fn unary(&mut self) -> ParseResult {
         let symbol = self.peek(0).text;
         let offset = self.peek(0).offset;
         let mut is_negated = false;
@@ -161,14 +161,14 @@ impl<'s> Parser<'s> {
         Expr::apply(function, offset, vec![*operand]).map(Box::new)
     }
 
-    fn member(&mut self, operand: Box<Expr>) -> Parsed {
+    fn member(&mut self, operand: Box<Expr>) -> ParseResult {
         let offset = self.advance();
         let selection = if self.accept("?") {
             Selection::Optional
         } else {
             Selection::Required
         };
-        if self.peek(0).class != Class::Identifier {
+        if self.peek(0).kind != TokenKind::Identifier {
             let text = self.peek(0).text.replace("<EOF>", "");
             return Err(self.issue(format!("Syntax error: no viable alternative at input '.{text}'")));
         }
@@ -182,7 +182,7 @@ impl<'s> Parser<'s> {
         node(Kind::Select(name.into(), selection), offset, vec![*operand])
     }
 
-    fn index(&mut self, operand: Box<Expr>) -> Parsed {
+    fn index(&mut self, operand: Box<Expr>) -> ParseResult {
         let offset = self.advance();
         let function = if self.accept("?") { "_[?_]" } else { "_[_]" };
         let index = self.expression()?;
@@ -191,7 +191,7 @@ impl<'s> Parser<'s> {
     }
 
     /// Parses the arguments of a call. `operands` already contains the receiver, if there is one.
-    fn call(&mut self, name: &str, mut operands: Vec<Expr>) -> Parsed {
+    fn call(&mut self, name: &str, mut operands: Vec<Expr>) -> ParseResult {
         let is_member = !operands.is_empty();
         let offset = self.advance();
         let mut has_more = self.peek(0).text != ")";
@@ -204,7 +204,7 @@ impl<'s> Parser<'s> {
         macros::expand(name, is_member, offset, operands).map(Box::new)
     }
 
-    fn primary(&mut self) -> Parsed {
+    fn primary(&mut self) -> ParseResult {
         match self.peek(0).text {
             "(" => {
                 self.advance();
@@ -214,12 +214,12 @@ impl<'s> Parser<'s> {
             }
             "[" => self.aggregate("]"),
             "{" => self.aggregate("}"),
-            text if text == "." || self.peek(0).class == Class::Identifier => self.name(),
+            text if text == "." || self.peek(0).kind == TokenKind::Identifier => self.name(),
             _ => self.literal(),
         }
     }
 
-    fn aggregate(&mut self, closing: &str) -> Parsed {
+    fn aggregate(&mut self, closing: &str) -> ParseResult {
         let is_map = closing == "}";
         let offset = self.advance();
         let mut operands = Vec::new();
@@ -252,10 +252,10 @@ impl<'s> Parser<'s> {
         node(kind, offset, operands)
     }
 
-    fn name(&mut self) -> Parsed {
+    fn name(&mut self) -> ParseResult {
         // A leading dot selects the root scope, which is the only one.
         self.accept(".");
-        if self.peek(0).class != Class::Identifier {
+        if self.peek(0).kind != TokenKind::Identifier {
             return Err(self.unexpected("mismatched", "IDENTIFIER"));
         }
 
@@ -265,7 +265,7 @@ impl<'s> Parser<'s> {
         }
 
         let mut length = 1;
-        while self.peek(length).text == "." && self.peek(length + 1).class == Class::Identifier {
+        while self.peek(length).text == "." && self.peek(length + 1).kind == TokenKind::Identifier {
             length += 2;
         }
         if self.peek(length).text == "{" {
@@ -279,7 +279,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    fn message(&mut self, name_tokens: usize) -> Parsed {
+    fn message(&mut self, name_tokens: usize) -> ParseResult {
         let name: String = (0..name_tokens).map(|index| self.peek(index).text).collect();
         self.position += name_tokens;
         let offset = self.advance();
@@ -308,7 +308,7 @@ impl<'s> Parser<'s> {
     /// Parses a field of a message up to its value.
     fn initializer(&mut self) -> Result<Initializer, Issue> {
         let is_optional = self.accept("?");
-        if self.peek(0).class != Class::Identifier {
+        if self.peek(0).kind != TokenKind::Identifier {
             return Err(self.unexpected("mismatched", "{'}', ',', '?', IDENTIFIER, ESC_IDENTIFIER}"));
         }
 
@@ -324,7 +324,7 @@ impl<'s> Parser<'s> {
         })
     }
 
-    fn literal(&mut self) -> Parsed {
+    fn literal(&mut self) -> ParseResult {
         let offset = self.peek(0).offset;
         let is_negative = self.is_negative_number();
         if is_negative {
@@ -332,8 +332,8 @@ impl<'s> Parser<'s> {
         }
         let sign: i8 = if is_negative { -1 } else { 1 };
 
-        let literal = match &self.peek(0).class {
-            Class::Integer(magnitude) => match i64::try_from(i128::from(*magnitude) * i128::from(sign)) {
+        let literal = match &self.peek(0).kind {
+            TokenKind::Integer(magnitude) => match i64::try_from(i128::from(*magnitude) * i128::from(sign)) {
                 Ok(value) => Literal::Int(value),
                 Err(_) => {
                     return Err(Issue {
@@ -342,14 +342,14 @@ impl<'s> Parser<'s> {
                     });
                 }
             },
-            Class::Literal(Literal::Double(value)) => Literal::Double(value * f64::from(sign)),
-            Class::Literal(literal) => literal.clone(),
+            TokenKind::Literal(Literal::Double(value)) => Literal::Double(value * f64::from(sign)),
+            TokenKind::Literal(literal) => literal.clone(),
             _ => {
                 let next = self.peek(1);
                 let is_operand =
-                    !matches!(next.class, Class::Symbol | Class::End) || "[{(.-!".contains(next.text);
-                let adjective = if is_operand { "extraneous" } else { "mismatched" };
-                return Err(self.unexpected(adjective, OPERAND));
+                    !matches!(next.kind, TokenKind::Symbol | TokenKind::End) || "[{(.-!".contains(next.text);
+                let problem = if is_operand { "extraneous" } else { "mismatched" };
+                return Err(self.unexpected(problem, OPERAND));
             }
         };
 
@@ -360,8 +360,8 @@ impl<'s> Parser<'s> {
     fn is_negative_number(&self) -> bool {
         self.peek(0).text == "-"
             && matches!(
-                self.peek(1).class,
-                Class::Integer(_) | Class::Literal(Literal::Double(_))
+                self.peek(1).kind,
+                TokenKind::Integer(_) | TokenKind::Literal(Literal::Double(_))
             )
     }
 
@@ -389,16 +389,18 @@ impl<'s> Parser<'s> {
             return Ok(());
         }
 
-        Err(match self.peek(0).class {
-            Class::End if symbol != ":" => self.issue(format!("Syntax error: missing '{symbol}' at '<EOF>'")),
+        Err(match self.peek(0).kind {
+            TokenKind::End if symbol != ":" => {
+                self.issue(format!("Syntax error: missing '{symbol}' at '<EOF>'"))
+            }
             _ if self.peek(1).text == symbol => self.unexpected("extraneous", &format!("'{symbol}'")),
             _ => self.unexpected("mismatched", &format!("'{symbol}'")),
         })
     }
 
-    fn unexpected(&self, adjective: &str, expected: &str) -> Issue {
+    fn unexpected(&self, problem: &str, expected: &str) -> Issue {
         self.issue(format!(
-            "Syntax error: {adjective} input '{}' expecting {expected}",
+            "Syntax error: {problem} input '{}' expecting {expected}",
             self.peek(0).text
         ))
     }

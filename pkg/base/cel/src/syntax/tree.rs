@@ -24,7 +24,7 @@ pub(crate) struct Expr {
     /// run time. Set by the checker.
     pub(crate) is_constant: bool,
     /// Set by the checker.
-    pub(crate) checked: Type,
+    pub(crate) ty: Type,
 }
 
 #[derive(Debug)]
@@ -42,10 +42,10 @@ pub(crate) enum Kind {
         is_member: bool,
     },
     Call(Box<Call>),
-    /// `&&` or `||` of any number of operands. An operand with the `decisive` value determines the result: it is
+    /// `&&` or `||` of any number of operands. An operand with the `short_circuit` value determines the result: it is
     /// true for `||`.
     Logical {
-        decisive: bool,
+        short_circuit: bool,
     },
     /// A list literal. Each flag is whether the item is marked with `?`.
     List(Box<[bool]>),
@@ -127,7 +127,7 @@ impl Expr {
             offset,
             height: 0,
             is_constant: false,
-            checked: Type::Error,
+            ty: Type::Error,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::types::ListKind;
 
 /// Values of different types are unequal, except for numbers.
 pub(crate) fn equal<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<bool> {
-    meter.step()?;
+    meter.charge_step()?;
     Ok(match (left, right) {
         (Value::Null, Value::Null) | (Value::Optional(None), Value::Optional(None)) => true,
         (Value::Type(left), Value::Type(right)) => left == right,
@@ -20,7 +20,7 @@ pub(crate) fn equal<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) 
         (Value::List(left), Value::List(right)) => equal_lists(left, right, meter)?,
         (Value::Map(left), Value::Map(right)) => equal_maps(left, right, meter)?,
         (Value::Extension(left), Value::Extension(right)) => {
-            meter.work(left.bytes().min(right.bytes()))?;
+            meter.charge_work(left.bytes().min(right.bytes()))?;
             equal_extensions(left, right)?
         }
         _ => partial_order(left, right, meter)? == Some(Ordering::Equal),
@@ -40,7 +40,7 @@ fn is_nan(value: &Value<'_>) -> bool {
 }
 
 fn order_bytes(left: &[u8], right: &[u8], meter: &mut Meter) -> Result<Ordering> {
-    meter.scan(left.len().min(right.len()))?;
+    meter.charge_scan(left.len().min(right.len()))?;
     Ok(left.cmp(right))
 }
 
@@ -99,15 +99,15 @@ fn equal_lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Resu
 
     let unordered = match left.kind() {
         ListKind::Atomic => None,
-        _ => Some(Indexed::new(left, meter)?),
+        _ => Some(ItemIndex::new(left, meter)?),
     };
 
     for position in 0..right.len() {
         let item = right.get(position, meter)?;
         let counterpart = match &unordered {
             None => left.get(position, meter)?,
-            Some(indexed) => match indexed.find(&item, meter)? {
-                Some(found) => indexed.items[found].clone(),
+            Some(index) => match index.find(&item, meter)? {
+                Some(found) => index.items[found].clone(),
                 None => return Ok(false),
             },
         };
@@ -129,40 +129,40 @@ pub(crate) fn concatenate<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Met
         return List::build(items, left.kind());
     }
 
-    let mut indexed = Indexed::new(left, meter)?;
+    let mut index = ItemIndex::new(left, meter)?;
     for item in added {
-        match indexed.find(&item, meter)? {
-            Some(position) => indexed.items[position] = item,
-            None => indexed.push(item, meter)?,
+        match index.find(&item, meter)? {
+            Some(position) => index.items[position] = item,
+            None => index.push(item, meter)?,
         }
     }
 
-    List::build(indexed.items, left.kind())
+    List::build(index.items, left.kind())
 }
 
 /// The items of a set or map list, which can be found by their identity: the item itself, or its key properties.
-struct Indexed<'a> {
+struct ItemIndex<'a> {
     kind: &'a ListKind,
     items: Vec<Value<'a>>,
     by_hash: BTreeMap<u64, Vec<usize>>,
 }
 
-impl<'a> Indexed<'a> {
+impl<'a> ItemIndex<'a> {
     fn new(list: &List<'a>, meter: &mut Meter) -> Result<Self> {
-        let mut indexed = Self {
+        let mut index = Self {
             kind: list.kind(),
             items: Vec::new(),
             by_hash: BTreeMap::new(),
         };
         for item in list.to_vec(meter)? {
-            indexed.push(item, meter)?;
+            index.push(item, meter)?;
         }
 
-        Ok(indexed)
+        Ok(index)
     }
 
     fn push(&mut self, item: Value<'a>, meter: &mut Meter) -> Result<()> {
-        meter.items(2)?;
+        meter.charge_items(2)?;
         let hash = hash(&self.identity(&item, meter)?, meter)?;
         self.by_hash.entry(hash).or_default().push(self.items.len());
         self.items.push(item);
@@ -198,7 +198,7 @@ impl<'a> Indexed<'a> {
 
         let mut identity = Vec::new();
         for key in keys.iter() {
-            meter.step()?;
+            meter.charge_step()?;
             identity.push(object.property(key, meter)?.unwrap_or(Value::Null));
         }
 

@@ -70,7 +70,7 @@ impl<'a> Value<'a> {
             Type::Bytes | Type::Duration | Type::Timestamp
         ) && let Json::String(text) = json
         {
-            meter.work(text.len())?;
+            meter.charge_work(text.len())?;
         }
         Self::typed(json, declared)
     }

@@ -16,10 +16,10 @@ pub struct List<'a>(Storage<'a>);
 enum Storage<'a> {
     /// The type is that of the whole list, not of its items.
     Json(&'a [Json], &'a Type),
-    Built(Rc<Built<'a>>),
+    Owned(Rc<OwnedList<'a>>),
 }
 
-struct Built<'a> {
+struct OwnedList<'a> {
     items: Vec<Value<'a>>,
     kind: &'a ListKind,
     depth: u8,
@@ -29,7 +29,7 @@ impl<'a> List<'a> {
     pub fn len(&self) -> usize {
         match &self.0 {
             Storage::Json(items, _) => items.len(),
-            Storage::Built(built) => built.items.len(),
+            Storage::Owned(owned) => owned.items.len(),
         }
     }
 
@@ -47,10 +47,10 @@ impl<'a> List<'a> {
             depth = item.enclosing_depth()?.max(depth);
         }
 
-        Ok(Self(Storage::Built(Rc::new(Built { items, kind, depth }))))
+        Ok(Self(Storage::Owned(Rc::new(OwnedList { items, kind, depth }))))
     }
 
-    pub(crate) fn value(items: Vec<Value<'a>>) -> Result<Value<'a>> {
+    pub(crate) fn new_value(items: Vec<Value<'a>>) -> Result<Value<'a>> {
         Self::build(items, &ListKind::Atomic).map(Value::List)
     }
 
@@ -58,19 +58,19 @@ impl<'a> List<'a> {
         match &self.0 {
             Storage::Json(_, Type::List(_, kind)) => kind,
             Storage::Json(..) => &ListKind::Atomic,
-            Storage::Built(built) => built.kind,
+            Storage::Owned(owned) => owned.kind,
         }
     }
 
     pub(super) fn depth(&self) -> u8 {
         match &self.0 {
             Storage::Json(..) => 0,
-            Storage::Built(built) => built.depth,
+            Storage::Owned(owned) => owned.depth,
         }
     }
 
     pub(crate) fn get(&self, index: usize, meter: &mut Meter) -> Result<Value<'a>> {
-        meter.step()?;
+        meter.charge_step()?;
         if index >= self.len() {
             fail!("index out of bounds: {index}");
         }
@@ -78,12 +78,12 @@ impl<'a> List<'a> {
         match &self.0 {
             Storage::Json(items, Type::List(declared, _)) => Value::read(&items[index], declared, meter),
             Storage::Json(items, _) => Ok(Value::json(&items[index])),
-            Storage::Built(built) => Ok(built.items[index].clone()),
+            Storage::Owned(owned) => Ok(owned.items[index].clone()),
         }
     }
 
     pub(crate) fn to_vec(&self, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
-        meter.items(self.len())?;
+        meter.charge_items(self.len())?;
         let mut items = Vec::with_capacity(self.len());
         for index in 0..self.len() {
             items.push(self.get(index, meter)?);
@@ -94,12 +94,12 @@ impl<'a> List<'a> {
 
     /// Appends in place if nothing else refers to the list, which keeps `map` and `filter` linear.
     pub(crate) fn push(&mut self, item: Value<'a>, meter: &mut Meter) -> Result<()> {
-        if let Storage::Built(built) = &mut self.0
-            && let Some(built) = Rc::get_mut(built)
+        if let Storage::Owned(owned) = &mut self.0
+            && let Some(owned) = Rc::get_mut(owned)
         {
-            meter.items(1)?;
-            built.depth = item.enclosing_depth()?.max(built.depth);
-            built.items.push(item);
+            meter.charge_items(1)?;
+            owned.depth = item.enclosing_depth()?.max(owned.depth);
+            owned.items.push(item);
             return Ok(());
         }
 

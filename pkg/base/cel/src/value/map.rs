@@ -29,12 +29,12 @@ pub struct Map<'a>(Storage<'a>);
 #[derive(Clone)]
 enum Storage<'a> {
     Json(&'a JsonObject, &'a Type),
-    Built(Rc<Built<'a>>),
+    Owned(Rc<OwnedMap<'a>>),
     Lazy(Rc<dyn Fields<'a> + 'a>),
 }
 
 #[derive(Clone, Default)]
-struct Built<'a> {
+struct OwnedMap<'a> {
     entries: BTreeMap<Key<'a>, (Value<'a>, Value<'a>)>,
     depth: u8,
     /// Set for a message, as in `Object.spec`.
@@ -66,7 +66,7 @@ impl<'a> Key<'a> {
             Value::Double(value) => Self::Fraction(value.to_bits()),
             Value::String(text) => {
                 // A lookup compares the key several times.
-                meter.work(text.len() / 2)?;
+                meter.charge_work(text.len() / 2)?;
                 Self::String(text.clone())
             }
             Value::Duration(nanoseconds) => Self::Duration(*nanoseconds),
@@ -80,7 +80,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match &self.0 {
             Storage::Json(entries, _) => entries.len(),
-            Storage::Built(built) => built.entries.len(),
+            Storage::Owned(owned) => owned.entries.len(),
             Storage::Lazy(fields) => fields.names().len(),
         }
     }
@@ -90,20 +90,20 @@ impl<'a> Map<'a> {
     }
 
     pub(crate) fn empty() -> Self {
-        Self(Storage::Built(Rc::default()))
+        Self(Storage::Owned(Rc::default()))
     }
 
     /// A message without fields.
     pub(crate) fn message(type_name: Arc<str>) -> Self {
-        Self(Storage::Built(Rc::new(Built {
+        Self(Storage::Owned(Rc::new(OwnedMap {
             type_name: Some(type_name),
-            ..Built::default()
+            ..OwnedMap::default()
         })))
     }
 
     pub(super) fn message_type(&self) -> Option<&str> {
         match &self.0 {
-            Storage::Built(built) => built.type_name.as_deref(),
+            Storage::Owned(owned) => owned.type_name.as_deref(),
             _ => None,
         }
     }
@@ -118,7 +118,7 @@ impl<'a> Map<'a> {
 
     pub(super) fn depth(&self) -> u8 {
         match &self.0 {
-            Storage::Built(built) => built.depth,
+            Storage::Owned(owned) => owned.depth,
             _ => 0,
         }
     }
@@ -127,7 +127,7 @@ impl<'a> Map<'a> {
     pub(crate) fn field(&self, name: &str, meter: &mut Meter) -> Result<Option<Value<'a>>> {
         match &self.0 {
             Storage::Json(entries, Type::Object(object)) => {
-                meter.work(name.len() / 2)?;
+                meter.charge_work(name.len() / 2)?;
                 let Some(declared) = object.field(name) else {
                     return Ok(None);
                 };
@@ -144,7 +144,7 @@ impl<'a> Map<'a> {
 
     /// Looks up a key as it is in JSON. This also finds null fields, and those that are not declared.
     pub(crate) fn property(&self, name: &str, meter: &mut Meter) -> Result<Option<Value<'a>>> {
-        meter.work(name.len() / 2)?;
+        meter.charge_work(name.len() / 2)?;
         match &self.0 {
             Storage::Json(entries, declared) => {
                 let Some(json) = entries.get(name) else {
@@ -159,19 +159,19 @@ impl<'a> Map<'a> {
 
                 Value::read(json, declared.unwrap_or(&Type::Dyn), meter).map(Some)
             }
-            Storage::Built(built) => {
+            Storage::Owned(owned) => {
                 let key = Key::String(Text::Shared(name.into()));
-                Ok(built.entries.get(&key).map(|(_, value)| value.clone()))
+                Ok(owned.entries.get(&key).map(|(_, value)| value.clone()))
             }
             Storage::Lazy(fields) => meter.suspend_for(|| fields.field(name)),
         }
     }
 
     pub(crate) fn get(&self, key: &Value<'a>, meter: &mut Meter) -> Result<Option<Value<'a>>> {
-        meter.step()?;
+        meter.charge_step()?;
         match (&self.0, key) {
-            (Storage::Built(built), _) => {
-                let entry = Key::of(key, meter)?.and_then(|key| built.entries.get(&key));
+            (Storage::Owned(owned), _) => {
+                let entry = Key::of(key, meter)?.and_then(|key| owned.entries.get(&key));
                 Ok(entry.map(|(_, value)| value.clone()))
             }
             (_, Value::String(name)) => self.field(name, meter),
@@ -191,17 +191,17 @@ impl<'a> Map<'a> {
     }
 
     pub(crate) fn keys(&self, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
-        meter.items(self.len())?;
+        meter.charge_items(self.len())?;
         Ok(match &self.0 {
             Storage::Json(entries, _) => entries.keys().map(|key| key.as_str().into()).collect(),
-            Storage::Built(built) => built.entries.values().map(|(key, _)| key.clone()).collect(),
+            Storage::Owned(owned) => owned.entries.values().map(|(key, _)| key.clone()).collect(),
             Storage::Lazy(fields) => fields.names().into_iter().map(Value::from).collect(),
         })
     }
 
     /// Sets a key of a map that [`Map::empty`] or [`Map::message`] created, and returns whether the key is new.
     pub(crate) fn insert(&mut self, key: Value<'a>, value: Value<'a>, meter: &mut Meter) -> Result<bool> {
-        let Storage::Built(built) = &mut self.0 else {
+        let Storage::Owned(owned) = &mut self.0 else {
             return Err(EvalError::no_overload());
         };
         let Some(normalized) = Key::of(&key, meter)? else {
@@ -209,11 +209,11 @@ impl<'a> Map<'a> {
         };
 
         // The first entry allocates a whole node of the tree.
-        meter.items(if built.entries.is_empty() { 30 } else { 4 })?;
+        meter.charge_items(if owned.entries.is_empty() { 30 } else { 4 })?;
 
-        let built = Rc::make_mut(built);
-        built.depth = value.enclosing_depth()?.max(built.depth);
-        let previous = built.entries.insert(normalized, (key, value));
+        let owned = Rc::make_mut(owned);
+        owned.depth = value.enclosing_depth()?.max(owned.depth);
+        let previous = owned.entries.insert(normalized, (key, value));
         Ok(previous.is_none())
     }
 }

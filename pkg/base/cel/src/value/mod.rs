@@ -126,7 +126,7 @@ impl<'a> Value<'a> {
     }
 
     /// An optional with this value, unless that nests too deeply.
-    pub(crate) fn present(value: Self) -> Result<Self> {
+    pub(crate) fn try_some(value: Self) -> Result<Self> {
         value.enclosing_depth()?;
         Ok(Self::optional(Some(value)))
     }

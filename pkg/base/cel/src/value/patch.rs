@@ -16,8 +16,8 @@ use crate::types::{JSON_PATCH, OBJECT};
 /// A lazy field can contain its own object, as `variables` does. No stored object nests this deeply.
 const DEPTH_MAX: usize = 128;
 /// Doubles are exact integers up to here.
-const EXACT_MAX: f64 = (1_u64 << 53) as f64;
-/// The allocation of an object's first entry, a node of a tree, in units of [`Meter::items`].
+const SAFE_INTEGER_MAX: f64 = (1_u64 << 53) as f64;
+/// The allocation of an object's first entry, a node of a tree, in units of [`Meter::charge_items`].
 const OBJECT_ITEMS: usize = 20;
 
 struct Writer {
@@ -35,7 +35,7 @@ impl Value<'_> {
             );
         }
 
-        Writer::new().value(self, Some(OBJECT))
+        Writer::new().write_value(self, Some(OBJECT))
     }
 
     /// Converts a list of [`crate::Type::json_patch`] to its operations.
@@ -50,7 +50,7 @@ impl Value<'_> {
             if message_type(&item) != Some(JSON_PATCH) {
                 fail!("type mismatch: JSONPatchType.expression should evaluate to array of JSONPatch");
             }
-            operations.push(writer.value(&item, None)?);
+            operations.push(writer.write_value(&item, None)?);
         }
 
         Ok(operations)
@@ -66,29 +66,29 @@ impl Writer {
     }
 
     /// `expected` is the type that an `Object` must have here, which is its path from the root.
-    fn value(&mut self, value: &Value<'_>, expected: Option<&str>) -> Result<Json> {
+    fn write_value(&mut self, value: &Value<'_>, expected: Option<&str>) -> Result<Json> {
         if self.depth == DEPTH_MAX {
             fail!("value is nested too deeply");
         }
 
         self.depth += 1;
         let json = match value.innermost() {
-            Value::Map(map) => self.object(map, expected)?,
+            Value::Map(map) => self.write_object(map, expected)?,
             Value::List(list) => {
                 let mut items = Vec::new();
                 for item in list.to_vec(&mut self.meter)? {
-                    items.push(self.value(&item, expected)?);
+                    items.push(self.write_value(&item, expected)?);
                 }
                 Json::Array(items)
             }
-            other => self.scalar(other)?,
+            other => self.write_scalar(other)?,
         };
 
         self.depth -= 1;
         Ok(json)
     }
 
-    fn object(&mut self, map: &Map<'_>, expected: Option<&str>) -> Result<Json> {
+    fn write_object(&mut self, map: &Map<'_>, expected: Option<&str>) -> Result<Json> {
         if let Some(found) = map.message_type()
             && let Some(expected) = expected
             && found != expected
@@ -99,20 +99,21 @@ impl Writer {
             );
         }
 
-        self.meter.items(OBJECT_ITEMS + 2 * map.len())?;
+        self.meter.charge_items(OBJECT_ITEMS + 2 * map.len())?;
         let mut fields = serde_json::Map::new();
         for key in map.keys(&mut self.meter)? {
             let Some(name) = key.as_str() else {
                 fail!("map key {key:?} is of type {}, not string", key.go_type());
             };
-            self.meter.work(name.len() + expected.map_or(0, str::len))?;
+            self.meter
+                .charge_work(name.len() + expected.map_or(0, str::len))?;
 
             let value = map.entry(&key, &mut self.meter)?.unwrap_or(Value::Null);
             let json = match (map.message_type(), expected) {
                 // The value of an operation may be any part of the object.
-                (Some(JSON_PATCH), _) => self.value(&value, message_type(&value))?,
-                (Some(_), Some(path)) => self.value(&value, Some(&format!("{path}.{name}")))?,
-                _ => self.value(&value, expected)?,
+                (Some(JSON_PATCH), _) => self.write_value(&value, message_type(&value))?,
+                (Some(_), Some(path)) => self.write_value(&value, Some(&format!("{path}.{name}")))?,
+                _ => self.write_value(&value, expected)?,
             };
             fields.insert(name.to_owned(), json);
         }
@@ -120,23 +121,23 @@ impl Writer {
         Ok(Json::Object(fields))
     }
 
-    fn scalar(&mut self, value: &Value<'_>) -> Result<Json> {
+    fn write_scalar(&mut self, value: &Value<'_>) -> Result<Json> {
         Ok(match value {
             Value::Null | Value::Optional(None) => Json::Null,
             Value::Bool(value) => (*value).into(),
             Value::Int(value) => (*value).into(),
             Value::Uint(value) => (*value).into(),
             // Go writes 2.0 as 2, which an integer field accepts.
-            Value::Double(value) if value.fract() == 0.0 && value.abs() <= EXACT_MAX => {
+            Value::Double(value) if value.fract() == 0.0 && value.abs() <= SAFE_INTEGER_MAX => {
                 (*value as i64).into()
             }
             Value::Double(value) if value.is_finite() => (*value).into(),
             Value::String(text) => {
-                self.meter.work(text.len())?;
+                self.meter.charge_work(text.len())?;
                 (**text).into()
             }
             Value::Bytes(bytes) => {
-                self.meter.work(2 * bytes.len())?;
+                self.meter.charge_work(2 * bytes.len())?;
                 STANDARD.encode(bytes).into()
             }
             Value::Duration(nanoseconds) => scalar::format_duration(*nanoseconds).into(),

@@ -1,4 +1,4 @@
-//! What a host supplies: budgets, lazy fields and an authorizer.
+//! Tests of the host interfaces: budgets, lazy fields and the authorizer.
 
 use std::rc::Rc;
 
@@ -54,6 +54,7 @@ fn lazy_fields_cannot_overflow_the_stack() {
         .compile(&format!("variables.next{}", " + 1".repeat(240)))
         .unwrap();
     let error = Cycle(&program).field("next").unwrap_err();
+
     assert_eq!(error.to_string(), "variables are nested too deeply");
 }
 

@@ -15,7 +15,7 @@ fn assert_fails(source: &str, expected: &str) {
 }
 
 /// Applies `step` to `x` repeatedly, and then evaluates `end`.
-fn iterated(start: &str, step: &str, count: usize, end: &str) -> String {
+fn map_chain(start: &str, step: &str, count: usize, end: &str) -> String {
     format!(
         "[{start}]{}.all(x, {end})",
         format!(".map(x, {step})").repeat(count)
@@ -50,7 +50,7 @@ fn nesting_is_limited() {
 
     assert_eq!(evaluate(&format!("0{}", "+1".repeat(245))).unwrap(), "245");
     assert_fails(
-        &iterated("dyn(1)", "dyn([x])", 100, "x == x"),
+        &map_chain("dyn(1)", "dyn([x])", 100, "x == x"),
         "nested too deeply",
     );
 }
@@ -74,7 +74,7 @@ fn long_expressions_are_accepted_up_to_a_limit() {
 
 #[test]
 fn types_cannot_grow_exponentially() {
-    assert_fails(&iterated("1", "{x: x}", 60, "true"), "too complex a type");
+    assert_fails(&map_chain("1", "{x: x}", 60, "true"), "too complex a type");
 }
 
 #[test]
@@ -83,19 +83,20 @@ fn time_and_memory_are_limited() {
         "lists.range(5000000)".to_owned(),
         "lists.range(2000).all(a, lists.range(2000).all(b, true)) || true".to_owned(),
         "lists.range(1000).distinct()".to_owned(),
-        iterated("'ab'", "x + x", 60, "true"),
-        iterated("b'ab'", "x + x", 60, "true"),
-        iterated("[1]", "x + x", 60, "true"),
-        iterated("'aaaa'", "x.replace('a', x)", 10, "true"),
-        iterated("'aaaa'", "x.split('').join(x)", 10, "true"),
-        iterated("'ab'", "'%s%s'.format([x, x])", 60, "true"),
+        map_chain("'ab'", "x + x", 60, "true"),
+        map_chain("b'ab'", "x + x", 60, "true"),
+        map_chain("[1]", "x + x", 60, "true"),
+        map_chain("'aaaa'", "x.replace('a', x)", 10, "true"),
+        map_chain("'aaaa'", "x.split('').join(x)", 10, "true"),
+        map_chain("'ab'", "'%s%s'.format([x, x])", 60, "true"),
         // These share their halves, and cost almost nothing in Kubernetes' units.
-        iterated("dyn(1)", "dyn([x, x])", 50, "x == x"),
-        iterated("dyn(1)", "dyn([x, x])", 50, "'%s'.format([x]) == ''"),
-        iterated("dyn(1)", "dyn([x, x])", 50, "x.flatten(99) == []"),
+        map_chain("dyn(1)", "dyn([x, x])", 50, "x == x"),
+        map_chain("dyn(1)", "dyn([x, x])", 50, "'%s'.format([x]) == ''"),
+        map_chain("dyn(1)", "dyn([x, x])", 50, "x.flatten(99) == []"),
     ] {
         assert_fails(&source, COST_LIMIT);
     }
+
     assert_fails("lists.range(9223372036854775807)", "running out of cost budget");
 }
 
@@ -121,7 +122,7 @@ fn regular_expressions_are_limited() {
     }
 
     assert_fails(
-        &iterated("'ab'", "x + x", 18, "x.matches('[ab]{1000}[cd]')"),
+        &map_chain("'ab'", "x + x", 18, "x.matches('[ab]{1000}[cd]')"),
         COST_LIMIT,
     );
     assert_fails("lists.range(9000).all(i, !'a'.matches(string(i)))", COST_LIMIT);
@@ -135,6 +136,7 @@ fn values_that_cost_little_count_against_the_memory_limit() {
         &format!("['::1'].all(x, size(lists.range(500).map(i, [{addresses}])) > 0)"),
         COST_LIMIT,
     );
+
     // Values that are dropped do not count.
     let dropped = format!("['::1'].all(x, lists.range(500).all(i, size([{addresses}]) > 0))");
     assert_eq!(evaluate(&dropped).unwrap(), "true");
@@ -142,7 +144,7 @@ fn values_that_cost_little_count_against_the_memory_limit() {
 
 #[test]
 fn errors_do_not_repeat_large_values() {
-    let error = evaluate(&iterated("'é'", "x + x", 18, "{'a': true}[x]")).unwrap_err();
+    let error = evaluate(&map_chain("'é'", "x + x", 18, "{'a': true}[x]")).unwrap_err();
     assert!(
         error.starts_with("no such key: é") && error.len() < 5000,
         "{error:.100}"

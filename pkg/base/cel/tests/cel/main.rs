@@ -1,4 +1,4 @@
-//! The language as its callers see it.
+//! Tests of the language through the crate's public API.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -13,9 +13,11 @@ fn cases(file: &str) -> impl Iterator<Item = &str> {
 fn check(file: &str) {
     let mut failures = Vec::new();
     for line in cases(file) {
-        let (source, expected) = line
-            .split_once(" ==> ")
-            .map_or((line, None), |(source, error)| (source, Some(error)));
+        let (source, expected) = match line.split_once(" ==> ") {
+            Some((source, error)) => (source, Some(error)),
+            None => (line, None),
+        };
+
         match (fixture::evaluate(source), expected) {
             (Ok(value), None) if value == "true" => {}
             (Err(error), Some(expected)) if error.contains(expected) => {}
@@ -62,7 +64,7 @@ fn costs_are_those_of_kubernetes() {
         ("self.name.replace('e', 'xyz').contains('x')", 4),
     ] {
         assert_eq!(
-            fixture::run(&fixture::compile(source).unwrap()).1,
+            fixture::run(&fixture::compile(source).unwrap()).cost,
             expected,
             "{source}"
         );
