@@ -7,8 +7,7 @@ use crate::class::Class;
 use crate::parse::parse;
 use crate::tree::{Assertion, Node, Tree};
 
-/// A class without members.
-const NOTHING: &str = r"[^\x00-\xff]";
+const EMPTY_CLASS: &str = r"[^\x00-\xff]";
 
 /// A pattern over bytes that matches the same ASCII texts as the original. Non-ASCII bytes are matched only
 /// by classes such as `.`, `\W` and `[^/]`, one byte at a time.
@@ -37,8 +36,7 @@ impl ByteSyntax {
     }
 
     fn translate(source: &str, keeps_groups: bool) -> Result<Self, String> {
-        let (parsed, _) = parse(source);
-        let tree = parsed.map_err(|error| error.to_string())?;
+        let tree = parse(source).tree.map_err(|error| error.to_string())?;
 
         let mut writer = Writer {
             tree: &tree,
@@ -60,7 +58,7 @@ impl Writer<'_> {
             Node::Literal(code @ ..0x80) => {
                 _ = write!(self.text, r"\x{code:02x}");
             }
-            Node::Literal(_) => self.text.push_str(NOTHING),
+            Node::Literal(_) => self.text.push_str(EMPTY_CLASS),
             Node::Class(index) => self.class(&self.tree.classes[*index as usize]),
             Node::Assertion(assertion) => self.text.push_str(match assertion {
                 Assertion::TextStart => "^",
@@ -110,7 +108,7 @@ impl Writer<'_> {
             .filter(|byte| class.contains((*byte).min(0x80).into()))
             .collect();
         if members.is_empty() {
-            return self.text.push_str(NOTHING);
+            return self.text.push_str(EMPTY_CLASS);
         }
 
         self.text.push('[');

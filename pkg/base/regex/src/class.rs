@@ -37,7 +37,7 @@ pub(crate) struct ClassBuilder {
     tables: Vec<TableRef>,
     ignores_case: bool,
     /// The characters that case folding has visited.
-    pub(crate) folded: usize,
+    pub(crate) folded_count: usize,
 }
 
 impl Class {
@@ -46,11 +46,11 @@ impl Class {
             return (self.ascii >> u32::from(character)) & 1 == 1;
         }
 
-        let is_listed = is_in(&self.ranges, character)
+        let is_listed = ranges_contain(&self.ranges, character)
             || self
                 .tables
                 .iter()
-                .any(|part| is_in(&part.table, character) != part.is_negated);
+                .any(|part| ranges_contain(&part.table, character) != part.is_negated);
 
         is_listed != self.is_negated
     }
@@ -75,7 +75,7 @@ impl ClassBuilder {
             ranges: Vec::new(),
             tables: Vec::new(),
             ignores_case,
-            folded: 0,
+            folded_count: 0,
         }
     }
 
@@ -91,7 +91,7 @@ impl ClassBuilder {
         if self.ignores_case && low <= LAST_CASED {
             let cased =
                 ClassUnicodeRange::new(first, char::from_u32(LAST_CASED).map_or(last, |c| c.min(last)));
-            self.folded += cased.len();
+            self.folded_count += cased.len();
             let mut class = ClassUnicode::new([cased]);
             class.case_fold_simple();
             self.ranges.extend(class.ranges());
@@ -107,7 +107,7 @@ impl ClassBuilder {
         let mut class = ClassUnicode::new(ranges);
 
         if self.ignores_case {
-            self.folded += 128;
+            self.folded_count += 128;
             class.case_fold_simple();
         }
         if is_negated {
@@ -135,8 +135,8 @@ impl ClassBuilder {
     }
 
     pub(crate) fn build(self, is_negated: bool) -> Class {
-        let own = ClassUnicode::new(self.ranges);
-        let mut ascii = ascii_bits(own.ranges());
+        let class = ClassUnicode::new(self.ranges);
+        let mut ascii = ascii_bits(class.ranges());
         for TableRef { table, is_negated } in &self.tables {
             let bits = ascii_bits(table);
             ascii |= if *is_negated { !bits } else { bits };
@@ -144,7 +144,7 @@ impl ClassBuilder {
 
         Class {
             ascii: if is_negated { !ascii } else { ascii },
-            ranges: own
+            ranges: class
                 .iter()
                 .filter(|range| !range.end().is_ascii())
                 .copied()
@@ -155,7 +155,7 @@ impl ClassBuilder {
     }
 }
 
-fn is_in(ranges: &[ClassUnicodeRange], character: char) -> bool {
+fn ranges_contain(ranges: &[ClassUnicodeRange], character: char) -> bool {
     let index = ranges.partition_point(|range| range.end() < character);
     ranges.get(index).is_some_and(|range| range.start() <= character)
 }

@@ -10,7 +10,7 @@
 //! # Design
 //!
 //! `parse` builds a tree, `program` compiles it, and `search` runs a Pike VM, in linear time. [`Regex`] owns
-//! its program. [`Pattern`] keeps it only within a memory allowance of the process.
+//! its program. [`Pattern`] keeps it only within a memory budget of the process.
 
 mod byte_syntax;
 mod cached;

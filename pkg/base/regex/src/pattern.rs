@@ -3,23 +3,23 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::cached::{Allowance, Cached};
-use crate::parse::parse;
+use crate::cached::{Cached, MemoryBudget};
+use crate::parse::{ParseOutput, parse};
 use crate::program::Program;
-use crate::search::{Goal, OutOfSteps, Steps, search};
+use crate::search::{OutOfSteps, SearchMode, Steps, search};
 
-/// The allowance for all patterns of the process. A typical program takes less than a kilobyte.
-static PROGRAMS: Allowance = Allowance::new(16 << 20);
+/// The budget for all patterns of the process. A typical program takes less than a kilobyte.
+static PROGRAM_BUDGET: MemoryBudget = MemoryBudget::new(16 << 20);
 
 /// The work of compiling that takes as long as one step of a search.
 const COMPILED_BYTES_PER_STEP: usize = 8;
 
 /// A regular expression of Go's `regexp` (RE2). Matching takes linear time. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Pattern(Arc<Shared>);
+pub struct Pattern(Arc<Inner>);
 
 #[derive(Debug)]
-struct Shared {
+struct Inner {
     source: Box<str>,
     program: Cached<Program>,
     compiled_bytes: usize,
@@ -34,26 +34,26 @@ impl Pattern {
 
     /// Also returns [`Pattern::compiled_bytes`], whether or not the pattern is valid.
     pub fn compile(source: &str) -> (Result<Self, String>, usize) {
-        Self::compile_within(source, &PROGRAMS)
+        Self::compile_within(source, &PROGRAM_BUDGET)
     }
 
     pub(crate) fn compile_within(
         source: &str,
-        allowance: &'static Allowance,
+        budget: &'static MemoryBudget,
     ) -> (Result<Self, String>, usize) {
-        let (parsed, work) = parse(source);
-        let program = match parsed {
+        let ParseOutput { tree, work } = parse(source);
+        let program = match tree {
             Ok(tree) => Program::compile(tree),
             Err(error) => return (Err(error.to_string()), work),
         };
 
         let bytes = program.bytes();
-        let shared = Shared {
+        let inner = Inner {
             source: source.into(),
-            program: Cached::new(program, bytes, allowance),
+            program: Cached::new(program, bytes, budget),
             compiled_bytes: bytes + work,
         };
-        (Ok(Self(Arc::new(shared))), bytes + work)
+        (Ok(Self(Arc::new(inner))), bytes + work)
     }
 
     pub fn as_str(&self) -> &str {
@@ -73,7 +73,7 @@ impl Pattern {
     /// Like [`Pattern::is_match`], with a limit on the work.
     pub fn is_match_within(&self, text: &str, steps: &mut Steps) -> Result<bool, OutOfSteps> {
         self.with_program(steps, |program, steps| {
-            Ok(search(program, text, 0, Goal::Existence, steps)?.is_some())
+            Ok(search(program, text, 0, SearchMode::Existence, steps)?.is_some())
         })
     }
 
@@ -88,7 +88,7 @@ impl Pattern {
         self.with_program(steps, |program, steps| {
             let mut from = 0;
             let mut previous_end = None;
-            while let Some(found) = search(program, text, from, Goal::Range, steps)? {
+            while let Some(found) = search(program, text, from, SearchMode::Range, steps)? {
                 let range = found.range;
                 let is_skipped = previous_end == Some(range.end);
                 previous_end = Some(range.end);
@@ -112,16 +112,13 @@ impl Pattern {
         steps: &mut Steps,
         run: impl FnOnce(&Program, &mut Steps) -> Result<R, OutOfSteps>,
     ) -> Result<R, OutOfSteps> {
-        let shared = &*self.0;
-        if !shared.program.is_kept() {
-            steps.take(shared.compiled_bytes / COMPILED_BYTES_PER_STEP)?;
+        let inner = &*self.0;
+        if !inner.program.is_stored() {
+            steps.take(inner.compiled_bytes / COMPILED_BYTES_PER_STEP)?;
         }
 
-        let result = shared.program.with(
-            || {
-                let (parsed, _) = parse(&shared.source);
-                parsed.ok().map(Program::compile)
-            },
+        let result = inner.program.with(
+            || parse(&inner.source).tree.ok().map(Program::compile),
             |program| run(program, steps),
         );
         // Recompiling cannot fail, because the source has compiled before.

@@ -84,12 +84,12 @@ impl Compiler {
             let branch = self.reserve();
             self.node(node);
             exits.push(self.reserve());
-            self.instructions[branch as usize] = Instruction::Split(branch + 1, self.here());
+            self.instructions[branch as usize] = Instruction::Split(branch + 1, self.next_index());
         }
         self.node(last);
 
         for exit in exits {
-            self.instructions[exit as usize] = Instruction::Jump(self.here());
+            self.instructions[exit as usize] = Instruction::Jump(self.next_index());
         }
     }
 
@@ -100,48 +100,48 @@ impl Compiler {
             let head = self.reserve();
             self.node(node);
             self.push(Instruction::Jump(head));
-            self.instructions[head as usize] = split(head + 1, self.here(), repetition);
+            self.instructions[head as usize] = split(head + 1, self.next_index(), repetition);
             return;
         }
 
         let mut skips = Vec::new();
-        let mut last_copy = self.here();
+        let mut last_copy = self.next_index();
         for copy in 0..repetition.copies() {
             if copy >= repetition.min as usize {
                 skips.push(self.reserve());
             }
-            last_copy = self.here();
+            last_copy = self.next_index();
             self.node(node);
         }
 
         if repetition.max.is_none() {
-            self.push(split(last_copy, self.here() + 1, repetition));
+            self.push(split(last_copy, self.next_index() + 1, repetition));
         }
 
         for skip in skips {
-            self.instructions[skip as usize] = split(skip + 1, self.here(), repetition);
+            self.instructions[skip as usize] = split(skip + 1, self.next_index(), repetition);
         }
     }
 
     /// Makes room for an instruction whose target is not known yet.
     fn reserve(&mut self) -> u32 {
         self.push(Instruction::Match);
-        self.here() - 1
+        self.next_index() - 1
     }
 
     fn push(&mut self, instruction: Instruction) {
         self.instructions.push(instruction);
     }
 
-    fn here(&self) -> u32 {
+    fn next_index(&self) -> u32 {
         self.instructions.len() as u32
     }
 }
 
-fn split(more: u32, exit: u32, repetition: Repetition) -> Instruction {
+fn split(body: u32, exit: u32, repetition: Repetition) -> Instruction {
     if repetition.is_lazy {
-        Instruction::Split(exit, more)
+        Instruction::Split(exit, body)
     } else {
-        Instruction::Split(more, exit)
+        Instruction::Split(body, exit)
     }
 }

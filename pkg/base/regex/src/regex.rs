@@ -2,7 +2,7 @@
 
 use crate::parse::parse;
 use crate::program::Program;
-use crate::search::{Found, Goal, Steps, search};
+use crate::search::{Match, SearchMode, Steps, search};
 
 /// A regular expression for short texts, and for callers that limit the size of their patterns with
 /// [`Regex::bytes`].
@@ -23,8 +23,7 @@ pub struct Captures<'a> {
 impl Regex {
     /// The error is Go's, such as ``error parsing regexp: missing closing ): `(a` ``.
     pub fn new(source: &str) -> Result<Self, String> {
-        let (parsed, _) = parse(source);
-        let mut tree = parsed.map_err(|error| error.to_string())?;
+        let mut tree = parse(source).tree.map_err(|error| error.to_string())?;
 
         Ok(Self {
             source: source.into(),
@@ -45,8 +44,8 @@ impl Regex {
     /// Returns the groups of the leftmost match.
     pub fn captures<'a>(&'a self, text: &'a str) -> Option<Captures<'a>> {
         // Recording groups takes memory, and most texts do not match.
-        self.search(text, Goal::Existence)?;
-        let found = self.search(text, Goal::Groups)?;
+        self.search(text, SearchMode::Existence)?;
+        let found = self.search(text, SearchMode::Groups)?;
 
         let mut slots = vec![None; 2 * (self.group_names.len() + 1)];
         slots[0] = Some(found.range.start);
@@ -66,8 +65,8 @@ impl Regex {
         })
     }
 
-    fn search(&self, text: &str, goal: Goal) -> Option<Found> {
-        search(&self.program, text, 0, goal, &mut Steps::new(usize::MAX)).unwrap_or(None)
+    fn search(&self, text: &str, mode: SearchMode) -> Option<Match> {
+        search(&self.program, text, 0, mode, &mut Steps::new(usize::MAX)).unwrap_or(None)
     }
 }
 

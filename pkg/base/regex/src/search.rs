@@ -25,7 +25,7 @@ pub struct OutOfSteps;
 
 /// The level of detail that a search must produce.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Goal {
+pub(crate) enum SearchMode {
     /// Any match.
     Existence,
     /// The leftmost match that the pattern prefers.
@@ -34,7 +34,7 @@ pub(crate) enum Goal {
     Groups,
 }
 
-pub(crate) struct Found {
+pub(crate) struct Match {
     pub(crate) range: Range<usize>,
     /// The slots and positions that the match has recorded, the latest first.
     pub(crate) saved: Vec<(u32, usize)>,
@@ -58,12 +58,12 @@ struct Save {
 struct Search<'a> {
     program: &'a Program,
     text: &'a str,
-    goal: Goal,
+    mode: SearchMode,
     /// For each instruction, the position at which a thread last reached it, plus one.
-    reached: Vec<usize>,
+    visited: Vec<usize>,
     /// The threads that wait for the next character, or have matched.
-    waiting: Vec<Thread>,
-    /// The branches that [`Search::follow`] has yet to take.
+    next_threads: Vec<Thread>,
+    /// The branches that [`Search::add_thread`] has yet to take.
     branches: Vec<Thread>,
     saves: Vec<Save>,
     steps: usize,
@@ -93,9 +93,9 @@ pub(crate) fn search(
     program: &Program,
     text: &str,
     from: usize,
-    goal: Goal,
+    mode: SearchMode,
     steps: &mut Steps,
-) -> Result<Option<Found>, OutOfSteps> {
+) -> Result<Option<Match>, OutOfSteps> {
     if !text[from..].contains(&program.required_text) {
         steps.take((text.len() - from) / BYTES_PER_STEP)?;
         return Ok(None);
@@ -105,16 +105,16 @@ pub(crate) fn search(
     let mut search = Search {
         program,
         text,
-        goal,
-        reached: vec![0; program.instructions.len()],
-        waiting: Vec::new(),
+        mode,
+        visited: vec![0; program.instructions.len()],
+        next_threads: Vec::new(),
         branches: Vec::new(),
         saves: Vec::new(),
         steps: 0,
     };
 
     let best = search.run(from, steps)?;
-    Ok(best.map(|(thread, end)| search.found(thread, end)))
+    Ok(best.map(|(thread, end)| search.to_match(thread, end)))
 }
 
 impl Search<'_> {
@@ -129,10 +129,10 @@ impl Search<'_> {
                     save: None,
                     start: position,
                 };
-                self.follow(thread, position);
+                self.add_thread(thread, position);
             }
-            std::mem::swap(&mut current, &mut self.waiting);
-            self.waiting.clear();
+            std::mem::swap(&mut current, &mut self.next_threads);
+            self.next_threads.clear();
 
             let character = self.text[position..].chars().next();
             if let Some(thread) = self.advance(&current, character, position) {
@@ -140,11 +140,11 @@ impl Search<'_> {
             }
             steps.take(std::mem::take(&mut self.steps))?;
 
-            let is_finished = self.waiting.is_empty() && (best.is_some() || self.program.is_anchored);
-            let has_answer = best.is_some() && self.goal == Goal::Existence;
+            let is_finished = self.next_threads.is_empty() && (best.is_some() || self.program.is_anchored);
+            let can_stop_early = best.is_some() && self.mode == SearchMode::Existence;
 
             match character {
-                Some(character) if !is_finished && !has_answer => position += character.len_utf8(),
+                Some(character) if !is_finished && !can_stop_early => position += character.len_utf8(),
                 _ => return Ok(best),
             }
         }
@@ -164,12 +164,13 @@ impl Search<'_> {
                 }
                 _ => false,
             };
+
             if accepts {
                 let next = Thread {
                     instruction: thread.instruction + 1,
                     ..*thread
                 };
-                self.follow(next, after);
+                self.add_thread(next, after);
             }
         }
 
@@ -177,7 +178,7 @@ impl Search<'_> {
     }
 
     /// Runs a thread and its branches until they need a character.
-    fn follow(&mut self, mut thread: Thread, position: usize) {
+    fn add_thread(&mut self, mut thread: Thread, position: usize) {
         loop {
             self.steps += 1;
             thread = match self.execute(thread, position).or_else(|| self.branches.pop()) {
@@ -190,20 +191,22 @@ impl Search<'_> {
     /// Executes one instruction. Returns the thread if it can continue at this position.
     fn execute(&mut self, mut thread: Thread, position: usize) -> Option<Thread> {
         let index = thread.instruction as usize;
-        if self.reached[index] == position + 1 {
+        if self.visited[index] == position + 1 {
             return None;
         }
-        self.reached[index] = position + 1;
+        self.visited[index] = position + 1;
 
         match self.program.instructions[index] {
             Instruction::Literal(_) | Instruction::Class(_) | Instruction::Match => {
-                self.waiting.push(thread);
+                self.next_threads.push(thread);
                 return None;
             }
-            Instruction::Assertion(assertion) if !holds(assertion, self.text.as_bytes(), position) => {
+            Instruction::Assertion(assertion)
+                if !assertion_holds(assertion, self.text.as_bytes(), position) =>
+            {
                 return None;
             }
-            Instruction::Save(slot) if self.goal == Goal::Groups => {
+            Instruction::Save(slot) if self.mode == SearchMode::Groups => {
                 let previous = thread.save.replace(self.saves.len() as u32);
                 self.saves.push(Save {
                     slot,
@@ -212,6 +215,7 @@ impl Search<'_> {
                 });
                 thread.instruction += 1;
             }
+
             Instruction::Assertion(_) | Instruction::Save(_) => thread.instruction += 1,
             Instruction::Split(preferred, instruction) => {
                 self.branches.push(Thread {
@@ -226,7 +230,7 @@ impl Search<'_> {
         Some(thread)
     }
 
-    fn found(&self, thread: Thread, end: usize) -> Found {
+    fn to_match(&self, thread: Thread, end: usize) -> Match {
         let mut saved = Vec::new();
         let mut next = thread.save;
         while let Some(index) = next {
@@ -235,14 +239,14 @@ impl Search<'_> {
             next = save.previous;
         }
 
-        Found {
+        Match {
             range: thread.start..end,
             saved,
         }
     }
 }
 
-fn holds(assertion: Assertion, text: &[u8], position: usize) -> bool {
+fn assertion_holds(assertion: Assertion, text: &[u8], position: usize) -> bool {
     let before = text[..position].last();
     let after = text.get(position);
     match assertion {

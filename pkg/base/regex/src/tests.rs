@@ -1,5 +1,5 @@
 use super::*;
-use crate::cached::Allowance;
+use crate::cached::MemoryBudget;
 
 #[test]
 fn patterns_match_as_in_go() {
@@ -48,7 +48,7 @@ fn patterns_match_as_in_go() {
 
 #[test]
 fn errors_are_those_of_go() {
-    for (pattern, problem) in [
+    for (pattern, expected) in [
         ("(a", "missing closing ): `(a`"),
         ("a)", "unexpected ): `a)`"),
         ("x[a", "missing closing ]: `[a`"),
@@ -66,7 +66,7 @@ fn errors_are_those_of_go() {
     ] {
         assert_eq!(
             Pattern::new(pattern).unwrap_err(),
-            format!("error parsing regexp: {problem}")
+            format!("error parsing regexp: {expected}")
         );
     }
 }
@@ -113,20 +113,23 @@ fn repeated_unicode_classes_are_small() {
     assert!(regex.captures(&"é".repeat(1001)).is_none());
 }
 
+fn nested_groups(depth: usize) -> String {
+    format!("{}a*{}", "(b|".repeat(depth), ")*".repeat(depth))
+}
+
 #[test]
 fn size_and_nesting_are_limited() {
-    let nested = |depth: usize| format!("{}a*{}", "(b|".repeat(depth), ")*".repeat(depth));
-    assert!(Pattern::new(&nested(100)).unwrap().is_match("a"));
+    assert!(Pattern::new(&nested_groups(100)).unwrap().is_match("a"));
 
-    for (pattern, problem) in [
-        (nested(101), "nests too deeply"),
+    for (pattern, expected) in [
+        (nested_groups(101), "nests too deeply"),
         (format!("a{}", "*(?i)".repeat(20_000)), "nests too deeply"),
         ("a{1000}".repeat(401), "too large"),
         (format!("(?:{}){{1000}}", "(?:)".repeat(401)), "too large"),
         ("a".repeat(200_000), "too large"),
     ] {
         let error = Pattern::new(&pattern).unwrap_err();
-        assert!(error.contains(problem), "{error:.80}");
+        assert!(error.contains(expected), "{error:.80}");
     }
 }
 
@@ -143,9 +146,10 @@ fn a_search_stops_at_its_limit() {
 
 #[test]
 fn a_pattern_beyond_the_allowance_still_matches() {
-    static EXHAUSTED: Allowance = Allowance::new(0);
+    static EXHAUSTED: MemoryBudget = MemoryBudget::new(0);
     let pattern = Pattern::compile_within(r"^\pL{2,200}$", &EXHAUSTED).0.unwrap();
-    assert!(pattern.is_match("éa") && !pattern.is_match("é"));
+    assert!(pattern.is_match("éa"));
+    assert!(!pattern.is_match("é"));
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl<'s> Parser<'s> {
             let is_range = self.rest.len() > 1 && !self.rest.starts_with("-]") && self.accept("-");
             let high = if is_range { self.character()? } else { low };
             if high < low {
-                return syntax_error(INVALID_RANGE, self.since(range));
+                return syntax_error(INVALID_RANGE, self.consumed_since(range));
             }
             self.uses_unicode |= high >= 0x80;
             class.add_range(low, high);
@@ -111,7 +111,7 @@ impl<'s> Parser<'s> {
         let is_negated = name.starts_with('^');
         let name = name.strip_prefix('^').unwrap_or(name);
         let Some((_, bounds)) = POSIX_CLASSES.iter().find(|(known, _)| *known == name) else {
-            return syntax_error(INVALID_RANGE, self.since(start));
+            return syntax_error(INVALID_RANGE, self.consumed_since(start));
         };
 
         class.add_ascii(bounds, is_negated);
@@ -151,12 +151,12 @@ impl<'s> Parser<'s> {
             name
         } else {
             self.next();
-            &self.since(start)[2..]
+            &self.consumed_since(start)[2..]
         };
 
         let is_negated = is_negated != name.starts_with('^');
         if !class.add_unicode(name.strip_prefix('^').unwrap_or(name), is_negated) {
-            return syntax_error(INVALID_RANGE, self.since(start));
+            return syntax_error(INVALID_RANGE, self.consumed_since(start));
         }
 
         self.uses_unicode = true;
@@ -186,7 +186,7 @@ impl<'s> Parser<'s> {
 
         match code {
             Some(code) => Ok(code),
-            None => syntax_error("invalid escape sequence", self.since(start)),
+            None => syntax_error("invalid escape sequence", self.consumed_since(start)),
         }
     }
 

@@ -15,7 +15,7 @@ const GROUP_DEPTH_MAX: usize = 100;
 const HEIGHT_MAX: usize = 2 * GROUP_DEPTH_MAX + 1;
 const SOURCE_BYTES_MAX: usize = 128 << 10;
 const INSTRUCTIONS_MAX: usize = 400_000;
-/// The work for each byte of a pattern, in the unit of [`parse`].
+/// The work for each byte of a pattern, in the unit of [`ParseOutput::work`].
 const WORK_PER_BYTE: usize = 64;
 /// The work limit. Only case folding can exceed it, because it visits each character of a range.
 const WORK_MAX: usize = 16 << 20;
@@ -47,7 +47,7 @@ struct Flags {
 }
 
 /// A node, with the size metrics that the limits apply to.
-struct Part {
+struct Fragment {
     node: Node,
     instructions: usize,
     /// The largest product of nested counts in it.
@@ -55,11 +55,18 @@ struct Part {
     height: usize,
 }
 
-/// Parses a pattern. Also returns the work that this took, even for an invalid pattern. The unit of work is
-/// the time needed to allocate one byte.
-pub(crate) fn parse(source: &str) -> (Result<Tree, SyntaxError<'_>>, usize) {
+pub(crate) struct ParseOutput<'s> {
+    pub(crate) tree: Result<Tree, SyntaxError<'s>>,
+    /// The work that parsing took, even for an invalid pattern. Its unit is the time to allocate one byte.
+    pub(crate) work: usize,
+}
+
+pub(crate) fn parse(source: &str) -> ParseOutput<'_> {
     if source.len() > SOURCE_BYTES_MAX {
-        return (syntax_error("expression too large", source), source.len());
+        return ParseOutput {
+            tree: syntax_error("expression too large", source),
+            work: source.len(),
+        };
     }
 
     let mut parser = Parser {
@@ -71,7 +78,7 @@ pub(crate) fn parse(source: &str) -> (Result<Tree, SyntaxError<'_>>, usize) {
         uses_unicode: false,
         work: source.len() * WORK_PER_BYTE,
     };
-    let root = parser.whole();
+    let root = parser.pattern();
     let tree = root.map(|root| Tree {
         root: root.node,
         classes: parser.classes,
@@ -80,7 +87,10 @@ pub(crate) fn parse(source: &str) -> (Result<Tree, SyntaxError<'_>>, usize) {
         uses_unicode: parser.uses_unicode,
     });
 
-    (tree, parser.work)
+    ParseOutput {
+        tree,
+        work: parser.work,
+    }
 }
 
 fn syntax_error<'s, T>(message: &'static str, text: &'s str) -> Result<T, SyntaxError<'s>> {
@@ -94,7 +104,7 @@ impl fmt::Display for SyntaxError<'_> {
 }
 
 impl<'s> Parser<'s> {
-    fn whole(&mut self) -> Result<Part, SyntaxError<'s>> {
+    fn pattern(&mut self) -> Result<Fragment, SyntaxError<'s>> {
         let root = self.alternatives(0)?;
         if !self.rest.is_empty() {
             return syntax_error("unexpected )", self.source);
@@ -107,7 +117,7 @@ impl<'s> Parser<'s> {
     }
 
     /// Parses alternatives, up to a closing parenthesis or the end of the pattern.
-    fn alternatives(&mut self, depth: usize) -> Result<Part, SyntaxError<'s>> {
+    fn alternatives(&mut self, depth: usize) -> Result<Fragment, SyntaxError<'s>> {
         if depth > GROUP_DEPTH_MAX {
             return syntax_error("expression nests too deeply", self.source);
         }
@@ -119,43 +129,49 @@ impl<'s> Parser<'s> {
 
         // Each branch but the last has a split before it, and a jump after it.
         let jumps = 2 * (branches.len() - 1);
-        let mut part = Part::join(branches, Node::Alternatives);
-        part.instructions += jumps;
-        Ok(part)
+        let mut fragment = Fragment::join(branches, Node::Alternatives);
+        fragment.instructions += jumps;
+        Ok(fragment)
     }
 
-    fn sequence(&mut self, depth: usize) -> Result<Part, SyntaxError<'s>> {
-        let mut parts = Vec::new();
+    fn sequence(&mut self, depth: usize) -> Result<Fragment, SyntaxError<'s>> {
+        let mut fragments = Vec::new();
         let mut previous_operator = None;
         while !self.rest.is_empty() && !self.rest.starts_with(['|', ')']) {
             let start = self.rest;
             let Some(repetition) = self.repetition()? else {
                 previous_operator = None;
-                self.atom(&mut parts, depth)?;
+                self.atom(&mut fragments, depth)?;
                 continue;
             };
 
             if let Some(previous) = previous_operator {
-                return syntax_error("invalid nested repetition operator", self.since(previous));
+                return syntax_error(
+                    "invalid nested repetition operator",
+                    self.consumed_since(previous),
+                );
             }
             previous_operator = Some(start);
 
-            let Some(operand) = parts.pop() else {
-                return syntax_error("missing argument to repetition operator", self.since(start));
+            let Some(operand) = fragments.pop() else {
+                return syntax_error(
+                    "missing argument to repetition operator",
+                    self.consumed_since(start),
+                );
             };
 
             let repeated = operand.repeat(repetition);
             if repeated.repeats > REPEAT_MAX {
-                return syntax_error("invalid repeat count", self.since(start));
+                return syntax_error("invalid repeat count", self.consumed_since(start));
             }
             if repeated.height > HEIGHT_MAX {
                 return syntax_error("expression nests too deeply", self.source);
             }
 
-            parts.push(repeated);
+            fragments.push(repeated);
         }
 
-        Ok(Part::join(parts, Node::Sequence))
+        Ok(Fragment::join(fragments, Node::Sequence))
     }
 
     /// Reads a repetition operator, if one follows.
@@ -167,7 +183,7 @@ impl<'s> Parser<'s> {
             (1, None)
         } else if self.accept("?") {
             (0, Some(1))
-        } else if let Some((min, max, rest)) = counts(start) {
+        } else if let Some((min, max, rest)) = parse_counts(start) {
             self.rest = rest;
             (min, max)
         } else {
@@ -176,29 +192,29 @@ impl<'s> Parser<'s> {
 
         let largest = max.unwrap_or(min);
         if min > largest || largest as usize > REPEAT_MAX {
-            return syntax_error("invalid repeat count", self.since(start));
+            return syntax_error("invalid repeat count", self.consumed_since(start));
         }
 
         let is_lazy = self.accept("?") != self.flags.swaps_greed;
         Ok(Some(Repetition { min, max, is_lazy }))
     }
 
-    /// Adds one part, none for flags, or several for quoted text.
-    fn atom(&mut self, parts: &mut Vec<Part>, depth: usize) -> Result<(), SyntaxError<'s>> {
+    /// Adds one fragment, none for flags, or several for quoted text.
+    fn atom(&mut self, fragments: &mut Vec<Fragment>, depth: usize) -> Result<(), SyntaxError<'s>> {
         if self.rest.starts_with('(') {
             if let Some(group) = self.group(depth)? {
-                parts.push(group);
+                fragments.push(group);
             }
         } else if self.accept(r"\Q") {
             let (quoted, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
             self.rest = rest;
             for character in quoted.chars() {
-                parts.push(Part::leaf(self.literal(character.into())?));
+                fragments.push(Fragment::leaf(self.literal(character.into())?));
             }
         } else if let Some(assertion) = self.assertion() {
-            parts.push(Part::leaf(Node::Assertion(assertion)));
+            fragments.push(Fragment::leaf(Node::Assertion(assertion)));
         } else {
-            parts.push(Part::leaf(self.character_or_class()?));
+            fragments.push(Fragment::leaf(self.character_or_class()?));
         }
 
         Ok(())
@@ -223,7 +239,7 @@ impl<'s> Parser<'s> {
     }
 
     /// Parses a group. Returns `None` for `(?flags)`, which applies to the rest of the enclosing group.
-    fn group(&mut self, depth: usize) -> Result<Option<Part>, SyntaxError<'s>> {
+    fn group(&mut self, depth: usize) -> Result<Option<Fragment>, SyntaxError<'s>> {
         let start = self.rest;
         let outer_flags = self.flags;
         let is_truncated = matches!(start, "(?P<" | "(?<");
@@ -231,7 +247,7 @@ impl<'s> Parser<'s> {
             Some(self.group_name(start)?)
         } else if self.accept("(?") {
             self.read_flags(start)?;
-            if self.since(start).ends_with(')') {
+            if self.consumed_since(start).ends_with(')') {
                 return Ok(None);
             }
             None
@@ -245,18 +261,18 @@ impl<'s> Parser<'s> {
         }
         let number = self.group_names.len() as u32;
 
-        let mut part = self.alternatives(depth + 1)?;
+        let mut fragment = self.alternatives(depth + 1)?;
         if !self.accept(")") {
             return syntax_error("missing closing )", self.source);
         }
         self.flags = outer_flags;
 
-        part.height += 1;
+        fragment.height += 1;
         if name.is_some() {
-            part.node = Node::Capture(number, Box::new(part.node));
-            part.instructions += 2;
+            fragment.node = Node::Capture(number, Box::new(fragment.node));
+            fragment.instructions += 2;
         }
-        Ok(Some(part))
+        Ok(Some(fragment))
     }
 
     fn group_name(&mut self, start: &'s str) -> Result<&'s str, SyntaxError<'s>> {
@@ -269,7 +285,7 @@ impl<'s> Parser<'s> {
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if name.is_empty() || !is_word {
-            return syntax_error("invalid named capture", self.since(start));
+            return syntax_error("invalid named capture", self.consumed_since(start));
         }
 
         Ok(name)
@@ -279,7 +295,7 @@ impl<'s> Parser<'s> {
     fn read_flags(&mut self, start: &'s str) -> Result<(), SyntaxError<'s>> {
         let mut value = true;
         loop {
-            let follows_minus = self.since(start).ends_with('-');
+            let follows_minus = self.consumed_since(start).ends_with('-');
             match self.next() {
                 Some('i') => self.flags.ignores_case = value,
                 Some('m') => self.flags.is_multi_line = value,
@@ -287,13 +303,13 @@ impl<'s> Parser<'s> {
                 Some('U') => self.flags.swaps_greed = value,
                 Some('-') if value => value = false,
                 Some(':' | ')') if !follows_minus => return Ok(()),
-                _ => return syntax_error("invalid or unsupported Perl syntax", self.since(start)),
+                _ => return syntax_error("invalid or unsupported Perl syntax", self.consumed_since(start)),
             }
         }
     }
 
     fn check_work(&self, class: &ClassBuilder) -> Result<(), SyntaxError<'s>> {
-        if self.work + class.folded > WORK_MAX {
+        if self.work + class.folded_count > WORK_MAX {
             return syntax_error("expression too large", self.source);
         }
         Ok(())
@@ -301,7 +317,7 @@ impl<'s> Parser<'s> {
 
     fn add_class(&mut self, builder: ClassBuilder, is_negated: bool) -> Result<Node, SyntaxError<'s>> {
         self.check_work(&builder)?;
-        self.work += builder.folded;
+        self.work += builder.folded_count;
         self.classes.push(builder.build(is_negated));
         Ok(Node::Class(self.classes.len() as u32 - 1))
     }
@@ -321,12 +337,12 @@ impl<'s> Parser<'s> {
     }
 
     /// The text that was consumed since `rest` was `start`.
-    fn since(&self, start: &'s str) -> &'s str {
+    fn consumed_since(&self, start: &'s str) -> &'s str {
         &start[..start.len() - self.rest.len()]
     }
 }
 
-impl Part {
+impl Fragment {
     fn leaf(node: Node) -> Self {
         Self {
             node,
@@ -336,17 +352,29 @@ impl Part {
         }
     }
 
-    fn join(mut parts: Vec<Self>, node: fn(Vec<Node>) -> Node) -> Self {
-        if parts.len() == 1 {
-            return parts.remove(0);
+    fn join(mut fragments: Vec<Self>, node: fn(Vec<Node>) -> Node) -> Self {
+        if fragments.len() == 1 {
+            return fragments.remove(0);
         }
 
         Self {
             // An empty sequence counts too, so that the size limits the time to compile its repetitions.
-            instructions: parts.iter().map(|part| part.instructions).sum::<usize>().max(1),
-            repeats: parts.iter().map(|part| part.repeats).max().unwrap_or(1),
-            height: parts.iter().map(|part| part.height).max().unwrap_or(0),
-            node: node(parts.into_iter().map(|part| part.node).collect()),
+            instructions: fragments
+                .iter()
+                .map(|fragment| fragment.instructions)
+                .sum::<usize>()
+                .max(1),
+            repeats: fragments
+                .iter()
+                .map(|fragment| fragment.repeats)
+                .max()
+                .unwrap_or(1),
+            height: fragments
+                .iter()
+                .map(|fragment| fragment.height)
+                .max()
+                .unwrap_or(0),
+            node: node(fragments.into_iter().map(|fragment| fragment.node).collect()),
         }
     }
 
@@ -362,8 +390,8 @@ impl Part {
 }
 
 /// Parses `{n}`, `{n,}` or `{n,m}`, and returns the text after it. Other braces are literals.
-fn counts(text: &str) -> Option<(u32, Option<u32>, &str)> {
-    let (min, rest) = number(text.strip_prefix('{')?)?;
+fn parse_counts(text: &str) -> Option<(u32, Option<u32>, &str)> {
+    let (min, rest) = parse_number(text.strip_prefix('{')?)?;
     if let Some(rest) = rest.strip_prefix('}') {
         return Some((min, Some(min), rest));
     }
@@ -371,11 +399,11 @@ fn counts(text: &str) -> Option<(u32, Option<u32>, &str)> {
         return Some((min, None, rest));
     }
 
-    let (max, rest) = number(rest.strip_prefix(',')?)?;
+    let (max, rest) = parse_number(rest.strip_prefix(',')?)?;
     Some((min, Some(max), rest.strip_prefix('}')?))
 }
 
-fn number(text: &str) -> Option<(u32, &str)> {
+fn parse_number(text: &str) -> Option<(u32, &str)> {
     let (digits, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
     match digits.as_bytes() {
         [] | [b'0', _, ..] => None,
