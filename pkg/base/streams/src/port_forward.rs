@@ -92,9 +92,9 @@ where
                 () = output.reset() => {}
             }
         }
-        Err(why) => {
-            let why = format!("error forwarding port {port} to pod {pod}: {why}");
-            _ = error.output.send(why).await;
+        Err(reason) => {
+            let reason = format!("error forwarding port {port} to pod {pod}: {reason}");
+            _ = error.output.send(reason).await;
         }
     }
 

@@ -21,7 +21,7 @@ pub const ERROR: u32 = 3;
 pub const RESIZE: u32 = 4;
 const STREAMS: usize = 5;
 /// A pseudo stream: the client closes the streams whose numbers follow. Only `v5.channel.k8s.io` supports it.
-const END: u8 = 255;
+const CLOSE: u8 = 255;
 
 /// The streams of a command.
 #[derive(Debug)]
@@ -173,9 +173,9 @@ impl Receiver {
         }
 
         match *current {
-            Some(END) => {
-                for ended in bytes {
-                    if let Some(sender) = senders.get_mut(usize::from(ended)) {
+            Some(CLOSE) => {
+                for stream in bytes {
+                    if let Some(sender) = senders.get_mut(usize::from(stream)) {
                         *sender = None;
                     }
                 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::{mpsc, watch};
 
-use super::frames::{Event, Reader, encode, ping, refuse, reply};
+use super::frames::{Event, Reader, encode, ping, refuse_stream, reply};
 use super::headers::Headers;
 use crate::stream::{self, Frame, Input, Output, QUEUE_LENGTH, send_frames};
 
@@ -99,7 +99,7 @@ impl OpenStreams {
         self.streams.retain(|_, open| !open.reset.is_closed());
         // Clients use odd numbers, in ascending order.
         if stream <= self.last_stream_id || stream & 1 == 0 || self.streams.len() >= STREAMS_MAX {
-            return self.send(refuse(stream)).await;
+            return self.send(refuse_stream(stream)).await;
         }
 
         let is_first = self.last_stream_id == 0;

@@ -13,7 +13,7 @@ const CONTROL_MAX: usize = 16 << 10;
 /// In the first word of a control frame, with the version.
 const CONTROL: u32 = 0x8003_0000;
 const IS_CONTROL: u32 = 0x8000_0000;
-const LENGTH: u32 = 0x00ff_ffff;
+const LENGTH_MASK: u32 = 0x00ff_ffff;
 /// The sender closes the stream with this frame.
 const FLAG_FIN: u8 = 1;
 
@@ -30,7 +30,7 @@ const REFUSED_STREAM: u32 = 3;
 /// reader deliver it.
 const NO_HEADERS: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 /// The beginning of a zlib stream.
-const ZLIB: [u8; 2] = [0x78, 1];
+const ZLIB_HEADER: [u8; 2] = [0x78, 1];
 
 /// An event from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
         let first = self.client.read_u32().await?;
         let second = self.client.read_u32().await?;
-        let length = usize::try_from(second & LENGTH).unwrap_or(usize::MAX);
+        let length = usize::try_from(second & LENGTH_MASK).unwrap_or(usize::MAX);
         let is_last = second.to_be_bytes()[0] & FLAG_FIN != 0;
         if first & IS_CONTROL == 0 {
             self.stream = first;
@@ -114,7 +114,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if first == CONTROL | SYN_REPLY {
             self.replies += 1;
         }
-        control(first, is_last, &content, &mut self.headers)
+        parse_control(first, is_last, &content, &mut self.headers)
     }
 
     /// Returns the available part of the current data frame.
@@ -138,12 +138,12 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 }
 
-pub(super) fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+pub(super) fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// `first` is the first word of the frame.
-fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader) -> io::Result<Event> {
+fn parse_control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader) -> io::Result<Event> {
     // Unknown frames are ignored.
     let kind = first ^ CONTROL;
     if !matches!(
@@ -190,7 +190,7 @@ pub(super) fn frame(kind: u32, words: &[u32], rest: &[u8]) -> Vec<u8> {
 
 /// Opens a stream with one header. The first stream of a connection begins the zlib stream of this side. The
 /// header is not compressed, because a compressor needs 300 KB.
-pub(crate) fn open(stream: u32, (name, value): (&str, &str), is_first: bool) -> Vec<u8> {
+pub(crate) fn open(stream: u32, name: &str, value: &str, is_first: bool) -> Vec<u8> {
     let mut text = 1_u32.to_be_bytes().to_vec();
     for part in [name, value] {
         text.extend(u32::try_from(part.len()).unwrap_or_default().to_be_bytes());
@@ -200,7 +200,7 @@ pub(crate) fn open(stream: u32, (name, value): (&str, &str), is_first: bool) -> 
     // A priority and a slot precede the headers.
     let mut rest = vec![0, 0];
     if is_first {
-        rest.extend(ZLIB);
+        rest.extend(ZLIB_HEADER);
     }
     // The empty block makes the reader deliver the first.
     for block in [&text[..], &[]] {
@@ -215,11 +215,11 @@ pub(crate) fn open(stream: u32, (name, value): (&str, &str), is_first: bool) -> 
 
 /// Accepts a stream. The first reply of a connection begins the zlib stream of this side.
 pub(crate) fn reply(stream: u32, is_first: bool) -> Vec<u8> {
-    let begin = if is_first { &ZLIB[..] } else { &[] };
-    frame(SYN_REPLY, &[stream], &[begin, &NO_HEADERS].concat())
+    let zlib_header = if is_first { &ZLIB_HEADER[..] } else { &[] };
+    frame(SYN_REPLY, &[stream], &[zlib_header, &NO_HEADERS].concat())
 }
 
-pub(super) fn refuse(stream: u32) -> Vec<u8> {
+pub(super) fn refuse_stream(stream: u32) -> Vec<u8> {
     frame(RST_STREAM, &[stream, REFUSED_STREAM], &[])
 }
 
@@ -259,11 +259,12 @@ mod tests {
     fn read(bytes: &[u8]) -> (Vec<Event>, io::ErrorKind) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let (mut reader, mut all) = (Reader::new(bytes), Vec::new());
+            let mut reader = Reader::new(bytes);
+            let mut events = Vec::new();
             loop {
                 match reader.next().await {
-                    Ok(event) => all.push(event),
-                    Err(error) => return (all, error.kind()),
+                    Ok(event) => events.push(event),
+                    Err(error) => return (events, error.kind()),
                 }
             }
         })
@@ -275,11 +276,20 @@ mod tests {
             reply(1, true),
             b"\x80\x03\0\x02\0\0\0\x14\0\0\0\x01\x78\x01\0\x04\0\xfb\xff\0\0\0\0\0\0\0\xff\xff"
         );
-        assert_eq!(refuse(5), b"\x80\x03\0\x03\0\0\0\x08\0\0\0\x05\0\0\0\x03");
+        assert_eq!(refuse_stream(5), b"\x80\x03\0\x03\0\0\0\x08\0\0\0\x05\0\0\0\x03");
+
         let data = Frame::Data(3, Bytes::from_static(b"ab"));
         assert_eq!(encode(data), b"\0\0\0\x03\0\0\0\x02ab");
         assert_eq!(encode(Frame::End(3)), b"\0\0\0\x03\x01\0\0\0");
         assert_eq!(encode(Frame::Heartbeat), b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x02");
+    }
+
+    fn data_event(bytes: &'static [u8], is_last: bool) -> Event {
+        Event::Data {
+            stream: 1,
+            bytes: Bytes::from_static(bytes),
+            is_last,
+        }
     }
 
     #[test]
@@ -298,27 +308,24 @@ mod tests {
             frame(RST_STREAM, &[3, 5], &[]),
             frame(GOAWAY, &[0, 0], &[]),
         ];
-        let opened = |stream| Event::Open {
+
+        let open_event = |stream| Event::Open {
             stream,
             headers: Headers::from(headers),
             is_last: false,
         };
-        let data = |bytes: &'static [u8], is_last| Event::Data {
-            stream: 1,
-            bytes: Bytes::from_static(bytes),
-            is_last,
-        };
         let expected = vec![
-            opened(1),
+            open_event(1),
             Event::Ping(1),
             Event::Other,
             Event::Other,
-            opened(3),
-            data(b"ab", false),
-            data(b"", true),
+            open_event(3),
+            data_event(b"ab", false),
+            data_event(b"", true),
             Event::Reset(3),
             Event::Leave,
         ];
+
         assert_eq!(read(&bytes.concat()), (expected, io::ErrorKind::UnexpectedEof));
     }
 
@@ -345,16 +352,16 @@ mod tests {
         }
 
         #[test]
-        fn data_arrives_in_order(parts in prop::collection::vec(0..40_000_usize, 0..3)) {
-            let part = |(number, length): (usize, &usize)| vec![u8::try_from(number).unwrap(); *length];
-            let parts: Vec<Vec<u8>> = parts.iter().enumerate().map(part).collect();
+        fn data_arrives_in_order(lengths in prop::collection::vec(0..40_000_usize, 0..3)) {
+            let parts: Vec<Vec<u8>> = (0_u8..).zip(lengths).map(|(byte, length)| vec![byte; length]).collect();
             let frames: Vec<Vec<u8>> = parts.iter().map(|part| encode(Frame::Data(1, part.clone().into()))).collect();
+
             let (events, _) = read(&frames.concat());
-            let got = events.into_iter().flat_map(|event| match event {
+            let received = events.into_iter().flat_map(|event| match event {
                 Event::Data { bytes, .. } => bytes.to_vec(),
                 other => panic!("{other:?}"),
             });
-            prop_assert_eq!(got.collect::<Vec<u8>>(), parts.concat());
+            prop_assert_eq!(received.collect::<Vec<u8>>(), parts.concat());
         }
     }
 }

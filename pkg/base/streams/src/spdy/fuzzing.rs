@@ -11,24 +11,26 @@ use crate::stream::CHUNK_MAX;
 /// A client's frames give the same events wherever TCP splits them. The first byte selects the position of
 /// the split.
 pub fn spdy(data: &[u8]) {
-    let Some((&at, bytes)) = data.split_first() else {
+    let Some((&position, bytes)) = data.split_first() else {
         return;
     };
-    let (first, second) = bytes.split_at(usize::from(at).min(bytes.len()));
+    let (first, second) = bytes.split_at(usize::from(position).min(bytes.len()));
 
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     runtime.expect("a runtime").block_on(async {
-        assert_eq!(events(bytes).await, events(first.chain(second)).await);
+        assert_eq!(read_events(bytes).await, read_events(first.chain(second)).await);
     });
 }
 
 /// Returns all events with adjacent data of a stream joined, and the error that stopped the reader.
-async fn events(client: impl AsyncRead + Unpin) -> (Vec<Event>, ErrorKind) {
-    let (mut reader, mut all) = (Reader::new(client), Vec::new());
+async fn read_events(client: impl AsyncRead + Unpin) -> (Vec<Event>, ErrorKind) {
+    let mut reader = Reader::new(client);
+    let mut events = Vec::new();
+
     loop {
         let mut event = match reader.next().await {
             Ok(event) => event,
-            Err(error) => return (all, error.kind()),
+            Err(error) => return (events, error.kind()),
         };
 
         if let Event::Data { stream, bytes, .. } = &mut event {
@@ -37,14 +39,14 @@ async fn events(client: impl AsyncRead + Unpin) -> (Vec<Event>, ErrorKind) {
                 stream: previous,
                 bytes: earlier,
                 is_last: false,
-            }) = all.last()
+            }) = events.last()
                 && previous == stream
             {
                 *bytes = [&earlier[..], &bytes[..]].concat().into();
-                all.pop();
+                events.pop();
             }
         }
-        all.push(event);
+        events.push(event);
     }
 }
 

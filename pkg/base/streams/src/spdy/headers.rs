@@ -11,13 +11,13 @@ const HEADERS_MAX: usize = 16 << 10;
 
 /// The dictionary with which clients compress (SPDY/3, section 2.6.10.1): these names, each after its length,
 /// then the text.
-const NAMES: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language accept-ranges age allow \
+const DICTIONARY_NAMES: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language accept-ranges age allow \
     authorization cache-control connection content-base content-encoding content-language content-length content-location content-md5 \
     content-range content-type date etag expect expires from host if-match if-modified-since if-none-match if-range \
     if-unmodified-since last-modified location max-forwards pragma proxy-authenticate proxy-authorization range referer retry-after \
     server te trailer transfer-encoding upgrade user-agent vary via warning www-authenticate method get status 200\u{a0}OK version \
     HTTP/1.1 url public set-cookie keep-alive origin";
-const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 Non-Authoritative \
+const DICTIONARY_TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 Non-Authoritative \
     Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 Not Found500 Internal Server Error501 \
     Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, \
     GMTchunked,text/html,image/png,image/jpg,image/gif,application/xml,application/xhtml+xml,text/plain,text/javascript,\
@@ -29,12 +29,12 @@ const HAS_DICTIONARY: u8 = 0x20;
 
 fn dictionary() -> Vec<u8> {
     let mut dictionary = Vec::new();
-    for name in NAMES.split(' ') {
+    for name in DICTIONARY_NAMES.split(' ') {
         let name = name.replace('\u{a0}', " ");
         dictionary.extend(u32::try_from(name.len()).unwrap_or_default().to_be_bytes());
         dictionary.extend(name.into_bytes());
     }
-    dictionary.extend(TEXT.as_bytes());
+    dictionary.extend(DICTIONARY_TEXT.as_bytes());
     dictionary
 }
 
@@ -122,24 +122,24 @@ fn decompress(inflate: &mut Decompress, mut compressed: &[u8]) -> io::Result<Vec
 
 /// Parses a count, followed by that many length-prefixed names and values.
 fn parse(mut text: &[u8]) -> Option<Headers> {
-    let count = number(&mut text)?;
+    let count = read_u32(&mut text)?;
     let mut headers = Headers::default();
     for _ in 0..count {
-        let name = string(&mut text)?;
-        let value = string(&mut text)?;
+        let name = read_string(&mut text)?;
+        let value = read_string(&mut text)?;
         headers.0.push((name, value));
     }
     Some(headers)
 }
 
-fn number(text: &mut &[u8]) -> Option<u32> {
+fn read_u32(text: &mut &[u8]) -> Option<u32> {
     let (number, rest) = text.split_first_chunk()?;
     *text = rest;
     Some(u32::from_be_bytes(*number))
 }
 
-fn string(text: &mut &[u8]) -> Option<String> {
-    let length = usize::try_from(number(text)?).ok()?;
+fn read_string(text: &mut &[u8]) -> Option<String> {
+    let length = usize::try_from(read_u32(text)?).ok()?;
     let (string, rest) = text.split_at_checked(length)?;
     *text = rest;
     Some(String::from_utf8_lossy(string).into_owned())
@@ -154,17 +154,23 @@ mod tests {
 
     #[test]
     fn the_dictionary_is_that_of_the_protocol() {
-        let (mut low, mut high) = (1_u32, 0_u32);
+        // Adler-32 (RFC 1950).
+        let mut low = 1_u32;
+        let mut high = 0_u32;
+
         for byte in dictionary() {
             low = (low + u32::from(byte)) % 65_521;
             high = (high + low) % 65_521;
         }
+
         assert_eq!((high << 16 | low).to_be_bytes(), DICTIONARY_ID);
     }
 
     #[test]
     fn blocks_share_one_stream() {
-        let (mut writer, mut reader) = (HeaderWriter::new(), HeaderReader::default());
+        let mut writer = HeaderWriter::new();
+        let mut reader = HeaderReader::default();
+
         for id in ["1", "2", "3"] {
             let headers = [("streamtype", "error"), ("port", "80"), ("requestid", id)];
             assert_eq!(
@@ -182,13 +188,15 @@ mod tests {
             b"\x22U\x170\x0b\xa4\xe4\x97\x96\x00\x00\x00\x00\xff\xff",
         ];
         let mut reader = HeaderReader::default();
+
         for (block, stream) in blocks.into_iter().zip(["error", "stdout"]) {
             let headers = Headers::from([("accept-charset", "utf-8"), ("streamtype", stream)]);
             assert_eq!(reader.read(block).unwrap(), headers);
         }
-        let mut other = blocks[0].to_vec();
-        other[2] = 0;
-        HeaderReader::default().read(&other).unwrap_err();
+
+        let mut wrong_dictionary = blocks[0].to_vec();
+        wrong_dictionary[2] = 0;
+        HeaderReader::default().read(&wrong_dictionary).unwrap_err();
     }
 
     #[test]
@@ -199,7 +207,9 @@ mod tests {
         deflate
             .compress_vec(long.as_bytes(), &mut block, FlushCompress::Sync)
             .unwrap();
+
         assert!(block.len() < 4096);
+
         HeaderReader::default().read(&block).unwrap_err();
     }
 }

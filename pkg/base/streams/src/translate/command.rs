@@ -22,11 +22,11 @@ use crate::websocket::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT, Streams};
 
 /// How long a kubelet may take to accept the streams (client-go's timeout).
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// A kubelet is pinged only after this much silence. A ping that reaches a closed socket resets the connection,
+/// A kubelet is pinged only after this idle time. A ping that reaches a closed socket resets the connection,
 /// which discards the output that is still in transit.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a kubelet may leave pings unanswered.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long a kubelet may take to read the remaining input of a client that has disconnected.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit on the exit status, in bytes.
@@ -44,23 +44,36 @@ pub struct Channels {
     pub tty: bool,
 }
 
+/// A SPDY stream to open for a WebSocket channel.
+struct StreamSpec {
+    channel: u32,
+    /// The value of the header `streamType`.
+    stream_type: &'static str,
+}
+
+impl StreamSpec {
+    fn new(channel: u32, stream_type: &'static str) -> Self {
+        Self { channel, stream_type }
+    }
+}
+
 impl Channels {
-    /// The channels that the kubelet expects a stream for, in ascending order, with their `streamType`.
-    fn streams(self) -> Vec<(u32, &'static str)> {
+    /// The streams that the kubelet expects, in ascending order of their channels.
+    fn streams(self) -> Vec<StreamSpec> {
         let mut streams = Vec::new();
         if self.stdin {
-            streams.push((STDIN, "stdin"));
+            streams.push(StreamSpec::new(STDIN, "stdin"));
         }
         if self.stdout {
-            streams.push((STDOUT, "stdout"));
+            streams.push(StreamSpec::new(STDOUT, "stdout"));
         }
         // A terminal has one output.
         if self.stderr && !self.tty {
-            streams.push((STDERR, "stderr"));
+            streams.push(StreamSpec::new(STDERR, "stderr"));
         }
-        streams.push((ERROR, "error"));
+        streams.push(StreamSpec::new(ERROR, "error"));
         if self.tty {
-            streams.push((RESIZE, "resize"));
+            streams.push(StreamSpec::new(RESIZE, "resize"));
         }
         streams
     }
@@ -77,15 +90,15 @@ impl Channels {
 
 /// Why a session has no exit status.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum SessionError {
     #[error("the kubelet did not accept the streams within {OPEN_TIMEOUT:?}")]
-    NotOpened,
-    #[error("the kubelet has not responded for {SILENCE_TIMEOUT:?}")]
-    Silent,
+    OpenTimeout,
+    #[error("the kubelet has not responded for {IDLE_TIMEOUT:?}")]
+    IdleTimeout,
     #[error("the kubelet closed the connection without an exit status")]
     Closed,
     #[error("the connection to the kubelet failed: {0}")]
-    Broken(io::Error),
+    Io(io::Error),
     #[error("the kubelet sent an exit status of more than {STATUS_MAX} bytes")]
     StatusTooLong,
 }
@@ -123,7 +136,9 @@ async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, Stri
 
     let error = streams.output(ERROR);
     let status = match kubelet {
-        Ok(kubelet) => relay(streams, kubelet, channels).await.unwrap_or_else(status_of),
+        Ok(kubelet) => relay(streams, kubelet, channels)
+            .await
+            .unwrap_or_else(failure_status),
         Err(status) => status.into_bytes(),
     };
     _ = error.send(status).await;
@@ -131,7 +146,7 @@ async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, Stri
 
 /// kube-apiserver reports success after a lost connection, so that truncated output looks complete. This
 /// reports the failure.
-fn status_of(failure: Failure) -> Vec<u8> {
+fn failure_status(failure: SessionError) -> Vec<u8> {
     let status = json!({
         "metadata": {},
         "status": "Failure",
@@ -143,13 +158,13 @@ fn status_of(failure: Failure) -> Vec<u8> {
 }
 
 /// Clients use odd numbers for their streams, in ascending order.
-fn stream_of(channel: u32) -> u32 {
+fn stream_id(channel: u32) -> u32 {
     2 * channel + 1
 }
 
 /// The state that [`Sender`] and [`Receiver`] share.
 #[derive(Default)]
-struct Progress {
+struct SharedState {
     /// Notified once the kubelet has accepted all streams. It discards earlier data.
     accepted: Notify,
     has_sent_input: AtomicBool,
@@ -160,11 +175,11 @@ async fn relay(
     mut streams: Streams,
     kubelet: impl AsyncRead + AsyncWrite,
     channels: Channels,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<Vec<u8>, SessionError> {
     let requested = channels.streams();
     let (from_kubelet, to_kubelet) = split(kubelet);
     let (pings, pending_pings) = mpsc::channel(QUEUE_LENGTH);
-    let progress = Progress::default();
+    let shared = SharedState::default();
 
     let mut sender = Sender {
         stdin: None,
@@ -175,14 +190,14 @@ async fn relay(
     let mut receiver = Receiver {
         outputs: Vec::new(),
         status: Vec::new(),
-        opening: Some(Opening {
+        pending_streams: Some(PendingStreams {
             stream_count: requested.len(),
             deadline: Instant::now() + OPEN_TIMEOUT,
         }),
         pings,
     };
 
-    for &(channel, _) in &requested {
+    for &StreamSpec { channel, .. } in &requested {
         match channel {
             STDIN => sender.stdin = streams.input(STDIN),
             RESIZE => sender.resize = streams.input(RESIZE),
@@ -194,11 +209,11 @@ async fn relay(
 
     let sending = async {
         // After a failure, the kubelet's output and exit status may still be in transit.
-        _ = sender.run(to_kubelet, &requested, &progress).await;
+        _ = sender.run(to_kubelet, &requested, &shared).await;
         pending().await
     };
     tokio::select! {
-        status = receiver.run(Reader::new(from_kubelet), &progress) => status,
+        status = receiver.run(Reader::new(from_kubelet), &shared) => status,
         never = sending => never,
     }
 }
@@ -215,15 +230,20 @@ impl Sender {
     async fn run(
         mut self,
         mut kubelet: impl AsyncWrite + Unpin,
-        requested: &[(u32, &str)],
-        progress: &Progress,
+        requested: &[StreamSpec],
+        shared: &SharedState,
     ) -> io::Result<()> {
-        for (index, &(channel, name)) in requested.iter().enumerate() {
-            let frame = frames::open(stream_of(channel), ("streamtype", name), index == 0);
+        for (index, spec) in requested.iter().enumerate() {
+            let frame = frames::open(
+                stream_id(spec.channel),
+                "streamtype",
+                spec.stream_type,
+                index == 0,
+            );
             kubelet.write_all(&frame).await?;
         }
         kubelet.flush().await?;
-        progress.accepted.notified().await;
+        shared.accepted.notified().await;
 
         loop {
             let has_input = self.stdin.is_some() || self.resize.is_some();
@@ -234,7 +254,7 @@ impl Sender {
                 () = self.client.frames.closed(), if !has_input => return kubelet.shutdown().await,
             };
             if matches!(frame, Frame::Data(..)) {
-                progress.has_sent_input.store(true, Ordering::Relaxed);
+                shared.has_sent_input.store(true, Ordering::Relaxed);
             }
             kubelet.write_all(&frames::encode(frame)).await?;
             kubelet.flush().await?;
@@ -248,10 +268,10 @@ async fn next_input(input: &mut Option<Input>, channel: u32) -> Frame {
         return pending().await;
     };
     match open.recv().await {
-        Some(bytes) => Frame::Data(stream_of(channel), bytes),
+        Some(bytes) => Frame::Data(stream_id(channel), bytes),
         None => {
             *input = None;
-            Frame::End(stream_of(channel))
+            Frame::End(stream_id(channel))
         }
     }
 }
@@ -263,13 +283,13 @@ struct Receiver {
     /// Held back until all output is delivered, because some clients stop reading at the status.
     status: Vec<u8>,
     /// `None` once the kubelet has accepted all streams.
-    opening: Option<Opening>,
+    pending_streams: Option<PendingStreams>,
     pings: mpsc::Sender<u32>,
 }
 
 /// The streams that the kubelet must accept before a deadline.
 #[derive(Clone, Copy)]
-struct Opening {
+struct PendingStreams {
     stream_count: usize,
     deadline: Instant,
 }
@@ -278,10 +298,10 @@ impl Receiver {
     async fn run(
         mut self,
         mut kubelet: Reader<impl AsyncRead + Unpin>,
-        progress: &Progress,
-    ) -> Result<Vec<u8>, Failure> {
+        shared: &SharedState,
+    ) -> Result<Vec<u8>, SessionError> {
         while !self.outputs.is_empty() {
-            let event = match self.next(&mut kubelet, progress).await {
+            let event = match self.next(&mut kubelet, shared).await {
                 Ok(event) => event,
                 // Runtimes send the status last.
                 Err(_) if !self.status.is_empty() => break,
@@ -308,16 +328,16 @@ impl Receiver {
                 Event::Ping(_) | Event::Open { .. } | Event::Other => {}
             }
 
-            if let Some(opening) = self.opening
-                && kubelet.replies() >= opening.stream_count
+            if let Some(pending_streams) = self.pending_streams
+                && kubelet.replies() >= pending_streams.stream_count
             {
-                self.opening = None;
-                progress.accepted.notify_one();
+                self.pending_streams = None;
+                shared.accepted.notify_one();
             }
         }
 
         if self.status.is_empty() {
-            return Err(Failure::Closed);
+            return Err(SessionError::Closed);
         }
         Ok(self.status)
     }
@@ -326,44 +346,47 @@ impl Receiver {
     async fn next(
         &self,
         kubelet: &mut Reader<impl AsyncRead + Unpin>,
-        progress: &Progress,
-    ) -> Result<Event, Failure> {
-        let silent_since = Instant::now();
+        shared: &SharedState,
+    ) -> Result<Event, SessionError> {
+        let idle_since = Instant::now();
         let mut event = pin!(kubelet.next());
         loop {
             tokio::select! {
                 event = &mut event => return event.map_err(|error| match error.kind() {
-                    io::ErrorKind::UnexpectedEof => Failure::Closed,
-                    _ => Failure::Broken(error),
+                    io::ErrorKind::UnexpectedEof => SessionError::Closed,
+                    _ => SessionError::Io(error),
                 }),
                 () = sleep(PING_INTERVAL) => {}
             }
             _ = self.pings.try_send(PING_ID);
 
             let now = Instant::now();
-            if self.opening.is_some_and(|opening| now >= opening.deadline) {
-                return Err(Failure::NotOpened);
+            if self
+                .pending_streams
+                .is_some_and(|pending_streams| now >= pending_streams.deadline)
+            {
+                return Err(SessionError::OpenTimeout);
             }
             // Pings wait behind input that the program has not read. Only TCP can then detect a dead peer.
-            let can_answer = !progress.has_sent_input.load(Ordering::Relaxed);
-            if can_answer && now >= silent_since + SILENCE_TIMEOUT {
-                return Err(Failure::Silent);
+            let expects_pong = !shared.has_sent_input.load(Ordering::Relaxed);
+            if expects_pong && now >= idle_since + IDLE_TIMEOUT {
+                return Err(SessionError::IdleTimeout);
             }
         }
     }
 
-    async fn deliver(&mut self, stream: u32, bytes: Bytes) -> Result<(), Failure> {
+    async fn deliver(&mut self, stream: u32, bytes: Bytes) -> Result<(), SessionError> {
         let Some(output) = self
             .outputs
             .iter()
-            .find(|output| stream_of(output.stream) == stream)
+            .find(|output| stream_id(output.stream) == stream)
         else {
             return Ok(());
         };
 
         if output.stream == ERROR {
             if self.status.len() + bytes.len() > STATUS_MAX {
-                return Err(Failure::StatusTooLong);
+                return Err(SessionError::StatusTooLong);
             }
             self.status.extend(bytes);
         } else if !bytes.is_empty() {
@@ -375,6 +398,6 @@ impl Receiver {
     }
 
     fn close(&mut self, stream: u32) {
-        self.outputs.retain(|output| stream_of(output.stream) != stream);
+        self.outputs.retain(|output| stream_id(output.stream) != stream);
     }
 }

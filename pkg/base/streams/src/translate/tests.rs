@@ -22,11 +22,22 @@ const PIPES: Channels = Channels {
     tty: false,
 };
 
-/// Returns the client's and the kubelet's end of a translated session, and its task.
-fn session(channels: Channels) -> (DuplexStream, DuplexStream, JoinHandle<()>) {
-    let (client, near) = duplex(1 << 10);
-    let (far, kubelet) = duplex(1 << 10);
-    (client, kubelet, tokio::spawn(command(near, Ok(far), channels)))
+/// A translated session, with the client's and the kubelet's end of its connections.
+struct Session {
+    client: DuplexStream,
+    kubelet: DuplexStream,
+    task: JoinHandle<()>,
+}
+
+fn session(channels: Channels) -> Session {
+    let (client, downstream) = duplex(1 << 10);
+    let (upstream, kubelet) = duplex(1 << 10);
+    let task = tokio::spawn(command(downstream, Ok(upstream), channels));
+    Session {
+        client,
+        kubelet,
+        task,
+    }
 }
 
 /// Accepts `count` streams, and returns them by their type.
@@ -54,27 +65,30 @@ async fn exit(streams: &BTreeMap<String, Stream>, status: &'static str) {
 }
 
 async fn read_to_end(streams: &mut BTreeMap<String, Stream>, name: &str) -> Vec<u8> {
-    let mut all = Vec::new();
+    let mut content = Vec::new();
     while let Some(bytes) = streams.get_mut(name).unwrap().input.recv().await {
-        all.extend(bytes);
+        content.extend(bytes);
     }
-    all
+    content
 }
 
 /// A client's frame. A mask of zeros changes nothing.
-fn masked(frame: Frame, content: &[u8]) -> Vec<u8> {
+fn masked_frame(frame: Frame, content: &[u8]) -> Vec<u8> {
     let mut bytes = head(frame, content.len());
     bytes[1] |= 0x80;
     [&bytes, &[0; 4][..], content].concat()
 }
 
 async fn send(client: &mut DuplexStream, content: &[u8]) {
-    client.write_all(&masked(Frame::Binary, content)).await.unwrap();
+    client
+        .write_all(&masked_frame(Frame::Binary, content))
+        .await
+        .unwrap();
 }
 
 /// The binary messages until the WebSocket is closed.
-async fn messages(client: &mut DuplexStream) -> Vec<Vec<u8>> {
-    let mut all = Vec::new();
+async fn read_messages(client: &mut DuplexStream) -> Vec<Vec<u8>> {
+    let mut messages = Vec::new();
     loop {
         let kind = client.read_u8().await.unwrap();
         let length = match client.read_u8().await.unwrap() {
@@ -84,27 +98,34 @@ async fn messages(client: &mut DuplexStream) -> Vec<Vec<u8>> {
         let mut content = vec![0; length];
         client.read_exact(&mut content).await.unwrap();
         match kind {
-            0x82 => all.push(content),
-            0x88 => return all,
+            0x82 => messages.push(content),
+            0x88 => return messages,
             _ => {}
         }
     }
 }
 
-async fn failure(client: &mut DuplexStream) -> String {
-    let last = messages(client).await.pop().unwrap();
+async fn read_failure(client: &mut DuplexStream) -> String {
+    let last = read_messages(client).await.pop().unwrap();
     let status: Value = serde_json::from_slice(&last[1..]).unwrap();
-    assert_eq!((last[0], status["status"].as_str()), (3, Some("Failure")));
+    assert_eq!(last[0], 3);
+    assert_eq!(status["status"], "Failure");
     status["message"].as_str().unwrap().to_string()
 }
 
 #[tokio::test(start_paused = true)]
 async fn input_is_closed_and_the_status_follows_all_output() {
-    let (mut client, kubelet, task) = session(PIPES);
+    let Session {
+        mut client,
+        kubelet,
+        task,
+    } = session(PIPES);
+
     for content in [&b"\0hel"[..], b"\0lo", b"\xff\0"] {
         send(&mut client, content).await;
     }
-    // Nobody reads these channels.
+
+    // Input on these channels is discarded.
     for _ in 0..100 {
         send(&mut client, b"\x01x").await;
         send(&mut client, b"\x04x").await;
@@ -112,21 +133,26 @@ async fn input_is_closed_and_the_status_follows_all_output() {
 
     let (mut streams, _kubelet) = accept(kubelet, 4).await;
     assert_eq!(read_to_end(&mut streams, "stdin").await, b"hello");
+
     streams["error"].output.send("exit ").await.unwrap();
     streams["stdout"].output.send("out").await.unwrap();
     streams["stderr"].output.send("err").await.unwrap();
     exit(&streams, "3").await;
 
     let expected = [&b"\x01"[..], b"\x01out", b"\x02err", b"\x03exit 3"];
-    assert_eq!(messages(&mut client).await, expected);
+    assert_eq!(read_messages(&mut client).await, expected);
+
     drop(client);
     task.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_terminal_has_sizes_instead_of_stderr() {
-    let (mut client, kubelet, _task) = session(Channels { tty: true, ..PIPES });
+    let Session {
+        mut client, kubelet, ..
+    } = session(Channels { tty: true, ..PIPES });
     let (mut streams, _kubelet) = accept(kubelet, 4).await;
+
     assert_eq!(
         Vec::from_iter(streams.keys()),
         ["error", "resize", "stdin", "stdout"]
@@ -139,7 +165,11 @@ async fn a_terminal_has_sizes_instead_of_stderr() {
 
 #[tokio::test(start_paused = true)]
 async fn each_direction_waits_for_its_receiver() {
-    let (mut client, kubelet, task) = session(PIPES);
+    let Session {
+        mut client,
+        kubelet,
+        task,
+    } = session(PIPES);
     let (streams, kubelet) = accept(kubelet, 4).await;
     let chunk = vec![0; CHUNK_MAX];
 
@@ -148,7 +178,9 @@ async fn each_direction_waits_for_its_receiver() {
         sent += 1;
         assert!(sent < 30, "input is buffered without a limit");
     }
+
     let mut sent = 0;
+
     while let Ok(result) = timeout(HOUR, streams["stdout"].output.send(chunk.clone())).await {
         result.unwrap();
         sent += 1;
@@ -163,59 +195,92 @@ async fn each_direction_waits_for_its_receiver() {
 
 #[tokio::test(start_paused = true)]
 async fn input_arrives_although_its_client_has_closed_the_connection() {
-    let (mut client, kubelet, task) = session(PIPES);
+    let Session {
+        mut client,
+        kubelet,
+        task,
+    } = session(PIPES);
     sleep(Duration::from_secs(1)).await;
     send(&mut client, b"\0last words").await;
-    client.write_all(&masked(Frame::Close, &[])).await.unwrap();
+    client.write_all(&masked_frame(Frame::Close, &[])).await.unwrap();
     sleep(Duration::from_secs(1)).await;
 
     let (mut streams, _kubelet) = accept(kubelet, 4).await;
     assert_eq!(read_to_end(&mut streams, "stdin").await, b"last words");
+
     task.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_session_stays_open() {
-    let (mut client, kubelet, _task) = session(PIPES);
+    let Session {
+        mut client, kubelet, ..
+    } = session(PIPES);
     let (streams, _kubelet) = accept(kubelet, 4).await;
     let program = async {
         sleep(HOUR).await;
         exit(&streams, SUCCESS).await;
     };
-    let (all, ()) = tokio::join!(messages(&mut client), program);
-    assert_eq!(all[1][1..], *SUCCESS.as_bytes());
+    let (messages, ()) = tokio::join!(read_messages(&mut client), program);
+
+    assert_eq!(messages[1][1..], *SUCCESS.as_bytes());
 }
 
 #[tokio::test(start_paused = true)]
 async fn failures_of_the_kubelet_are_reported() {
-    let (mut client, _kubelet, _task) = session(PIPES);
-    assert!(failure(&mut client).await.contains("did not accept the streams"));
+    let Session {
+        mut client,
+        kubelet: _kubelet,
+        ..
+    } = session(PIPES);
 
-    let (mut client, kubelet, _task) = session(PIPES);
+    assert!(
+        read_failure(&mut client)
+            .await
+            .contains("did not accept the streams")
+    );
+
+    let Session {
+        mut client, kubelet, ..
+    } = session(PIPES);
     let (_streams, kubelet) = accept(kubelet, 4).await;
     kubelet.abort();
-    assert!(failure(&mut client).await.contains("without an exit status"));
 
-    let (mut client, mut kubelet, _task) = session(PIPES);
+    assert!(read_failure(&mut client).await.contains("without an exit status"));
+
+    let Session {
+        mut client,
+        mut kubelet,
+        ..
+    } = session(PIPES);
+
     for (index, stream) in [1, 3, 5, 7].into_iter().enumerate() {
         let reply = spdy::frames::reply(stream, index == 0);
         kubelet.write_all(&reply).await.unwrap();
     }
-    assert!(failure(&mut client).await.contains("has not responded"));
 
-    let (mut client, kubelet, _task) = session(PIPES);
+    assert!(read_failure(&mut client).await.contains("has not responded"));
+
+    let Session {
+        mut client, kubelet, ..
+    } = session(PIPES);
     let (streams, _kubelet) = accept(kubelet, 4).await;
     streams["error"].output.send(vec![b' '; 1 << 20]).await.unwrap();
-    assert!(failure(&mut client).await.contains("exit status of more than"));
+
+    assert!(
+        read_failure(&mut client)
+            .await
+            .contains("exit status of more than")
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn port_forwarding_relays_the_content_of_messages() {
-    let (mut client, near) = duplex(1 << 10);
-    let (far, mut kubelet) = duplex(1 << 10);
-    let task = tokio::spawn(port_forward(near, far));
+    let (mut client, downstream) = duplex(1 << 10);
+    let (upstream, mut kubelet) = duplex(1 << 10);
+    let task = tokio::spawn(port_forward(downstream, upstream));
 
-    client.write_all(&masked(Frame::Ping, b"?")).await.unwrap();
+    client.write_all(&masked_frame(Frame::Ping, b"?")).await.unwrap();
     let mut pong = [0; 3];
     client.read_exact(&mut pong).await.unwrap();
     assert_eq!(&pong, b"\x8a\x01?");
@@ -227,7 +292,8 @@ async fn port_forwarding_relays_the_content_of_messages() {
 
     kubelet.write_all(b"last").await.unwrap();
     drop(kubelet);
-    assert_eq!(messages(&mut client).await, [b"last"]);
+    assert_eq!(read_messages(&mut client).await, [b"last"]);
+
     drop(client);
     task.await.unwrap();
 }
