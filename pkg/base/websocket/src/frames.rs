@@ -146,8 +146,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 }
 
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// Returns the frame header for a message of this length.
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     /// A frame as a client sends it.
-    fn masked(first: u8, content: &[u8]) -> Vec<u8> {
+    fn masked_frame(first: u8, content: &[u8]) -> Vec<u8> {
         let mut frame = head(Frame::Text, content.len());
         frame[0] = first;
         frame[1] |= MASKED;
@@ -215,45 +215,56 @@ mod tests {
         frame
     }
 
-    /// All that a client has sent, and why the reader stopped.
+    /// Returns the inputs in a client's frames, and the error that stopped the reader.
     fn read(bytes: &[u8]) -> (Vec<Input>, io::ErrorKind) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let (mut reader, mut all) = (Reader::new(bytes), Vec::new());
+            let mut reader = Reader::new(bytes);
+            let mut inputs = Vec::new();
             loop {
                 match reader.next().await {
-                    Ok(input) => all.push(input),
-                    Err(error) => return (all, error.kind()),
+                    Ok(input) => inputs.push(input),
+                    Err(error) => return (inputs, error.kind()),
                 }
             }
         })
     }
 
+    fn data(is_first: bool, bytes: &'static [u8]) -> Input {
+        Input::Data {
+            is_first,
+            bytes: Bytes::from_static(bytes),
+        }
+    }
+
     #[test]
     fn controls_may_come_within_a_message() {
         let frames = [
-            masked(0x02, b"one"),
-            masked(0x89, b"there?"),
-            masked(0x80, b"two"),
-            masked(0x82, b""),
+            masked_frame(0x02, b"one"),
+            masked_frame(0x89, b"there?"),
+            masked_frame(0x80, b"two"),
+            masked_frame(0x82, b""),
         ];
-        let data = |is_first, text: &'static [u8]| Input::Data {
-            is_first,
-            bytes: Bytes::from_static(text),
-        };
         let expected = vec![
             data(true, b"one"),
             Input::Ping(Bytes::from_static(b"there?")),
             data(false, b"two"),
             data(true, b""),
         ];
+
         assert_eq!(read(&frames.concat()), (expected, io::ErrorKind::UnexpectedEof));
     }
 
     #[test]
     fn invalid_frames_end_the_connection() {
-        let long = masked(0x89, &[0; 126]);
-        for frame in [&b"\x82\x01x"[..], &masked(0xc2, b"x"), &masked(0x8b, b""), &long] {
+        let long = masked_frame(0x89, &[0; 126]);
+
+        for frame in [
+            &b"\x82\x01x"[..],
+            &masked_frame(0xc2, b"x"),
+            &masked_frame(0x8b, b""),
+            &long,
+        ] {
             assert_eq!(read(frame), (Vec::new(), io::ErrorKind::InvalidData), "{frame:?}");
         }
     }
@@ -265,8 +276,8 @@ mod tests {
         #[test]
         fn messages_of_any_length_arrive(length in prop_oneof![0..130_usize, 32_760..32_780_usize, 65_530..65_540_usize]) {
             let message: Vec<u8> = (0..=250).cycle().take(length).collect();
-            let (all, _) = read(&masked(0x82, &message));
-            let bytes = all.iter().flat_map(|input| match input {
+            let (inputs, _) = read(&masked_frame(0x82, &message));
+            let bytes = inputs.iter().flat_map(|input| match input {
                 Input::Data { bytes, .. } => bytes.to_vec(),
                 other => panic!("{other:?}"),
             });

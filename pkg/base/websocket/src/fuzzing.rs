@@ -10,31 +10,31 @@ use crate::{CHUNK_MAX, Input, Reader};
 /// Frames of a client or a server give the same messages wherever TCP splits them. The first byte selects the
 /// position of the split.
 pub fn frames(data: &[u8]) {
-    let Some((&at, bytes)) = data.split_first() else {
+    let Some((&position, bytes)) = data.split_first() else {
         return;
     };
-    let (first, second) = bytes.split_at(usize::from(at).min(bytes.len()));
+    let (first, second) = bytes.split_at(usize::from(position).min(bytes.len()));
 
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     runtime.expect("a runtime").block_on(async {
-        let whole = messages(Reader::new(bytes)).await;
-        assert_eq!(whole, messages(Reader::new(first.chain(second))).await);
+        let unsplit = read_messages(Reader::new(bytes)).await;
+        assert_eq!(unsplit, read_messages(Reader::new(first.chain(second))).await);
 
-        let whole = messages(Reader::for_server_frames(bytes)).await;
+        let unsplit = read_messages(Reader::for_server_frames(bytes)).await;
         assert_eq!(
-            whole,
-            messages(Reader::for_server_frames(first.chain(second))).await
+            unsplit,
+            read_messages(Reader::for_server_frames(first.chain(second))).await
         );
     });
 }
 
 /// Returns all input with adjacent chunks of a message joined, and the error that stopped the reader.
-async fn messages(mut reader: Reader<impl AsyncRead + Unpin>) -> (Vec<Input>, ErrorKind) {
-    let mut all = Vec::new();
+async fn read_messages(mut reader: Reader<impl AsyncRead + Unpin>) -> (Vec<Input>, ErrorKind) {
+    let mut inputs = Vec::new();
     loop {
         let input = match reader.next().await {
             Ok(input) => input,
-            Err(error) => return (all, error.kind()),
+            Err(error) => return (inputs, error.kind()),
         };
         match &input {
             Input::Data { bytes, .. } => assert!(bytes.len() <= CHUNK_MAX),
@@ -42,7 +42,7 @@ async fn messages(mut reader: Reader<impl AsyncRead + Unpin>) -> (Vec<Input>, Er
             Input::Pong => {}
         }
 
-        match (all.last_mut(), input) {
+        match (inputs.last_mut(), input) {
             (
                 Some(Input::Data { bytes: joined, .. }),
                 Input::Data {
@@ -52,7 +52,7 @@ async fn messages(mut reader: Reader<impl AsyncRead + Unpin>) -> (Vec<Input>, Er
             ) => {
                 *joined = [&joined[..], &bytes].concat().into();
             }
-            (_, input) => all.push(input),
+            (_, input) => inputs.push(input),
         }
     }
 }

@@ -32,23 +32,23 @@ pub enum HandshakeError {
 /// Parses the handshake of a request; `None` if it is not a WebSocket upgrade.
 pub fn handshake(method: &Method, headers: &HeaderMap) -> Result<Option<Handshake>, HandshakeError> {
     if method != Method::GET
-        || !has_word(headers, &UPGRADE, "websocket")
-        || !has_word(headers, &CONNECTION, "upgrade")
+        || !has_token(headers, &UPGRADE, "websocket")
+        || !has_token(headers, &CONNECTION, "upgrade")
     {
         return Ok(None);
     }
-    if words(headers, &VERSION).next() != Some("13") {
+    if header_tokens(headers, &VERSION).next() != Some("13") {
         return Err(HandshakeError::Version);
     }
 
-    let key = words(headers, &KEY).next().ok_or(HandshakeError::Key)?;
+    let key = header_tokens(headers, &KEY).next().ok_or(HandshakeError::Key)?;
     let hash = digest::digest(
         &digest::SHA1_FOR_LEGACY_USE_ONLY,
         format!("{key}{GUID}").as_bytes(),
     );
 
     Ok(Some(Handshake {
-        protocols: words(headers, &PROTOCOL).map(str::to_string).collect(),
+        protocols: header_tokens(headers, &PROTOCOL).map(str::to_string).collect(),
         accept: STANDARD.encode(hash),
     }))
 }
@@ -71,18 +71,18 @@ pub fn request_headers(protocol: &str) -> HeaderMap {
 }
 
 /// Returns the elements of a comma-separated header.
-fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+fn header_tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     headers
         .get_all(name)
         .into_iter()
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
         .map(str::trim)
-        .filter(|word| !word.is_empty())
+        .filter(|token| !token.is_empty())
 }
 
-fn has_word(headers: &HeaderMap, name: &HeaderName, expected: &str) -> bool {
-    words(headers, name).any(|word| word.eq_ignore_ascii_case(expected))
+fn has_token(headers: &HeaderMap, name: &HeaderName, expected: &str) -> bool {
+    header_tokens(headers, name).any(|token| token.eq_ignore_ascii_case(expected))
 }
 
 impl Handshake {
@@ -121,24 +121,26 @@ mod tests {
 
     #[test]
     fn a_handshake_is_answered_as_in_the_rfc() {
-        let asked = handshake(&Method::GET, &request()).unwrap().unwrap();
-        assert_eq!(asked.protocols, ["a", "b"]);
-        let answer = asked.accept(Some("b"));
-        assert_eq!(answer[ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        assert_eq!(answer[PROTOCOL], "b");
-        assert!(!asked.accept(None).contains_key(PROTOCOL));
+        let parsed = handshake(&Method::GET, &request()).unwrap().unwrap();
+        assert_eq!(parsed.protocols, ["a", "b"]);
+
+        let response = parsed.accept(Some("b"));
+        assert_eq!(response[ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(response[PROTOCOL], "b");
+        assert!(!parsed.accept(None).contains_key(PROTOCOL));
+    }
+
+    fn handshake_without(name: HeaderName) -> Result<Option<Handshake>, HandshakeError> {
+        let mut headers = request();
+        headers.remove(name);
+        handshake(&Method::GET, &headers)
     }
 
     #[test]
     fn other_requests_are_not_handshakes_and_incomplete_ones_are_refused() {
         assert_eq!(handshake(&Method::POST, &request()), Ok(None));
         assert_eq!(handshake(&Method::GET, &HeaderMap::new()), Ok(None));
-        let without = |name: HeaderName| {
-            let mut headers = request();
-            headers.remove(name);
-            handshake(&Method::GET, &headers)
-        };
-        assert_eq!(without(VERSION), Err(HandshakeError::Version));
-        assert_eq!(without(KEY), Err(HandshakeError::Key));
+        assert_eq!(handshake_without(VERSION), Err(HandshakeError::Version));
+        assert_eq!(handshake_without(KEY), Err(HandshakeError::Key));
     }
 }

@@ -147,34 +147,48 @@ mod tests {
     #[tokio::test]
     async fn bytes_pass_in_both_directions() {
         // Small buffers split the frames anywhere.
-        let ((mut client, near), (left, right), (far, mut server)) = (duplex(64), duplex(3), duplex(64));
+        let (mut client, client_stream) = duplex(64);
+        let (client_socket, server_socket) = duplex(3);
+        let (server_stream, mut server) = duplex(64);
+
         let sent: Vec<u8> = (0..=250).cycle().take(5000).collect();
         let echo = async {
-            let mut got = vec![0; sent.len()];
-            server.read_exact(&mut got).await.unwrap();
-            server.write_all(&got).await.unwrap();
+            let mut received = vec![0; sent.len()];
+            server.read_exact(&mut received).await.unwrap();
+            server.write_all(&received).await.unwrap();
             drop(server);
         };
-        let ask = async {
+        let request = async {
             client.write_all(&sent).await.unwrap();
-            let mut got = Vec::new();
-            client.read_to_end(&mut got).await.unwrap();
-            got
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.unwrap();
+            received
         };
-        let serving = relay(right, far, Side::Server { port: 10261 });
-        let (asked, served, (), got) = tokio::join!(relay(left, near, Side::Client), serving, echo, ask);
-        assert!(asked.is_ok() && served.is_ok());
-        assert_eq!(got, sent);
+
+        let client_relay = relay(client_socket, client_stream, Side::Client);
+        let server_relay = relay(server_socket, server_stream, Side::Server { port: 10261 });
+        let (client_result, server_result, (), received) =
+            tokio::join!(client_relay, server_relay, echo, request);
+
+        assert!(client_result.is_ok());
+        assert!(server_result.is_ok());
+        assert_eq!(received, sent);
     }
 
     #[tokio::test]
     async fn the_servers_reason_becomes_the_error() {
-        let ((_client, near), (left, mut right)) = (duplex(64), duplex(256));
+        let (_client, client_stream) = duplex(64);
+        let (client_socket, mut server_socket) = duplex(256);
+
         for message in [&b"\x00\x15\x28"[..], b"\x01\x15\x28", b"\x01connection refused"] {
-            write(&mut right, Frame::Binary, message).await.unwrap();
+            write(&mut server_socket, Frame::Binary, message).await.unwrap();
         }
-        drop(right);
-        let error = relay(left, near, Side::Client).await.unwrap_err();
+
+        drop(server_socket);
+
+        let error = relay(client_socket, client_stream, Side::Client)
+            .await
+            .unwrap_err();
         assert_eq!(error.to_string(), "connection refused");
     }
 }
