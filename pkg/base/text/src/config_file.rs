@@ -32,7 +32,7 @@ pub fn set(path: &Path, settings: &[(String, String)]) -> io::Result<()> {
     let mut text = before.clone();
     for (key, value) in settings {
         text = with_setting(&text, key, value)
-            .map_err(|why| invalid(format!("{key}: {why}; edit the file by hand")))?;
+            .map_err(|error| invalid(format!("{key}: {error}; edit the file by hand")))?;
     }
 
     if text == before {
@@ -47,8 +47,8 @@ pub fn remove(path: &Path, key: &str) -> io::Result<()> {
     svcnet_files::rewrite(path, text.as_bytes(), None)
 }
 
-fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 fn read(path: &Path) -> io::Result<String> {
@@ -66,9 +66,9 @@ fn with_setting(text: &str, key: &str, value: &str) -> Result<String, EditError>
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
     let has_crlf = lines.first().is_some_and(|line| line.ends_with("\r\n"));
     let end = if has_crlf { "\r\n" } else { "\n" };
-    let setting = format!("{key}: {}{end}", quoted(value));
+    let setting = format!("{key}: {}{end}", quote(value));
 
-    let unfinished;
+    let terminated;
     match setting_lines(&lines, key) {
         Some(range) => {
             lines.splice(range, [setting.as_str()]);
@@ -77,14 +77,14 @@ fn with_setting(text: &str, key: &str, value: &str) -> Result<String, EditError>
             if let Some(last) = lines.last_mut()
                 && !last.ends_with('\n')
             {
-                unfinished = format!("{last}{end}");
-                *last = &unfinished;
+                terminated = format!("{last}{end}");
+                *last = &terminated;
             }
             lines.push(&setting);
         }
     }
 
-    let mut expected = settings(text)?;
+    let mut expected = parse_settings(text)?;
     expected.insert(key.to_string(), Value::from(value));
     verify_edit(lines.concat(), &expected)
 }
@@ -96,27 +96,27 @@ fn without_setting(text: &str, key: &str) -> Result<String, EditError> {
         lines.drain(range);
     }
 
-    let mut expected = settings(text)?;
+    let mut expected = parse_settings(text)?;
     expected.remove(key);
     verify_edit(lines.concat(), &expected)
 }
 
 /// Returns the edited text if it has exactly the expected settings.
 fn verify_edit(text: String, expected: &BTreeMap<String, Value>) -> Result<String, EditError> {
-    match settings(&text) {
-        Ok(all) if all == *expected => Ok(text),
+    match parse_settings(&text) {
+        Ok(actual) if actual == *expected => Ok(text),
         _ => Err(EditError::Structure),
     }
 }
 
-fn settings(text: &str) -> Result<BTreeMap<String, Value>, EditError> {
+fn parse_settings(text: &str) -> Result<BTreeMap<String, Value>, EditError> {
     let read: Result<Option<BTreeMap<String, Value>>, _> =
         serde_saphyr::from_str(&text.replace("\r\n", "\n"));
     Ok(read.map_err(|_| EditError::NotSettings)?.unwrap_or_default())
 }
 
 /// A JSON string is a YAML string, except for control characters that JSON allows unescaped.
-fn quoted(value: &str) -> String {
+fn quote(value: &str) -> String {
     let mut quoted = String::new();
     for c in Value::from(value).to_string().chars() {
         match c {
@@ -191,6 +191,7 @@ server: https://a:6443
             text,
             FILE.replace("disable:\n- dns\n  # and\n- proxy\n", "disable: \"dns\"\n")
         );
+
         let text = with_setting(FILE, "cluster-cidr", "10.2.0.0/16").unwrap();
         let old = "\"cluster-cidr\" : [10.1.0.0/16,\n  fd00::/56\n]\n";
         assert_eq!(text, FILE.replace(old, "cluster-cidr: \"10.2.0.0/16\"\n"));
@@ -231,17 +232,19 @@ server: https://a:6443
         ] {
             for key in ["token", "\"token\"", "'token'", "token "] {
                 for end in ["\n", "\r\n"] {
-                    let around = |middle: &str| {
+                    let file_with = |middle: &str| {
                         let text = format!("# Ours\nserver: a\n\n# Wiki\n{middle}\n# Next\ntoken-file: b");
                         text.replace('\n', end)
                     };
-                    let text = around(&format!("{key}:{value}\n"));
-                    assert_eq!(without_setting(&text, "token"), Ok(around("")), "{text:?}");
+
+                    let text = file_with(&format!("{key}:{value}\n"));
+                    assert_eq!(without_setting(&text, "token"), Ok(file_with("")), "{text:?}");
                     assert_eq!(
                         with_setting(&text, "token", "new"),
-                        Ok(around("token: \"new\"\n")),
+                        Ok(file_with("token: \"new\"\n")),
                         "{text:?}"
                     );
+
                     let added = format!("{text}{end}mtu: \"1400\"{end}");
                     assert_eq!(with_setting(&text, "mtu", "1400"), Ok(added), "{text:?}");
                 }
@@ -262,6 +265,7 @@ server: https://a:6443
                 "{text}"
             );
         }
+
         assert_eq!(
             with_setting("{server: y}\n", "token", "x"),
             Err(EditError::Structure)
@@ -283,34 +287,42 @@ server: https://a:6443
             "!!int 3",
         ] {
             let text = with_setting(FILE, "server", value).unwrap();
-            let read = settings(&text).unwrap();
+            let read = parse_settings(&text).unwrap();
             assert_eq!(read["server"], Value::from(value), "{text}");
             assert_eq!(read["node-name"], "box");
         }
     }
 
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o777
+    }
+
     #[test]
     fn files_keep_their_mode_and_symbolic_links_to_them() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("real.yaml"), dir.path().join("config.yaml"));
-        let mode = || fs::metadata(&file).unwrap().permissions().mode() & 0o777;
+        let file = dir.path().join("real.yaml");
+        let link = dir.path().join("config.yaml");
         fs::write(&file, b"\xEF\xBB\xBFtoken: x\r\ndisable: dns\r\n").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
+
         remove(&link, "token").unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "disable: dns\r\n");
-        assert_eq!(mode(), 0o640);
+        assert_eq!(mode(&file), 0o640);
+
         let settings = [("token".to_string(), "y".to_string())];
         set(&link, &settings).unwrap();
         assert_eq!(
             fs::read_to_string(&file).unwrap(),
             "disable: dns\r\ntoken: \"y\"\r\n"
         );
-        assert_eq!(mode(), 0o600, "the token is a secret");
+        assert_eq!(mode(&file), 0o600, "the token is a secret");
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+
         let new = dir.path().join("etc/svcnet/config.yaml");
         set(&new, &settings).unwrap();
         assert_eq!(fs::read_to_string(&new).unwrap(), "token: \"y\"\n");
+
         fs::write(&new, "{server: x}\n").unwrap();
         assert_eq!(
             set(&new, &settings).unwrap_err().to_string(),

@@ -31,7 +31,7 @@ pub enum NotText {
 /// `InvalidData` and [`NotText`] if the file is not text.
 pub fn read(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
-    decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Reads a text file and tolerates invalid bytes. For system files, whose comments may be in any code page.
@@ -52,17 +52,17 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
 fn decode_keeping_line_endings(bytes: &[u8]) -> Result<String, NotText> {
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(NotText::Utf32),
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         // Without a byte-order mark. The files start with an ASCII character.
-        [1..=0x7F, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0, 1..=0x7F, ..] => utf16(bytes, u16::from_be_bytes)?,
-        [0xEF, 0xBB, 0xBF, rest @ ..] => utf8(rest)?,
-        _ => utf8(bytes)?,
+        [1..=0x7F, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0, 1..=0x7F, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
+        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest)?,
+        _ => decode_utf8(bytes)?,
     };
 
-    if let Some(at) = text.find('\0') {
-        let line = line_of(&text.as_bytes()[..at]);
+    if let Some(offset) = text.find('\0') {
+        let line = line_number(&text.as_bytes()[..offset]);
         return Err(NotText::Nul { line });
     }
     Ok(text)
@@ -70,14 +70,14 @@ fn decode_keeping_line_endings(bytes: &[u8]) -> Result<String, NotText> {
 
 /// YAML and JSON treat these as letters. Text that was copied from web pages or word processors contains
 /// them.
-const ODD_BLANKS: [char; 5] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{3000}'];
+const UNUSUAL_SPACES: [char; 5] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{3000}'];
 
 /// A hint for errors of parsers: the first line with a character that looks like a space.
 pub fn odd_blank(text: &str) -> Option<String> {
     let (line, found) = text
         .lines()
         .enumerate()
-        .find_map(|(index, line)| Some((index + 1, line.chars().find(|c| ODD_BLANKS.contains(c))?)))?;
+        .find_map(|(index, line)| Some((index + 1, line.chars().find(|c| UNUSUAL_SPACES.contains(c))?)))?;
     Some(format!(
         "line {line} contains an unusual space character (U+{:04X}), probably from copied text: replace it \
             with a normal space",
@@ -85,22 +85,22 @@ pub fn odd_blank(text: &str) -> Option<String> {
     ))
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, NotText> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, NotText> {
     let text = std::str::from_utf8(bytes).map_err(|error| {
-        let at = error.valid_up_to();
+        let offset = error.valid_up_to();
         NotText::Encoding {
-            line: line_of(&bytes[..at]),
-            byte: bytes.get(at).copied().unwrap_or_default(),
+            line: line_number(&bytes[..offset]),
+            byte: bytes.get(offset).copied().unwrap_or_default(),
         }
     })?;
     Ok(text.to_string())
 }
 
-fn line_of(before: &[u8]) -> usize {
+fn line_number(before: &[u8]) -> usize {
     1 + before.iter().filter(|byte| **byte == b'\n').count()
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     let (units, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = units.iter().copied().map(unit).collect();
     match String::from_utf16(&units) {
@@ -113,26 +113,28 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
 mod tests {
     use super::*;
 
-    fn units(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
     #[test]
     fn all_encodings_give_the_same_text() {
         let text = "name: Zoë\nkey: 1\n";
-        let marked = format!("\u{feff}{text}");
+        let with_bom = format!("\u{feff}{text}");
+
         for bytes in [
             text.as_bytes().to_vec(),
-            marked.clone().into_bytes(),
+            with_bom.clone().into_bytes(),
             text.replace('\n', "\r\n").into_bytes(),
             text.replace('\n', "\r").into_bytes(),
-            units(&marked, u16::to_le_bytes),
-            units(&marked, u16::to_be_bytes),
-            units(text, u16::to_le_bytes),
-            units(text, u16::to_be_bytes),
+            utf16(&with_bom, u16::to_le_bytes),
+            utf16(&with_bom, u16::to_be_bytes),
+            utf16(text, u16::to_le_bytes),
+            utf16(text, u16::to_be_bytes),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
+
         assert_eq!(decode(b"").as_deref(), Ok(""));
     }
 

@@ -80,9 +80,9 @@ fn escape(text: &str, needs_escape: fn(char) -> bool, notation: fn(char) -> Stri
 mod tests {
     use super::*;
 
-    const HOSTILE: &str = "a\n\tb\r\u{1b}[2J\u{7f}\u{9b}1m\u{202e}x";
+    const UNTRUSTED: &str = "a\n\tb\r\u{1b}[2J\u{7f}\u{9b}1m\u{202e}x";
 
-    fn written(bytes: &[u8]) -> String {
+    fn write_escaped(bytes: &[u8]) -> String {
         let mut output = Vec::new();
         Escaping::new(&mut output).write_all(bytes).unwrap();
         String::from_utf8(output).unwrap()
@@ -91,22 +91,22 @@ mod tests {
     #[test]
     fn only_control_characters_are_escaped() {
         assert_eq!(printable("für den \"Chef\" \\ 名"), "für den \"Chef\" \\ 名");
-        assert_eq!(printable(HOSTILE), r"a\n\tb\r\u{1b}[2J\u{7f}\u{9b}1m\u{202e}x");
+        assert_eq!(printable(UNTRUSTED), r"a\n\tb\r\u{1b}[2J\u{7f}\u{9b}1m\u{202e}x");
     }
 
     #[test]
     fn the_writer_keeps_the_layout() {
         assert_eq!(
-            written(HOSTILE.as_bytes()),
+            write_escaped(UNTRUSTED.as_bytes()),
             "a\n\tb\\u000d\\u001b[2J\\u007f\\u009b1m\\u202ex"
         );
-        assert_eq!(written(b"\x9b1m"), "\u{fffd}1m");
+        assert_eq!(write_escaped(b"\x9b1m"), "\u{fffd}1m");
     }
 
     #[test]
     fn json_keeps_its_meaning() {
-        let value = serde_json::json!({ "text": HOSTILE, "after a backslash": "\\\u{9b}" });
-        let output = written(format!("{value:#}").as_bytes());
+        let value = serde_json::json!({ "text": UNTRUSTED, "after a backslash": "\\\u{9b}" });
+        let output = write_escaped(format!("{value:#}").as_bytes());
         assert!(output.is_ascii(), "{output}");
         assert_eq!(serde_json::from_str::<serde_json::Value>(&output).unwrap(), value);
     }
