@@ -27,7 +27,7 @@ const PRIVATE_DIRECTORY: u32 = 0o700;
 /// Replaces a file. Creates missing directories.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     fs::create_dir_all(parent(path))?;
-    write_draft(path, content, mode)?.sync_all()?;
+    write_temporary(path, content, mode)?.sync_all()?;
     rename(&draft(path), path)
 }
 
@@ -44,10 +44,10 @@ pub fn rewrite(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()>
     }
 
     fs::create_dir_all(parent(&path))?;
-    let file = write_draft(&path, content, PRIVATE)?;
-    if let Ok(before) = fs::metadata(&path) {
-        fchown(&file, Some(before.uid()), Some(before.gid()))?;
-        file.set_permissions(mode.map_or(before.permissions(), Permissions::from_mode))?;
+    let file = write_temporary(&path, content, PRIVATE)?;
+    if let Ok(existing) = fs::metadata(&path) {
+        fchown(&file, Some(existing.uid()), Some(existing.gid()))?;
+        file.set_permissions(mode.map_or(existing.permissions(), Permissions::from_mode))?;
     }
 
     file.sync_all()?;
@@ -78,16 +78,16 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn write_draft(path: &Path, content: &[u8], mode: u32) -> io::Result<File> {
-    let draft = draft(path);
+fn write_temporary(path: &Path, content: &[u8], mode: u32) -> io::Result<File> {
+    let temporary = draft(path);
     // A leftover may have other permissions.
-    remove(&draft)?;
+    remove(&temporary)?;
 
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&draft)?;
+        .open(&temporary)?;
     file.write_all(content)?;
     Ok(file)
 }
@@ -142,26 +142,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etc/ca.key");
         replace(&path, b"old", READABLE).unwrap();
-        // A killed process has left a draft that others can read.
+        // A killed process has left a temporary file that others can read.
         fs::write(draft(&path), "half").unwrap();
+
         replace(&path, b"new", PRIVATE).unwrap();
-        assert_eq!(
-            (fs::read(&path).unwrap(), mode(&path)),
-            (b"new".to_vec(), PRIVATE)
-        );
+
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(mode(&path), PRIVATE);
         assert_eq!(fs::read_dir(dir.path().join("etc")).unwrap().count(), 1);
     }
 
     #[test]
     fn a_rewritten_file_keeps_its_mode_and_symbolic_links_to_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("real.yaml"), dir.path().join("config.yaml"));
+        let file = dir.path().join("real.yaml");
+        let link = dir.path().join("config.yaml");
+
         rewrite(&file, b"old", None).unwrap();
         assert_eq!(mode(&file), PRIVATE);
+
         fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
         rewrite(&link, b"new", None).unwrap();
-        assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"new".to_vec(), 0o640));
+        assert_eq!(fs::read(&file).unwrap(), b"new");
+        assert_eq!(mode(&file), 0o640);
+
         rewrite(&link, b"new", Some(PRIVATE)).unwrap();
         assert_eq!(mode(&file), PRIVATE);
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
@@ -179,13 +184,17 @@ mod tests {
     #[test]
     fn files_of_earlier_versions_become_private() {
         let dir = tempfile::tempdir().unwrap();
-        let (cache, former) = (dir.path().join("cache"), dir.path().join("cache/pods.journal"));
+        let cache = dir.path().join("cache");
+        let journal = dir.path().join("cache/pods.journal");
         fs::create_dir(&cache).unwrap();
-        fs::write(&former, "+a 1\n").unwrap();
+        fs::write(&journal, "+a 1\n").unwrap();
         set_mode(&cache, 0o755).unwrap();
-        set_mode(&former, 0o644).unwrap();
+        set_mode(&journal, 0o644).unwrap();
+
         private_directory(&cache).unwrap();
-        assert_eq!([&cache, &former].map(|path| mode(path)), [0o700, 0o600]);
-        assert_eq!(fs::read_to_string(&former).unwrap(), "+a 1\n");
+
+        assert_eq!(mode(&cache), 0o700);
+        assert_eq!(mode(&journal), 0o600);
+        assert_eq!(fs::read_to_string(&journal).unwrap(), "+a 1\n");
     }
 }
