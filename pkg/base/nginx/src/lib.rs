@@ -129,32 +129,39 @@ impl Reader<'_> {
                 }
                 '{' => {
                     self.rest = after;
-                    let block = if words[0].ends_with("_by_lua_block") {
-                        Block::Code(self.code()?)
-                    } else {
-                        Block::Directives(self.directives(depth + 1)?)
-                    };
+                    let block = self.block(&words[0], depth)?;
                     directives.push(Directive {
                         words: std::mem::take(&mut words),
                         block: Some(block),
                     });
                 }
+
                 '}' if depth > 0 && words.is_empty() => {
                     self.rest = after;
                     return Ok(directives);
                 }
                 '}' => return Err(SyntaxError::UnexpectedBrace),
+
                 '(' if words == ["if"] => {
                     self.rest = after;
                     words.extend(self.condition()?);
                 }
                 '"' | '\'' => {
-                    let (word, remainder) = quoted(after, first, self.escapes)?;
+                    let (word, remainder) = read_quoted(after, first, self.escapes)?;
                     words.push(word);
                     self.rest = remainder;
                 }
                 _ => words.push(self.word()),
             }
+        }
+    }
+
+    /// Parses the block of the directive `name`, after its opening brace.
+    fn block(&mut self, name: &str, depth: usize) -> Result<Block> {
+        if name.ends_with("_by_lua_block") {
+            Ok(Block::Code(self.code()?))
+        } else {
+            Ok(Block::Directives(self.directives(depth + 1)?))
         }
     }
 
@@ -201,7 +208,7 @@ impl Reader<'_> {
         while !rest.is_empty() {
             let word = match rest.chars().next() {
                 Some(quote @ ('"' | '\'')) => {
-                    let (word, remainder) = quoted(&rest[1..], quote, self.escapes)?;
+                    let (word, remainder) = read_quoted(&rest[1..], quote, self.escapes)?;
                     rest = remainder;
                     word
                 }
@@ -263,7 +270,7 @@ fn block_start(text: &str) -> Option<usize> {
 }
 
 /// Reads a word up to the closing `quote`, and returns it with the remaining text.
-fn quoted(text: &str, quote: char, escapes: Escapes) -> Result<(String, &str)> {
+fn read_quoted(text: &str, quote: char, escapes: Escapes) -> Result<(String, &str)> {
     let resolves_all = escapes == Escapes::All;
     let mut word = String::new();
     let mut characters = text.char_indices();
@@ -292,21 +299,23 @@ mod tests {
 
     use super::*;
 
-    fn shown(directives: &[Directive]) -> String {
-        let one = |directive: &Directive| {
-            let words = directive.words.join("|");
-            match &directive.block {
-                None => words,
-                Some(Block::Code(code)) => format!("{words}<{code}>"),
-                Some(Block::Directives(inner)) => format!("{words}{{{}}}", shown(inner)),
-            }
-        };
-        directives.iter().map(one).collect::<Vec<_>>().join(" ")
+    fn format_directives(directives: &[Directive]) -> String {
+        let formatted: Vec<String> = directives.iter().map(format_directive).collect();
+        formatted.join(" ")
+    }
+
+    fn format_directive(directive: &Directive) -> String {
+        let words = directive.words.join("|");
+        match &directive.block {
+            None => words,
+            Some(Block::Code(code)) => format!("{words}<{code}>"),
+            Some(Block::Directives(inner)) => format!("{words}{{{}}}", format_directives(inner)),
+        }
     }
 
     #[test]
     fn words_and_blocks_are_those_of_nginx() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("a b 'c d'; # e;\n f;", "a|b|c d f"),
             ("location = /x {deny all;} b;", "location|=|/x{deny|all} b"),
             ("a ${b}c;", "a|${b}c"),
@@ -320,8 +329,9 @@ mod tests {
                 "x_by_lua_block< if a then { b } end >",
             ),
         ] {
-            assert_eq!(shown(&parse(text).unwrap()), wanted, "{text}");
+            assert_eq!(format_directives(&parse(text).unwrap()), expected, "{text}");
         }
+
         for text in [
             "a",
             "a {",
