@@ -12,8 +12,8 @@ const OK: Fields = &[("grpc-status", "0")];
 type Fields = &'static [(&'static str, &'static str)];
 
 fn header_map(fields: Fields) -> HeaderMap {
-    let fields = fields.iter();
     fields
+        .iter()
         .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
         .collect()
 }
@@ -77,6 +77,7 @@ fn an_oversized_message_is_rejected_by_its_prefix() {
             limit: LIMIT
         })
     ));
+
     let result = unary(&[], b"\0\xff\xff\xff\xff", OK);
     assert!(matches!(result, Err(Error::TooLarge { .. })));
 }
@@ -90,6 +91,7 @@ fn a_compressed_message_is_rejected() {
 #[test]
 fn an_error_status_is_read_from_headers_or_trailers() {
     let status = &[("grpc-status", "5"), ("grpc-message", "no pod %C3%A4")];
+
     for result in [
         unary(status, b"", &[]),
         unary(&[], HI, status),
