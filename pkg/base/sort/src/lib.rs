@@ -70,7 +70,9 @@ mod tests {
         /// The keys repeat, so the second fields show whether the sort is stable.
         #[test]
         fn sorts_like_the_standard_library(items in vec((0..8_u8, any::<u16>()), 0..200)) {
-            let (mut actual, mut expected) = (items.clone(), items);
+            let mut actual = items.clone();
+            let mut expected = items;
+
             actual.compact_sort_by_key(|item| item.0);
             expected.sort_by_key(|item| item.0);
             prop_assert_eq!(&actual, &expected);
