@@ -79,6 +79,7 @@ mod tests {
             let _writer = rw_lock.write();
             panic!("while locked");
         });
+
         assert!(result.is_err());
 
         *mutex.lock() += 1;
