@@ -31,6 +31,7 @@ mod tests {
         ] {
             assert_eq!(parse(text).unwrap().as_secs(), seconds, "{text}");
         }
+
         for text in [
             "",
             "24",

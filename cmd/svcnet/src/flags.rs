@@ -22,7 +22,7 @@ use svcnet_runtime::join::ClusterFacts;
 use svcnet_runtime::telemetry::LogFormat;
 
 use crate::restart::RestartConfig;
-use crate::settings::{ConfigError, GivenSettings, Problems, with_value};
+use crate::settings::{ConfigError, Problems, SettingSources, prefix_with_value};
 
 /// The cluster DNS has the tenth address of the Service range, by convention.
 const DNS_HOST: u32 = 10;
@@ -32,14 +32,17 @@ const DNS_HOST: u32 = 10;
 pub(crate) type List<T> = Vec<T>;
 
 /// Parses a comma-separated value.
-pub(crate) fn list<T: FromStr<Err: Display>>(text: &str) -> anyhow::Result<List<T>> {
-    list_of(text, |part| {
+pub(crate) fn parse_list<T: FromStr<Err: Display>>(text: &str) -> anyhow::Result<List<T>> {
+    parse_list_with(text, |part| {
         part.parse()
-            .map_err(|error: T::Err| anyhow!(with_value(part, error.to_string())))
+            .map_err(|error: T::Err| anyhow!(prefix_with_value(part, error.to_string())))
     })
 }
 
-pub(crate) fn list_of<T>(text: &str, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<List<T>> {
+pub(crate) fn parse_list_with<T>(
+    text: &str,
+    parse: impl Fn(&str) -> anyhow::Result<T>,
+) -> anyhow::Result<List<T>> {
     text.split(',')
         .map(str::trim)
         .filter(|part| !part.is_empty())
@@ -47,13 +50,13 @@ pub(crate) fn list_of<T>(text: &str, parse: impl Fn(&str) -> anyhow::Result<T>) 
         .collect()
 }
 
-pub(crate) fn network(text: &str) -> anyhow::Result<IpNet> {
+pub(crate) fn parse_network(text: &str) -> anyhow::Result<IpNet> {
     text.parse()
         .map_err(|_| anyhow!("{text:?} is not a network like 192.0.2.0/24"))
 }
 
 /// Parses `NAMESPACE/NAME`.
-pub(crate) fn namespaced(text: &str) -> anyhow::Result<ObjectKey> {
+pub(crate) fn parse_object_key(text: &str) -> anyhow::Result<ObjectKey> {
     if let Some((namespace, name)) = text.split_once('/')
         && names::dns_subdomain(namespace).is_empty()
         && names::dns_subdomain(name).is_empty()
@@ -63,7 +66,7 @@ pub(crate) fn namespaced(text: &str) -> anyhow::Result<ObjectKey> {
     bail!("{text:?} is not NAMESPACE/NAME, as in ingress-nginx/wildcard")
 }
 
-pub(crate) fn address_and_port(text: &str) -> anyhow::Result<SocketAddr> {
+pub(crate) fn parse_socket_addr(text: &str) -> anyhow::Result<SocketAddr> {
     text.parse()
         .map_err(|_| anyhow!("{text:?} is not ADDRESS:PORT, as in 127.0.0.1:10249"))
 }
@@ -78,7 +81,7 @@ pub(crate) struct ProcessFlags {
     #[command(flatten)]
     pub(crate) dirs: Directories,
     #[command(flatten)]
-    pub(crate) logging: Logging,
+    pub(crate) logging: LogFlags,
 }
 
 /// How a process that serves clients hands over to the next one.
@@ -87,10 +90,10 @@ pub(crate) struct ProcessFlags {
 pub(crate) struct RestartFlags {
     /// How long to keep serving, and to keep the node's addresses and endpoints, between a stop and the next
     /// start; 0 disables this
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = up_to_a_day)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_restart_timeout)]
     restart_grace_period: Duration,
     /// How long the previous process may drain requests, WebSockets and streams after a restart
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = up_to_a_day)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_restart_timeout)]
     drain_timeout: Duration,
     /// Take over from a running process with this flag and the same --run-dir; for containers, where no
     /// process outlives the main one
@@ -106,7 +109,7 @@ pub(crate) struct RestartFlags {
     cache_secrets_on_disk: bool,
 }
 
-fn up_to_a_day(text: &str) -> anyhow::Result<Duration> {
+fn parse_restart_timeout(text: &str) -> anyhow::Result<Duration> {
     let duration = crate::duration::parse(text)?;
     if duration > Duration::from_secs(24 * 3600) {
         bail!("{text:?} is longer than the maximum of 24h");
@@ -162,23 +165,23 @@ impl Directories {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Logging {
+pub(crate) struct LogFlags {
     /// Log level: error, warn, info, debug or trace; or per crate, such as svcnet_proxy=debug
-    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = log_level)]
+    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse_log_level)]
     pub(crate) log_level: String,
     /// Log format: text or json
-    #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = log_format)]
+    #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = parse_log_format)]
     pub(crate) log_format: LogFormat,
 }
 
-fn log_level(text: &str) -> anyhow::Result<String> {
+fn parse_log_level(text: &str) -> anyhow::Result<String> {
     if text.contains('=') || ["error", "warn", "info", "debug", "trace", "off"].contains(&text) {
         return Ok(text.to_string());
     }
     bail!("{text:?} is not a level (error, warn, info, debug, trace, or CRATE=LEVEL)")
 }
 
-fn log_format(text: &str) -> anyhow::Result<LogFormat> {
+fn parse_log_format(text: &str) -> anyhow::Result<LogFormat> {
     match text {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
@@ -197,10 +200,10 @@ pub(crate) struct NodeName {
 impl NodeName {
     pub(crate) fn name(&self, problems: &mut Problems<'_>) -> String {
         let name = self.node_name.clone().unwrap_or_else(host_name);
-        for why in names::dns_subdomain(&name) {
+        for reason in names::dns_subdomain(&name) {
             problems.add(
                 "node-name",
-                format_args!("{name:?} is not a valid node name: {why}"),
+                format_args!("{name:?} is not a valid node name: {reason}"),
             );
         }
         name
@@ -234,11 +237,13 @@ pub(crate) struct KubeconfigFlags {
 
 impl KubeconfigFlags {
     pub(crate) fn path(&self, dirs: &Directories) -> PathBuf {
-        self.kubeconfig.clone().unwrap_or_else(|| Self::own(dirs))
+        self.kubeconfig
+            .clone()
+            .unwrap_or_else(|| Self::default_path(dirs))
     }
 
     /// The kubeconfig of an agent that has joined, and of a server's own agent.
-    pub(crate) fn own(dirs: &Directories) -> PathBuf {
+    pub(crate) fn default_path(dirs: &Directories) -> PathBuf {
         dirs.data_dir.join("agent/kubeconfig.yaml")
     }
 }
@@ -248,7 +253,7 @@ impl KubeconfigFlags {
 pub(crate) struct OpsFlags {
     /// Listen address for /healthz, /readyz and /metrics [default: 127.0.0.1:10249; as single roles, dns uses
     /// port 9153, announcer 7472, ingress 10254, overlay 10251, controller 10257]
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = address_and_port)]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_addr)]
     metrics_bind_address: Option<SocketAddr>,
 }
 
@@ -271,22 +276,22 @@ pub(crate) struct Cluster {
     pub(crate) service_cluster_ip_range: CidrList,
     /// Cluster DNS address, or one per IP family [default: the tenth address of the Service range, such as
     /// 10.96.0.10]
-    #[arg(long, value_name = "ADDRESS", value_parser = list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_list::<IpAddr>)]
     cluster_dns: Option<List<IpAddr>>,
     /// DNS domain of the cluster
     #[arg(long, value_name = "DOMAIN", default_value = DEFAULT_CLUSTER_DOMAIN,
-          value_parser = cluster_domain)]
+          value_parser = parse_cluster_domain)]
     pub(crate) cluster_domain: String,
     /// Whether `cluster_cidr` is what the cluster's own server uses. Under another Kubernetes it may be
     /// wrong.
     #[arg(skip)]
-    pub(crate) range_known: bool,
+    pub(crate) is_cidr_verified: bool,
 }
 
-pub(crate) fn cluster_domain(text: &str) -> anyhow::Result<String> {
+pub(crate) fn parse_cluster_domain(text: &str) -> anyhow::Result<String> {
     let domain = text.trim_end_matches('.').to_lowercase();
     match names::dns_subdomain(&domain).first() {
-        Some(why) => bail!("{domain:?}: {why}"),
+        Some(reason) => bail!("{domain:?}: {reason}"),
         None => Ok(domain),
     }
 }
@@ -308,16 +313,18 @@ impl Cluster {
 
     pub(crate) fn check(&self, problems: &mut Problems<'_>) {
         let services = &self.service_cluster_ip_range;
-        if let Some((a, b)) = services.overlap(&self.cluster_cidr) {
-            let other = problems.given.name("cluster-cidr");
+        if let Some((service_cidr, pod_cidr)) = services.overlap(&self.cluster_cidr) {
+            let other = problems.sources.display_name("cluster-cidr");
             problems.add(
                 "service-cluster-ip-range",
-                format_args!("{a} and {b} of {other} overlap: Services and pods need separate ranges"),
+                format_args!(
+                    "{service_cidr} and {pod_cidr} of {other} overlap: Services and pods need separate ranges"
+                ),
             );
         }
 
         for address in self.dns().iter().filter(|address| !services.contains(**address)) {
-            let range = problems.given.name("service-cluster-ip-range");
+            let range = problems.sources.display_name("service-cluster-ip-range");
             problems.add(
                 "cluster-dns",
                 format_args!("{address} is not in {services}, the address range of Services ({range})"),
@@ -336,12 +343,12 @@ impl Cluster {
     /// Rejects ranges that would make this host unreachable.
     pub(crate) fn check_on_host(
         &self,
-        given: &GivenSettings,
+        sources: &SettingSources,
         start: NodeStart<'_>,
     ) -> Result<(), ConfigError> {
-        let mut problems = Problems::new(given);
-        for (flag, why) in refused_ranges(&self.ranges(), start) {
-            problems.add(flag, why);
+        let mut problems = Problems::new(sources);
+        for (flag, reason) in refused_ranges(&self.ranges(), start) {
+            problems.add(flag, reason);
         }
         problems.check()
     }
@@ -349,13 +356,13 @@ impl Cluster {
     /// Selects the address that a server advertises.
     pub(crate) fn api_address(
         &self,
-        given: &GivenSettings,
+        sources: &SettingSources,
         ips: NodeIps,
         has_run: bool,
     ) -> Result<IpAddr, ConfigError> {
-        let mut problems = Problems::new(given);
-        let address = api_address(&self.ranges(), ips, has_run).unwrap_or_else(|why| {
-            problems.add("service-cluster-ip-range", why);
+        let mut problems = Problems::new(sources);
+        let address = api_address(&self.ranges(), ips, has_run).unwrap_or_else(|reason| {
+            problems.add("service-cluster-ip-range", reason);
             ips.primary()
         });
 
@@ -363,18 +370,22 @@ impl Cluster {
     }
 
     /// Fills in unspecified settings with those that the server reported when this node joined.
-    pub(crate) fn adopt(&mut self, given: &GivenSettings, facts: &ClusterFacts) -> anyhow::Result<()> {
-        if !given.has("cluster-cidr") {
+    pub(crate) fn apply_server_defaults(
+        &mut self,
+        sources: &SettingSources,
+        facts: &ClusterFacts,
+    ) -> anyhow::Result<()> {
+        if !sources.is_set("cluster-cidr") {
             self.cluster_cidr = facts.cluster_cidr.parse()?;
         }
-        if !given.has("service-cluster-ip-range") {
+        if !sources.is_set("service-cluster-ip-range") {
             self.service_cluster_ip_range = facts.service_cidr.parse()?;
         }
-        if !given.has("cluster-dns") {
-            self.cluster_dns = Some(list(&facts.cluster_dns)?);
+        if !sources.is_set("cluster-dns") {
+            self.cluster_dns = Some(parse_list(&facts.cluster_dns)?);
         }
-        if !given.has("cluster-domain") {
-            self.cluster_domain = cluster_domain(&facts.cluster_domain)?;
+        if !sources.is_set("cluster-domain") {
+            self.cluster_domain = parse_cluster_domain(&facts.cluster_domain)?;
         }
 
         Ok(())

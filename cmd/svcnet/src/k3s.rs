@@ -53,7 +53,7 @@ pub(crate) fn hint(name: &str, prefix: &str) -> Option<String> {
     let (_, equivalent) = SETTINGS.iter().find(|(names, _)| names.contains(&name))?;
     let advice = match equivalent {
         Setting(setting, "") => format!("use {prefix}{setting}"),
-        Setting(setting, remark) => format!("use {prefix}{setting} ({remark})"),
+        Setting(setting, note) => format!("use {prefix}{setting} ({note})"),
         Equivalent::None(advice) => (*advice).to_string(),
     };
     Some(format!("this is a setting of k3s; {advice}"))
@@ -72,7 +72,7 @@ pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
 
 /// Reports files that are where k3s would read them, and that svcnet therefore ignores.
 pub(crate) fn misplaced_files(data_dir: &Path) -> Vec<Finding> {
-    let places = [
+    let paths = [
         (data_dir.join("server/manifests"), data_dir.join("manifests")),
         (data_dir.join("agent/images"), data_dir.join("images")),
         (
@@ -86,12 +86,16 @@ pub(crate) fn misplaced_files(data_dir: &Path) -> Vec<Finding> {
     ];
 
     let mut findings = Vec::new();
-    for (of_k3s, own) in places {
-        if of_k3s.exists() {
+    for (k3s_path, svcnet_path) in paths {
+        if k3s_path.exists() {
             findings.push(Finding {
                 what: "files for k3s".to_string(),
                 verdict: Verdict::Optional,
-                detail: format!("{} is ignored: svcnet reads {}", of_k3s.display(), own.display()),
+                detail: format!(
+                    "{} is ignored: svcnet reads {}",
+                    k3s_path.display(),
+                    svcnet_path.display()
+                ),
             });
         }
     }
@@ -102,15 +106,19 @@ pub(crate) fn misplaced_files(data_dir: &Path) -> Vec<Finding> {
 mod tests {
     use super::*;
 
+    fn has_flag(command: &clap::Command, name: &str) -> bool {
+        command.get_arguments().any(|arg| arg.get_long() == Some(name))
+    }
+
     #[test]
     fn hints_lead_from_unknown_settings_to_existing_ones() {
         let command = crate::cli::command();
         let server = command.find_subcommand("server").unwrap();
-        let exists = |name: &str| server.get_arguments().any(|arg| arg.get_long() == Some(name));
+
         for (names, equivalent) in SETTINGS {
-            assert!(!names.iter().any(|name| exists(name)), "{names:?}");
+            assert!(!names.iter().any(|name| has_flag(server, name)), "{names:?}");
             if let Setting(setting, _) = equivalent {
-                assert!(exists(setting), "{setting}");
+                assert!(has_flag(server, setting), "{setting}");
             }
         }
     }

@@ -18,17 +18,18 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
+use nix::errno::Errno;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 use svcnet_runtime::connect::ConnectError;
 
-use settings::{ConfigError, FileRequirement, GivenSettings};
+use settings::{ConfigError, FileRequirement, SettingSources};
 
 #[global_allocator]
 static ALLOCATOR: svcnet_heap::Allocator = svcnet_heap::Allocator::new();
 
-const FAILED: u8 = 1;
+const EXIT_FAILURE: u8 = 1;
 /// The exit status for an invalid command line or configuration. clap uses it too.
-const USAGE_ERROR: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -49,67 +50,77 @@ fn main() -> ExitCode {
         return code;
     }
 
-    match cli::completion::answer(&args) {
+    match cli::completion::try_complete(&args) {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => error.exit(),
     }
-    let outcome = parse(&args).and_then(|(cli, given)| cli.command.run(&given));
+
+    let result = parse(&args).and_then(|(cli, sources)| cli.command.run(&sources));
     svcnet_runtime::output::flush();
-    match outcome {
+
+    match result {
         Ok(code) => code,
         Err(error) => match error.downcast::<clap::Error>() {
             // clap returns help and version as errors too, and knows which stream each belongs to.
-            Ok(error) => cli::cli_aliases::explain(error, &args).exit(),
-            Err(error) => {
-                let text = chain(&error);
-                let remedy = Failure::of(&error, &text).remedy();
-                // Ignore a closed standard error, so that the exit status is preserved.
-                _ = writeln!(svcnet_text::terminal::stderr(), "svcnet: {text}{remedy}");
-                ExitCode::from(if error.is::<ConfigError>() {
-                    USAGE_ERROR
-                } else {
-                    FAILED
-                })
-            }
+            Ok(error) => cli::cli_aliases::add_tip(error, &args).exit(),
+            Err(error) => report_error(&error),
         },
     }
 }
 
-fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, GivenSettings)> {
-    let command = cli::command();
-    let given = GivenSettings::read(args, &command, FileRequirement::MustExist)?;
-    let matches = given.parse(command, args)?;
-    Ok((cli::Cli::from_arg_matches(&matches)?, given))
+/// Prints the error, and returns the exit status for it.
+fn report_error(error: &anyhow::Error) -> ExitCode {
+    let text = format_error_chain(error);
+    let hint = FailureKind::classify(error, &text).hint();
+    // Ignore a closed standard error, so that the exit status is preserved.
+    _ = writeln!(svcnet_text::terminal::stderr(), "svcnet: {text}{hint}");
+
+    if error.is::<ConfigError>() {
+        ExitCode::from(EXIT_USAGE)
+    } else {
+        ExitCode::from(EXIT_FAILURE)
+    }
 }
 
-/// The failures for which any command can suggest a remedy.
+fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, SettingSources)> {
+    let command = cli::command();
+    let sources = SettingSources::read(args, &command, FileRequirement::MustExist)?;
+    let matches = sources.parse(command, args)?;
+    Ok((cli::Cli::from_arg_matches(&matches)?, sources))
+}
+
+/// The failures for which any command can print a hint.
 #[derive(Clone, Copy)]
-enum Failure {
+enum FailureKind {
     /// The kernel refused an operation.
     NotPermitted,
     NoAdminKubeconfig,
     Other,
 }
 
-impl Failure {
-    fn of(error: &anyhow::Error, text: &str) -> Self {
-        let lacks_kubeconfig = error.chain().any(|cause| {
+impl FailureKind {
+    fn classify(error: &anyhow::Error, text: &str) -> Self {
+        let is_kubeconfig_missing = error.chain().any(|cause| {
             matches!(cause.downcast_ref(), Some(ConnectError::Read { path, .. }) if path == Path::new(DEFAULT_KUBECONFIG))
         });
 
-        // The C library's `strerror` for EPERM and EACCES. The code is lost when an error comes from another
-        // process, or passes a library that does not expose its source.
-        if text.contains("Operation not permitted") || text.contains("Permission denied") {
+        // Many errors reach this point without their errno: those of other processes, those in a
+        // `ConfigError`, and those of libraries that do not expose their source. All include its description.
+        let is_permission_error = [Errno::EPERM, Errno::EACCES]
+            .iter()
+            .any(|errno| text.contains(errno.desc()));
+
+        if is_permission_error {
             Self::NotPermitted
-        } else if lacks_kubeconfig {
+        } else if is_kubeconfig_missing {
             Self::NoAdminKubeconfig
         } else {
             Self::Other
         }
     }
 
-    fn remedy(self) -> &'static str {
+    fn hint(self) -> &'static str {
         match self {
             Self::NotPermitted if !nix::unistd::geteuid().is_root() => {
                 " (this needs root: try again with sudo)"
@@ -126,7 +137,7 @@ fn is_agent() -> bool {
 
 /// Formats an error and its causes, omitting causes that the text already contains: standard library errors
 /// often repeat their wrapper's message.
-fn chain(error: &anyhow::Error) -> String {
+fn format_error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error
         .chain()

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::flags::{Directories, Logging};
+use crate::flags::{Directories, LogFlags};
 use crate::restart::{Restart, RestartConfig};
 
 /// Worker threads for all roles. Agents are idle most of the time, and each thread costs memory.
@@ -37,7 +37,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long blocking tasks may delay the exit. The fork of a keeper waits longer.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The retry interval for binding the operations port while the previous process holds it.
-const OPS_RETRY: Duration = Duration::from_millis(100);
+const OPS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Process {
     pub(crate) health: Health,
@@ -58,7 +58,7 @@ pub(crate) struct Process {
     restart: Restart,
     draining: TaskTracker,
     /// See [`Self::before_shutdown`].
-    last_steps: Vec<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    shutdown_hooks: Vec<Pin<Box<dyn Future<Output = ()> + Send>>>,
     metrics: PrometheusHandle,
     roles: JoinSet<RoleExit>,
 }
@@ -70,7 +70,7 @@ struct RoleExit {
 
 /// Runs until a signal arrives or a role fails.
 pub(crate) fn run(
-    logging: &Logging,
+    logging: &LogFlags,
     restart: RestartConfig,
     body: impl AsyncFnOnce(&mut Process) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
@@ -91,12 +91,12 @@ pub(crate) fn run(
         let start = process.start.clone();
         let stopping = process.stopping.clone();
 
-        let starting = async {
+        let startup = async {
             restart.replace_running(stopping.clone()).await?;
             body(&mut process).await
         };
         let started = tokio::select! {
-            started = starting => started.inspect(|()| start.ready()),
+            started = startup => started.inspect(|()| start.ready()),
             // A signal can interrupt the start, for example while waiting for a server.
             () = stopping.cancelled() => Ok(()),
         };
@@ -149,7 +149,7 @@ fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Res
             }
         }
 
-        restart.stop_requested();
+        restart.on_stop_requested();
         stopping.cancel();
         tracing::info!("stopping; the data plane keeps forwarding");
 
@@ -178,7 +178,7 @@ impl Process {
             restart_requested: CancellationToken::new(),
             restart,
             draining: TaskTracker::new(),
-            last_steps: Vec::new(),
+            shutdown_hooks: Vec::new(),
             metrics,
             roles: JoinSet::new(),
         };
@@ -196,18 +196,18 @@ impl Process {
     /// Waits until the process has to stop, unless its start failed, and stops the roles.
     async fn finish(mut self, started: anyhow::Result<()>) -> anyhow::Result<()> {
         let outcome = match started {
-            Ok(()) => self.until_stopped().await,
+            Ok(()) => self.wait_for_shutdown().await,
             Err(error) => Err(error),
         };
         if outcome.is_err() {
-            self.restart.failed();
+            self.restart.on_failure();
         }
 
         self.stopping.cancel();
         self.drain().await;
 
-        for step in self.last_steps.drain(..) {
-            step.await;
+        for hook in self.shutdown_hooks.drain(..) {
+            hook.await;
         }
 
         self.shutdown.cancel();
@@ -252,7 +252,7 @@ impl Process {
                 // delete its pod.
                 Err(error) if self.restart.takes_over() => {
                     _ = failures.failed("waiting for the previous process to exit", &error.to_string());
-                    tokio::time::sleep(OPS_RETRY).await;
+                    tokio::time::sleep(OPS_RETRY_INTERVAL).await;
                 }
                 bound => {
                     let routes = self.routes.for_root().merge(self.findings.router(address));
@@ -360,9 +360,9 @@ impl Process {
         self.spawn(name, role);
     }
 
-    /// Runs `step` at a stop, after the draining roles and while the others still run. It must bound its time.
-    pub(crate) fn before_shutdown(&mut self, step: impl Future<Output = ()> + Send + 'static) {
-        self.last_steps.push(Box::pin(step));
+    /// Runs `hook` at a stop, after the draining roles and while the others still run. It must bound its time.
+    pub(crate) fn before_shutdown(&mut self, hook: impl Future<Output = ()> + Send + 'static) {
+        self.shutdown_hooks.push(Box::pin(hook));
     }
 
     async fn drain(&self) {
@@ -376,7 +376,7 @@ impl Process {
     }
 
     /// Returns at shutdown, or with an error if a role exits earlier.
-    async fn until_stopped(&mut self) -> anyhow::Result<()> {
+    async fn wait_for_shutdown(&mut self) -> anyhow::Result<()> {
         let outcome = tokio::select! {
             () = self.stopping.cancelled() => return Ok(()),
             Some(outcome) = self.roles.join_next() => outcome,
@@ -397,7 +397,7 @@ impl Process {
     }
 
     async fn stop_roles(&mut self) {
-        let all = async {
+        let join_all = async {
             while let Some(outcome) = self.roles.join_next().await {
                 match outcome {
                     Ok(RoleExit { result: Ok(()), .. }) => {}
@@ -410,7 +410,7 @@ impl Process {
             }
         };
 
-        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, join_all).await.is_err() {
             tracing::warn!("a role did not stop within {STOP_TIMEOUT:?}");
         }
     }

@@ -93,7 +93,7 @@ impl Restart {
     }
 
     /// Called when a signal stops the process. In a container, the keeper would be killed with it.
-    pub(crate) fn stop_requested(&self) {
+    pub(crate) fn on_stop_requested(&self) {
         self.must_exit.cancel();
         let is_in_container = self.config.takes_over || std::process::id() == 1;
         if is_in_container && self.peers.lock().successor.is_none() {
@@ -102,8 +102,8 @@ impl Restart {
     }
 
     /// Called when a role or the start has failed. Another host may be using this node's name.
-    pub(crate) fn failed(&self) {
-        self.stop_requested();
+    pub(crate) fn on_failure(&self) {
+        self.on_stop_requested();
         self.keeper.expire(Part::Lease);
         self.keeper.expire(Part::Announcer);
     }
@@ -114,7 +114,7 @@ impl Restart {
         let has_offers = self.keeper.has_offers();
         let successor = self.peers.lock().successor.take();
         if let Some(successor) = successor {
-            return self.stand_by(successor);
+            return self.drain_after_takeover(successor);
         }
 
         if !has_offers {
@@ -130,10 +130,12 @@ impl Restart {
                     pid,
                     "serving in the background until the next process takes over, for {grace:?} at most"
                 );
-                let served = self.keeper.serve();
+
+                let result = self.keeper.serve();
                 tracing::info!(pid, "the background process has finished");
+
                 output::flush();
-                let exit_code = if served.is_ok() { 0 } else { 1 };
+                let exit_code = if result.is_ok() { 0 } else { 1 };
                 std::process::exit(exit_code)
             }
             Err(error) => {
@@ -164,7 +166,7 @@ impl Restart {
 
     /// Drains after a takeover. Exiting before SIGTERM would make the kubelet start this container again, and
     /// replace its successor.
-    fn stand_by(&self, successor: Successor) -> anyhow::Result<()> {
+    fn drain_after_takeover(&self, successor: Successor) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

@@ -32,30 +32,30 @@ pub(super) fn serve(
     }
 
     super::build::serve_dashboard_data(process);
-    let node = Node {
+    let node = HandlerState {
         ctx: ctx.clone(),
         cluster_cidrs,
         proxy,
     };
 
-    let this = node.clone();
+    let state = node.clone();
     let metrics = process.render_metrics();
     routes.add(REPORT, move |query| {
-        let mut roles = this.ctx.health.components();
+        let mut roles = state.ctx.health.components();
         super::version::build().add_to(&mut roles);
-        let proxy = this.proxy.as_ref();
+        let proxy = state.proxy.as_ref();
         Ok(NodeReport::read(
             &query,
             roles,
-            &this.ctx.data_dir,
+            &state.ctx.data_dir,
             proxy,
             &metrics,
         ))
     });
 
-    let this = node.clone();
+    let state = node.clone();
     routes.add(OBSERVE, move |query: NodeQuery| {
-        Ok(this.observer(&this.here()).observe(&query))
+        Ok(state.observer(&state.local_node()).observe(&query))
     });
 
     let data_dir = ctx.data_dir.clone();
@@ -74,7 +74,7 @@ pub(super) fn serve(
     routes.add(LAN_NAME, move |query: LanQuery| query.send(&health.components()));
 
     routes.add(WATCH, move |query: NodeQuery| {
-        node.observer(&node.here()).watch(&query)
+        node.observer(&node.local_node()).watch(&query)
     });
 }
 
@@ -95,14 +95,14 @@ fn serve_proxy(process: &Process, proxy: &Inspector) {
 }
 
 #[derive(Clone)]
-struct Node {
+struct HandlerState {
     ctx: Context,
     cluster_cidrs: Vec<IpNet>,
     proxy: Option<Inspector>,
 }
 
-impl Node {
-    fn here(&self) -> LocalNode {
+impl HandlerState {
+    fn local_node(&self) -> LocalNode {
         LocalNode::of_roles(
             &self.ctx.node_name,
             &self.ctx.data_dir,
@@ -110,9 +110,9 @@ impl Node {
         )
     }
 
-    fn observer<'a>(&'a self, here: &'a LocalNode) -> Observer<'a> {
+    fn observer<'a>(&'a self, local_node: &'a LocalNode) -> Observer<'a> {
         Observer {
-            here,
+            here: local_node,
             proxy: self.proxy.as_ref(),
             cluster_cidrs: &self.cluster_cidrs,
         }

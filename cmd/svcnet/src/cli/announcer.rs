@@ -17,9 +17,9 @@ use svcnet_runtime::servers::MovedNodes;
 use tokio::sync::watch;
 
 use super::single_role::SingleRole;
-use crate::flags::{List, list};
+use crate::flags::{List, parse_list};
 use crate::process::Process;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 7472;
 /// The minimum key length. Shorter keys can be guessed.
@@ -33,7 +33,7 @@ pub(crate) struct AnnouncerFlags {
     /// Announce only on these interfaces, comma-separated; eth* matches by prefix [default: all capable
     /// interfaces]
     #[arg(long, value_name = "INTERFACES", default_value = "", hide_default_value = true,
-          value_parser = list::<LinkPattern>)]
+          value_parser = parse_list::<LinkPattern>)]
     announce_on: List<LinkPattern>,
     /// Announce Services of this loadBalancerClass instead of those without one
     #[arg(long, value_name = "CLASS")]
@@ -43,7 +43,7 @@ pub(crate) struct AnnouncerFlags {
     #[arg(long, value_name = "FILE", value_parser = read_key)]
     announcer_key_file: Option<Key>,
     /// Heartbeat timeout after which a node's LoadBalancer addresses fail over, from 500ms to 1m
-    #[arg(long, value_name = "DURATION", default_value = "700ms", value_parser = failure_timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "700ms", value_parser = parse_failure_timeout)]
     announcer_failure_timeout: Duration,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Debug for Key {
     }
 }
 
-fn failure_timeout(text: &str) -> anyhow::Result<Duration> {
+fn parse_failure_timeout(text: &str) -> anyhow::Result<Duration> {
     GoDuration::with_days(text.trim())
         .ok()
         .and_then(GoDuration::positive)
@@ -103,8 +103,8 @@ pub(super) fn start(
 
     process
         .routes
-        .add(svcnet_announcer::inspect::STATE, move |question| {
-            inspector.state(question)
+        .add(svcnet_announcer::inspect::STATE, move |query| {
+            inspector.state(query)
         });
     process.spawn("announcer", announcer.run());
     Ok((moved_nodes, announced))
@@ -123,10 +123,10 @@ pub(crate) struct AnnouncerArgs {
     announcer: AnnouncerFlags,
 }
 
-pub(crate) fn run(args: &AnnouncerArgs, given: &GivenSettings) -> anyhow::Result<()> {
+pub(crate) fn run(args: &AnnouncerArgs, sources: &SettingSources) -> anyhow::Result<()> {
     let node_ips = args.single_role.node.node_ip;
     args.single_role
-        .run("announcer", OPS_PORT, Problems::new(given), |process, ctx| {
+        .run("announcer", OPS_PORT, Problems::new(sources), |process, ctx| {
             start(process, ctx, &args.announcer, node_ips).map(drop)
         })
 }
@@ -138,12 +138,16 @@ mod tests {
     #[test]
     fn the_failure_timeout_has_limits() {
         assert_eq!(
-            failure_timeout("700ms").unwrap(),
+            parse_failure_timeout("700ms").unwrap(),
             svcnet_announcer::DEFAULT_TIMEOUT
         );
-        assert_eq!(failure_timeout("1.5s").unwrap(), Duration::from_millis(1500));
-        for wrong in ["", "3", "0", "-1s", "499ms", "61s"] {
-            assert!(failure_timeout(wrong).is_err(), "{wrong}");
+        assert_eq!(
+            parse_failure_timeout("1.5s").unwrap(),
+            Duration::from_millis(1500)
+        );
+
+        for invalid in ["", "3", "0", "-1s", "499ms", "61s"] {
+            assert!(parse_failure_timeout(invalid).is_err(), "{invalid}");
         }
     }
 }

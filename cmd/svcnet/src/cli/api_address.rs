@@ -11,11 +11,11 @@ use svcnet_why::gather::API_ADDRESS;
 
 use crate::process::Process;
 
-struct ThisServer(Arc<VirtualAddress>);
+struct LocalApiServer(Arc<VirtualAddress>);
 
 pub(super) fn start(process: &mut Process, address: IpAddr, server: VirtualAddress, ctx: &Context) {
     let server = Arc::new(server);
-    let role = ApiAddress::new(address, ctx).with_server(ThisServer(server.clone()));
+    let role = ApiAddress::new(address, ctx).with_server(LocalApiServer(server.clone()));
     let drain = async move { server.drain().await };
     process.before_shutdown(role.departure().hand_over(drain));
     process.spawn("api-address", role.run());
@@ -25,7 +25,7 @@ pub(super) fn start(process: &mut Process, address: IpAddr, server: VirtualAddre
         .add(API_ADDRESS, move |NoParameters {}| Ok(address));
 }
 
-impl Server for ThisServer {
+impl Server for LocalApiServer {
     fn heartbeat_key(&self) -> [u8; 32] {
         self.0.heartbeat_key()
     }

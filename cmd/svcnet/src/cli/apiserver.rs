@@ -20,10 +20,10 @@ use svcnet_runtime::output;
 use super::datastore::{Datastore, DatastoreFlags};
 use super::tls_san;
 use crate::duration;
-use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, list, namespaced};
+use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, parse_list, parse_object_key};
 use crate::process::{self, Process};
 use crate::restart::RestartConfig;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 /// The valid certificate lifetimes. Shorter ones would be renewed constantly; longer ones would outlive the
 /// CA.
@@ -38,11 +38,11 @@ pub(crate) struct ApiFlags {
     pub(super) secure_port: u16,
     /// Listen addresses of the API server, comma-separated [default: 0.0.0.0, or :: if it advertises an IPv6
     /// address]
-    #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = parse_list::<IpAddr>)]
     pub(super) bind_address: List<IpAddr>,
     /// Additional names and addresses for the serving certificate, comma-separated
     #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true,
-          value_parser = list::<String>)]
+          value_parser = parse_list::<String>)]
     tls_san: List<String>,
     /// Write the administrator's kubeconfig to this file
     #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
@@ -63,45 +63,45 @@ struct SecurityFlags {
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
     /// Size at which the audit log is rotated
-    #[arg(long, value_name = "MEGABYTES", default_value = "100", value_parser = positive)]
+    #[arg(long, value_name = "MEGABYTES", default_value = "100", value_parser = parse_positive)]
     audit_log_maxsize: usize,
     /// Number of rotated audit logs to keep; FILE.1 is the newest
     #[arg(long, value_name = "COUNT", default_value = "5", value_parser = str::parse::<usize>)]
     audit_log_maxbackup: usize,
     /// Maximum concurrent requests per client, excluding watches
-    #[arg(long, value_name = "COUNT", default_value = "400", value_parser = positive)]
+    #[arg(long, value_name = "COUNT", default_value = "400", value_parser = parse_positive)]
     max_requests_inflight: usize,
     /// Maximum watches per client
-    #[arg(long, value_name = "COUNT", default_value = "4000", value_parser = positive)]
+    #[arg(long, value_name = "COUNT", default_value = "4000", value_parser = parse_positive)]
     max_watches: usize,
     /// Maximum memory of one decoded object; a write may need five times as much
-    #[arg(long, value_name = "MEGABYTES", default_value = "20", value_parser = positive)]
+    #[arg(long, value_name = "MEGABYTES", default_value = "20", value_parser = parse_positive)]
     max_object_memory: usize,
     /// Timeout of requests other than watches; clients can request a shorter one
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = request_timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_request_timeout)]
     request_timeout: Duration,
     /// Lifetime of certificates; clients renew them when a third remains
-    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = certificate_lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = parse_certificate_lifetime)]
     cluster_signing_duration: Duration,
     /// Nodes that may read the certificates and passwords of Ingresses, comma-separated [default: all]
-    #[arg(long, value_name = "NODES", default_value = "", hide_default_value = true, value_parser = list::<String>)]
+    #[arg(long, value_name = "NODES", default_value = "", hide_default_value = true, value_parser = parse_list::<String>)]
     ingress_nodes: List<String>,
 }
 
-fn positive(text: &str) -> anyhow::Result<usize> {
+fn parse_positive(text: &str) -> anyhow::Result<usize> {
     text.parse()
         .ok()
         .filter(|number| *number > 0)
         .context("must be a whole number above 0")
 }
 
-fn request_timeout(text: &str) -> anyhow::Result<Duration> {
+fn parse_request_timeout(text: &str) -> anyhow::Result<Duration> {
     let timeout = duration::parse(text)?;
     ensure!(!timeout.is_zero(), "must be longer than 0");
     Ok(timeout)
 }
 
-fn certificate_lifetime(text: &str) -> anyhow::Result<Duration> {
+fn parse_certificate_lifetime(text: &str) -> anyhow::Result<Duration> {
     let lifetime = duration::parse(text)?;
     ensure!(
         CERTIFICATE_LIFETIME.contains(&lifetime),
@@ -125,12 +125,12 @@ pub(crate) struct Args {
     #[command(flatten)]
     cluster: Cluster,
     /// Secret with the ingress's default certificate; all nodes may read it
-    #[arg(long, value_name = "NAMESPACE/NAME", help_heading = "Security", value_parser = namespaced)]
+    #[arg(long, value_name = "NAMESPACE/NAME", help_heading = "Security", value_parser = parse_object_key)]
     default_ssl_certificate: Option<ObjectKey>,
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    let mut problems = Problems::new(sources);
     let name = args.node.name.name(&mut problems);
     let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
     args.cluster.check(&mut problems);
@@ -140,7 +140,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         let ips = host_address::node_ips(&process.start, args.node.node_ip, &Choice::default()).await;
         let address = args
             .cluster
-            .api_address(given, ips, args.process.dirs.has_run_server())?;
+            .api_address(sources, ips, args.process.dirs.has_run_server())?;
         let options = ApiServerOptions {
             api: &args.api,
             datastore,
@@ -155,11 +155,11 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         let server = super::publisher::attach(server, &args.process.dirs.data_dir, None);
 
         let kubeconfig = server.admin_kubeconfig().display().to_string();
-        let detected = match args.node.node_ip {
+        let address_choice = match args.node.node_ip {
             Some(_) => None,
             None => Some(Choice::default()),
         };
-        serve(process, server, detected)?;
+        serve(process, server, address_choice)?;
 
         let url = args.api.url(address);
         output::say(format!(
@@ -288,21 +288,21 @@ pub(super) async fn start(
     Ok((super::build::extend_api(server), allocator))
 }
 
-/// Starts serving. With `detected`, the server advertises the address that this choice finds and follows its
+/// Starts serving. With `address_choice`, the server advertises the address that it selects, and follows its
 /// changes.
 pub(super) fn serve(
     process: &mut Process,
     server: ApiServer,
-    detected: Option<Choice>,
+    address_choice: Option<Choice>,
 ) -> anyhow::Result<()> {
     let shutdown = process.shutdown.clone();
 
-    if let Some(choice) = detected {
-        let mut follow = Follow::new(choice, &OWN_LINKS)?;
+    if let Some(choice) = address_choice {
+        let mut addresses = Follow::new(choice, &OWN_LINKS)?;
         let advertiser = server.advertiser();
         let shutdown = shutdown.clone();
         process.spawn("address", async move {
-            while let Some(address) = shutdown.run_until_cancelled(follow.next()).await {
+            while let Some(address) = shutdown.run_until_cancelled(addresses.next()).await {
                 advertiser.set(address);
             }
             Ok::<_, std::convert::Infallible>(())

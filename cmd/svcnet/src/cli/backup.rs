@@ -11,7 +11,7 @@ use svcnet_text::terminal;
 
 use super::block_on;
 use crate::flags::host_name;
-use crate::settings::GivenSettings;
+use crate::settings::SettingSources;
 
 /// Save this host's cluster to one file: objects, keys, settings and optionally volumes
 ///
@@ -70,9 +70,9 @@ pub(crate) struct RestoreArgs {
     role: Option<Role>,
 }
 
-pub(super) fn backup(args: &BackupArgs, given: &GivenSettings) -> anyhow::Result<()> {
+pub(super) fn backup(args: &BackupArgs, sources: &SettingSources) -> anyhow::Result<()> {
     let uses_etcd = args.datastore_endpoint.is_some();
-    let host = Host::new(&args.data_dir, given.path(), &args.kubeconfig_out, uses_etcd)?;
+    let host = Host::new(&args.data_dir, sources.path(), &args.kubeconfig_out, uses_etcd)?;
     let created = block_on(svcnet_backup::create(&args.file, &host, args.volumes))?;
 
     for warning in created.warnings() {

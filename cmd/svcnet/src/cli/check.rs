@@ -24,8 +24,8 @@ use super::agent::OPS_PORT;
 use super::kubelet::{self, HostFlags};
 use super::local_agent::Output;
 use super::{build, exit_code};
-use crate::flags::{List, list};
-use crate::settings::GivenSettings;
+use crate::flags::{List, parse_list};
+use crate::settings::SettingSources;
 
 /// The default operations address of a local svcnet process.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT);
@@ -62,7 +62,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "CIDRS", default_value = DEFAULT_SERVICE_CIDR)]
     service_cluster_ip_range: CidrList,
     /// Addresses of the cluster DNS
-    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = parse_list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
     /// Overlay mode to check: vxlan, direct, auto or wireguard [default: wireguard if the local agent uses
     /// it, otherwise vxlan]
@@ -84,13 +84,13 @@ pub(crate) struct Args {
     kubelet: HostFlags,
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitCode> {
     if args.lab {
         build::require_full("`svcnet lab`")?;
     }
 
     let status = ops::status(OPS_ADDRESS).unwrap_or_default();
-    let ranges = ranges(args, given, &status);
+    let ranges = effective_ranges(args, sources, &status);
     let mut findings = if args.lab {
         svcnet_check::lab()
     } else {
@@ -102,7 +102,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
             cni_conf_file: svcnet_cni::conflist::FILE_NAME.to_string(),
             links: OWN_LINKS.map(str::to_string).to_vec(),
         };
-        let (mode, wireguard_port) = overlay(args, &status);
+        let (mode, wireguard_port) = effective_overlay(args, &status);
         svcnet_check::host_with_overlay(&settings, &status, mode, wireguard_port)
     };
 
@@ -125,40 +125,43 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         findings.retain(|finding| finding.verdict != Verdict::Fine);
     }
 
-    let problems = findings
+    let missing_count = findings
         .iter()
         .filter(|finding| finding.verdict == Verdict::Missing)
         .count();
     let mut out = terminal::stdout();
     if args.output == Output::Json {
-        let report = json!({"ok": problems == 0, "findings": findings});
+        let report = json!({"ok": missing_count == 0, "findings": findings});
         writeln!(out, "{report:#}")?;
-        return Ok(exit_code(problems == 0));
+        return Ok(exit_code(missing_count == 0));
     }
 
     for finding in &findings {
         // A closed standard output does not change the result.
-        _ = print(&mut out, finding);
+        _ = print_finding(&mut out, finding);
     }
-    _ = match problems {
+    _ = match missing_count {
         0 => writeln!(out, "svcnet can run on this host"),
-        _ => writeln!(out, "svcnet cannot run here; problems marked MISSING: {problems}"),
+        _ => writeln!(
+            out,
+            "svcnet cannot run here; problems marked MISSING: {missing_count}"
+        ),
     };
 
-    Ok(exit_code(problems == 0))
+    Ok(exit_code(missing_count == 0))
 }
 
 /// Checks the host for a kubelet, with the settings of the configuration file that no flag overrides.
 fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
-    let configured = kubelet::configured();
-    let (flags, data_dir) = match &configured {
+    let host_settings = kubelet::load_host_settings();
+    let (flags, data_dir) = match &host_settings {
         Ok((flags, data_dir)) => (flags, data_dir.as_path()),
         Err(_) => (&args.kubelet, Path::new(DEFAULT_DATA_DIR)),
     };
     let mut findings = block_on(async { Ok(flags.findings(data_dir, args.before_install).await) })?;
     findings.extend(crate::k3s::misplaced_files(data_dir));
 
-    if let Err(error) = &configured {
+    if let Err(error) = &host_settings {
         findings.push(Finding {
             what: "settings".to_string(),
             verdict: Verdict::Optional,
@@ -169,7 +172,7 @@ fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
 }
 
 /// Returns the mode and WireGuard port from the flags, falling back to those of the local agent.
-fn overlay(args: &Args, status: &Status) -> (Mode, u16) {
+fn effective_overlay(args: &Args, status: &Status) -> (Mode, u16) {
     let running_port = reported::<OverlayStatus>(status, "overlay")
         .and_then(|overlay| overlay.wireguard)
         .filter(|wireguard| !wireguard.is_leaving)
@@ -186,28 +189,28 @@ fn overlay(args: &Args, status: &Status) -> (Mode, u16) {
 
 /// Returns the ranges from the flags, falling back to those of the local agent, then to those recorded at
 /// joining.
-fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
+fn effective_ranges(args: &Args, sources: &SettingSources, status: &Status) -> Ranges {
     let mut ranges = Ranges {
         pods: args.cluster_cidr.clone(),
         services: args.service_cluster_ip_range.clone(),
         dns: args.cluster_dns.clone(),
     };
 
-    let Some(KnownRanges { pods, services, dns }) = KnownRanges::read(status) else {
+    let Some(ClusterRanges { pods, services, dns }) = ClusterRanges::read(status) else {
         return ranges;
     };
 
-    if !given.has("cluster-cidr")
+    if !sources.is_set("cluster-cidr")
         && let Ok(pods) = pods.parse()
     {
         ranges.pods = pods;
     }
-    if !given.has("service-cluster-ip-range")
+    if !sources.is_set("service-cluster-ip-range")
         && let Ok(services) = services.parse()
     {
         ranges.services = services;
     }
-    if !given.has("cluster-dns") && !dns.is_empty() {
+    if !sources.is_set("cluster-dns") && !dns.is_empty() {
         ranges.dns = dns;
     }
 
@@ -215,19 +218,19 @@ fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
 }
 
 /// The ranges of the cluster that this host belongs to. The CIDRs are in the syntax of their flags.
-struct KnownRanges {
+struct ClusterRanges {
     pods: String,
     services: String,
     dns: Vec<IpAddr>,
 }
 
-impl KnownRanges {
+impl ClusterRanges {
     fn read(status: &Status) -> Option<Self> {
-        if let Some((here, proxy)) = LocalNode::of_agent(status.clone()) {
+        if let Some((node, proxy)) = LocalNode::of_agent(status.clone()) {
             return Some(Self {
                 pods: comma_separated(&proxy.config.cluster_cidrs),
                 services: comma_separated(&proxy.config.service_cidrs),
-                dns: here.dns,
+                dns: node.dns,
             });
         }
 
@@ -249,11 +252,11 @@ fn comma_separated(networks: &[IpNet]) -> String {
     texts.join(",")
 }
 
-fn print(out: &mut impl Write, finding: &Finding) -> io::Result<()> {
-    let word = match finding.verdict {
+fn print_finding(out: &mut impl Write, finding: &Finding) -> io::Result<()> {
+    let label = match finding.verdict {
         Verdict::Fine => "ok",
         Verdict::Optional => "optional",
         Verdict::Missing => "MISSING",
     };
-    writeln!(out, "{word:<9} {:<28} {}", finding.what, finding.detail)
+    writeln!(out, "{label:<9} {:<28} {}", finding.what, finding.detail)
 }

@@ -14,8 +14,8 @@ use svcnet_cleanup::running_processes::running_processes;
 use svcnet_cleanup::{CleanupScope, HostRecord, STATUS_REFUSED};
 use svcnet_text::terminal;
 
-use crate::flags::{Directories, List, default_dns, list};
-use crate::settings::GivenSettings;
+use crate::flags::{Directories, List, default_dns, parse_list};
+use crate::settings::SettingSources;
 
 /// Remove everything that svcnet set up in this host's network, and nothing else
 ///
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     dirs: Directories,
     /// Addresses of the cluster DNS, which svcnet assigned to the interface lo
-    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = parse_list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
     /// Determines the cluster DNS address if --cluster-dns is not given
     #[arg(long, value_name = "CIDR", default_value = DEFAULT_SERVICE_CIDR, hide = true)]
@@ -77,13 +77,13 @@ fn stop_keepers(run_dirs: &[PathBuf]) {
     }
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitCode> {
     if !args.foreign.is_empty() {
         return remove_foreign(&args.foreign, args);
     }
 
     let scope = CleanupScope {
-        record: host_record(args, given),
+        record: host_record(args, sources),
         data: args.data,
     };
     let plan = svcnet_cleanup::plan(&scope)?;
@@ -104,17 +104,17 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     }
 
     if !args.force
-        && let Some(why) = svcnet_cleanup::in_use(&scope)
+        && let Some(reason) = svcnet_cleanup::in_use(&scope)
     {
-        return Ok(refuse(&why));
+        return Ok(refuse(&reason));
     }
 
-    svcnet_cleanup::apply(&plan.pods(), &mut report)?;
+    svcnet_cleanup::apply(&plan.pods(), &mut print_result)?;
     stop_keepers(&run_dirs);
 
     let plan = svcnet_cleanup::plan(&scope)?;
     plan.filter_removal().iter().for_each(print_line);
-    svcnet_cleanup::apply(&plan, &mut report)?;
+    svcnet_cleanup::apply(&plan, &mut print_result)?;
 
     let remaining = svcnet_cleanup::plan(&scope)?;
     if remaining.is_empty() {
@@ -122,17 +122,17 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         return Ok(ExitCode::SUCCESS);
     }
 
-    let why = running_processes(&run_dirs)
+    let reason = running_processes(&run_dirs)
         .first()
         .map(|process| format!(" ({process} restores it)"));
     bail!(
         "not everything could be removed{}. Still to do:\n{remaining}",
-        why.unwrap_or_default()
+        reason.unwrap_or_default()
     )
 }
 
-fn refuse(why: &str) -> ExitCode {
-    _ = writeln!(terminal::stderr(), "svcnet: {why}, or use --force");
+fn refuse(reason: &str) -> ExitCode {
+    _ = writeln!(terminal::stderr(), "svcnet: {reason}, or use --force");
     ExitCode::from(STATUS_REFUSED)
 }
 
@@ -142,7 +142,7 @@ fn print_line(line: impl Display) {
     _ = writeln!(terminal::stdout(), "{line}");
 }
 
-fn report<O: Display>(operation: &O, result: anyhow::Result<()>) {
+fn print_result<O: Display>(operation: &O, result: anyhow::Result<()>) {
     match result {
         Ok(()) => print_line(operation),
         Err(error) => {
@@ -165,14 +165,14 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode>
         plan.iter().for_each(print_line);
         return Ok(ExitCode::SUCCESS);
     }
-    if let Some(why) = replaced_programs::in_use(programs)?
+    if let Some(reason) = replaced_programs::in_use(programs)?
         && !args.force
     {
-        return Ok(refuse(&why));
+        return Ok(refuse(&reason));
     }
 
     for operation in &plan {
-        report(operation, replaced_programs::execute(operation));
+        print_result(operation, replaced_programs::execute(operation));
     }
 
     let remaining = replaced_programs::plan(programs)?;
@@ -188,12 +188,12 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode>
 }
 
 /// Combines the locations from the current settings with those that earlier runs recorded.
-fn host_record(args: &Args, given: &GivenSettings) -> HostRecord {
+fn host_record(args: &Args, sources: &SettingSources) -> HostRecord {
     let mut dns = args.cluster_dns.clone();
-    if !given.has("cluster-dns") {
+    if !sources.is_set("cluster-dns") {
         dns.extend(default_dns(&args.service_cluster_ip_range));
         if let Some(facts) = svcnet_join::joined(&args.dirs.data_dir)
-            && let Ok(reported) = list::<IpAddr>(&facts.cluster_dns)
+            && let Ok(reported) = parse_list::<IpAddr>(&facts.cluster_dns)
         {
             dns.extend(reported);
         }

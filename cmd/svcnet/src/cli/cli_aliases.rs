@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const SERVICE: &str = "install.sh and the packages install a service: systemctl start, stop or restart svcnet-server (or svcnet-agent)";
-const KUBECTL: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
-const CTR: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr -a /run/svcnet-containerd/containerd.sock -n k8s.io";
-const REMOVE: &str =
+const SERVICE_TIP: &str = "install.sh and the packages install a service: systemctl start, stop or restart svcnet-server (or svcnet-agent)";
+const KUBECTL_TIP: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
+const CTR_TIP: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr -a /run/svcnet-containerd/containerd.sock -n k8s.io";
+const REMOVE_TIP: &str =
     "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
 
 /// The words after `svcnet`, without flags, and their tips.
@@ -17,22 +17,22 @@ const ALIASES: [(&str, &str); 21] = [
         "logs",
         "journalctl -u svcnet-server (or svcnet-agent); in a lab: svcnet lab logs n1",
     ),
-    ("kubectl", KUBECTL),
-    ("get", KUBECTL),
-    ("apply", KUBECTL),
+    ("kubectl", KUBECTL_TIP),
+    ("get", KUBECTL_TIP),
+    ("apply", KUBECTL_TIP),
     (
         "kubeconfig",
         "it is /etc/svcnet/kubeconfig.yaml; for a lab: svcnet lab kubeconfig",
     ),
-    ("start", SERVICE),
-    ("restart", SERVICE),
-    ("reset", REMOVE),
+    ("start", SERVICE_TIP),
+    ("restart", SERVICE_TIP),
+    ("reset", REMOVE_TIP),
     (
         "etcd-snapshot",
         "svcnet store snapshot FILE, or svcnet backup FILE",
     ),
-    ("ctr", CTR),
-    ("crictl", CTR),
+    ("ctr", CTR_TIP),
+    ("crictl", CTR_TIP),
     ("up", "svcnet lab up"),
     ("down", "svcnet lab down"),
     ("ps", "svcnet lab list, or svcnet status"),
@@ -55,7 +55,7 @@ const ALIASES: [(&str, &str); 21] = [
 ];
 
 /// Replaces the suggestions for an unknown command by svcnet's equivalent, if it is known.
-pub(crate) fn explain(mut error: clap::Error, args: &[OsString]) -> clap::Error {
+pub(crate) fn add_tip(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
     }
@@ -63,17 +63,17 @@ pub(crate) fn explain(mut error: clap::Error, args: &[OsString]) -> clap::Error 
         return error;
     };
 
-    let mut typed: Vec<&str> = args
+    let mut command_path: Vec<&str> = args
         .iter()
         .skip(1)
         .filter_map(|arg| arg.to_str())
         .take_while(|word| word != unknown)
         .filter(|word| !word.starts_with('-'))
         .collect();
-    typed.push(unknown);
-    let typed = typed.join(" ");
+    command_path.push(unknown);
+    let command_path = command_path.join(" ");
 
-    if let Some((_, tip)) = ALIASES.iter().find(|(alias, _)| *alias == typed) {
+    if let Some((_, tip)) = ALIASES.iter().find(|(alias, _)| *alias == command_path) {
         error.remove(ContextKind::SuggestedSubcommand);
         let tip = ContextValue::StyledStrs(vec![StyledStr::from(*tip)]);
         error.insert(ContextKind::Suggested, tip);
@@ -93,13 +93,15 @@ mod tests {
             if alias.starts_with("lab ") && !crate::cli::build::IS_FULL {
                 continue;
             }
+
             let args: Vec<OsString> = ["svcnet"]
                 .into_iter()
                 .chain(alias.split(' '))
                 .map(Into::into)
                 .collect();
             let error = crate::cli::command().try_get_matches_from(&args).unwrap_err();
-            let text = explain(error, &args).to_string();
+            let text = add_tip(error, &args).to_string();
+
             assert!(text.contains(&format!("tip: {tip}")), "{alias}: {text}");
             assert!(!text.contains("similar"), "{alias}: {text}");
         }

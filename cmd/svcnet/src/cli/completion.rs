@@ -57,7 +57,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Prints candidates if a shell requests them, and returns whether it did.
-pub(crate) fn answer(args: &[OsString]) -> clap::error::Result<bool> {
+pub(crate) fn try_complete(args: &[OsString]) -> clap::error::Result<bool> {
     CompleteEnv::with_factory(super::command)
         .var(VARIABLE)
         .shells(Shells(&[&Bash, &Zsh, &Fish]))

@@ -10,7 +10,7 @@ use svcnet_text::config_file;
 use super::agent::ProcessKind;
 use super::{Cli, build, start_check, tls_san};
 use crate::flags::{List, NodeName};
-use crate::settings::{ConfigError, FileRequirement, GivenSettings, Problems};
+use crate::settings::{ConfigError, FileRequirement, Problems, SettingSources};
 
 const ROLES: [&str; 9] = [
     "server",
@@ -57,7 +57,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
             if let Some(warning) = settings.warning {
                 eprintln!("svcnet: warning: {warning}");
             }
-            Ok(settings.start?)
+            Ok(settings.start_check?)
         }
     }
 }
@@ -74,7 +74,7 @@ fn set(args: &Args) -> anyhow::Result<()> {
     }
 
     // Settings that belong together may be written one at a time, and before the files that they name.
-    if let Err(ConfigError(problems)) = &settings.start {
+    if let Err(ConfigError(problems)) = &settings.start_check {
         for problem in problems {
             eprintln!("svcnet: warning: the {} does not start yet: {problem}", args.role);
         }
@@ -91,7 +91,7 @@ struct Settings {
     /// Lists the settings that this build ignores.
     warning: Option<String>,
     /// Whether the role would start with all settings together.
-    start: Result<(), ConfigError>,
+    start_check: Result<(), ConfigError>,
 }
 
 fn parse(args: &Args, requirement: FileRequirement) -> anyhow::Result<Settings> {
@@ -103,19 +103,19 @@ fn parse(args: &Args, requirement: FileRequirement) -> anyhow::Result<Settings> 
     }
 
     let command = super::command();
-    let mut line = vec![OsString::from("svcnet"), OsString::from(&args.role)];
-    line.extend_from_slice(&args.flags);
-    let given = GivenSettings::read(&line, &command, requirement)?;
-    let matches = given.parse(command.clone(), &line)?;
+    let mut argv = vec![OsString::from("svcnet"), OsString::from(&args.role)];
+    argv.extend_from_slice(&args.flags);
+    let sources = SettingSources::read(&argv, &command, requirement)?;
+    let matches = sources.parse(command.clone(), &argv)?;
     let parsed = Cli::from_arg_matches(&matches)?;
     let (role, matches) = matches.subcommand().context("the role is missing")?;
     let role = command.find_subcommand(role).context("the role is missing")?;
 
-    let mut problems = Problems::new(&given);
+    let mut problems = Problems::new(&sources);
     if let Ok(Some(names)) = matches.try_get_one::<List<String>>("tls_san") {
         tls_san::check(names, &mut problems);
     }
-    if given.has("node-name") {
+    if sources.is_set("node-name") {
         NodeName::from_arg_matches(matches)?.name(&mut problems);
     }
     let warning = match &parsed.command {
@@ -126,12 +126,12 @@ fn parse(args: &Args, requirement: FileRequirement) -> anyhow::Result<Settings> 
 
     problems.check()?;
 
-    let mut at_start = Problems::new(&given);
-    start_check::check(&parsed.command, matches, &mut at_start)?;
+    let mut start_problems = Problems::new(&sources);
+    start_check::check(&parsed.command, matches, &mut start_problems)?;
     Ok(Settings {
-        file: given.path().to_path_buf(),
-        overrides: given.overrides(role, matches),
+        file: sources.path().to_path_buf(),
+        overrides: sources.overrides(role, matches),
         warning,
-        start: at_start.check(),
+        start_check: start_problems.check(),
     })
 }

@@ -37,11 +37,11 @@ pub(crate) struct Args {
     nodes: Vec<String>,
     /// Checks to skip, comma-separated: pod-to-pod, node-to-pod, service, dns, node-port, load-balancer,
     /// policy
-    #[arg(long, value_name = "CHECKS", value_delimiter = ',', value_parser = kind)]
+    #[arg(long, value_name = "CHECKS", value_delimiter = ',', value_parser = parse_check_kind)]
     skip: Vec<CheckKind>,
     /// Also measure TCP throughput between each pair of nodes, which saturates their links [default duration:
     /// 2s]
-    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s", value_parser = measurement)]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s", value_parser = parse_throughput_duration)]
     throughput: Option<Duration>,
     /// Image for the test pods on nodes with a kubelet; any image that keeps running works
     #[arg(long, value_name = "IMAGE", default_value = "registry.k8s.io/pause:3.10.1")]
@@ -53,10 +53,10 @@ pub(crate) struct Args {
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
     #[command(flatten)]
-    from: InspectFlags,
+    inspect: InspectFlags,
 }
 
-fn kind(name: &str) -> anyhow::Result<CheckKind> {
+fn parse_check_kind(name: &str) -> anyhow::Result<CheckKind> {
     CheckKind::ALL
         .into_iter()
         .find(|kind| kind.name() == name)
@@ -66,7 +66,7 @@ fn kind(name: &str) -> anyhow::Result<CheckKind> {
         })
 }
 
-fn measurement(text: &str) -> anyhow::Result<Duration> {
+fn parse_throughput_duration(text: &str) -> anyhow::Result<Duration> {
     let duration = duration::parse(text)?;
     ensure!(
         !duration.is_zero() && duration <= DURATION_MAX,
@@ -77,7 +77,7 @@ fn measurement(text: &str) -> anyhow::Result<Duration> {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    args.from.require_cluster()?;
+    args.inspect.require_cluster()?;
 
     let options = Options {
         nodes: args.nodes.clone(),
@@ -88,8 +88,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     };
 
     let report = block_on(async {
-        let (agents, _) = args.from.agents().await?;
-        svcnet_connectivity::run(&agents, &options, &print_progress, interruption()?).await
+        let (agents, _) = args.inspect.agents().await?;
+        svcnet_connectivity::run(&agents, &options, &print_progress, shutdown_signal()?).await
     })?;
 
     _ = match args.output {
@@ -104,15 +104,15 @@ fn print_progress(line: &str) {
     _ = writeln!(terminal::stderr(), "{line}");
 }
 
-fn listen(kind: SignalKind) -> anyhow::Result<Signal> {
+fn listen_for_signal(kind: SignalKind) -> anyhow::Result<Signal> {
     signal(kind).context("listen for signals")
 }
 
 /// Completes on the first termination signal. A second one terminates the process immediately.
-fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    let mut hangup = listen(SignalKind::hangup())?;
+fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
+    let mut interrupt = listen_for_signal(SignalKind::interrupt())?;
+    let mut terminate = listen_for_signal(SignalKind::terminate())?;
+    let mut hangup = listen_for_signal(SignalKind::hangup())?;
 
     Ok(async move {
         tokio::select! {

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 pub(crate) const SUPERVISOR: &str = "container-supervisor";
 
 /// The directory of the container, if the agent called this program as its supervisor.
-pub(crate) fn supervised(args: &[OsString]) -> Option<&Path> {
+pub(crate) fn supervised_directory(args: &[OsString]) -> Option<&Path> {
     match args {
         [_, command, directory] if command == OsStr::new(SUPERVISOR) => Some(Path::new(directory)),
         _ => None,

@@ -11,7 +11,7 @@ use super::lan::ControllerFlags;
 use crate::flags::{Cluster, NodeFlags, OpsFlags, ProcessFlags};
 use crate::process::{self, Process};
 use crate::restart::RestartConfig;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 10257;
 
@@ -49,12 +49,12 @@ pub(crate) struct Args {
     cluster: Cluster,
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    let mut problems = Problems::new(sources);
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
     let options = args.features.options(&mut problems);
-    let ignored = super::build::check_settings(
+    let build_warning = super::build::check_settings(
         |setting| setting.starts_with("acme-") || setting == "default-local-storage-path",
         &mut problems,
     );
@@ -62,7 +62,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 
     let dirs = &args.process.dirs;
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
-        super::build::warn(ignored);
+        super::build::warn(build_warning);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
 
         let cache = Layout::of_role(&dirs.cache(), &dirs.run_dir, "controller");
@@ -71,9 +71,9 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             .await?;
 
         let is_foreign = foreign::until_known(&ctx.client, &process.start).await;
-        let mut problems = Problems::new(given);
-        let selection = Selection::at_server(is_foreign, args.only.clone()).unwrap_or_else(|refused| {
-            problems.add("only", refused);
+        let mut problems = Problems::new(sources);
+        let selection = Selection::at_server(is_foreign, args.only.clone()).unwrap_or_else(|error| {
+            problems.add("only", error);
             Selection::All
         });
         problems.check()?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use svcnet_apiserver::{Endpoint, EtcdConfig};
 use svcnet_runtime::resolve;
 
-use crate::flags::{List, list};
+use crate::flags::{List, parse_list};
 use crate::settings::Problems;
 
 /// Prefix of all keys in etcd.
@@ -17,7 +17,7 @@ const PREFIX: &str = "/svcnet";
 pub(crate) struct EtcdFlags {
     /// URLs of an etcd cluster shared with other servers, comma-separated, such as https://10.0.0.1:2379
     /// [default: the embedded store in DATA-DIR/store]
-    #[arg(long, value_name = "URLS", value_parser = list::<Endpoint>)]
+    #[arg(long, value_name = "URLS", value_parser = parse_list::<Endpoint>)]
     datastore_endpoint: Option<List<Endpoint>>,
     /// CA certificate for verifying etcd
     #[arg(long, value_name = "FILE")]
@@ -79,7 +79,7 @@ impl DatastoreFlags {
             return None;
         }
 
-        if is_for_agents(&text) {
+        if is_agent_token(&text) {
             problems.add(
                 flag,
                 "this token admits agents only; an additional server needs the one in DATA-DIR/token of a \
@@ -94,7 +94,7 @@ impl DatastoreFlags {
 
 /// Whether `svcnet token create` made this token: `ID.SECRET`, 10 and 40 hexadecimal digits. A server must
 /// not use it: the token encrypts the cluster's keys, which every agent could then read.
-fn is_for_agents(token: &str) -> bool {
+fn is_agent_token(token: &str) -> bool {
     let secret = token.split_once("::").map_or(token, |(_, secret)| secret);
     secret
         .split_once('.')
@@ -159,14 +159,17 @@ mod tests {
 
     #[test]
     fn servers_refuse_the_tokens_of_agents() {
-        let made = "639cf9bb99.7dc188d6783c10c42258b1a10342d11896befffd";
-        assert!(is_for_agents(made) && is_for_agents(&format!("K10{}::{made}", "ab".repeat(32))));
-        for good in [
+        let agent_token = "639cf9bb99.7dc188d6783c10c42258b1a10342d11896befffd";
+        assert!(
+            is_agent_token(agent_token) && is_agent_token(&format!("K10{}::{agent_token}", "ab".repeat(32)))
+        );
+
+        for server_token in [
             "a-secret-of-our-own",
             "my.secret",
             "K10ab::server:0123456789abcdef",
         ] {
-            assert!(!is_for_agents(good), "{good}");
+            assert!(!is_agent_token(server_token), "{server_token}");
         }
     }
 }

@@ -11,9 +11,9 @@ use svcnet_handover::Part;
 use svcnet_runtime::Context;
 
 use super::single_role::SingleRole;
-use crate::flags::{Cluster, List, list_of, network};
+use crate::flags::{Cluster, List, parse_list_with, parse_network};
 use crate::process::Process;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 9153;
 const PORT: u16 = 53;
@@ -23,16 +23,16 @@ const PORT: u16 = 53;
 pub(crate) struct DnsFlags {
     /// Upstream servers for external names, comma-separated, as ADDRESS or ADDRESS:PORT [default: from
     /// /etc/resolv.conf]
-    #[arg(long, value_name = "ADDRESSES", value_parser = |text: &str| list_of(text, upstream))]
+    #[arg(long, value_name = "ADDRESSES", value_parser = |text: &str| parse_list_with(text, parse_upstream))]
     upstream_dns: Option<List<SocketAddr>>,
     /// External networks that may query the cluster DNS, comma-separated; 0.0.0.0/0,::/0 allows all [default:
     /// only pods, nodes and local containers]
     #[arg(long, value_name = "CIDRS", default_value = "", hide_default_value = true,
-          value_parser = |text: &str| list_of(text, address_or_network))]
+          value_parser = |text: &str| parse_list_with(text, parse_address_or_network))]
     dns_allow: List<IpNet>,
 }
 
-fn upstream(text: &str) -> anyhow::Result<SocketAddr> {
+fn parse_upstream(text: &str) -> anyhow::Result<SocketAddr> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(SocketAddr::new(address, PORT));
     }
@@ -40,8 +40,10 @@ fn upstream(text: &str) -> anyhow::Result<SocketAddr> {
         .map_err(|_| anyhow!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 9.9.9.9"))
 }
 
-fn address_or_network(text: &str) -> anyhow::Result<IpNet> {
-    text.parse::<IpAddr>().map(IpNet::from).or_else(|_| network(text))
+fn parse_address_or_network(text: &str) -> anyhow::Result<IpNet> {
+    text.parse::<IpAddr>()
+        .map(IpNet::from)
+        .or_else(|_| parse_network(text))
 }
 
 pub(super) fn start(
@@ -85,8 +87,8 @@ pub(crate) struct DnsArgs {
     dns: DnsFlags,
 }
 
-pub(crate) fn run(args: &DnsArgs, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &DnsArgs, sources: &SettingSources) -> anyhow::Result<()> {
+    let mut problems = Problems::new(sources);
     args.cluster.check(&mut problems);
     args.single_role.run("dns", OPS_PORT, problems, |process, ctx| {
         start(process, ctx, &args.cluster, &args.dns)

@@ -145,7 +145,7 @@ fn hide_unused_flags(command: Command) -> Command {
             "why" => matches!(arg.get_help_heading(), Some("Cluster" | "Node")),
             "server" | "agent" => arg
                 .get_long()
-                .is_some_and(|flag| build::MISSING_SETTINGS.contains(&flag)),
+                .is_some_and(|flag| build::UNSUPPORTED_SETTINGS.contains(&flag)),
             _ => false,
         };
         if is_unused { arg.hide(true) } else { arg }
@@ -154,7 +154,7 @@ fn hide_unused_flags(command: Command) -> Command {
 
 /// Explains once, instead of at each flag, where else settings come from.
 fn with_settings_note(command: Command) -> Command {
-    if !crate::settings::takes_settings(&command) {
+    if !crate::settings::accepts_settings(&command) {
         return command;
     }
 
@@ -188,6 +188,11 @@ mod tests {
     /// The width at which clap wraps text when there is no terminal.
     const WIDTH: usize = 100;
 
+    fn has_flag(root: &Command, role: &str, flag: &str) -> bool {
+        let mut arguments = root.find_subcommand(role).unwrap().get_arguments();
+        arguments.any(|arg| arg.get_long() == Some(flag))
+    }
+
     #[test]
     fn the_overview_lists_exactly_the_visible_commands() {
         let root = command();
@@ -203,6 +208,7 @@ mod tests {
                 .any(|name| name.split(' ').next() == Some(visible.get_name()));
             assert!(is_listed, "{}", visible.get_name());
         }
+
         for name in listed {
             let found = name
                 .split(' ')
@@ -252,21 +258,20 @@ mod tests {
     #[test]
     fn both_builds_know_the_settings_that_the_core_build_ignores() {
         let root = command();
-        let has = |role: &str, flag: &str| {
-            let mut arguments = root.find_subcommand(role).unwrap().get_arguments();
-            arguments.any(|arg| arg.get_long() == Some(flag))
-        };
-        let of_ingress = root
+        let ingress_flags = root
             .find_subcommand("ingress")
             .unwrap()
             .get_arguments()
             .filter_map(Arg::get_long);
 
-        for flag in of_ingress {
-            assert!(has("agent", flag), "{flag}");
+        for flag in ingress_flags {
+            assert!(has_flag(&root, "agent", flag), "{flag}");
         }
-        for flag in build::MISSING_SETTINGS {
-            assert!(has("agent", flag) || has("server", flag), "{flag}");
+        for flag in build::UNSUPPORTED_SETTINGS {
+            assert!(
+                has_flag(&root, "agent", flag) || has_flag(&root, "server", flag),
+                "{flag}"
+            );
         }
     }
 }

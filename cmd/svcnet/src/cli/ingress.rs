@@ -30,9 +30,9 @@ use super::ingress_flags::IngressFlags;
 use super::local_agent::{InspectFlags, Output};
 use super::single_role::SingleRole;
 use super::{block_on, exit_code, input, ports};
-use crate::flags::{Cluster, address_and_port};
+use crate::flags::{Cluster, parse_socket_addr};
 use crate::process::Process;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 10254;
 
@@ -53,7 +53,7 @@ pub(super) fn start(
     arbiter: Arbiter,
 ) -> anyhow::Result<()> {
     let config = svcnet_ingress::Config {
-        threads: flags.ingress_threads.unwrap_or_else(cores),
+        threads: flags.ingress_threads.unwrap_or_else(cpu_count),
         dns: cluster.dns(),
         domain: cluster.cluster_domain.clone(),
         host_ports: flags.ingress_host_ports,
@@ -78,7 +78,7 @@ pub(super) fn start(
     Ok(())
 }
 
-fn cores() -> usize {
+fn cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -139,7 +139,7 @@ struct LogArgs {
     /// Show only requests to this host
     host: Option<String>,
     /// Address of the svcnet process that serves Ingresses on this host
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port,
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr,
           hide = true)]
     metrics_bind_address: SocketAddr,
     /// Output format; json prints one object per line
@@ -150,14 +150,14 @@ struct LogArgs {
     json: bool,
 }
 
-pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &IngressArgs, sources: &SettingSources) -> anyhow::Result<ExitCode> {
     match &args.command {
         Some(Command::Report(report)) => return run_report(report),
-        Some(Command::Log(log)) => return follow(log),
+        Some(Command::Log(log)) => return follow_access_log(log),
         None => {}
     }
 
-    let mut problems = Problems::new(given);
+    let mut problems = Problems::new(sources);
     args.cluster.check(&mut problems);
 
     args.single_role
@@ -246,7 +246,7 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {
+fn follow_access_log(args: &LogArgs) -> anyhow::Result<ExitCode> {
     svcnet_netlink::signal::end_on_broken_pipe();
     let address = args.metrics_bind_address;
     let status = ops::status(address).with_context(|| format!("no svcnet process answers at {address}"))?;
@@ -262,8 +262,8 @@ fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {
         let entry: Entry = serde_json::from_str(&line).context("read the log")?;
         let host = entry.host.split(':').next().unwrap_or_default();
 
-        if let Some(wanted) = &args.host
-            && !wanted.eq_ignore_ascii_case(host)
+        if let Some(host_filter) = &args.host
+            && !host_filter.eq_ignore_ascii_case(host)
         {
             continue;
         }

@@ -6,14 +6,14 @@ use anyhow::bail;
 use clap::Args;
 use svcnet_api::types::ObjectKey;
 
-use crate::flags::namespaced;
+use crate::flags::parse_object_key;
 
 /// Flags of the ingress.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Ingress")]
 pub(crate) struct IngressFlags {
     /// Also listen on the node's ports 80 and 443: auto (while they are free) or none
-    #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = host_ports,
+    #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = parse_host_ports,
           action = clap::ArgAction::Set)]
     pub(super) ingress_host_ports: bool,
     /// Append the access log to this file, in the format of ingress-nginx
@@ -21,21 +21,21 @@ pub(crate) struct IngressFlags {
     pub(super) ingress_access_log: Option<PathBuf>,
     /// Secret with the default certificate; also set it on the server, which lets nodes read it [default: a
     /// certificate signed by svcnet]
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = namespaced)]
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_object_key)]
     pub(super) default_ssl_certificate: Option<ObjectKey>,
     /// Service for unmatched requests and for custom-http-errors [default: respond with 404]
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = namespaced)]
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_object_key)]
     pub(super) default_backend_service: Option<ObjectKey>,
     /// Service whose addresses are published in the status of Ingresses [default:
     /// ingress-nginx/ingress-nginx-controller]
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = namespaced)]
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_object_key)]
     pub(super) publish_service: Option<ObjectKey>,
     /// Number of ingress worker threads [default: one per core]
     #[arg(long, value_name = "NUMBER")]
     pub(super) ingress_threads: Option<usize>,
 }
 
-fn host_ports(text: &str) -> anyhow::Result<bool> {
+fn parse_host_ports(text: &str) -> anyhow::Result<bool> {
     match text {
         "auto" => Ok(true),
         "none" => Ok(false),

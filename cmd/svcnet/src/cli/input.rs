@@ -16,7 +16,7 @@ pub(super) fn name(path: &Path) -> String {
 }
 
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    text(path).with_context(|| format!("read {}", name(path)))
+    read_text(path).with_context(|| format!("read {}", name(path)))
 }
 
 /// Reads a manifest. An empty one usually means that the program that should have written it has failed.
@@ -34,12 +34,12 @@ pub(super) fn read_manifest(path: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn text(path: &Path) -> io::Result<String> {
+fn read_text(path: &Path) -> io::Result<String> {
     if path != Path::new(STDIN) {
         return svcnet_text::read(path);
     }
 
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes)?;
-    svcnet_text::decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    svcnet_text::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

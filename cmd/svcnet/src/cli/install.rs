@@ -178,7 +178,7 @@ pub(crate) fn install() -> anyhow::Result<()> {
     };
 
     request.flags = args.flags;
-    request.check_settings = settings::settings_of(&super::command(), "check");
+    request.check_settings = settings::setting_names(&super::command(), "check");
     request.with_kubelet = args.with_kubelet;
     request.start = !args.no_start;
     request.enable = !args.no_enable;
@@ -194,8 +194,8 @@ pub(crate) fn install() -> anyhow::Result<()> {
 /// the first unknown flag as trailing arguments.
 fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> {
     let command = InstallArgs::augment_args(clap::Command::new("svcnet install")).args_override_self(true);
-    let mut own = vec![OsString::from("svcnet install")];
-    let mut others = Vec::new();
+    let mut argv = vec![OsString::from("svcnet install")];
+    let mut role_args = Vec::new();
 
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
@@ -205,31 +205,31 @@ fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> 
             .get_arguments()
             .find(|arg| name.is_some() && arg.get_long() == name);
         if flag.is_none() && name != Some("help") {
-            others.push(word);
+            role_args.push(word);
             continue;
         }
 
         let has_separate_value =
             flag.is_some_and(|flag| flag.get_action().takes_values()) && !text.contains('=');
-        own.push(word);
+        argv.push(word);
         if has_separate_value {
-            own.extend(words.next());
+            argv.extend(words.next());
         }
     }
 
-    own.extend(others);
-    InstallArgs::from_arg_matches(&command.try_get_matches_from(own)?)
+    argv.extend(role_args);
+    InstallArgs::from_arg_matches(&command.try_get_matches_from(argv)?)
 }
 
 /// Rejects flags that resemble the installer's own. The role would reject them too, but could not suggest the
 /// right name.
 fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
     let command = super::command();
-    let mut of_roles = settings::settings_of(&command, "server");
-    of_roles.extend(settings::settings_of(&command, "agent"));
+    let mut role_flags = settings::setting_names(&command, "server");
+    role_flags.extend(settings::setting_names(&command, "agent"));
 
     let installer = InstallArgs::augment_args(clap::Command::new("install"));
-    let own: BTreeSet<String> = installer
+    let installer_flags: BTreeSet<String> = installer
         .get_arguments()
         .filter_map(clap::Arg::get_long)
         .map(str::to_string)
@@ -237,10 +237,10 @@ fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
 
     for flag in flags.iter().filter_map(|flag| flag.to_str()?.strip_prefix("--")) {
         let name = flag.split('=').next().unwrap_or(flag);
-        if !of_roles.iter().any(|known| known == name)
-            && let Some(near) = settings::nearest(name, &own)
+        if !role_flags.iter().any(|known| known == name)
+            && let Some(suggestion) = settings::closest_match(name, &installer_flags)
         {
-            bail!("unknown flag --{name}: did you mean --{near}?");
+            bail!("unknown flag --{name}: did you mean --{suggestion}?");
         }
     }
 
@@ -307,6 +307,7 @@ mod tests {
         let line =
             "server --disable dns --with-kubelet --bundle b.tar.gz --config /c --node-name=n --dry-run";
         let mut args = parse_in_any_order(line.split(' ').map(OsString::from).collect()).unwrap();
+
         assert!(args.with_kubelet && args.host.dry_run);
         assert_eq!(args.sources.bundle, Some("b.tar.gz".into()));
         assert_eq!(take_config(&mut args.flags), Some("/c".into()));
@@ -316,8 +317,9 @@ mod tests {
     #[test]
     fn no_flag_of_the_installer_hides_one_of_a_role() {
         let command = crate::cli::command();
-        let own = command.find_subcommand("install").unwrap().get_arguments();
-        for name in own
+        let installer_flags = command.find_subcommand("install").unwrap().get_arguments();
+
+        for name in installer_flags
             .filter_map(clap::Arg::get_long)
             .filter(|name| !["help", "version"].contains(name))
         {

@@ -17,18 +17,19 @@ impl Isolation for PolicyIsolation {
             .is_some_and(|uid| self.0.knows(&object_key(pod), uid))
     }
 
-    fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String> {
+    fn enforce(&self, container: IsolatedContainer<'_>) -> Result<(), String> {
         self.0
-            .attach(attachment(subject))
-            .map_err(|refused| refused.to_string())
+            .attach(attachment(container))
+            .map_err(|error| error.to_string())
     }
 
-    fn release(&self, subject: IsolatedContainer<'_>) {
-        self.0.detach(&subject.link());
+    fn release(&self, container: IsolatedContainer<'_>) {
+        self.0.detach(&container.link());
     }
 
-    fn restore(&self, all: &[IsolatedContainer<'_>]) {
-        self.0.restore(all.iter().copied().map(attachment).collect());
+    fn restore(&self, containers: &[IsolatedContainer<'_>]) {
+        self.0
+            .restore(containers.iter().copied().map(attachment).collect());
     }
 }
 
@@ -36,15 +37,15 @@ fn object_key(pod: &PodRef) -> ObjectKey {
     ObjectKey::new(pod.namespace.clone(), pod.name.clone())
 }
 
-fn attachment(subject: IsolatedContainer<'_>) -> Attachment {
+fn attachment(container: IsolatedContainer<'_>) -> Attachment {
     Attachment {
-        link: subject.link(),
-        mac: subject.mac,
-        addresses: subject.addresses.to_vec(),
-        pod: subject.pod.map(|pod| PodId {
+        link: container.link(),
+        mac: container.mac,
+        addresses: container.addresses.to_vec(),
+        pod: container.pod.map(|pod| PodId {
             key: object_key(pod),
             uid: pod.uid.clone(),
-            late: subject.late,
+            late: container.late,
         }),
     }
 }

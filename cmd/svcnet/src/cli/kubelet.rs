@@ -21,8 +21,8 @@ use svcnet_runtime::{kubeconfig, node_of, ops, reported};
 use svcnet_why::gather::block_on;
 
 use super::containerd::ImageFlags;
-use crate::flags::{Cluster, Directories, KubeconfigFlags, address_and_port};
-use crate::settings::{FileRequirement, GivenSettings};
+use crate::flags::{Cluster, Directories, KubeconfigFlags, parse_socket_addr};
+use crate::settings::{FileRequirement, SettingSources};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,7 +44,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     dirs: Directories,
     /// Metrics address of the local agent
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr)]
     metrics_bind_address: SocketAddr,
     #[command(flatten)]
     cluster: Cluster,
@@ -80,24 +80,24 @@ const HOST_FLAGS: [&str; 5] = [
 ];
 
 impl HostFlags {
-    fn requirements<'a>(&'a self, own: &'a serde_json::Value) -> Requirements<'a> {
+    fn requirements<'a>(&'a self, user_settings: &'a serde_json::Value) -> Requirements<'a> {
         Requirements {
             program: self.kubelet_path.as_deref(),
             runtime: self.cri_socket.as_deref(),
-            own: (&self.kubelet_config, own),
+            own: (&self.kubelet_config, user_settings),
         }
     }
 
     /// Checks the prerequisites. Returns the installation, unless something is missing, and the findings.
     async fn check(&self) -> anyhow::Result<(Option<KubeletInstallation>, Vec<Finding>)> {
-        let own = files::own_settings(&self.kubelet_config)?;
-        Ok(self.requirements(&own).check().await)
+        let user_settings = files::own_settings(&self.kubelet_config)?;
+        Ok(self.requirements(&user_settings).check().await)
     }
 
     /// Returns all findings for `svcnet check`, including those that do not stop the kubelet.
     pub(super) async fn findings(&self, data_dir: &Path, is_before_install: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
-        let own = files::own_settings(&self.kubelet_config).unwrap_or_else(|error| {
+        let user_settings = files::own_settings(&self.kubelet_config).unwrap_or_else(|error| {
             findings.push(Finding {
                 what: "kubelet settings".to_string(),
                 verdict: Verdict::Missing,
@@ -106,7 +106,7 @@ impl HostFlags {
             serde_json::Value::Null
         });
 
-        let requirements = self.requirements(&own);
+        let requirements = self.requirements(&user_settings);
         let (socket, required) = if is_before_install {
             requirements.check_before_install().await
         } else {
@@ -124,31 +124,37 @@ impl HostFlags {
 
 /// Returns the settings and the data directory that `svcnet kubelet` would have with the flags of this process.
 /// It is for `svcnet check`, which does not read the environment or the configuration file itself.
-pub(super) fn configured() -> anyhow::Result<(HostFlags, PathBuf)> {
+pub(super) fn load_host_settings() -> anyhow::Result<(HostFlags, PathBuf)> {
     let command = super::command();
-    let own = command.clone().try_get_matches()?;
-    let (_, own) = own.subcommand().context("the command is missing")?;
+    let cli_matches = command.clone().try_get_matches()?;
+    let (_, check_matches) = cli_matches.subcommand().context("the command is missing")?;
 
-    let mut line: Vec<OsString> = vec!["svcnet".into(), "kubelet".into()];
+    let mut argv: Vec<OsString> = vec!["svcnet".into(), "kubelet".into()];
     for flag in HOST_FLAGS {
         let id = flag.replace('-', "_");
-        if own.value_source(&id) == Some(clap::parser::ValueSource::CommandLine) {
-            line.push(format!("--{flag}").into());
-            line.extend(own.get_raw(&id).into_iter().flatten().map(OsString::from));
+        if check_matches.value_source(&id) == Some(clap::parser::ValueSource::CommandLine) {
+            argv.push(format!("--{flag}").into());
+            argv.extend(
+                check_matches
+                    .get_raw(&id)
+                    .into_iter()
+                    .flatten()
+                    .map(OsString::from),
+            );
         }
     }
 
-    let given = GivenSettings::read(&line, &command, FileRequirement::MustExist)?;
-    let matches = given.parse(command, &line)?;
+    let sources = SettingSources::read(&argv, &command, FileRequirement::MustExist)?;
+    let matches = sources.parse(command, &argv)?;
     let (_, matches) = matches.subcommand().context("the command is missing")?;
     let args = Args::from_arg_matches(matches)?;
     Ok((args.host, args.dirs.data_dir))
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let mut last_reason = String::new();
     loop {
-        let reason = match block_on(prepare(args, given)) {
+        let reason = match block_on(prepare(args, sources)) {
             Ok(mut kubelet) => anyhow!(kubelet.exec()).context("start the kubelet"),
             Err(reason) => reason,
         };
@@ -163,13 +169,13 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 }
 
 /// Writes the kubelet's files, and returns the command that starts it.
-async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> {
+async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Command> {
     let data_dir = &args.dirs.data_dir;
-    let agent = KubeconfigFlags::own(&args.dirs);
-    let addresses = addresses(args.metrics_bind_address)?;
+    let agent = KubeconfigFlags::default_path(&args.dirs);
+    let addresses = node_addresses(args.metrics_bind_address)?;
 
-    let (found, findings) = args.host.check().await?;
-    let Some(found) = found else {
+    let (installation, findings) = args.host.check().await?;
+    let Some(installation) = installation else {
         let lines: Vec<String> = findings
             .iter()
             .filter(|finding| finding.verdict == Verdict::Missing)
@@ -178,21 +184,21 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         bail!(lines.join("\n"));
     };
 
-    let plugins = &found.about.cni_bin_dirs;
+    let plugins = &installation.about.cni_bin_dirs;
     if let [first, ..] = &plugins[..]
         && !plugins.iter().any(|dir| dir.join(PLUGIN).exists())
     {
         bail!(
             "{} looks for CNI plugins in {dir}, where the agent has not installed svcnet's; remedy: svcnet config set server --cni-bin-dir \
              {dir} (or agent), then restart svcnet",
-            found.about.name,
+            installation.about.name,
             dir = first.display()
         );
     }
 
     let mut cluster = args.cluster.clone();
     if let Some(facts) = svcnet_join::joined(data_dir) {
-        cluster.adopt(given, &facts)?;
+        cluster.apply_server_defaults(sources, &facts)?;
     }
 
     let resolv_conf = ResolvConf::read(Path::new("/etc/resolv.conf")).unwrap_or_default();
@@ -202,15 +208,16 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         addresses,
         cluster_dns: cluster.dns(),
         cluster_domain: cluster.cluster_domain.clone(),
-        runtime: found.runtime.clone(),
-        cgroup_driver: found.about.cgroup_driver,
+        runtime: installation.runtime.clone(),
+        cgroup_driver: installation.about.cgroup_driver,
         resolv_conf: settings::resolv_conf(&servers).to_path_buf(),
     };
 
     let files = Files::below(data_dir);
-    let own = files::own_settings(&args.host.kubelet_config)?;
+    let user_settings = files::own_settings(&args.host.kubelet_config)?;
     let Settings { node, addresses, .. } = &settings;
-    let own = svcnet_node::kubelet_serving::configure(own, data_dir, &agent, node, addresses).await?;
+    let user_settings =
+        svcnet_node::kubelet_serving::configure(user_settings, data_dir, &agent, node, addresses).await?;
 
     let credentials = [
         std::env::current_exe()?,
@@ -222,27 +229,31 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         .iter()
         .next()
         .and_then(|range| nth_host(range, 1));
-    let agent = kubeconfig::read(&agent).with_context(|| agent.display().to_string())?;
-    let kubeconfig = settings::kubeconfig(&agent, service, &credentials)
+    let agent_config = kubeconfig::read(&agent).with_context(|| agent.display().to_string())?;
+    let kubeconfig = settings::kubeconfig(&agent_config, service, &credentials)
         .context("the agent's kubeconfig contains no server")?;
-    let authority = settings::authority(&agent).context("the agent's kubeconfig contains no CA")?;
-    files.write(&settings.configuration(&files, &own), &kubeconfig, &authority)?;
+    let authority = settings::authority(&agent_config).context("the agent's kubeconfig contains no CA")?;
+    files.write(
+        &settings.configuration(&files, &user_settings),
+        &kubeconfig,
+        &authority,
+    )?;
 
     svcnet_cleanup::record_kubelet(data_dir, &args.dirs.run_dir);
-    prepare_runtime(args, &found, &own).await;
+    prepare_runtime(args, &installation, &user_settings).await;
 
-    let mut kubelet = Command::new(&found.program);
-    kubelet.args(containerd::cadvisor_flag(&found.program, &found.runtime).await);
+    let mut kubelet = Command::new(&installation.program);
+    kubelet.args(containerd::cadvisor_flag(&installation.program, &installation.runtime).await);
     kubelet.args(settings.flags(&files));
     Ok(kubelet)
 }
 
 /// Reports settings without effect, repairs the CNI cache and imports the sandbox image. No failure stops the
 /// kubelet: only it can free a full disk, and the agent repeats the import.
-async fn prepare_runtime(args: &Args, found: &KubeletInstallation, own: &serde_json::Value) {
-    let mut findings = args.host.requirements(own).unknown_fields();
+async fn prepare_runtime(args: &Args, installation: &KubeletInstallation, user_settings: &serde_json::Value) {
+    let mut findings = args.host.requirements(user_settings).unknown_fields();
     let containerd = args.host.images.containerd(&args.dirs.data_dir);
-    findings.extend(containerd.check(Some(&found.runtime)));
+    findings.extend(containerd.check(Some(&installation.runtime)));
     for finding in findings.iter().filter(|finding| finding.verdict != Verdict::Fine) {
         eprintln!("svcnet: warning: {}", finding.detail);
     }
@@ -250,13 +261,13 @@ async fn prepare_runtime(args: &Args, found: &KubeletInstallation, own: &serde_j
     if let Err(error) = cni_cache::remove_damaged(Path::new(cni_cache::DIRECTORY)) {
         eprintln!("svcnet: warning: cannot check {}: {error}", cni_cache::DIRECTORY);
     }
-    if let Err(error) = images::provide_sandbox_image(&found.runtime).await {
+    if let Err(error) = images::provide_sandbox_image(&installation.runtime).await {
         eprintln!("svcnet: warning: cannot provide the sandbox image: {error:#}");
     }
 }
 
 /// Returns the node's addresses once the agent is ready for pods.
-fn addresses(agent: SocketAddr) -> anyhow::Result<Vec<std::net::IpAddr>> {
+fn node_addresses(agent: SocketAddr) -> anyhow::Result<Vec<std::net::IpAddr>> {
     let status = ops::status(agent).with_context(|| format!("no svcnet agent responds at {agent}"))?;
     if status.get("cni").is_some_and(|cni| !cni.ready) {
         bail!("the agent is not ready for pods yet");

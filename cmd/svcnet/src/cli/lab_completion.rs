@@ -11,49 +11,49 @@ pub(super) fn labs() -> ArgValueCandidates {
 /// Nodes, the client, the layer-2 segment and pods.
 pub(super) fn members() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        let mut members: Vec<Member> = nodes_of_lab().into_iter().map(Member::Node).collect();
+        let mut members: Vec<Member> = lab_nodes().into_iter().map(Member::Node).collect();
         members.extend([Member::Client, Member::Lan]);
-        if let Some(lab) = lab()
+        if let Some(lab) = current_lab()
             && let Ok(record) = lab.record()
         {
             members.extend(record.routers());
         }
-        members.extend(pods_of_lab().into_iter().map(Member::Pod));
+        members.extend(lab_pods().into_iter().map(Member::Pod));
         members.iter().map(candidate).collect()
     })
 }
 
 pub(super) fn nodes() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| nodes_of_lab().iter().map(candidate).collect())
+    ArgValueCandidates::new(|| lab_nodes().iter().map(candidate).collect())
 }
 
 pub(super) fn pods() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| pods_of_lab().iter().map(candidate).collect())
+    ArgValueCandidates::new(|| lab_pods().iter().map(candidate).collect())
 }
 
 fn candidate(name: &impl ToString) -> CompletionCandidate {
     CompletionCandidate::new(name.to_string())
 }
 
-fn nodes_of_lab() -> Vec<NodeId> {
-    lab()
+fn lab_nodes() -> Vec<NodeId> {
+    current_lab()
         .and_then(|lab| lab.record().ok())
         .and_then(|record| NodeId::first(record.nodes).ok())
         .unwrap_or_default()
 }
 
-fn pods_of_lab() -> Vec<PodName> {
-    lab().map(|lab| lab.pods()).unwrap_or_default()
+fn lab_pods() -> Vec<PodName> {
+    current_lab().map(|lab| lab.pods()).unwrap_or_default()
 }
 
 /// The lab of the command line that is being completed.
-fn lab() -> Option<LabDir> {
+fn current_lab() -> Option<LabDir> {
     let words: Vec<String> = std::env::args().collect();
-    let name = chosen_lab(&words).map_or_else(default_lab, str::to_string);
+    let name = find_lab_flag(&words).map_or_else(default_lab, str::to_string);
     name.parse().ok().map(|name| LabDir::of(&name))
 }
 
-fn chosen_lab(words: &[String]) -> Option<&str> {
+fn find_lab_flag(words: &[String]) -> Option<&str> {
     if let Some(index) = words.iter().position(|word| word == "--lab")
         && let Some(name) = words.get(index + 1)
     {
@@ -74,7 +74,7 @@ mod tests {
             ("svcnet lab exec w", None),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_string).collect();
-            assert_eq!(chosen_lab(&words), lab, "{line}");
+            assert_eq!(find_lab_flag(&words), lab, "{line}");
         }
     }
 }

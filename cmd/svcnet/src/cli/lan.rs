@@ -21,7 +21,7 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Names on the LAN")]
-pub(crate) struct NameFlags {
+pub(crate) struct LanNameFlags {
     /// Answer mDNS queries for the hosts of Ingresses, Gateways and annotated Services under .local; set it on
     /// all nodes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
@@ -49,17 +49,17 @@ pub(crate) struct ControllerFlags {
     pub(super) default_local_storage_path: Option<svcnet_node::volumes::StoragePath>,
     /// Get certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, with this contact address;
     /// this accepts the CA's terms of service
-    #[arg(long, value_name = "ADDRESS", help_heading = "Certificates", value_parser = email)]
+    #[arg(long, value_name = "ADDRESS", help_heading = "Certificates", value_parser = parse_email)]
     acme_email: Option<String>,
     /// Directory URL of the ACME CA
-    #[arg(long, value_name = "URL", help_heading = "Certificates", default_value = LETS_ENCRYPT, value_parser = https_url)]
+    #[arg(long, value_name = "URL", help_heading = "Certificates", default_value = LETS_ENCRYPT, value_parser = parse_https_url)]
     acme_server: String,
     /// File with CA certificates to trust for --acme-server, besides the host's
     #[arg(long, value_name = "FILE", help_heading = "Certificates")]
     acme_ca_file: Option<PathBuf>,
 }
 
-fn email(text: &str) -> anyhow::Result<String> {
+fn parse_email(text: &str) -> anyhow::Result<String> {
     match text.split_once('@') {
         Some((user, domain)) if is_email_part(user) && is_email_part(domain) => Ok(text.to_string()),
         _ => bail!("{text:?} is not an e-mail address, such as admin@example.com"),
@@ -73,14 +73,14 @@ fn is_email_part(part: &str) -> bool {
             .all(|byte| byte.is_ascii_graphic() && !b"@,?:".contains(&byte))
 }
 
-fn https_url(text: &str) -> anyhow::Result<String> {
+fn parse_https_url(text: &str) -> anyhow::Result<String> {
     match text.parse::<http::Uri>() {
         Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_string()),
         _ => bail!("{text:?} is not an https URL, such as {LETS_ENCRYPT}"),
     }
 }
 
-impl NameFlags {
+impl LanNameFlags {
     /// Starts the role, if a flag enables it. `announced` are the LoadBalancer addresses of this node's
     /// announcer.
     pub(super) fn start(
@@ -118,7 +118,7 @@ impl ControllerFlags {
             }
         } else {
             for flag in ["acme-server", "acme-ca-file"] {
-                if problems.given.has(flag) {
+                if problems.sources.is_set(flag) {
                     problems.add(flag, "has no effect without --acme-email");
                 }
             }
@@ -145,7 +145,7 @@ pub(super) fn check_api_address(
         .iter()
         .any(|bound| bound.is_unspecified() && (bound.is_ipv6() || address.is_ipv4()));
 
-    let why = if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
+    let reason = if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         format!("{address} is not a host address: use a free one in the servers' network")
     } else if let Some(range) = cluster_range {
         format!("{address} is in the cluster's range {range}: use a free address in the servers' network")
@@ -155,5 +155,5 @@ pub(super) fn check_api_address(
         return;
     };
 
-    problems.add("api-address", why);
+    problems.add("api-address", reason);
 }

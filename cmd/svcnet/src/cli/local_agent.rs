@@ -12,8 +12,8 @@ use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, ops, reported};
 use svcnet_why::gather::{self, LocalNode};
 
-use crate::flags::{Cluster, address_and_port};
-use crate::settings::{GivenSettings, Problems};
+use crate::flags::{Cluster, parse_socket_addr};
+use crate::settings::{Problems, SettingSources};
 
 /// Timeout for connecting to the agent.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(super) enum Output {
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct InspectFlags {
     /// Address of the svcnet process to inspect on this host
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port,
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr,
           env = "SVCNET_METRICS_BIND_ADDRESS", hide = true)]
     pub(super) metrics_bind_address: SocketAddr,
     /// Kubeconfig of the API server [default: the first that exists of /etc/svcnet/kubeconfig.yaml, the local
@@ -64,14 +64,14 @@ impl InspectFlags {
             return path.clone();
         }
 
-        let own = default_kubeconfig(data_dir);
-        if own.exists() {
-            return own;
+        let default = default_kubeconfig(data_dir);
+        if default.exists() {
+            return default;
         }
         std::env::home_dir()
             .map(|home| home.join(".kube/config"))
             .filter(|path| path.exists())
-            .unwrap_or(own)
+            .unwrap_or(default)
     }
 
     /// Returns the facts that the local proxy reports, if one is running.
@@ -108,28 +108,28 @@ pub(super) fn default_kubeconfig(data_dir: &Path) -> PathBuf {
 /// The agent of this host.
 #[derive(Debug, Clone)]
 pub(super) struct LocalAgent {
-    pub(super) here: LocalNode,
+    pub(super) node: LocalNode,
     pub(super) proxy: svcnet_proxy::Config,
     pub(super) cluster_domain: String,
 }
 
-/// Settings to assume when no agent answers.
+/// Settings to assume when no agent responds.
 pub(super) struct Fallback<'a> {
     pub(super) node_name: String,
     pub(super) cluster: &'a Cluster,
     pub(super) data_dir: PathBuf,
-    pub(super) given: &'a GivenSettings,
+    pub(super) sources: &'a SettingSources,
 }
 
 impl LocalAgent {
     /// Queries the agent, or uses the fallback if there is none.
     fn find(address: SocketAddr, fallback: &Fallback<'_>) -> anyhow::Result<Self> {
-        let why = match ops::status(address) {
+        let reason = match ops::status(address) {
             Ok(status) => {
                 let domain = gather::domain(&status);
-                if let Some((here, facts)) = LocalNode::of_agent(status) {
+                if let Some((node, facts)) = LocalNode::of_agent(status) {
                     return Ok(Self {
-                        here,
+                        node,
                         proxy: facts.config,
                         cluster_domain: domain.unwrap_or_else(|| fallback.cluster.cluster_domain.clone()),
                     });
@@ -144,18 +144,18 @@ impl LocalAgent {
 
         let mut cluster = fallback.cluster.clone();
         if let Some(facts) = svcnet_join::joined(&fallback.data_dir) {
-            cluster.adopt(fallback.given, &facts)?;
+            cluster.apply_server_defaults(fallback.sources, &facts)?;
         }
 
-        let mut problems = Problems::new(fallback.given);
+        let mut problems = Problems::new(fallback.sources);
         cluster.check(&mut problems);
         problems.check()?;
 
         let proxy = proxy_config(&cluster);
         Ok(Self {
-            here: LocalNode {
+            node: LocalNode {
                 node: fallback.node_name.clone(),
-                agent: Err(why),
+                agent: Err(reason),
                 mode: proxy.mode,
                 dns: Vec::new(),
                 data_dir: fallback.data_dir.clone(),
@@ -169,19 +169,19 @@ impl LocalAgent {
 /// Returns the proxy configuration that an agent would use. Cluster DNS addresses assigned to this host are
 /// served locally.
 fn proxy_config(cluster: &Cluster) -> svcnet_proxy::Config {
-    let own: Vec<IpAddr> = Rtnl::open()
+    let host_addresses: Vec<IpAddr> = Rtnl::open()
         .and_then(|mut rtnl| rtnl.addresses(None))
         .unwrap_or_default()
         .into_iter()
         .map(|address| address.net.addr())
         .collect();
 
-    let mut own_dns = cluster.dns();
-    own_dns.retain(|ip| own.contains(ip));
+    let mut local_dns = cluster.dns();
+    local_dns.retain(|ip| host_addresses.contains(ip));
     svcnet_proxy::Config {
         cluster_cidrs: cluster.cluster_cidr.iter().collect(),
         service_cidrs: cluster.service_cluster_ip_range.iter().collect(),
-        node_local: own_dns,
+        node_local: local_dns,
         ..svcnet_proxy::Config::default()
     }
 }

@@ -11,8 +11,8 @@ use svcnet_manifest::{Cluster, Distribution, ImageRef, Request, Roles, ServerUrl
 use svcnet_runtime::connect;
 
 use super::block_on;
-use crate::flags::{List, cluster_domain, list};
-use crate::settings::{ConfigError, GivenSettings};
+use crate::flags::{List, parse_cluster_domain, parse_list};
+use crate::settings::{ConfigError, SettingSources};
 
 /// The total timeout for all requests to the cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ pub(crate) struct Args {
     image: Option<ImageRef>,
     /// API server URLs for the nodes, comma-separated, such as https://10.0.0.1:6443 [default: from the
     /// distribution or the cluster]
-    #[arg(long, value_name = "URLS", value_parser = list::<ServerUrl>)]
+    #[arg(long, value_name = "URLS", value_parser = parse_list::<ServerUrl>)]
     api_server: Option<List<ServerUrl>>,
     /// Pod address range; two for dual stack [default: from the cluster, otherwise the distribution]
     #[arg(long, value_name = "CIDR")]
@@ -63,14 +63,14 @@ pub(crate) struct Args {
     service_cluster_ip_range: Option<CidrList>,
     /// Cluster DNS address, or one per IP family [default: from the cluster, otherwise the tenth address of
     /// the Service range]
-    #[arg(long, value_name = "ADDRESS", value_parser = list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_list::<IpAddr>)]
     cluster_dns: Option<List<IpAddr>>,
     /// DNS domain of the cluster [default: from the cluster, otherwise cluster.local]
-    #[arg(long, value_name = "DOMAIN", value_parser = cluster_domain)]
+    #[arg(long, value_name = "DOMAIN", value_parser = parse_cluster_domain)]
     cluster_domain: Option<String>,
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let cluster = match &args.kubeconfig {
         Some(path) => Some(block_on(read_cluster(path))?),
         None => None,
@@ -89,7 +89,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let settings = Settings::new(request, cluster.as_ref()).map_err(|problems| {
         let lines = problems
             .iter()
-            .map(|problem| format!("{}: {}", given.name(problem.flag), problem.why))
+            .map(|problem| format!("{}: {}", sources.display_name(problem.flag), problem.why))
             .collect();
         ConfigError(lines)
     })?;

@@ -74,7 +74,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use svcnet_why::gather::block_on;
 
-use crate::settings::GivenSettings;
+use crate::settings::SettingSources;
 
 #[derive(Debug, Parser)]
 #[command(name = "svcnet", version, propagate_version = true, about = help::ABOUT)]
@@ -145,34 +145,34 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(crate) fn run(self, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+    pub(crate) fn run(self, sources: &SettingSources) -> anyhow::Result<ExitCode> {
         if self.exits_on_broken_pipe() {
             svcnet_netlink::signal::end_on_broken_pipe();
         }
 
         match self {
-            Self::Server(args) => server::run(&args, given),
-            Self::Agent(args) => agent::run(&args, given),
-            Self::Apiserver(args) => apiserver::run(&args, given),
-            Self::Controller(args) => controller::run(&args, given),
-            Self::Overlay(args) => overlay::run(&args, given),
-            Self::Proxy(args) => return proxy::run(&args, given),
-            Self::Dns(args) => dns::run(&args, given),
-            Self::Announcer(args) => announcer::run(&args, given),
+            Self::Server(args) => server::run(&args, sources),
+            Self::Agent(args) => agent::run(&args, sources),
+            Self::Apiserver(args) => apiserver::run(&args, sources),
+            Self::Controller(args) => controller::run(&args, sources),
+            Self::Overlay(args) => overlay::run(&args, sources),
+            Self::Proxy(args) => return proxy::run(&args, sources),
+            Self::Dns(args) => dns::run(&args, sources),
+            Self::Announcer(args) => announcer::run(&args, sources),
             Self::Cni(args) => return cni::run(args),
-            Self::Kubelet(args) => kubelet::run(&args, given),
+            Self::Kubelet(args) => kubelet::run(&args, sources),
             Self::Containerd(args) => containerd::run(&args),
-            Self::Check(args) => return check::run(&args, given),
+            Self::Check(args) => return check::run(&args, sources),
             Self::Status(args) => return status::run(&args),
-            Self::Why(args) => return why::run(&args, given),
+            Self::Why(args) => return why::run(&args, sources),
             Self::Token(command) => token::run(command),
             Self::Vpn(command) => vpn::run(command),
-            Self::Backup(args) => backup::backup(&args, given),
+            Self::Backup(args) => backup::backup(&args, sources),
             Self::Restore(args) => backup::restore(&args),
             Self::Store(command) => store::run(command),
             Self::Policy(args) => return policy::run(&args),
-            Self::Ports(args) => ports::run(&args, given),
-            Self::Cleanup(args) => return cleanup::run(&args, given),
+            Self::Ports(args) => ports::run(&args, sources),
+            Self::Cleanup(args) => return cleanup::run(&args, sources),
             Self::Bundle(args) => bundle::run(&args),
             Self::Config(command) => config::run(&command),
             Self::Install(_) => install::install(),
@@ -185,7 +185,7 @@ impl Command {
             Self::KubeletCredentials { kubeconfig } => kubelet::print_credentials(&kubeconfig),
             Self::Completion(args) => completion::run(&args),
             Self::Version(args) => version::run(&args),
-            Self::Full(command) => return command.run(given),
+            Self::Full(command) => return command.run(sources),
         }
         .map(|()| ExitCode::SUCCESS)
     }
@@ -231,13 +231,13 @@ mod tests {
 
     #[test]
     fn every_flag_and_argument_has_a_help_text() {
-        let mut waiting = vec![command()];
-        while let Some(command) = waiting.pop() {
+        let mut pending = vec![command()];
+        while let Some(command) = pending.pop() {
             assert!(command.get_about().is_some(), "{} has none", command.get_name());
             for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
                 assert!(arg.get_help().is_some(), "{} {arg} has none", command.get_name());
             }
-            waiting.extend(command.get_subcommands().cloned());
+            pending.extend(command.get_subcommands().cloned());
         }
     }
 
@@ -264,6 +264,7 @@ mod tests {
                 unknown.remove(key);
             }
         }
+
         assert!(unknown.is_empty(), "unknown keys: {unknown:?}");
     }
 }

@@ -14,9 +14,9 @@ use svcnet_overlay::{Config, Mode, Overlay, VERIFY_EVERY};
 use svcnet_runtime::{Context, kubeconfig, servers};
 
 use super::single_role::SingleRole;
-use crate::flags::{Cluster, List, list};
+use crate::flags::{Cluster, List, parse_list};
 use crate::process::Process;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 10251;
 
@@ -31,7 +31,7 @@ pub(crate) struct NetworkFlags {
     /// exists [default: the one with --node-ip, otherwise the one in the server's subnet when the node
     /// joined, otherwise the default route's]
     #[arg(long, value_name = "INTERFACES", default_value = "", hide_default_value = true,
-          value_parser = list::<LinkSelector>)]
+          value_parser = parse_list::<LinkSelector>)]
     iface: List<LinkSelector>,
     /// Select the interface by a regular expression on its name or address, such as ^en
     #[arg(long, value_name = "REGEX")]
@@ -43,14 +43,14 @@ pub(crate) struct NetworkFlags {
     #[arg(long, value_name = "PORT", default_value_t = VXLAN_PORT)]
     pub(super) vxlan_port: u16,
     /// VXLAN network identifier (VNI)
-    #[arg(long, value_name = "NUMBER", default_value_t = VXLAN_VNI, value_parser = vni)]
+    #[arg(long, value_name = "NUMBER", default_value_t = VXLAN_VNI, value_parser = parse_vni)]
     pub(super) vxlan_vni: u32,
     /// WireGuard UDP port; relays use PORT+1, and `svcnet vpn` PORT+2
     #[arg(long, value_name = "PORT", default_value_t = WIREGUARD_PORT, value_parser = clap::value_parser!(u16).range(1..=65533))]
     pub(super) wireguard_port: u16,
     /// Public WireGuard endpoint of a node behind NAT with port forwarding: ADDRESS or ADDRESS:PORT [default:
     /// learned from its packets]
-    #[arg(long, value_name = "ADDRESS", value_parser = endpoint)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_endpoint)]
     wireguard_endpoint: Option<PublicEndpoint>,
     /// Relay encrypted packets between nodes without a direct path; all nodes must reach this node's
     /// --wireguard-port [default: true on servers]
@@ -63,7 +63,7 @@ pub(crate) struct NetworkFlags {
     pub(super) mtu: Option<u32>,
 }
 
-fn vni(text: &str) -> anyhow::Result<u32> {
+fn parse_vni(text: &str) -> anyhow::Result<u32> {
     let number = text.parse().map_err(|error| anyhow!("{text:?}: {error}"))?;
     Ok(Vni::new(number)?.get())
 }
@@ -75,7 +75,7 @@ struct PublicEndpoint {
     port: Option<u16>,
 }
 
-fn endpoint(text: &str) -> anyhow::Result<PublicEndpoint> {
+fn parse_endpoint(text: &str) -> anyhow::Result<PublicEndpoint> {
     if let Ok(endpoint) = text.parse::<SocketAddr>()
         && endpoint.port() > 0
     {
@@ -142,7 +142,7 @@ pub(super) fn start(
     };
 
     let mut overlay = Overlay::new(config, ctx)?.with_wireguard(wireguard);
-    if cluster.range_known {
+    if cluster.is_cidr_verified {
         overlay = overlay.with_known_range();
     }
 
@@ -166,8 +166,8 @@ pub(crate) struct OverlayArgs {
     network: NetworkFlags,
 }
 
-pub(crate) fn run(args: &OverlayArgs, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &OverlayArgs, sources: &SettingSources) -> anyhow::Result<()> {
+    let mut problems = Problems::new(sources);
     args.cluster.check(&mut problems);
     args.single_role
         .run("overlay", OPS_PORT, problems, |process, ctx| {

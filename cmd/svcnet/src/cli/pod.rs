@@ -123,7 +123,7 @@ impl ApiArgs {
     }
 }
 
-fn netns_of(netns: Option<String>, namespace: &str, name: &str) -> String {
+fn netns_name(netns: Option<String>, namespace: &str, name: &str) -> String {
     netns.unwrap_or_else(|| format!("pod-{namespace}-{name}"))
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
         match command {
             Command::Run(args) => run_pod(args).await,
             Command::Rm(args) => {
-                let netns = netns_of(args.netns, &args.namespace, &args.name);
+                let netns = netns_name(args.netns, &args.namespace, &args.name);
                 let client = connect::client(&args.api.kubeconfig()).await.ok();
                 Ok(pod::remove(&args.name, &netns, &args.api.run_dir, client.as_ref()).await?)
             }
@@ -177,7 +177,7 @@ async fn run_pod(args: RunArgs) -> anyhow::Result<()> {
     );
 
     let pod = PodSpec {
-        netns: netns_of(args.netns, &args.pod.namespace, &args.name),
+        netns: netns_name(args.netns, &args.pod.namespace, &args.name),
         name: args.name,
         namespace: args.pod.namespace,
         labels: args.pod.label.into_iter().collect(),

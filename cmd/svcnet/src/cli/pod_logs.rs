@@ -11,12 +11,16 @@ use svcnet_runtime::Context;
 use crate::process::Process;
 
 pub(super) fn serve_ingress(process: &Process, ctx: &Context, recent: RecentLines) {
-    let own = svcnet_ingress::pod_name(&ctx.node_name);
+    let ingress_pod = svcnet_ingress::pod_name(&ctx.node_name);
     let stopping = process.stopping.clone();
 
     process.routes.add_stream(INGRESS, move |request: LogRequest| {
-        let is_own = request.namespace == svcnet_ingress::NAMESPACE && request.pod == own;
-        ensure!(is_own, "pod {} is not the ingress of its node", request.pod);
+        let is_ingress_pod = request.namespace == svcnet_ingress::NAMESPACE && request.pod == ingress_pod;
+        ensure!(
+            is_ingress_pod,
+            "pod {} is not the ingress of its node",
+            request.pod
+        );
         let options = logs::options(&request.options)?;
         ensure!(
             !options.previous,

@@ -52,14 +52,14 @@ struct Audit {
     #[arg(long, short, value_name = "NAME", default_value = "default")]
     namespace: String,
     #[command(flatten)]
-    from: InspectFlags,
+    inspect: InspectFlags,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let Command::Audit(audit) = &args.command;
     let text = audit.filename.as_deref().map(input::read_manifest).transpose()?;
-    audit.from.require_cluster()?;
-    let kubeconfig = audit.from.kubeconfig(Path::new(DEFAULT_DATA_DIR));
+    audit.inspect.require_cluster()?;
+    let kubeconfig = audit.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
 
     let (mut objects, routes) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
@@ -73,8 +73,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
     let (before, after) = match audit.filename.as_deref().zip(text) {
         Some((path, text)) => {
-            let shown = input::name(path);
-            let manifests = read(&shown, &text, &audit.namespace)?;
+            let input_name = input::name(path);
+            let manifests = parse_manifests(&input_name, &text, &audit.namespace)?;
             let networks: Vec<_> = routes
                 .iter()
                 .flat_map(|routes| &routes.cluster().nodes)
@@ -87,12 +87,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             };
             for (namespace, pods) in planned.add_new_namespaces(&manifests, &text, &audit.namespace)? {
                 eprintln!(
-                    "svcnet: the namespace {namespace} does not exist yet; assuming one pod for each of its workloads in {shown} ({pods})"
+                    "svcnet: the namespace {namespace} does not exist yet; assuming one pod for each of its workloads in {input_name} ({pods})"
                 );
             }
 
             let mut after = objects.view.clone();
-            manifests.apply_to(&mut after).with_context(|| shown)?;
+            manifests.apply_to(&mut after).with_context(|| input_name)?;
             (objects.view, after)
         }
         None => {
@@ -102,34 +102,37 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         }
     };
 
-    let tense = if audit.filename.is_some() {
+    let verdict = if audit.filename.is_some() {
         "would be denied"
     } else {
         "denied"
     };
     let pairs = audit::pairs(&before, &after, &objects.ports);
-    print(&format!("{tense} between pods"), &pairs);
+    print_findings(&format!("{verdict} between pods"), &pairs);
 
-    let open = audit::flows(&after, tracked_connections()?);
-    print("open connections of this host that would be cut", &open);
+    let cut_connections = audit::flows(&after, tracked_connections()?);
+    print_findings(
+        "open connections of this host that would be cut",
+        &cut_connections,
+    );
 
-    let title = format!("{tense} to the ingress");
-    let closed = routes
+    let title = format!("{verdict} to the ingress");
+    let denied_routes = routes
         .as_ref()
         .map(|routes| routes.denied(&before, &after))
         .unwrap_or_default();
     match routes.as_ref().map(RouteAudit::unread) {
         Err(error) => println!("{title}: not checked: {error:#}"),
-        Ok(Some(why)) if closed.is_empty() => println!("{title}: not checked: {why}"),
-        Ok(_) => print(&title, &closed),
+        Ok(Some(reason)) if denied_routes.is_empty() => println!("{title}: not checked: {reason}"),
+        Ok(_) => print_findings(&title, &denied_routes),
     }
 
     Ok(exit_code(
-        pairs.is_empty() && open.is_empty() && closed.is_empty(),
+        pairs.is_empty() && cut_connections.is_empty() && denied_routes.is_empty(),
     ))
 }
 
-fn print(title: &str, findings: &[impl Display]) {
+fn print_findings(title: &str, findings: &[impl Display]) {
     if findings.is_empty() {
         println!("{title}: none");
         return;
@@ -141,8 +144,8 @@ fn print(title: &str, findings: &[impl Display]) {
     }
 }
 
-fn read(shown: &str, text: &str, namespace: &str) -> anyhow::Result<Manifests> {
-    let manifests = manifests::read(text, namespace).with_context(|| shown.to_string())?;
+fn parse_manifests(input_name: &str, text: &str, namespace: &str) -> anyhow::Result<Manifests> {
+    let manifests = manifests::read(text, namespace).with_context(|| input_name.to_string())?;
 
     if !manifests.skipped.is_empty() {
         let kinds: Vec<String> = manifests
@@ -157,7 +160,7 @@ fn read(shown: &str, text: &str, namespace: &str) -> anyhow::Result<Manifests> {
     }
 
     if manifests.policies.is_empty() {
-        eprintln!("svcnet: {shown} contains no NetworkPolicy");
+        eprintln!("svcnet: {input_name} contains no NetworkPolicy");
     }
 
     Ok(manifests)

@@ -9,9 +9,9 @@ use svcnet_ports::{Arbiter, Claim, Config, Holder, Port, Reach, admin};
 use svcnet_runtime::{Context, ops, reported};
 
 use super::local_agent::Output;
-use crate::flags::{Cluster, address_and_port};
+use crate::flags::{Cluster, parse_socket_addr};
 use crate::process::Process;
-use crate::settings::GivenSettings;
+use crate::settings::SettingSources;
 
 /// List who uses the ports of this node, or release a reserved port
 ///
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     run_dir: PathBuf,
     /// Address of the svcnet process on this host
     #[arg(long, global = true, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
-          value_parser = address_and_port, hide = true)]
+          value_parser = parse_socket_addr, hide = true)]
     metrics_bind_address: SocketAddr,
 }
 
@@ -54,15 +54,18 @@ enum Command {
     },
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let data_dir = args.data_dir(given);
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    let data_dir = args.data_dir(sources);
 
     if let Some(Command::Release { ports }) = &args.command {
         for port in ports {
             if admin::release(&data_dir, &args.run_dir, *port)? {
                 println!("released port {port}");
             } else {
-                println!("{}", not_reserved(*port, &admin::list(&data_dir, &args.run_dir)?));
+                println!(
+                    "{}",
+                    not_reserved_message(*port, &admin::list(&data_dir, &args.run_dir)?)
+                );
             }
         }
         return Ok(());
@@ -84,7 +87,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 }
 
 /// Explains why there was nothing to release.
-fn not_reserved(port: Port, rows: &[admin::Row]) -> String {
+fn not_reserved_message(port: Port, rows: &[admin::Row]) -> String {
     let mut holders = Vec::new();
     for row in rows {
         if row.port == port && row.state == admin::State::Held && !holders.contains(&row.user) {
@@ -103,8 +106,8 @@ fn not_reserved(port: Port, rows: &[admin::Row]) -> String {
 }
 
 impl Args {
-    fn data_dir(&self, given: &GivenSettings) -> PathBuf {
-        if !given.has("data-dir")
+    fn data_dir(&self, sources: &SettingSources) -> PathBuf {
+        if !sources.is_set("data-dir")
             && let Ok(status) = ops::status(self.metrics_bind_address)
             && let Some(proxy) = reported::<svcnet_proxy::inspect::Facts>(&status, "proxy")
         {

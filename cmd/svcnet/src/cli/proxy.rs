@@ -17,9 +17,9 @@ use svcnet_runtime::Context;
 use super::proxy_inspect::Inspect;
 use super::single_role::SingleRole;
 use super::{agent_routes, ports};
-use crate::flags::{Cluster, List, address_and_port, list_of, network};
+use crate::flags::{Cluster, List, parse_list_with, parse_network, parse_socket_addr};
 use crate::process::Process;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 10249;
 
@@ -37,7 +37,7 @@ pub(crate) struct ProxyFlags {
     strict_arp: bool,
     /// Listen address of the proxy's /healthz and /livez, for external load balancers; empty to disable
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "0.0.0.0:10256",
-          value_parser = optional_address)]
+          value_parser = parse_optional_address)]
     // The full path stops clap from treating this as an optional flag.
     healthz_bind_address: std::option::Option<SocketAddr>,
     /// Scheduler for Services without the annotation svcnet.io/scheduler: random, rr, wrr, lc, wlc, dh, sh,
@@ -49,14 +49,14 @@ pub(crate) struct ProxyFlags {
     nodeport_addresses: NodePortAddresses,
     /// Networks in which Services may have externalIPs, comma-separated [default: none]
     #[arg(long, value_name = "CIDRS", default_value = "", hide_default_value = true,
-          value_parser = |text: &str| list_of(text, network))]
+          value_parser = |text: &str| parse_list_with(text, parse_network))]
     external_ip_range: List<IpNet>,
 }
 
-fn optional_address(text: &str) -> anyhow::Result<Option<SocketAddr>> {
+fn parse_optional_address(text: &str) -> anyhow::Result<Option<SocketAddr>> {
     match text.trim() {
         "" => Ok(None),
-        text => address_and_port(text).map(Some),
+        text => parse_socket_addr(text).map(Some),
     }
 }
 
@@ -132,7 +132,7 @@ pub(crate) struct ProxyArgs {
     cleanup: bool,
 }
 
-pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &ProxyArgs, sources: &SettingSources) -> anyhow::Result<ExitCode> {
     let dirs = &args.single_role.process.dirs;
     if args.cleanup {
         clean_up(&Sysctls::new(&dirs.run_dir))?;
@@ -143,7 +143,7 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
         return inspect.run();
     }
 
-    let mut problems = Problems::new(given);
+    let mut problems = Problems::new(sources);
     args.cluster.check(&mut problems);
     args.single_role
         .run("proxy", OPS_PORT, problems, |process, ctx| {
@@ -177,12 +177,13 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
 }
 
 fn clean_up(sysctls: &Sysctls) -> anyhow::Result<()> {
-    let cleared = svcnet_proxy::cleanup(sysctls).map_err(|why| anyhow::anyhow!("clean up: {why}"))?;
-    for mode in &cleared {
+    let removed_modes =
+        svcnet_proxy::cleanup(sysctls).map_err(|error| anyhow::anyhow!("clean up: {error}"))?;
+    for mode in &removed_modes {
         println!("removed the objects of {mode} mode");
     }
 
-    if cleared.is_empty() {
+    if removed_modes.is_empty() {
         println!("no traces of the proxy remain on this host");
     }
     Ok(())

@@ -41,7 +41,7 @@ pub(super) struct RulesetArgs {
     #[arg(long, hide = true, conflicts_with = "output")]
     json: bool,
     #[command(flatten)]
-    of: ProxyTarget,
+    target: ProxyTarget,
 }
 
 /// Show frontends, endpoints and live connections of Services on a node
@@ -53,7 +53,7 @@ pub(super) struct ServicesArgs {
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
     #[command(flatten)]
-    of: ProxyTarget,
+    target: ProxyTarget,
 }
 
 /// Compare a node's kernel with the desired state of its proxy
@@ -63,7 +63,7 @@ pub(super) struct ServicesArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct DiffArgs {
     #[command(flatten)]
-    of: ProxyTarget,
+    target: ProxyTarget,
 }
 
 /// The flags that select the proxy to query.
@@ -73,7 +73,7 @@ struct ProxyTarget {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    from: InspectFlags,
+    inspect: InspectFlags,
 }
 
 impl Inspect {
@@ -82,7 +82,7 @@ impl Inspect {
         match self {
             Self::Ruleset(args) => block_on(ruleset(args)),
             Self::Services(args) => block_on(services(args)),
-            Self::Diff(args) => block_on(diff(&args.of)),
+            Self::Diff(args) => block_on(diff(&args.target)),
         }
     }
 }
@@ -92,28 +92,29 @@ impl ProxyTarget {
     async fn query<T: DeserializeOwned>(
         &self,
         path: &str,
-        question: &impl Serialize,
+        query: &impl Serialize,
     ) -> anyhow::Result<Option<T>> {
-        self.from.require_cluster()?;
+        self.inspect.require_cluster()?;
 
         if let Some(node) = &self.node {
-            let (agents, _) = self.from.agents().await?;
-            return Ok(Some(agents.post(node, path, question).await?));
+            let (agents, _) = self.inspect.agents().await?;
+            return Ok(Some(agents.post(node, path, query).await?));
         }
 
-        if let Some(facts) = self.from.local_proxy() {
-            let answer = match ask_local(&facts.node, self.from.metrics_bind_address, path, question).await {
+        if let Some(facts) = self.inspect.local_proxy() {
+            let response = match ask_local(&facts.node, self.inspect.metrics_bind_address, path, query).await
+            {
                 Err(AskError::NotRoot) => {
-                    let (agents, _) = self.from.agents().await.context(AskError::NotRoot)?;
-                    agents.post(&facts.node, path, question).await
+                    let (agents, _) = self.inspect.agents().await.context(AskError::NotRoot)?;
+                    agents.post(&facts.node, path, query).await
                 }
-                answer => answer,
+                response => response,
             };
-            return Ok(Some(answer?));
+            return Ok(Some(response?));
         }
 
         // The agent of this host may have another port, as in a Pod.
-        let Ok((agents, kubeconfig)) = self.from.agents().await else {
+        let Ok((agents, kubeconfig)) = self.inspect.agents().await else {
             return Ok(None);
         };
         let nodes = Api::<Node>::all(agents.client().clone());
@@ -128,46 +129,46 @@ impl ProxyTarget {
             );
         };
 
-        match agents.post(node, path, question).await {
+        match agents.post(node, path, query).await {
             Err(AskError::NoAgent { .. } | AskError::Silent { .. }) => Ok(None),
-            answer => Ok(Some(answer?)),
+            response => Ok(Some(response?)),
         }
     }
 
-    fn no_agent(&self) -> String {
-        let address = self.from.metrics_bind_address;
+    fn no_agent_message(&self) -> String {
+        let address = self.inspect.metrics_bind_address;
         format!("no agent with a proxy on {address}: cannot compare the kernel with the API")
     }
 
     /// Prints the kernel's rules, which is all that is available without an agent.
-    fn show_kernel(&self) -> anyhow::Result<()> {
-        match answers::ruleset(RulesetQuestion::default()).with_context(|| self.no_agent())? {
+    fn print_kernel_rules(&self) -> anyhow::Result<()> {
+        match answers::ruleset(RulesetQuestion::default()).with_context(|| self.no_agent_message())? {
             Some(rules) => {
-                eprintln!("svcnet: {}. The kernel has these rules:", self.no_agent());
+                eprintln!("svcnet: {}. The kernel has these rules:", self.no_agent_message());
                 Ok(write!(terminal::stdout(), "{rules}")?)
             }
-            None => bail!("{}. It has no rules of svcnet's proxy", self.no_agent()),
+            None => bail!("{}. It has no rules of svcnet's proxy", self.no_agent_message()),
         }
     }
 
     async fn client(&self) -> anyhow::Result<(kube::Client, std::path::PathBuf)> {
-        let (agents, kubeconfig) = self.from.agents().await?;
+        let (agents, kubeconfig) = self.inspect.agents().await?;
         Ok((agents.client().clone(), kubeconfig))
     }
 }
 
 async fn ruleset(args: &RulesetArgs) -> anyhow::Result<ExitCode> {
-    let question = RulesetQuestion {
+    let query = RulesetQuestion {
         json: args.json || args.output == Output::Json,
     };
-    let rules = match &args.of.node {
+    let rules = match &args.target.node {
         Some(node) => {
-            let rules: Option<Option<String>> = args.of.query(answers::RULESET, &question).await?;
+            let rules: Option<Option<String>> = args.target.query(answers::RULESET, &query).await?;
             rules
                 .flatten()
                 .with_context(|| format!("the kernel of {node} has no rules of svcnet's proxy"))?
         }
-        None => answers::ruleset(question)?.context(
+        None => answers::ruleset(query)?.context(
             "the kernel has no rules of svcnet's proxy: is it running in this network namespace? Use \
              --node for another node",
         )?,
@@ -185,76 +186,77 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
             format!("default/{name}")
         }
     });
-    let question = ServicesQuestion { service };
+    let query = ServicesQuestion { service };
 
-    let mut answer: answers::Services = match args.of.query(answers::SERVICES, &question).await? {
-        Some(answer) => answer,
-        None if args.output == Output::Json => bail!(args.of.no_agent()),
-        None => return args.of.show_kernel().map(|()| ExitCode::SUCCESS),
+    let mut response: answers::Services = match args.target.query(answers::SERVICES, &query).await? {
+        Some(response) => response,
+        None if args.output == Output::Json => bail!(args.target.no_agent_message()),
+        None => return args.target.print_kernel_rules().map(|()| ExitCode::SUCCESS),
     };
 
-    let shown = &mut answer.services;
-    let node = &answer.node;
-    if let Some(service) = &question.service
-        && shown.is_empty()
+    let services = &mut response.services;
+    let node = &response.node;
+    if let Some(service) = &query.service
+        && services.is_empty()
     {
-        match why_not_shown(&args.of, service).await {
-            Ok(why) => bail!(why),
+        match missing_frontend_reason(&args.target, service).await {
+            Ok(reason) => bail!(reason),
             Err(_) => bail!("the proxy of {node} has no frontend of the Service {service}"),
         }
     }
 
     // Manually written EndpointSlices may not reference pods. Failing to look up their names is not an error.
-    let lacks_pod_names = shown
+    let has_unnamed_endpoints = services
         .iter()
         .flat_map(|service| &service.endpoints)
         .any(|endpoint| endpoint.pod.is_none());
-    if lacks_pod_names {
-        inspect::name_pods(shown, &pods(&args.of).await.unwrap_or_default());
+    if has_unnamed_endpoints {
+        inspect::name_pods(services, &list_pods(&args.target).await.unwrap_or_default());
     }
 
     let mut out = terminal::stdout();
     match args.output {
-        Output::Json => writeln!(out, "{}", serde_json::to_string_pretty(&shown)?)?,
+        Output::Json => writeln!(out, "{}", serde_json::to_string_pretty(&services)?)?,
         Output::Text => {
-            for (index, service) in shown.iter().enumerate() {
+            for (index, service) in services.iter().enumerate() {
                 if index > 0 {
                     writeln!(out)?;
                 }
                 write!(out, "{service}")?;
             }
             if args.name.is_none() {
-                let frontends = count(answer.frontends, "frontend");
-                writeln!(out, "\n{frontends} on {node}, mode {}", answer.mode)?;
+                let frontends = pluralize(response.frontends, "frontend");
+                writeln!(out, "\n{frontends} on {node}, mode {}", response.mode)?;
             }
         }
     }
 
-    for warning in &answer.warnings {
+    for warning in &response.warnings {
         eprintln!("svcnet: {warning}");
     }
-    if let Some(operations @ 1..) = answer.missing_operations {
-        let operations = count(operations, "operation");
+    if let Some(operations @ 1..) = response.missing_operations {
+        let operations = pluralize(operations, "operation");
         eprintln!("svcnet: the kernel differs by {operations}: svcnet proxy diff --node {node}");
     }
 
     Ok(ExitCode::SUCCESS)
 }
 
-async fn pods(of: &ProxyTarget) -> anyhow::Result<Vec<Pod>> {
-    let (client, kubeconfig) = of.client().await?;
+async fn list_pods(target: &ProxyTarget) -> anyhow::Result<Vec<Pod>> {
+    let (client, kubeconfig) = target.client().await?;
     let api = Api::<Pod>::all(client);
     let pods = ask(&kubeconfig, api.list_leniently(&ListParams::default())).await?;
     Ok(pods.items)
 }
 
 /// Why a Service has no frontends to show.
-async fn why_not_shown(of: &ProxyTarget, key: &str) -> anyhow::Result<String> {
-    let (client, kubeconfig) = of.client().await?;
+async fn missing_frontend_reason(target: &ProxyTarget, key: &str) -> anyhow::Result<String> {
+    let (client, kubeconfig) = target.client().await?;
     let (namespace, name) = key.split_once('/').unwrap_or_default();
     // Under another Kubernetes, the agent may list Services but not get them.
-    let named = ListParams::default().fields(&format!("metadata.namespace={namespace},metadata.name={name}"));
-    let found = ask(&kubeconfig, Api::<Service>::all(client).list_leniently(&named)).await?;
+    let params =
+        ListParams::default().fields(&format!("metadata.namespace={namespace},metadata.name={name}"));
+    let found = ask(&kubeconfig, Api::<Service>::all(client).list_leniently(&params)).await?;
 
     Ok(match found.items.first().map(svcnet_proxy::view::Service::new) {
         None => format!("Service {key} not found; for another namespace write NAMESPACE/NAME"),
@@ -263,15 +265,18 @@ async fn why_not_shown(of: &ProxyTarget, key: &str) -> anyhow::Result<String> {
     })
 }
 
-async fn diff(of: &ProxyTarget) -> anyhow::Result<ExitCode> {
-    let Some(diff) = of.query::<answers::Diff>(answers::DIFF, &NoParameters {}).await? else {
-        return of.show_kernel().map(|()| ExitCode::FAILURE);
+async fn diff(target: &ProxyTarget) -> anyhow::Result<ExitCode> {
+    let Some(diff) = target
+        .query::<answers::Diff>(answers::DIFF, &NoParameters {})
+        .await?
+    else {
+        return target.print_kernel_rules().map(|()| ExitCode::FAILURE);
     };
 
     let mut out = terminal::stdout();
-    let total = count(diff.frontends, "frontend");
+    let total = pluralize(diff.frontends, "frontend");
     if diff.missing_operations > 0 {
-        let operations = count(diff.missing_operations, "operation");
+        let operations = pluralize(diff.missing_operations, "operation");
         writeln!(out, "{}\n{operations} missing, for {total}", diff.text)?;
     } else {
         for frontend in &diff.not_served {
@@ -279,13 +284,13 @@ async fn diff(of: &ProxyTarget) -> anyhow::Result<ExitCode> {
         }
         match diff.not_served.len() {
             0 => writeln!(out, "the kernel is up to date: {total}")?,
-            some => writeln!(out, "the kernel is up to date: {total}, except {some}")?,
+            not_served => writeln!(out, "the kernel is up to date: {total}, except {not_served}")?,
         }
     }
     Ok(exit_code(diff.missing_operations == 0))
 }
 
 /// Formats a count, as in `1 operation` or `2 operations`.
-fn count(number: usize, noun: &str) -> String {
+fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

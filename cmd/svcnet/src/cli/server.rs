@@ -20,7 +20,7 @@ use super::snapshots::SnapshotFlags;
 use super::{api_address, build, controller};
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, host_name};
 use crate::process::{self, Process};
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 /// Run the API server and the controllers, with an agent on the same host
 ///
@@ -76,7 +76,7 @@ pub(super) struct ValidatedSettings {
 impl Args {
     /// Checks the settings, at the start and for `svcnet config check`.
     pub(super) fn validate(&self, problems: &mut Problems<'_>) -> ValidatedSettings {
-        let name = self.node_name(problems.given, problems);
+        let name = self.node_name(problems.sources, problems);
         let datastore = self.api.check(self.process.dirs.has_run_server(), problems);
         self.cluster.check(problems);
         let options = self.features.options(problems);
@@ -93,9 +93,9 @@ impl Args {
     }
 
     /// Reads the node name. Call this before the server starts, because that rewrites the agent's kubeconfig.
-    fn node_name(&self, given: &GivenSettings, problems: &mut Problems<'_>) -> NodeName {
-        let former = node_of(&KubeconfigFlags::own(&self.process.dirs));
-        let is_needed = given.has("node-name") || former.is_none();
+    fn node_name(&self, sources: &SettingSources, problems: &mut Problems<'_>) -> NodeName {
+        let former = node_of(&KubeconfigFlags::default_path(&self.process.dirs));
+        let is_needed = sources.is_set("node-name") || former.is_none();
         NodeName {
             given: if is_needed {
                 Some(self.node.name.name(problems))
@@ -114,21 +114,21 @@ fn has_pods() -> bool {
     networks.map_or(true, |networks| !networks.is_empty())
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    let mut problems = Problems::new(sources);
     let ValidatedSettings {
         name,
         datastore,
         options,
     } = args.validate(&mut problems);
-    let ignored = args.agent.check_build(ProcessKind::Server, &mut problems);
+    let build_warning = args.agent.check_build(ProcessKind::Server, &mut problems);
     problems.check()?;
 
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
-        build::warn(ignored);
+        build::warn(build_warning);
         process.serve_ops(args.ops.address(agent::OPS_PORT)).await?;
-        start(process, args, given, name, datastore, options).await
+        start(process, args, sources, name, datastore, options).await
     })
     .inspect_err(|_| svcnet_cleanup::free_gateways())
 }
@@ -136,7 +136,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 async fn start(
     process: &mut Process,
     args: &Args,
-    given: &GivenSettings,
+    sources: &SettingSources,
     name: NodeName,
     datastore: Datastore,
     features: Options,
@@ -151,9 +151,9 @@ async fn start(
         has_overlay: !args.disable_agent && args.agent.runs(AgentRole::Overlay),
         has_run: dirs.cache().exists(),
     };
-    args.cluster.check_on_host(given, node_start)?;
+    args.cluster.check_on_host(sources, node_start)?;
 
-    let address = args.cluster.api_address(given, ips, dirs.has_run_server())?;
+    let address = args.cluster.api_address(sources, ips, dirs.has_run_server())?;
     let options = ApiServerOptions {
         api: &args.api,
         datastore,
@@ -162,7 +162,7 @@ async fn start(
         node_ip: address,
         virtual_address: args.api_address,
         data_dir: dirs.data_dir.clone(),
-        default_certificate: args.agent.serving.default_ssl_certificate.clone(),
+        default_certificate: args.agent.ingress_flags.default_ssl_certificate.clone(),
     };
 
     let (server, allocator) = apiserver::start(process, options).await?;
@@ -174,12 +174,12 @@ async fn start(
     let agent_config = server.agent_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
-    let detected = match args.node.node_ip {
+    let address_choice = match args.node.node_ip {
         Some(_) => None,
         None => Some(underlay.clone()),
     };
     let virtual_address = server.virtual_address()?;
-    apiserver::serve(process, server, detected)?;
+    apiserver::serve(process, server, address_choice)?;
 
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.
@@ -198,13 +198,13 @@ async fn start(
 
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();
-        cluster.range_known = true;
+        cluster.is_cidr_verified = true;
         let agent = Agent {
             flags: &args.agent,
             cluster: &cluster,
             ips,
             underlay: &underlay,
-            ranges_of: RangesOf::ThisServer,
+            range_source: RangesOf::ThisServer,
             registers_node: true,
             kubeconfig: &agent_config,
             joined_kubeconfig: None,
@@ -220,16 +220,16 @@ async fn start(
         agent.start(process, &ctx)?;
     }
 
-    greet_when_ready(process, args, address, admin_config);
+    print_next_steps_when_ready(process, args, address, admin_config);
     Ok(())
 }
 
-fn greet_when_ready(process: &Process, args: &Args, address: IpAddr, admin_config: PathBuf) {
+fn print_next_steps_when_ready(process: &Process, args: &Args, address: IpAddr, admin_config: PathBuf) {
     let health = process.health.clone();
     let url = args.api.url(args.api_address.unwrap_or(address));
     let overlay = args.agent.network.overlay;
     svcnet_runtime::task::spawn(async move {
-        until_ready(&health).await;
+        wait_until_ready(&health).await;
         print_next_steps(&url, &admin_config, overlay);
     });
 }
@@ -255,7 +255,7 @@ fn start_controllers(
     controller::start(process, ctx, config, features, &args.features)?;
 
     if args.agent.runs(AgentRole::Ingress) {
-        build::publish_ingress_status(process, ctx, &args.agent.serving);
+        build::publish_ingress_status(process, ctx, &args.agent.ingress_flags);
     }
     if !args.disable_agent {
         process.spawn("server-label", ServerLabel::new(ctx).run());
@@ -265,7 +265,7 @@ fn start_controllers(
     Ok(())
 }
 
-async fn until_ready(health: &Health) {
+async fn wait_until_ready(health: &Health) {
     loop {
         let (is_ready, _) = health.report();
         if is_ready {

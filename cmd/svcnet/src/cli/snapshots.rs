@@ -15,14 +15,14 @@ pub(super) struct SnapshotFlags {
     #[arg(long, value_name = "CRON", default_value = "off", value_parser = str::parse::<Schedule>)]
     snapshot_schedule: Schedule,
     /// Number of scheduled snapshots to keep
-    #[arg(long, value_name = "COUNT", default_value = "5", value_parser = retention)]
+    #[arg(long, value_name = "COUNT", default_value = "5", value_parser = parse_retention)]
     snapshot_retention: NonZeroUsize,
     /// Directory for scheduled snapshots [default: DATA-DIR/snapshots]
     #[arg(long, value_name = "DIR")]
     snapshot_dir: Option<PathBuf>,
 }
 
-fn retention(text: &str) -> Result<NonZeroUsize, &'static str> {
+fn parse_retention(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse().map_err(|_| "must be a whole number above 0")
 }
 

@@ -39,50 +39,54 @@ pub(super) fn check(role: &Command, matches: &ArgMatches, problems: &mut Problem
     match role {
         Command::Server(args) => {
             args.validate(problems);
-            api_server(matches, problems)?;
-            controllers(matches, problems)?;
-            metrics_port(matches, problems);
+            check_api_server(matches, problems)?;
+            check_controllers(matches, problems)?;
+            check_metrics_port(matches, problems);
         }
         Command::Agent(args) => args.check_settings(problems),
-        _ => single_role(role, matches, problems)?,
+        _ => check_single_role(role, matches, problems)?,
     }
 
     for (flag, kind) in CREATED_PATHS {
-        if let Some(path) = value::<PathBuf>(matches, flag)
-            && let Some(why) = creation_error(path, kind)
+        if let Some(path) = flag_value::<PathBuf>(matches, flag)
+            && let Some(reason) = creation_error(path, kind)
         {
-            problems.add(flag, why);
+            problems.add(flag, reason);
         }
     }
     Ok(())
 }
 
-fn single_role(role: &Command, matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Result<()> {
+fn check_single_role(
+    role: &Command,
+    matches: &ArgMatches,
+    problems: &mut Problems<'_>,
+) -> anyhow::Result<()> {
     NodeName::from_arg_matches(matches)?.name(problems);
     if !matches!(role, Command::Announcer(_)) {
         Cluster::from_arg_matches(matches)?.check(problems);
     }
-    if problems.given.has("kubeconfig")
-        && let Some(path) = value::<PathBuf>(matches, "kubeconfig")
+    if problems.sources.is_set("kubeconfig")
+        && let Some(path) = flag_value::<PathBuf>(matches, "kubeconfig")
     {
-        kubeconfig_file(path, problems);
+        check_kubeconfig(path, problems);
     }
 
     match role {
         Command::Apiserver(_) => {
             let has_run = Directories::from_arg_matches(matches)?.has_run_server();
             ApiFlags::from_arg_matches(matches)?.check(has_run, problems);
-            api_server(matches, problems)
+            check_api_server(matches, problems)
         }
         Command::Controller(_) => {
             ControllerFlags::from_arg_matches(matches)?.options(problems);
-            controllers(matches, problems)
+            check_controllers(matches, problems)
         }
         _ => Ok(()),
     }
 }
 
-pub(super) fn kubeconfig_file(path: &Path, problems: &mut Problems<'_>) {
+pub(super) fn check_kubeconfig(path: &Path, problems: &mut Problems<'_>) {
     if let Err(error) = kubeconfig::read(path) {
         problems.add(
             "kubeconfig",
@@ -91,9 +95,9 @@ pub(super) fn kubeconfig_file(path: &Path, problems: &mut Problems<'_>) {
     }
 }
 
-fn api_server(matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Result<()> {
+fn check_api_server(matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Result<()> {
     let services = Cluster::from_arg_matches(matches)?.service_cluster_ip_range;
-    if let Some(ports) = value::<NodePortRange>(matches, "service-node-port-range")
+    if let Some(ports) = flag_value::<NodePortRange>(matches, "service-node-port-range")
         && let Err(error) = ServiceAllocator::new(&services, *ports, &[])
     {
         problems.add("service-cluster-ip-range", error);
@@ -108,7 +112,7 @@ fn api_server(matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Resu
     Ok(())
 }
 
-fn controllers(matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Result<()> {
+fn check_controllers(matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Result<()> {
     let config = Config {
         cluster_cidr: Cluster::from_arg_matches(matches)?.cluster_cidr,
         allocator: None,
@@ -122,10 +126,12 @@ fn controllers(matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Res
 }
 
 /// Reports a server whose API and metrics would listen on the same port.
-fn metrics_port(matches: &ArgMatches, problems: &mut Problems<'_>) {
+fn check_metrics_port(matches: &ArgMatches, problems: &mut Problems<'_>) {
     let default = SocketAddr::from(([127, 0, 0, 1], OPS_PORT));
-    let metrics = value(matches, "metrics-bind-address").copied().unwrap_or(default);
-    let addresses = value::<Vec<IpAddr>>(matches, "bind-address")
+    let metrics = flag_value(matches, "metrics-bind-address")
+        .copied()
+        .unwrap_or(default);
+    let addresses = flag_value::<Vec<IpAddr>>(matches, "bind-address")
         .cloned()
         .unwrap_or_default();
     let shares_address = addresses.is_empty()
@@ -134,8 +140,8 @@ fn metrics_port(matches: &ArgMatches, problems: &mut Problems<'_>) {
             .iter()
             .any(|address| address.is_unspecified() || *address == metrics.ip());
 
-    if shares_address && metrics.port() != 0 && value(matches, "secure-port") == Some(&metrics.port()) {
-        let other = problems.given.name("metrics-bind-address");
+    if shares_address && metrics.port() != 0 && flag_value(matches, "secure-port") == Some(&metrics.port()) {
+        let other = problems.sources.display_name("metrics-bind-address");
         problems.add(
             "secure-port",
             format_args!(
@@ -158,6 +164,6 @@ fn creation_error(path: &Path, kind: PathKind) -> Option<String> {
 }
 
 /// The value of a flag, if the role has it.
-fn value<'a, T: Clone + Send + Sync + 'static>(matches: &'a ArgMatches, flag: &str) -> Option<&'a T> {
+fn flag_value<'a, T: Clone + Send + Sync + 'static>(matches: &'a ArgMatches, flag: &str) -> Option<&'a T> {
     matches.try_get_one(&flag.replace('-', "_")).ok().flatten()
 }

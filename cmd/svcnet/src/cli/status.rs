@@ -27,36 +27,36 @@ pub(crate) struct Args {
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
     #[command(flatten)]
-    from: InspectFlags,
+    inspect: InspectFlags,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.watch {
-        return build::watch_status(&args.from, args.output).map(|()| ExitCode::SUCCESS);
+        return build::watch_status(&args.inspect, args.output).map(|()| ExitCode::SUCCESS);
     }
-    args.from.require_cluster()?;
+    args.inspect.require_cluster()?;
 
     // A closed standard output does not change the exit status.
     let mut out = terminal::stdout();
-    let host = HostStatus::read(args.from.metrics_bind_address);
+    let host = HostStatus::read(args.inspect.metrics_bind_address);
     // Print the host first, because the API server may be slow to respond.
-    let is_early = args.output == Output::Text && args.node.is_none() && host.has_answered();
-    if is_early {
+    let prints_host_first = args.output == Output::Text && args.node.is_none() && host.has_answered();
+    if prints_host_first {
         _ = write!(out, "{host}");
     }
 
     let cluster = ClusterStatus::read_beside(&host, args.node.as_deref(), |data_dir| {
-        args.from.kubeconfig(data_dir)
+        args.inspect.kubeconfig(data_dir)
     });
-    let shown = cluster.host(&host);
-    _ = match (args.output, shown) {
+    let selected_host = cluster.host(&host);
+    _ = match (args.output, selected_host) {
         (Output::Json, _) => writeln!(out, "{}", svcnet_status::json(&host, &cluster)?),
-        (Output::Text, Some(shown)) if !is_early => write!(out, "{shown}{cluster}"),
+        (Output::Text, Some(selected_host)) if !prints_host_first => write!(out, "{selected_host}{cluster}"),
         (Output::Text, Some(_)) => write!(out, "{cluster}"),
         (Output::Text, None) => write!(out, "{}", cluster.to_string().trim_start()),
     };
 
     Ok(exit_code(
-        shown.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
+        selected_host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))
 }

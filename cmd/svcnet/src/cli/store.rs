@@ -20,7 +20,7 @@ use svcnet_text::{table, terminal};
 
 use super::block_on;
 use super::datastore::EtcdFlags;
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 const PATH: &str = "/svcnet/v1/store";
 
@@ -146,7 +146,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
             chunks => chunks?,
         };
         let bytes = chunks.concat();
-        save(&args.file, &bytes)?;
+        save_snapshot(&args.file, &bytes)?;
         println!("{} bytes in {}", bytes.len(), args.file.display());
         return Ok(());
     }
@@ -162,13 +162,13 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     }
 
     // Rename the file when it is complete, so that a partial snapshot never has the final name.
-    let part = svcnet_files::draft(&args.file);
-    let written = write(&mut body, &part).await.and_then(|bytes| {
-        svcnet_files::rename(&part, &args.file)?;
+    let temp_path = svcnet_files::draft(&args.file);
+    let written = download_snapshot(&mut body, &temp_path).await.and_then(|bytes| {
+        svcnet_files::rename(&temp_path, &args.file)?;
         Ok(bytes)
     });
     if written.is_err() {
-        _ = fs::remove_file(&part);
+        _ = fs::remove_file(&temp_path);
     }
 
     let bytes = written.with_context(|| format!("write {}", args.file.display()))?;
@@ -176,7 +176,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
+async fn download_snapshot(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -202,7 +202,7 @@ async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
-fn save(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
+fn save_snapshot(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
     let written = svcnet_files::replace(path, snapshot, svcnet_files::PRIVATE);
     if written.is_err() {
         _ = fs::remove_file(svcnet_files::draft(path));
@@ -211,34 +211,37 @@ fn save(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
 }
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    let given = GivenSettings::default();
-    let mut problems = Problems::new(&given);
+    let sources = SettingSources::default();
+    let mut problems = Problems::new(&sources);
     let etcd = args.etcd.check(&mut problems);
     problems.check()?;
 
     if let Some(etcd) = etcd {
-        let done = restore_datastore(&args.file, &etcd, &args.data_dir, args.force).await?;
-        if let Some(aside) = &done.aside {
-            println!("the replaced objects are now in the snapshot {}", aside.display());
+        let restored = restore_datastore(&args.file, &etcd, &args.data_dir, args.force).await?;
+        if let Some(moved_to) = &restored.aside {
+            println!(
+                "the replaced objects are now in the snapshot {}",
+                moved_to.display()
+            );
         }
         println!(
             "{} objects restored to etcd, at revision {}",
-            done.contents.objects(),
-            done.revision
+            restored.contents.objects(),
+            restored.revision
         );
         return Ok(());
     }
 
-    let done = restore_store(&args.file, &args.data_dir, args.force)?;
-    if let Some(aside) = &done.aside {
-        println!("the replaced store is now in {}", aside.display());
+    let restored = restore_store(&args.file, &args.data_dir, args.force)?;
+    if let Some(moved_to) = &restored.aside {
+        println!("the replaced store is now in {}", moved_to.display());
     }
 
     println!(
         "{} objects restored to {}; revisions continue after {}",
-        done.contents.objects(),
+        restored.contents.objects(),
         args.data_dir.join("store").display(),
-        done.revision
+        restored.revision
     );
 
     if !args.data_dir.join("pki").exists() {
@@ -266,14 +269,14 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
         );
     }
 
-    save(&args.file, &salvaged.snapshot.concat())?;
+    save_snapshot(&args.file, &salvaged.snapshot.concat())?;
 
     let mut out = terminal::stdout();
     if salvaged.findings.is_empty() {
         writeln!(out, "nothing was lost")?;
     } else {
         let mut rows = vec![["STATE", "COLLECTION", "OBJECT", "DETAIL"].map(str::to_string)];
-        rows.extend(salvaged.findings.iter().map(row));
+        rows.extend(salvaged.findings.iter().map(finding_row));
         write!(out, "{}", table(&rows))?;
     }
 
@@ -300,7 +303,7 @@ fn object_name(path: &str) -> String {
     path.trim_start_matches('/').to_string()
 }
 
-fn row(finding: &Finding) -> [String; 4] {
+fn finding_row(finding: &Finding) -> [String; 4] {
     let (state, object, detail) = match &finding.problem {
         Problem::Unusable { path, why } => ("lost", object_name(path), why.clone()),
         Problem::Incomplete { from, to } => {
@@ -332,8 +335,8 @@ fn row(finding: &Finding) -> [String; 4] {
 }
 
 fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
-    if let Some(aside) = replace_lost_ca(&args.data_dir)? {
-        println!("the remains of the previous CA are now in {}", aside.display());
+    if let Some(moved_to) = replace_lost_ca(&args.data_dir)? {
+        println!("the remains of the previous CA are now in {}", moved_to.display());
     }
 
     println!(
@@ -353,7 +356,7 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
                 .into_iter()
                 .map(|(name, objects, bytes)| Collection { name, objects, bytes })
                 .collect();
-            print(&collections)?;
+            print_collections(&collections)?;
             println!(
                 "the store in {} is intact; revisions up to {revision}",
                 args.data_dir.join("store").display()
@@ -361,7 +364,7 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
             Ok(())
         }
         // A running server or an etcd has the data.
-        Err(here @ Error::Store(OpenError::Locked { .. } | OpenError::Missing { .. }))
+        Err(local_error @ Error::Store(OpenError::Locked { .. } | OpenError::Missing { .. }))
             if args.kubeconfig.exists() =>
         {
             let client = connect::client(&args.kubeconfig).await?;
@@ -369,11 +372,11 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
             let report: Report = client
                 .request(request)
                 .await
-                .with_context(|| format!("{here}; query the API server"))?;
-            print(&report.collections)?;
+                .with_context(|| format!("{local_error}; query the API server"))?;
+            print_collections(&report.collections)?;
 
-            if let Some(why) = report.failure {
-                bail!("the server refuses writes: {why}");
+            if let Some(reason) = report.failure {
+                bail!("the server refuses writes: {reason}");
             }
 
             println!(
@@ -386,7 +389,7 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
     }
 }
 
-fn print(collections: &[Collection]) -> anyhow::Result<()> {
+fn print_collections(collections: &[Collection]) -> anyhow::Result<()> {
     let mut rows = vec![["COLLECTION", "OBJECTS", "BYTES"].map(str::to_string)];
     for Collection { name, objects, bytes } in collections {
         rows.push([name.clone(), objects.to_string(), bytes.to_string()]);

@@ -9,27 +9,27 @@ use crate::settings::Problems;
 
 /// Reports the names that no client could match.
 pub(super) fn check(names: &[String], problems: &mut Problems<'_>) {
-    for why in names.iter().filter_map(|name| problem(name)) {
-        problems.add("tls-san", why);
+    for reason in names.iter().filter_map(|name| validation_error(name)) {
+        problems.add("tls-san", reason);
     }
 }
 
 pub(super) fn warn(names: &[String]) {
-    for reason in names.iter().filter_map(|name| problem(name)) {
+    for reason in names.iter().filter_map(|name| validation_error(name)) {
         tracing::warn!(reason, "a value of --tls-san has no effect");
     }
 }
 
-fn problem(name: &str) -> Option<String> {
+fn validation_error(name: &str) -> Option<String> {
     if is_valid(name) {
         return None;
     }
 
-    let remedy = match host(name) {
+    let hint = match extract_host(name) {
         Some(host) => format!("use {host}"),
         None => "separate several with commas".to_string(),
     };
-    Some(format!("{name:?} is not a DNS name or an IP address: {remedy}"))
+    Some(format!("{name:?} is not a DNS name or an IP address: {hint}"))
 }
 
 fn is_label(label: &str) -> bool {
@@ -49,7 +49,7 @@ fn is_valid(name: &str) -> bool {
 }
 
 /// The host of a URL, of `HOST:PORT`, or of `ADDRESS/PREFIX`.
-fn host(text: &str) -> Option<&str> {
+fn extract_host(text: &str) -> Option<&str> {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest);
     let authority = text.split('/').next()?;
     let host = match authority.strip_prefix('[') {
@@ -74,9 +74,10 @@ mod tests {
             "192.0.2.1",
             "2001:db8::1",
         ] {
-            assert_eq!(problem(name), None);
+            assert_eq!(validation_error(name), None);
         }
-        for (name, remedy) in [
+
+        for (name, hint) in [
             ("https://box.test:6443", "use box.test"),
             ("https://box.test/", "use box.test"),
             ("192.0.2.1:6443", "use 192.0.2.1"),
@@ -85,7 +86,7 @@ mod tests {
             ("a.test b.test", "with commas"),
             ("192.0.2.256", "with commas"),
         ] {
-            assert!(problem(name).unwrap().ends_with(remedy), "{name}");
+            assert!(validation_error(name).unwrap().ends_with(hint), "{name}");
         }
     }
 }

@@ -155,13 +155,16 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         );
     }
 
-    let role = args.role.to_possible_value().map(|v| v.get_name().to_string());
-    let wanted = json!({
+    let role = args
+        .role
+        .to_possible_value()
+        .map(|value| value.get_name().to_string());
+    let body = json!({
         "role": role, "node": args.node, "user": args.user, "ttlSeconds": args.ttl.as_secs(),
         "description": args.description,
     });
 
-    let created = request(&args.api, Method::POST, PATH, &wanted).await?;
+    let created = request(&args.api, Method::POST, PATH, &body).await?;
     let token = created
         .get("token")
         .and_then(Value::as_str)
@@ -197,14 +200,14 @@ async fn join_command(args: &CreateArgs, token: &str) -> anyhow::Result<Option<S
 }
 
 async fn list(args: ListArgs) -> anyhow::Result<()> {
-    let all = request(&args.api, Method::GET, PATH, &Value::Null).await?;
+    let response = request(&args.api, Method::GET, PATH, &Value::Null).await?;
     let mut out = terminal::stdout();
     if args.output == ListOutput::Json {
-        writeln!(out, "{all:#}")?;
+        writeln!(out, "{response:#}")?;
         return Ok(());
     }
 
-    let items = all.get("items").cloned().unwrap_or_default();
+    let items = response.get("items").cloned().unwrap_or_default();
     let tokens: Vec<Token> = serde_json::from_value(items).context("parse the server's answer")?;
 
     let mut rows = vec![["ID", "ROLE", "USER", "NODE", "EXPIRES", "DESCRIPTION"].map(str::to_string)];

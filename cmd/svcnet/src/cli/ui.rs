@@ -20,13 +20,13 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "PORT")]
     port: Option<u16>,
     #[command(flatten)]
-    from: InspectFlags,
+    inspect: InspectFlags,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    args.from.require_cluster()?;
+    args.inspect.require_cluster()?;
     block_on(async {
-        let (agents, kubeconfig) = args.from.agents().await?;
+        let (agents, kubeconfig) = args.inspect.agents().await?;
         let client = agents.client();
         // Report a bad kubeconfig here, where it is easier to fix than in the browser.
         ask(&kubeconfig, client.list_core_api_versions()).await?;

@@ -84,7 +84,9 @@ mod tests {
             commit_date: Some("2026-01-01T00:00:00Z"),
             ..VERSION
         };
+
         let printed = serde_json::to_value(version).unwrap();
+
         assert_eq!(
             [&printed["commit"], &printed["commitDate"]],
             ["abc", "2026-01-01T00:00:00Z"]

@@ -111,14 +111,14 @@ impl ApiArgs {
 }
 
 async fn add(args: AddArgs) -> anyhow::Result<()> {
-    let new = NewClient {
+    let new_client = NewClient {
         name: args.name,
         node: args.node,
         endpoint: args.endpoint,
         key: args.public_key,
     };
 
-    let config = args.api.open().await?.add(&new).await?;
+    let config = args.api.open().await?.add(&new_client).await?;
     let text = config.to_string();
 
     let mut out = io::stdout().lock();
@@ -127,7 +127,7 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
     }
     let shows_qr_code = match args.output {
         Some(output) => output == AddOutput::Qr,
-        None => out.is_terminal() && new.key.is_none(),
+        None => out.is_terminal() && new_client.key.is_none(),
     };
     if shows_qr_code {
         write!(out, "\n{}", qr_code(&text)?)?;
@@ -136,7 +136,7 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
     writeln!(
         io::stderr(),
         "added VPN client {}; it must reach UDP {} (node {})",
-        new.name,
+        new_client.name,
         config.endpoint,
         config.relay
     )?;
@@ -144,13 +144,13 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
 }
 
 async fn list(args: &ListArgs) -> anyhow::Result<()> {
-    let all = args.api.open().await?.list().await?;
+    let clients = args.api.open().await?.list().await?;
     if args.output == Output::Json {
-        return Ok(writeln!(terminal::stdout(), "{:#}", json!({ "items": all }))?);
+        return Ok(writeln!(terminal::stdout(), "{:#}", json!({ "items": clients }))?);
     }
 
     let mut rows = vec![["NAME", "ADDRESSES", "NODE", "PUBLIC KEY"].map(str::to_string)];
-    for Listed { client, node } in all {
+    for Listed { client, node } in clients {
         let addresses: Vec<String> = client.addresses.iter().map(ToString::to_string).collect();
         rows.push([
             client.name.escape_debug().to_string(),

@@ -12,7 +12,7 @@ use svcnet_runtime::{Status, ops, reported};
 use svcnet_why::gather::block_on;
 
 use crate::duration;
-use crate::flags::address_and_port;
+use crate::flags::parse_socket_addr;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     /// Address of the svcnet process to wait for
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr)]
     metrics_bind_address: SocketAddr,
     /// Maximum time to wait
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
@@ -79,7 +79,7 @@ fn not_ready_reasons(args: &Args) -> Vec<String> {
     match ops::status(address) {
         Ok(status) if status.is_empty() => vec!["starting".to_string()],
         Ok(status) => {
-            let mut reasons = not_ready(&status);
+            let mut reasons = unready_components(&status);
             if (args.with_kubelet || args.with_pod)
                 && !reported(&status, "node").is_some_and(|node: Facts| node.has_ready_kubelet)
             {
@@ -91,7 +91,7 @@ fn not_ready_reasons(args: &Args) -> Vec<String> {
     }
 }
 
-fn not_ready(status: &Status) -> Vec<String> {
+fn unready_components(status: &Status) -> Vec<String> {
     status
         .iter()
         .filter(|(_, part)| !part.ready)

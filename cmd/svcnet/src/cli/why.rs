@@ -12,7 +12,7 @@ use svcnet_why::{Destination, SourceArg, Verdict};
 use super::local_agent::{Fallback, InspectFlags, Output};
 use super::{build, exit_code};
 use crate::flags::{Cluster, NodeName};
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 /// The exit status for the verdict "unverified" with `--strict`. Status 2 is for usage errors.
 const EXIT_UNVERIFIED: u8 = 3;
@@ -68,24 +68,24 @@ pub(crate) struct Args {
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
     #[command(flatten)]
-    from: InspectFlags,
+    inspect: InspectFlags,
     #[command(flatten)]
     node: NodeName,
     #[command(flatten)]
     cluster: Cluster,
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitCode> {
+    let mut problems = Problems::new(sources);
     let fallback = Fallback {
         node_name: args.node.name(&mut problems),
         cluster: &args.cluster,
         data_dir: Path::new(DEFAULT_DATA_DIR).to_path_buf(),
-        given,
+        sources,
     };
     problems.check()?;
 
-    let agent = args.from.agent(&fallback)?;
+    let agent = args.inspect.agent(&fallback)?;
     let settings = gather::Settings {
         proxy: agent.proxy,
         domain: agent.cluster_domain,
@@ -96,7 +96,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     query.via = args.via.clone();
 
     let report = block_on(async {
-        let (agents, kubeconfig) = args.from.agents().await?;
+        let (agents, kubeconfig) = args.inspect.agents().await?;
         let cluster = ask(&kubeconfig, gather::cluster(agents.client(), settings)).await?;
 
         let name = args.source.to_string();
@@ -107,11 +107,11 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
             query.start_at(client);
         }
 
-        let sources = ObservationSources {
+        let observations = ObservationSources {
             agents: &agents,
-            here: Some(&agent.here),
+            here: Some(&agent.node),
         };
-        sources.report(cluster, &query).await
+        observations.report(cluster, &query).await
     })?;
 
     let mut out = terminal::stdout();

@@ -1,7 +1,7 @@
 //! Where a setting comes from: flag, environment, configuration file or default, in this order.
 //!
 //! Every flag of a role is also an environment variable (`SVCNET_` and its name in capitals) and a key of the
-//! configuration file. [`GivenSettings::parse`] arranges that for all flags at once: it names the variables
+//! configuration file. [`SettingSources::parse`] arranges that for all flags at once: it names the variables
 //! and makes the file's values the flags' defaults, so that clap parses all of them into the same types.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,12 +54,12 @@ struct File {
 impl File {
     /// Reads the file that the arguments or the environment name, else [`DEFAULT_FILE`] if it exists.
     fn read(args: &[OsString], command: &Command, requirement: FileRequirement) -> Result<Self, ConfigError> {
-        let name = config_path_in(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
+        let name = find_config_path(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
         let may_be_missing = name.is_none() || requirement == FileRequirement::MayBeMissing;
         let path = name.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
 
         match svcnet_text::read(&path) {
-            Ok(text) => Self::parse(&path, &text, &flags_of_all_roles(command)),
+            Ok(text) => Self::parse(&path, &text, &all_role_flags(command)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && may_be_missing => Ok(Self {
                 path,
                 values: BTreeMap::new(),
@@ -72,26 +72,26 @@ impl File {
     }
 
     fn parse(path: &Path, text: &str, flags: &BTreeSet<String>) -> Result<Self, ConfigError> {
-        let shown = path.display();
-        let read: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
-            let mut lines = vec![format!("{shown}: {}", yaml_error(&error))];
+        let file_name = path.display();
+        let document: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
+            let mut lines = vec![format!("{file_name}: {}", yaml_error(&error))];
             if let Some(hint) = svcnet_text::odd_blank(text) {
-                lines.push(format!("{shown}: {hint}"));
+                lines.push(format!("{file_name}: {hint}"));
             }
             ConfigError(lines)
         })?;
 
         let mut problems = Vec::new();
         let mut values = BTreeMap::new();
-        for (key, value) in read.unwrap_or_default() {
+        for (key, value) in document.unwrap_or_default() {
             if !flags.contains(&key) {
                 let hint = unknown_key_hint(&key, flags);
-                problems.push(format!("{shown}: unknown key {key}: {hint}"));
-            } else if let Some(text) = text_of(&value) {
+                problems.push(format!("{file_name}: unknown key {key}: {hint}"));
+            } else if let Some(text) = to_flag_value(&value) {
                 values.insert(key, text);
             } else if !value.is_null() {
                 problems.push(format!(
-                    "{shown}: {key}: must be one value or a list of plain values"
+                    "{file_name}: {key}: must be one value or a list of plain values"
                 ));
             }
         }
@@ -111,8 +111,9 @@ fn unknown_key_hint(key: &str, flags: &BTreeSet<String>) -> String {
     if let Some(hint) = k3s::hint(key, "") {
         return hint;
     }
-    match nearest(key, flags) {
-        Some(near) => format!("did you mean {near}?"),
+
+    match closest_match(key, flags) {
+        Some(suggestion) => format!("did you mean {suggestion}?"),
         None => "`svcnet server --help` and `svcnet agent --help` list the keys".to_string(),
     }
 }
@@ -124,11 +125,11 @@ pub(crate) fn read_values(path: &Path, command: &Command) -> Result<BTreeMap<Str
 }
 
 /// The settings for which a subcommand has a flag.
-pub(crate) fn settings_of(command: &Command, name: &str) -> Vec<String> {
+pub(crate) fn setting_names(command: &Command, name: &str) -> Vec<String> {
     let Some(subcommand) = command.find_subcommand(name) else {
         return Vec::new();
     };
-    subcommand.get_arguments().filter_map(setting).collect()
+    subcommand.get_arguments().filter_map(setting_name).collect()
 }
 
 /// Formats a YAML error for users; the library's default messages are meant for programmers.
@@ -146,14 +147,20 @@ fn yaml_error(error: &serde_saphyr::Error) -> String {
 }
 
 /// Converts a YAML value to the text that its flag would accept.
-fn text_of(value: &Value) -> Option<String> {
+fn to_flag_value(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
         Value::Array(items) => {
             let texts: Vec<String> = items
                 .iter()
-                .map(|item| if item.is_array() { None } else { text_of(item) })
+                .map(|item| {
+                    if item.is_array() {
+                        None
+                    } else {
+                        to_flag_value(item)
+                    }
+                })
                 .collect::<Option<_>>()?;
             Some(texts.join(","))
         }
@@ -162,7 +169,7 @@ fn text_of(value: &Value) -> Option<String> {
 }
 
 /// Finds the value of `--config`, which is needed before the arguments can be parsed.
-fn config_path_in(args: &[OsString]) -> Option<PathBuf> {
+fn find_config_path(args: &[OsString]) -> Option<PathBuf> {
     let mut args = args.iter().take_while(|arg| *arg != "--");
     while let Some(arg) = args.next() {
         if arg == "--config" {
@@ -176,37 +183,37 @@ fn config_path_in(args: &[OsString]) -> Option<PathBuf> {
 }
 
 /// Whether the command reads the environment and the configuration file.
-pub(crate) fn takes_settings(command: &Command) -> bool {
+pub(crate) fn accepts_settings(command: &Command) -> bool {
     command
         .get_arguments()
         .any(|arg| arg.get_long() == Some("config"))
 }
 
 /// Returns the flag's name, unless it takes no value: switches such as `--dry-run` are not settings.
-fn setting(arg: &Arg) -> Option<String> {
+fn setting_name(arg: &Arg) -> Option<String> {
     if !arg.get_action().takes_values() {
         return None;
     }
     arg.get_long().map(str::to_string)
 }
 
-fn flags_of_all_roles(command: &Command) -> BTreeSet<String> {
+fn all_role_flags(command: &Command) -> BTreeSet<String> {
     command
         .get_subcommands()
-        .filter(|role| takes_settings(role))
+        .filter(|role| accepts_settings(role))
         .flat_map(Command::get_arguments)
-        .filter_map(setting)
+        .filter_map(setting_name)
         .filter(|flag| flag != "config")
         .collect()
 }
 
-fn variable(flag: &str) -> String {
+fn env_var_name(flag: &str) -> String {
     format!("SVCNET_{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// Which settings were given, and where.
+/// The source of each setting that the user has set explicitly.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct GivenSettings {
+pub(crate) struct SettingSources {
     /// Flags on the command line.
     flags: BTreeSet<String>,
     /// This is `None` for commands that read neither the environment nor the file.
@@ -220,7 +227,7 @@ enum Source<'a> {
     File(&'a Path),
 }
 
-impl GivenSettings {
+impl SettingSources {
     /// Reads the configuration file only for commands with `--config`: a broken one does not stop `svcnet
     /// lab`.
     pub(crate) fn read(
@@ -229,7 +236,7 @@ impl GivenSettings {
         requirement: FileRequirement,
     ) -> Result<Self, ConfigError> {
         let role = args.get(1).and_then(|role| command.find_subcommand(role));
-        let file = if role.is_some_and(takes_settings) {
+        let file = if role.is_some_and(accepts_settings) {
             Some(File::read(args, command, requirement)?)
         } else {
             None
@@ -263,7 +270,7 @@ impl GivenSettings {
                 Ok(matches) if invalid.is_empty() => return Ok(matches),
                 Ok(_) => break,
                 Err(error) => match invalid_value(&error) {
-                    Some((flag, why)) if !invalid.contains_key(&flag) => {
+                    Some((flag, reason)) if !invalid.contains_key(&flag) => {
                         // Accept any value for this flag from here on, to find the next invalid one.
                         command = map_settings(command, |arg, name| {
                             if name == flag {
@@ -272,7 +279,7 @@ impl GivenSettings {
                                 arg
                             }
                         });
-                        let line = format!("{}: {why}", self.name(&flag));
+                        let line = format!("{}: {reason}", self.display_name(&flag));
                         invalid.insert(flag, line);
                     }
                     _ if invalid.is_empty() => return Err(with_k3s_hint(error).into()),
@@ -291,10 +298,10 @@ impl GivenSettings {
 
         // Commands without a file ignore the environment too.
         self.file.as_ref()?;
-        if std::env::var_os(variable(flag)).is_some() {
+        if std::env::var_os(env_var_name(flag)).is_some() {
             return Some(Source::Environment);
         }
-        self.file_with(flag).map(Source::File)
+        self.file_containing(flag).map(Source::File)
     }
 
     /// The configuration file, whether it exists or not.
@@ -308,7 +315,7 @@ impl GivenSettings {
     pub(crate) fn overrides(&self, role: &Command, matches: &ArgMatches) -> Vec<(String, String)> {
         let mut overrides = Vec::new();
         for arg in role.get_arguments() {
-            let Some(flag) = setting(arg) else {
+            let Some(flag) = setting_name(arg) else {
                 continue;
             };
 
@@ -325,7 +332,7 @@ impl GivenSettings {
     }
 
     /// The configuration file if it has this key, even if a flag or the environment overrides it.
-    pub(crate) fn file_with(&self, flag: &str) -> Option<&Path> {
+    pub(crate) fn file_containing(&self, flag: &str) -> Option<&Path> {
         let file = self.file.as_ref()?;
         if file.values.contains_key(flag) {
             Some(&file.path)
@@ -342,16 +349,16 @@ impl GivenSettings {
         matches!(self.source(flag), Some(Source::File(_)))
     }
 
-    /// Whether the user gave this setting, rather than leaving it to its default.
-    pub(crate) fn has(&self, flag: &str) -> bool {
+    /// Whether the user has set this setting explicitly.
+    pub(crate) fn is_set(&self, flag: &str) -> bool {
         self.source(flag).is_some()
     }
 
-    /// The setting's name for an error message: where the user gave it, and its flag.
-    pub(crate) fn name(&self, flag: &str) -> String {
+    /// The setting's name for an error message: its source and its flag.
+    pub(crate) fn display_name(&self, flag: &str) -> String {
         match self.source(flag) {
             None | Some(Source::Flag) => format!("--{flag}"),
-            Some(Source::Environment) => format!("{} (--{flag})", variable(flag)),
+            Some(Source::Environment) => format!("{} (--{flag})", env_var_name(flag)),
             Some(Source::File(path)) => format!("{}: {flag} (--{flag})", path.display()),
         }
     }
@@ -387,10 +394,10 @@ fn join_booleans(command: &Command, args: &[OsString]) -> Vec<OsString> {
 /// Applies a change to every setting of every role.
 fn map_settings(command: Command, change: impl Fn(Arg, &str) -> Arg) -> Command {
     command.mut_subcommands(|role| {
-        if !takes_settings(&role) {
+        if !accepts_settings(&role) {
             return role;
         }
-        role.mut_args(|arg| match setting(&arg) {
+        role.mut_args(|arg| match setting_name(&arg) {
             Some(flag) => change(arg, &flag),
             None => arg,
         })
@@ -400,11 +407,11 @@ fn map_settings(command: Command, change: impl Fn(Arg, &str) -> Arg) -> Command 
 /// Makes clap also read the settings of all roles from the environment and the file.
 fn with_settings(command: Command, file: &File) -> Command {
     let command = command.mut_subcommands(|role| {
-        let is_role = takes_settings(&role);
+        let is_role = accepts_settings(&role);
         role.args_override_self(is_role)
     });
     map_settings(command, |arg, flag| {
-        let arg = arg.env(variable(flag)).hide_env(true);
+        let arg = arg.env(env_var_name(flag)).hide_env(true);
         let Some(value) = file.values.get(flag) else {
             return arg;
         };
@@ -447,8 +454,8 @@ fn invalid_value(error: &clap::Error) -> Option<(String, String)> {
     let flag = usage.strip_prefix("--")?.split([' ', '[', '=']).next()?;
 
     let value = error_context(error, ContextKind::InvalidValue)?;
-    let why = with_value(value, error.source()?.to_string());
-    Some((flag.to_string(), why))
+    let reason = prefix_with_value(value, error.source()?.to_string());
+    Some((flag.to_string(), reason))
 }
 
 fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
@@ -460,48 +467,48 @@ fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
 
 /// Prefixes a parse error with the rejected value, unless it quotes one already. Errors of the standard
 /// library do not.
-pub(crate) fn with_value(value: &str, why: String) -> String {
-    if why.contains('"') {
-        why
+pub(crate) fn prefix_with_value(value: &str, reason: String) -> String {
+    if reason.contains('"') {
+        reason
     } else {
-        format!("{value:?}: {why}")
+        format!("{value:?}: {reason}")
     }
 }
 
 /// Collects the semantic errors in the settings of a role.
 #[derive(Debug)]
 pub(crate) struct Problems<'a> {
-    pub(crate) given: &'a GivenSettings,
-    list: Vec<String>,
+    pub(crate) sources: &'a SettingSources,
+    messages: Vec<String>,
 }
 
 impl<'a> Problems<'a> {
-    pub(crate) fn new(given: &'a GivenSettings) -> Self {
+    pub(crate) fn new(sources: &'a SettingSources) -> Self {
         Self {
-            given,
-            list: Vec::new(),
+            sources,
+            messages: Vec::new(),
         }
     }
 
-    pub(crate) fn add(&mut self, flag: &str, why: impl fmt::Display) {
-        let line = format!("{}: {why}", self.given.name(flag));
-        if !self.list.contains(&line) {
-            self.list.push(line);
+    pub(crate) fn add(&mut self, flag: &str, reason: impl fmt::Display) {
+        let line = format!("{}: {reason}", self.sources.display_name(flag));
+        if !self.messages.contains(&line) {
+            self.messages.push(line);
         }
     }
 
     /// Fails if any problem was added.
     pub(crate) fn check(self) -> Result<(), ConfigError> {
-        if self.list.is_empty() {
+        if self.messages.is_empty() {
             Ok(())
         } else {
-            Err(ConfigError(self.list))
+            Err(ConfigError(self.messages))
         }
     }
 }
 
 /// Returns the most similar flag, if it is close enough to suggest.
-pub(crate) fn nearest<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
+pub(crate) fn closest_match<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
     let (distance, flag) = flags
         .iter()
         .map(|flag| (strsim::levenshtein(word, flag), flag))

@@ -2,8 +2,11 @@ use svcnet_api::types::CidrList;
 
 use super::*;
 
+fn flag(name: &'static str) -> Arg {
+    Arg::new(name.replace('-', "_")).long(name)
+}
+
 fn command() -> Command {
-    let flag = |name: &'static str| Arg::new(name.replace('-', "_")).long(name);
     Command::new("svcnet").subcommand(
         Command::new("agent").args([
             flag("config"),
@@ -16,70 +19,94 @@ fn command() -> Command {
     )
 }
 
-fn file(text: &str) -> Result<File, ConfigError> {
-    File::parse(Path::new("/etc/x.yaml"), text, &flags_of_all_roles(&command()))
+fn parse_file(text: &str) -> Result<File, ConfigError> {
+    File::parse(Path::new("/etc/x.yaml"), text, &all_role_flags(&command()))
 }
 
-fn parse(file: File, args: &[&str]) -> anyhow::Result<(ArgMatches, GivenSettings)> {
+fn parse(file: File, args: &[&str]) -> anyhow::Result<(ArgMatches, SettingSources)> {
     let args: Vec<OsString> = args.iter().map(OsString::from).collect();
-    let given = GivenSettings::new(&args, Some(file));
-    let matches = given.parse(command(), &args)?;
-    Ok((matches.subcommand().unwrap().1.clone(), given))
+    let sources = SettingSources::new(&args, Some(file));
+    let matches = sources.parse(command(), &args)?;
+    Ok((matches.subcommand().unwrap().1.clone(), sources))
+}
+
+/// Returns the effective `cluster-cidr`, and whether it was set explicitly.
+fn cluster_cidr(file: &File, args: &[&str]) -> (String, bool) {
+    let (matches, sources) = parse(file.clone(), args).unwrap();
+    let value = matches.get_one::<CidrList>("cluster_cidr").unwrap();
+    (value.to_string(), sources.is_set("cluster-cidr"))
+}
+
+fn config_path(args: &[&str]) -> Option<PathBuf> {
+    let args: Vec<OsString> = args.iter().map(OsString::from).collect();
+    find_config_path(&args)
 }
 
 #[test]
 fn a_flag_overrides_the_file_and_the_file_overrides_the_default() {
-    let set = file("cluster-cidr: 10.1.0.0/16\ndisable: [dns, proxy]\n").unwrap();
-    let value = |file: &File, args: &[&str]| {
-        let (matches, given) = parse(file.clone(), args).unwrap();
-        let value = matches.get_one::<CidrList>("cluster_cidr").unwrap();
-        (value.to_string(), given.has("cluster-cidr"))
-    };
-    let agent = ["svcnet", "agent"];
+    let config = parse_file("cluster-cidr: 10.1.0.0/16\ndisable: [dns, proxy]\n").unwrap();
+    let without_flag = ["svcnet", "agent"];
+    let with_flag = ["svcnet", "agent", "--cluster-cidr", "10.2.0.0/16"];
+
     assert_eq!(
-        value(&File::default(), &agent),
+        cluster_cidr(&File::default(), &without_flag),
         ("10.244.0.0/16".to_string(), false)
     );
-    assert_eq!(value(&set, &agent), ("10.1.0.0/16".to_string(), true));
-    let flag = ["svcnet", "agent", "--cluster-cidr", "10.2.0.0/16"];
-    assert_eq!(value(&set, &flag), ("10.2.0.0/16".to_string(), true));
-    let (matches, _) = parse(set, &agent).unwrap();
+    assert_eq!(
+        cluster_cidr(&config, &without_flag),
+        ("10.1.0.0/16".to_string(), true)
+    );
+    assert_eq!(
+        cluster_cidr(&config, &with_flag),
+        ("10.2.0.0/16".to_string(), true)
+    );
+
+    let (matches, _) = parse(config, &without_flag).unwrap();
     assert_eq!(matches.get_one::<String>("disable").unwrap(), "dns,proxy");
 }
 
 #[test]
 fn all_problems_of_a_file_are_reported_with_a_remedy() {
-    let error = file("cluster-cird: 10.1.0.0/16\nnonsense: 1\ndisable: {a: b}\n").unwrap_err();
+    let error = parse_file("cluster-cird: 10.1.0.0/16\nnonsense: 1\ndisable: {a: b}\n").unwrap_err();
     let text = error.to_string();
+
     assert!(text.starts_with("the configuration has 3 problems"), "{text}");
     assert!(text.contains("/etc/x.yaml: unknown key cluster-cird: did you mean cluster-cidr?"));
     assert!(text.contains("/etc/x.yaml: disable: must be one value or a list"));
-    assert!(file("a: [").is_err());
-    assert!(file("cluster-cidr:\n").unwrap().values.is_empty());
-    assert!(file("").is_ok() && file("# nothing\n").is_ok());
+
+    assert!(parse_file("a: [").is_err());
+    assert!(parse_file("cluster-cidr:\n").unwrap().values.is_empty());
+    assert!(parse_file("").is_ok() && parse_file("# nothing\n").is_ok());
 }
 
 #[test]
 fn invalid_values_are_reported_together_by_the_names_that_the_user_gave_them() {
-    let set = file("cluster-cidr: 10.244.0.0/99\n").unwrap();
-    let error = parse(set, &["svcnet", "agent", "--mtu=x"]).unwrap_err();
+    let config = parse_file("cluster-cidr: 10.244.0.0/99\n").unwrap();
+
+    let error = parse(config, &["svcnet", "agent", "--mtu=x"]).unwrap_err();
     let text = error.downcast::<ConfigError>().unwrap().to_string();
     assert!(
         text.contains("/etc/x.yaml: cluster-cidr (--cluster-cidr): \"10.244.0.0/99\" is not"),
         "{text}"
     );
     assert!(text.contains("--mtu: \"x\": invalid digit"), "{text}");
+
     let unknown = parse(File::default(), &["svcnet", "agent", "--nonsense"]).unwrap_err();
     assert!(unknown.is::<clap::Error>());
 }
 
 #[test]
 fn the_file_is_found_before_the_arguments_are_parsed() {
-    let args = |list: &[&str]| config_path_in(&list.iter().map(OsString::from).collect::<Vec<_>>());
-    assert_eq!(args(&["svcnet", "server", "--config", "/a"]), Some("/a".into()));
-    assert_eq!(args(&["svcnet", "server", "--config=/a"]), Some("/a".into()));
     assert_eq!(
-        args(&["svcnet", "pod", "run", "x", "--", "y", "--config", "/a"]),
+        config_path(&["svcnet", "server", "--config", "/a"]),
+        Some("/a".into())
+    );
+    assert_eq!(
+        config_path(&["svcnet", "server", "--config=/a"]),
+        Some("/a".into())
+    );
+    assert_eq!(
+        config_path(&["svcnet", "pod", "run", "x", "--", "y", "--config", "/a"]),
         None
     );
 }
@@ -87,11 +114,13 @@ fn the_file_is_found_before_the_arguments_are_parsed() {
 #[test]
 fn only_the_command_that_writes_a_named_file_may_miss_it() {
     let args = ["svcnet", "agent", "--config", "/nowhere/svcnet.yaml"].map(OsString::from);
-    let read = |named| GivenSettings::read(&args, &command(), named);
-    let refused = read(FileRequirement::MustExist).unwrap_err().to_string();
-    assert!(refused.contains("/nowhere/svcnet.yaml (--config): "), "{refused}");
-    let given = read(FileRequirement::MayBeMissing).unwrap();
-    assert_eq!(given.path(), Path::new("/nowhere/svcnet.yaml"));
+
+    let error = SettingSources::read(&args, &command(), FileRequirement::MustExist).unwrap_err();
+    let text = error.to_string();
+    assert!(text.contains("/nowhere/svcnet.yaml (--config): "), "{text}");
+
+    let sources = SettingSources::read(&args, &command(), FileRequirement::MayBeMissing).unwrap();
+    assert_eq!(sources.path(), Path::new("/nowhere/svcnet.yaml"));
 }
 
 #[test]
@@ -103,23 +132,23 @@ fn all_boolean_flags_accept_the_same_spellings() {
         "take-over",
         "wireguard-relay",
     ] {
-        for (rest, wanted) in [
+        for (suffix, expected) in [
             ("", true),
             ("=false", false),
             (" false", false),
             (" true --mtu 1400", true),
         ] {
-            let line = format!("svcnet server --{flag}{rest}");
+            let line = format!("svcnet server --{flag}{suffix}");
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let given = GivenSettings::new(&args, Some(File::default()));
+            let sources = SettingSources::new(&args, Some(File::default()));
 
-            let matches = given.parse(crate::cli::command(), &args).unwrap();
+            let matches = sources.parse(crate::cli::command(), &args).unwrap();
             let value = matches
                 .subcommand()
                 .unwrap()
                 .1
                 .get_one::<bool>(&flag.replace('-', "_"));
-            assert_eq!(value, Some(&wanted), "{line}");
+            assert_eq!(value, Some(&expected), "{line}");
         }
     }
 }
@@ -129,7 +158,7 @@ fn help_does_not_print_secrets_from_the_file() {
     let token = Arg::new("token").long("token").hide_env_values(true);
     let command = command().mut_subcommand("agent", |agent| agent.arg(token));
     let text = "token: s3cret\nmtu: 1234\n";
-    let file = File::parse(Path::new("/etc/x.yaml"), text, &flags_of_all_roles(&command)).unwrap();
+    let file = File::parse(Path::new("/etc/x.yaml"), text, &all_role_flags(&command)).unwrap();
 
     let mut command = with_settings(command, &file);
     let help = command
@@ -137,27 +166,32 @@ fn help_does_not_print_secrets_from_the_file() {
         .unwrap()
         .render_long_help()
         .to_string();
+
     assert!(help.contains("1234") && !help.contains("s3cret"), "{help}");
 }
 
 #[test]
 fn yaml_errors_address_users() {
     assert_eq!(
-        file("mtu: 1400\nmtu: 1300\n").unwrap_err().to_string(),
+        parse_file("mtu: 1400\nmtu: 1300\n").unwrap_err().to_string(),
         "/etc/x.yaml: line 2: mtu is set twice: remove one, or give several values as a list"
     );
-    let documents = file("mtu: 1400\n---\nmtu: 1300\n").unwrap_err().to_string();
+
+    let documents = parse_file("mtu: 1400\n---\nmtu: 1300\n").unwrap_err().to_string();
     assert!(documents.contains("only single YAML document"), "{documents}");
 }
 
 #[test]
 fn settings_of_k3s_get_their_equivalent() {
     assert_eq!(
-        file("service-cidr: 10.43.0.0/16\n").unwrap_err().to_string(),
+        parse_file("service-cidr: 10.43.0.0/16\n")
+            .unwrap_err()
+            .to_string(),
         "/etc/x.yaml: unknown key service-cidr: this is a setting of k3s; use service-cluster-ip-range"
     );
-    let flag = parse(File::default(), &["svcnet", "agent", "--flannel-backend=host-gw"]);
-    let text = flag.unwrap_err().to_string();
+
+    let result = parse(File::default(), &["svcnet", "agent", "--flannel-backend=host-gw"]);
+    let text = result.unwrap_err().to_string();
     assert!(
         text.contains("use --overlay (vxlan, direct for host-gw"),
         "{text}"

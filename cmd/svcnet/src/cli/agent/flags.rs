@@ -10,10 +10,10 @@ use crate::cli::containerd::ImageFlags;
 use crate::cli::dns::DnsFlags;
 use crate::cli::fast_path::FastPathFlags;
 use crate::cli::ingress_flags::IngressFlags;
-use crate::cli::lan::NameFlags;
+use crate::cli::lan::LanNameFlags;
 use crate::cli::overlay::NetworkFlags;
 use crate::cli::proxy::ProxyFlags;
-use crate::flags::{List, list, list_of};
+use crate::flags::{List, parse_list, parse_list_with};
 use crate::k3s;
 use crate::settings::Problems;
 
@@ -74,7 +74,7 @@ pub(crate) struct AgentFlags {
     /// Roles to disable, comma-separated: overlay, policy, cni, proxy, dns, announcer, ingress; loadbalancer
     /// to run MetalLB, local-storage to run local-path-provisioner
     #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
-          value_parser = |text: &str| list_of(text, role))]
+          value_parser = |text: &str| parse_list_with(text, parse_role))]
     disable: List<AgentRole>,
     #[command(flatten)]
     pub(crate) network: NetworkFlags,
@@ -92,9 +92,9 @@ pub(crate) struct AgentFlags {
           action = clap::ArgAction::Set)]
     pub(super) ingress: Option<bool>,
     #[command(flatten)]
-    pub(crate) serving: IngressFlags,
+    pub(crate) ingress_flags: IngressFlags,
     #[command(flatten)]
-    pub(super) names: NameFlags,
+    pub(super) lan_names: LanNameFlags,
     #[command(flatten)]
     pub(super) runtimes: RuntimeFlags,
     // Only `svcnet containerd` uses these. They are here so that `svcnet config set` stores them.
@@ -102,7 +102,7 @@ pub(crate) struct AgentFlags {
     images: ImageFlags,
     /// Run this node's pods as sandboxed processes of this lab; set by `svcnet lab up`, and empty if a
     /// kubelet runs them
-    #[arg(long, value_name = "LAB", default_value = "", hide = true, value_parser = list::<LabName>)]
+    #[arg(long, value_name = "LAB", default_value = "", hide = true, value_parser = parse_list::<LabName>)]
     lab_pods: List<LabName>,
 }
 
@@ -121,12 +121,12 @@ pub(super) struct RuntimeFlags {
     pub(super) cri_socket: Option<PathBuf>,
 }
 
-fn role(name: &str) -> anyhow::Result<AgentRole> {
-    let known = AgentRole::ON_NODES
+fn parse_role(name: &str) -> anyhow::Result<AgentRole> {
+    let found = AgentRole::ON_NODES
         .into_iter()
         .chain([AgentRole::LoadBalancer, AgentRole::LocalStorage])
         .find(|role| role.name() == name);
-    if let Some(role) = known {
+    if let Some(role) = found {
         return Ok(role);
     }
 

@@ -19,7 +19,7 @@ pub(super) use self::flags::{AgentFlags, AgentRole, ProcessKind};
 pub(super) use self::roles::Agent;
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags};
 use crate::process::{self, Process};
-use crate::settings::{GivenSettings, Problems};
+use crate::settings::{Problems, SettingSources};
 
 pub(super) const OPS_PORT: u16 = 10249;
 
@@ -72,14 +72,14 @@ pub(crate) struct Args {
     ops: OpsFlags,
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut problems = Problems::new(given);
+pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    let mut problems = Problems::new(sources);
     let dirs = &args.process.dirs;
     let kubeconfig = args.api.path(dirs);
 
     let name = args.node.name.name(&mut problems);
     let token = args.token(kubeconfig.exists(), &mut problems);
-    let ignored = args.agent.check_build(ProcessKind::Agent, &mut problems);
+    let build_warning = args.agent.check_build(ProcessKind::Agent, &mut problems);
     args.cluster.check(&mut problems);
     args.require_server(&kubeconfig, &mut problems);
     problems.check()?;
@@ -100,25 +100,25 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
-        super::build::warn(ignored);
+        super::build::warn(build_warning);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
 
         let mut underlay = args.underlay(&membership);
         let mut ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
         let member = svcnet_join::establish(&membership, ips.primary(), &process.start).await?;
         if let Some((id, reach)) = member.as_ref().and_then(|member| member.unneeded_token.as_ref())
-            && let Some(leftover) = forget_token(given, id, reach.as_ref())
+            && let Some(leftover) = remove_join_token(sources, id, reach.as_ref())
         {
             process.start.tell(leftover);
         }
 
-        let cluster = args.cluster_of(given, member.as_ref())?;
+        let cluster = args.cluster_settings(sources, member.as_ref())?;
         let start = NodeStart {
             server: Some(membership.server.as_deref().unwrap_or_default()),
             has_overlay: args.agent.runs(AgentRole::Overlay),
             has_run: dirs.cache().exists(),
         };
-        cluster.check_on_host(given, start)?;
+        cluster.check_on_host(sources, start)?;
         let ctx = process
             .context(
                 &membership.kubeconfig,
@@ -129,8 +129,8 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             .await?;
         if manages_kubeconfig && (member.is_some() || membership.facts.exists()) {
             let kubeconfig = membership.kubeconfig.clone();
-            let renewing = renew::keep(ctx.client.clone(), kubeconfig, name.clone(), ctx.shutdown.clone());
-            process.spawn("certificate", renewing);
+            let renewal = renew::keep(ctx.client.clone(), kubeconfig, name.clone(), ctx.shutdown.clone());
+            process.spawn("certificate", renewal);
         }
         if underlay.is_open() && member.is_some_and(|member| member.is_new) {
             ips = choose_address(process, &ctx, &membership, ips, &mut underlay).await?;
@@ -141,7 +141,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             cluster: &cluster,
             ips,
             underlay: &underlay,
-            ranges_of: RangesOf::OtherServer,
+            range_source: RangesOf::OtherServer,
             registers_node: args.register_node.unwrap_or(manages_kubeconfig),
             kubeconfig: &membership.kubeconfig,
             joined_kubeconfig: if manages_kubeconfig {
@@ -181,24 +181,32 @@ async fn choose_address(
 }
 
 /// Removes the join token from the configuration file once the node has joined.
-fn forget_token(given: &GivenSettings, id: &str, reach: Option<&TokenReach>) -> Option<LeftoverToken> {
-    let flag = if given.has("token") { "token" } else { "token-file" };
-    let in_effect = if given.has(flag) {
-        Some(given.name(flag))
+fn remove_join_token(
+    sources: &SettingSources,
+    id: &str,
+    reach: Option<&TokenReach>,
+) -> Option<LeftoverToken> {
+    let flag = if sources.is_set("token") {
+        "token"
+    } else {
+        "token-file"
+    };
+    let effective_setting = if sources.is_set(flag) {
+        Some(sources.display_name(flag))
     } else {
         None
     };
 
     let settings = TokenSettings {
-        file: given.file_with("token"),
-        in_effect: in_effect.as_deref(),
-        is_in_file: flag == "token" && given.is_from_file(flag),
+        file: sources.file_containing("token"),
+        in_effect: effective_setting.as_deref(),
+        is_in_file: flag == "token" && sources.is_from_file(flag),
     };
     remove_token(settings, id, reach)
 }
 
 /// Returns a hint if the environment has the variables of k3s.
-fn hint_for_k3s() -> &'static str {
+fn k3s_env_hint() -> &'static str {
     let has_variables = ["K3S_URL", "K3S_TOKEN", "K3S_TOKEN_FILE"]
         .into_iter()
         .any(|name| std::env::var_os(name).is_some());
@@ -221,7 +229,7 @@ impl Args {
         }
 
         if let Some(path) = &self.api.kubeconfig {
-            super::start_check::kubeconfig_file(path, problems);
+            super::start_check::check_kubeconfig(path, problems);
             return;
         }
 
@@ -249,23 +257,24 @@ impl Args {
                 "an agent needs --server and --token-file to join (the server prints the commands when it \
                  starts), or --kubeconfig; {} does not exist{}",
                 kubeconfig.display(),
-                hint_for_k3s()
+                k3s_env_hint()
             ),
         );
     }
 
     /// Returns the cluster's settings: local ones take precedence over those that the server reported.
-    fn cluster_of(&self, given: &GivenSettings, member: Option<&Member>) -> anyhow::Result<Cluster> {
+    fn cluster_settings(&self, sources: &SettingSources, member: Option<&Member>) -> anyhow::Result<Cluster> {
         let mut cluster = self.cluster.clone();
         let Some(member) = member else {
             return Ok(cluster);
         };
 
-        cluster.adopt(given, &member.facts)?;
+        cluster.apply_server_defaults(sources, &member.facts)?;
         let reported = member.facts.cluster_cidr.parse();
-        cluster.range_known = self.api.kubeconfig.is_none() && reported.as_ref() == Ok(&cluster.cluster_cidr);
+        cluster.is_cidr_verified =
+            self.api.kubeconfig.is_none() && reported.as_ref() == Ok(&cluster.cluster_cidr);
 
-        let mut problems = Problems::new(given);
+        let mut problems = Problems::new(sources);
         cluster.check(&mut problems);
         problems.check()?;
 

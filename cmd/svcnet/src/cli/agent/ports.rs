@@ -61,7 +61,7 @@ impl Agent<'_> {
             ));
         }
 
-        if flags.names.lan_zone.is_some() {
+        if flags.lan_names.lan_zone.is_some() {
             claims.extend([Tcp, Udp].map(|protocol| Claim::own("LAN zone", Port(LAN_ZONE_PORT, protocol))));
         }
 

@@ -45,7 +45,7 @@ pub(crate) struct Agent<'a> {
     pub(crate) ips: NodeIps,
     /// How to select the underlay interface. It has an address only if `--node-ip` was given.
     pub(crate) underlay: &'a Choice,
-    pub(crate) ranges_of: RangesOf,
+    pub(crate) range_source: RangesOf,
     /// Whether the agent registers the Node; false where a kubelet does.
     pub(crate) registers_node: bool,
     pub(crate) kubeconfig: &'a Path,
@@ -75,7 +75,7 @@ impl Agent<'_> {
     }
 
     /// The cheapest watch that includes this node's Pods; `None` if the agent may lack the permission.
-    pub(crate) fn own_pods(&self, ctx: &Context) -> Option<Scope> {
+    pub(crate) fn local_pod_scope(&self, ctx: &Context) -> Option<Scope> {
         if self.watches_pods() {
             Some(Scope::default())
         } else if self.registers_node || self.joined_kubeconfig.is_some() {
@@ -99,14 +99,14 @@ impl Agent<'_> {
         process.spawn("roles", RolesNote::new(ctx, &self.roles()).run());
         self.start_volumes(process, ctx);
         process.spawn("host-addresses", HostAddresses::new(ctx, cluster.dns()).run());
-        if self.joined_kubeconfig.is_some() || self.ranges_of == RangesOf::ThisServer {
+        if self.joined_kubeconfig.is_some() || self.range_source == RangesOf::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
         }
 
         if flags.runs(AgentRole::Overlay) {
-            let gateways = gateways_stay_reachable(cluster.ranges(), self.ranges_of, ctx.shutdown.clone());
+            let gateways = gateways_stay_reachable(cluster.ranges(), self.range_source, ctx.shutdown.clone());
             process.spawn("gateways", gateways);
-            let is_server = self.ranges_of == RangesOf::ThisServer;
+            let is_server = self.range_source == RangesOf::ThisServer;
             let wireguard = flags.network.wireguard(cluster, self.kubeconfig, is_server);
             overlay::start(process, ctx, cluster, &flags.network, self.underlay, wireguard)?;
         }
@@ -143,7 +143,7 @@ impl Agent<'_> {
         } else {
             None
         };
-        flags.names.start(process, ctx, announced);
+        flags.lan_names.start(process, ctx, announced);
 
         if self.serves_ingress() {
             build::start_ingress(self, process, ctx, evaluator, arbiter)?;
@@ -170,13 +170,13 @@ impl Agent<'_> {
             }
         }
 
-        if self.ranges_of == RangesOf::ThisServer {
+        if self.range_source == RangesOf::ThisServer {
             roles.push(ROLE_SERVER);
         }
-        if flags.names.lan_zone.is_some() {
+        if flags.lan_names.lan_zone.is_some() {
             roles.push(ROLE_LAN_ZONE);
         }
-        if flags.names.mdns {
+        if flags.lan_names.mdns {
             roles.push(ROLE_MDNS);
         }
         if self.registers_node && flags.lab().is_none() {
@@ -188,7 +188,7 @@ impl Agent<'_> {
 
     fn start_volumes(&self, process: &mut Process, ctx: &Context) {
         let mut volumes = VolumeDirectories::new(ctx);
-        if let Some(scope) = self.own_pods(ctx) {
+        if let Some(scope) = self.local_pod_scope(ctx) {
             volumes = volumes.watching(scope);
         }
         if self.flags.lab().is_some() {
@@ -207,12 +207,12 @@ impl Agent<'_> {
         // A detected address may change: then the announcer follows the Node object.
         let is_fixed = !self.registers_node || self.underlay.address.is_some();
         let node_ips = if is_fixed { Some(self.ips) } else { None };
-        let (moved, announced) = announcer::start(process, ctx, &self.flags.announcer, node_ips)?;
+        let (moved_nodes, announced) = announcer::start(process, ctx, &self.flags.announcer, node_ips)?;
 
         if let Some(kubeconfig) = self.joined_kubeconfig {
             let client = ctx.client.clone();
             let kubeconfig = kubeconfig.to_path_buf();
-            process.restart_after(async move { follow_servers(&client, &kubeconfig, moved).await });
+            process.restart_after(async move { follow_servers(&client, &kubeconfig, moved_nodes).await });
         }
 
         Ok(announced)
@@ -315,7 +315,7 @@ impl Agent<'_> {
             relays: self.flags.runs(AgentRole::Cni) && self.flags.runs(AgentRole::Overlay),
         };
         let mut role = PolicyRole::new(&config, ctx)?;
-        if self.cluster.range_known {
+        if self.cluster.is_cidr_verified {
             role = role.with_known_range(self.cluster.cluster_cidr.clone());
         }
 
@@ -413,7 +413,7 @@ impl Agent<'_> {
         };
 
         let mut prober = Prober::new(config, ctx);
-        if cluster.range_known {
+        if cluster.is_cidr_verified {
             prober = prober.with_known_range(cluster.cluster_cidr.clone());
         }
         if flags.network.overlay == Mode::Wireguard {

@@ -26,7 +26,7 @@ use crate::cli::ingress_flags::IngressFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::cli::{connectivity, container, ingress, lab, manifest, pod, pod_logs, ui};
 use crate::process::Process;
-use crate::settings::GivenSettings;
+use crate::settings::SettingSources;
 
 pub(in crate::cli) fn add_workloads(options: &mut Options, storage_path: Option<String>) {
     options.tasks.push(Arc::new(move |ctx: &Context| {
@@ -49,12 +49,12 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(in crate::cli) fn run(self, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+    pub(in crate::cli) fn run(self, sources: &SettingSources) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Ingress(args) => ingress::run(&args, given),
+            Self::Ingress(args) => ingress::run(&args, sources),
             Self::Pod(command) => pod::run(command).map(|()| ExitCode::SUCCESS),
             Self::Lab(args) => lab::run(args),
-            Self::Manifest(args) => manifest::run(&args, given).map(|()| ExitCode::SUCCESS),
+            Self::Manifest(args) => manifest::run(&args, sources).map(|()| ExitCode::SUCCESS),
             Self::Ui(args) => ui::run(&args).map(|()| ExitCode::SUCCESS),
             Self::Test(args) => connectivity::run(&args),
         }
@@ -71,18 +71,18 @@ impl Command {
 
 /// Runs a helper process of a lab, if the arguments select one.
 pub(crate) fn run_helper(args: &[OsString]) -> Option<ExitCode> {
-    if let Some(directory) = container::supervised(args) {
+    if let Some(directory) = container::supervised_directory(args) {
         return Some(container::supervise(directory));
     }
 
     // A lab runs hundreds of these, and parsing the command line with clap would double their memory.
     if args.get(1)? == "stand-in" {
-        let words: Vec<String> = args
+        let arguments: Vec<String> = args
             .iter()
             .skip(2)
             .map(|arg| arg.to_string_lossy().into_owned())
             .collect();
-        return Some(svcnet_lab_kubelet::images::stand_in::main(&words));
+        return Some(svcnet_lab_kubelet::images::stand_in::main(&arguments));
     }
 
     None
@@ -121,7 +121,7 @@ pub(in crate::cli) fn start_ingress(
     policy: Option<Evaluator>,
     arbiter: svcnet_ports::Arbiter,
 ) -> anyhow::Result<()> {
-    let flags = &agent.flags.serving;
+    let flags = &agent.flags.ingress_flags;
     ingress::start(
         process,
         ctx,
@@ -177,7 +177,7 @@ pub(in crate::cli) fn start_lab_pods(agent: &Agent<'_>, process: &mut Process, c
 
 /// Cleans up abandoned Pods of `svcnet pod run`, and adds the handlers for their logs and for `svcnet test`.
 pub(in crate::cli) fn serve_process_pods(agent: &Agent<'_>, process: &mut Process, ctx: &Context) {
-    if let Some(scope) = agent.own_pods(ctx) {
+    if let Some(scope) = agent.local_pod_scope(ctx) {
         process.spawn(
             "process-pods",
             svcnet_lab::pod::AbandonedPods::new(ctx, scope).run(),
@@ -222,8 +222,8 @@ pub(in crate::cli) fn serve_dashboard_data(process: &Process) {
 }
 
 /// Runs `svcnet status --watch`.
-pub(in crate::cli) fn watch_status(from: &InspectFlags, output: Output) -> anyhow::Result<()> {
-    from.require_cluster()?;
+pub(in crate::cli) fn watch_status(inspect: &InspectFlags, output: Output) -> anyhow::Result<()> {
+    inspect.require_cluster()?;
 
     let format = match output {
         Output::Text => WatchFormat::Text,
@@ -231,7 +231,7 @@ pub(in crate::cli) fn watch_status(from: &InspectFlags, output: Output) -> anyho
     };
 
     block_on(async {
-        let (agents, _) = from.agents().await?;
+        let (agents, _) = inspect.agents().await?;
         svcnet_ui::watch(agents.client().clone(), format).await
     })
 }
@@ -263,11 +263,11 @@ pub(in crate::cli) fn no_cluster_message() -> String {
             .to_string();
     };
 
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
     // A browser cannot reach the loopback interface of a lab's node.
-    let command = match words.first() {
+    let command = match arguments.first() {
         Some(command) if command == "ui" => format!("ui{}", lab.option()),
-        _ => format!("exec{} n1 -- svcnet {}", lab.option(), words.join(" ")),
+        _ => format!("exec{} n1 -- svcnet {}", lab.option(), arguments.join(" ")),
     };
     format!("svcnet is not running on this host. There is a lab: svcnet lab {command}")
 }

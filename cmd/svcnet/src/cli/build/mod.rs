@@ -20,7 +20,7 @@ pub(crate) const IS_FULL: bool = cfg!(feature = "full");
 pub(crate) const NAME: &str = if IS_FULL { "full" } else { "core" };
 
 /// The settings of `server` and `agent` that have no effect in this build.
-pub(super) const MISSING_SETTINGS: &[&str] = if IS_FULL {
+pub(super) const UNSUPPORTED_SETTINGS: &[&str] = if IS_FULL {
     &[]
 } else {
     &[
@@ -39,19 +39,19 @@ pub(super) const MISSING_SETTINGS: &[&str] = if IS_FULL {
     ]
 };
 
-fn missing(what: &str) -> String {
+fn needs_full_build(feature: &str) -> String {
     format!(
-        "{what} is not part of the core build of svcnet; install the full build (./install.sh server --full, or \
+        "{feature} is not part of the core build of svcnet; install the full build (./install.sh server --full, or \
          agent --full)"
     )
 }
 
-/// Fails in the core build. `what` names a command, role or flag.
-pub(super) fn require_full(what: &str) -> Result<(), ConfigError> {
+/// Fails in the core build. `feature` names a command, role or flag.
+pub(super) fn require_full(feature: &str) -> Result<(), ConfigError> {
     if IS_FULL {
         Ok(())
     } else {
-        Err(ConfigError(vec![missing(what)]))
+        Err(ConfigError(vec![needs_full_build(feature)]))
     }
 }
 
@@ -59,14 +59,14 @@ pub(super) fn require_full(what: &str) -> Result<(), ConfigError> {
 /// other build, so they only produce the returned warning.
 pub(super) fn check_settings(is_used: impl Fn(&str) -> bool, problems: &mut Problems<'_>) -> Option<String> {
     let mut ignored = Vec::new();
-    for &setting in MISSING_SETTINGS {
+    for &setting in UNSUPPORTED_SETTINGS {
         if !is_used(setting) {
             continue;
         }
 
-        if problems.given.is_flag(setting) {
-            problems.add(setting, missing("this flag"));
-        } else if problems.given.has(setting) {
+        if problems.sources.is_flag(setting) {
+            problems.add(setting, needs_full_build("this flag"));
+        } else if problems.sources.is_set(setting) {
             ignored.push(setting);
         }
     }

@@ -15,12 +15,12 @@ use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::Context;
 use svcnet_why::gather::ClientHost;
 
-use super::{missing, require_full};
+use super::{needs_full_build, require_full};
 use crate::cli::agent::Agent;
 use crate::cli::ingress_flags::IngressFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::process::Process;
-use crate::settings::{ConfigError, GivenSettings};
+use crate::settings::{ConfigError, SettingSources};
 
 pub(crate) type LabName = String;
 
@@ -46,7 +46,7 @@ pub(crate) struct AnyArgs {
 }
 
 impl Command {
-    pub(in crate::cli) fn run(self, _: &GivenSettings) -> anyhow::Result<ExitCode> {
+    pub(in crate::cli) fn run(self, _: &SettingSources) -> anyhow::Result<ExitCode> {
         let name = match self {
             Self::Ingress(_) => "ingress",
             Self::Pod(_) => "pod",
@@ -55,7 +55,7 @@ impl Command {
             Self::Ui(_) => "ui",
             Self::Test(_) => "test",
         };
-        Err(ConfigError(vec![missing(&format!("`svcnet {name}`"))]).into())
+        Err(ConfigError(vec![needs_full_build(&format!("`svcnet {name}`"))]).into())
     }
 
     pub(in crate::cli) fn exits_on_broken_pipe(&self) -> bool {
@@ -69,14 +69,16 @@ pub(crate) fn run_helper(_: &[OsString]) -> Option<ExitCode> {
 
 /// Makes the API server report what this build lacks.
 pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
-    server.with_page(no_dashboard).with_kind_warning(no_controller)
+    server
+        .with_page(dashboard_not_found)
+        .with_kind_warning(missing_controller_warning)
 }
 
-fn no_dashboard(_: kube::Client, _: String, _: Request) -> BoxFuture<'static, Response> {
-    Box::pin(async { (StatusCode::NOT_FOUND, missing("the dashboard")).into_response() })
+fn dashboard_not_found(_: kube::Client, _: String, _: Request) -> BoxFuture<'static, Response> {
+    Box::pin(async { (StatusCode::NOT_FOUND, needs_full_build("the dashboard")).into_response() })
 }
 
-fn no_controller(kind: &Kind) -> Option<String> {
+fn missing_controller_warning(kind: &Kind) -> Option<String> {
     let is_unhandled = matches!(
         (kind.group, kind.plural),
         (
@@ -155,7 +157,7 @@ mod tests {
             let cli = Cli::from_arg_matches(&command().try_get_matches_from(words).unwrap()).unwrap();
             let error = cli
                 .command
-                .run(&GivenSettings::default())
+                .run(&SettingSources::default())
                 .unwrap_err()
                 .to_string();
 
@@ -169,7 +171,7 @@ mod tests {
 
     #[test]
     fn only_kinds_without_a_controller_get_a_warning() {
-        for (version, kind, is_warned) in [
+        for (version, kind, has_warning) in [
             ("apps/v1", "Deployment", true),
             ("batch/v1", "Job", true),
             ("networking.k8s.io/v1", "Ingress", true),
@@ -179,8 +181,8 @@ mod tests {
             ("v1", "Pod", false),
         ] {
             assert_eq!(
-                no_controller(by_kind(version, kind).unwrap()).is_some(),
-                is_warned,
+                missing_controller_warning(by_kind(version, kind).unwrap()).is_some(),
+                has_warning,
                 "{kind}"
             );
         }

@@ -330,7 +330,7 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    fn parsed(line: &str) -> Args {
+    fn parse_args(line: &str) -> Args {
         let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         match cli.command {
             crate::cli::Command::Full(crate::cli::build::Command::Lab(args)) => args,
@@ -347,19 +347,22 @@ mod tests {
             "svcnet lab exec web1 --name tour -- curl -s http://nginx/",
             "svcnet lab --name tour exec -it web1 curl -s http://nginx/",
         ] {
-            let args = parsed(line);
+            let args = parse_args(line);
             assert_eq!(
                 args.lab.map(|lab| lab.to_string()).as_deref(),
                 Some("tour"),
                 "{line}"
             );
+
             let Command::Exec(exec) = args.command else {
                 panic!("{line}");
             };
             assert_eq!(exec.command, ["curl", "-s", "http://nginx/"], "{line}");
         }
+
         // Flags after the command belong to it.
-        let Command::Exec(exec) = parsed("svcnet lab exec n1 kubectl get pods --name x -i").command else {
+        let Command::Exec(exec) = parse_args("svcnet lab exec n1 kubectl get pods --name x -i").command
+        else {
             panic!("not exec");
         };
         assert_eq!(exec.command, ["kubectl", "get", "pods", "--name", "x", "-i"]);

@@ -22,15 +22,17 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
 
     match command {
         ImageCommand::Add { image, command } => {
-            let here = std::env::current_dir().context("find the current directory")?;
-            let own = OwnImage::of(&image, &command, &here)?;
-            let shown = own.command.join(" ");
-            images.add(own);
+            let current_dir = std::env::current_dir().context("find the current directory")?;
+            let entry = OwnImage::of(&image, &command, &current_dir)?;
+            let command_line = entry.command.join(" ");
+
+            images.add(entry);
             images.write(&path)?;
-            println!("pods run {shown} in place of {image}");
+            println!("pods run {command_line} in place of {image}");
+
             replace_pods(&dir, &image)?;
         }
-        ImageCommand::List => print(lab, &images),
+        ImageCommand::List => print_images(lab, &images),
         ImageCommand::Rm { image } => {
             if !images.remove(&image) {
                 bail!(
@@ -38,8 +40,10 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
                     lab.option()
                 );
             }
+
             images.write(&path)?;
             println!("removed {image}");
+
             replace_pods(&dir, &image)?;
         }
     }
@@ -47,10 +51,10 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print(lab: &LabName, images: &OwnImages) {
+fn print_images(lab: &LabName, images: &OwnImages) {
     let mut rows = vec![["IMAGE", "PROGRAM"].map(str::to_string)];
-    for own in images.iter() {
-        rows.push([own.image.clone(), own.command.join(" ")]);
+    for entry in images.iter() {
+        rows.push([entry.image.clone(), entry.command.join(" ")]);
     }
 
     if rows.len() == 1 {
@@ -65,13 +69,16 @@ fn print(lab: &LabName, images: &OwnImages) {
 
 /// Deletes the pods with this image that a controller recreates, and lists the others.
 fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
-    let wanted: Reference = image.parse()?;
+    let reference: Reference = image.parse()?;
     let pods: Value = up::request_on_server(dir, "GET", "/api/v1/pods")?;
 
     let mut replaced = Vec::new();
-    let mut kept = BTreeSet::new();
+    let mut unmanaged = BTreeSet::new();
     for pod in pods.list("items").iter().filter_map(ListedPod::parse) {
-        let uses_image = pod.images.into_iter().any(|image| image_matches(image, &wanted));
+        let uses_image = pod
+            .images
+            .into_iter()
+            .any(|image| image_matches(image, &reference));
         if !uses_image || pod.is_terminating {
             continue;
         }
@@ -82,7 +89,7 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
             up::request_on_server::<Value>(dir, "DELETE", &path)?;
             replaced.push(name);
         } else {
-            kept.insert(format!("{namespace}/{name}"));
+            unmanaged.insert(format!("{namespace}/{name}"));
         }
     }
 
@@ -90,7 +97,7 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
         println!("replacing the pods that use it: {}", replaced.join(", "));
     }
 
-    for pod in kept {
+    for pod in unmanaged {
         println!("recreate pod {pod} to use the new image");
     }
     Ok(())
@@ -124,8 +131,8 @@ impl<'a> ListedPod<'a> {
 }
 
 /// A reference without a tag matches all tags.
-fn image_matches(image: Reference, wanted: &Reference) -> bool {
-    if image == *wanted {
+fn image_matches(image: Reference, reference: &Reference) -> bool {
+    if image == *reference {
         return true;
     }
 
@@ -134,5 +141,5 @@ fn image_matches(image: Reference, wanted: &Reference) -> bool {
         digest: None,
         ..image
     };
-    wanted.tag.is_none() && untagged == *wanted
+    reference.tag.is_none() && untagged == *reference
 }

@@ -31,7 +31,7 @@ pub(super) fn print(lab: &LabName, args: &LogsArgs) -> anyhow::Result<()> {
     let mut file = std::fs::File::open(&path).with_context(|| format!("lab {lab} has no {}", args.member))?;
     let mut out = io::stdout().lock();
     let mut offset = match args.tail {
-        Some(lines) => start_of_last(&std::fs::read(&path)?, lines),
+        Some(lines) => tail_offset(&std::fs::read(&path)?, lines),
         None => 0,
     };
 
@@ -50,7 +50,7 @@ pub(super) fn print(lab: &LabName, args: &LogsArgs) -> anyhow::Result<()> {
 }
 
 /// The offset of the last lines.
-fn start_of_last(text: &[u8], lines: usize) -> u64 {
+fn tail_offset(text: &[u8], lines: usize) -> u64 {
     let body = text.strip_suffix(b"\n").unwrap_or(text);
     let start = match lines.checked_sub(1) {
         None => text.len(),
@@ -71,15 +71,15 @@ mod tests {
 
     #[test]
     fn the_last_lines_of_a_log() {
-        for (text, lines, last) in [
+        for (text, lines, expected) in [
             ("1\n2\n3\n", 2, "2\n3\n"),
             ("1\n2\n3", 1, "3"),
             ("1\n2\n", 9, "1\n2\n"),
             ("1\n2\n", 0, ""),
             ("", 3, ""),
         ] {
-            let start = usize::try_from(start_of_last(text.as_bytes(), lines)).unwrap();
-            assert_eq!(&text[start..], last, "{lines} of {text:?}");
+            let start = usize::try_from(tail_offset(text.as_bytes(), lines)).unwrap();
+            assert_eq!(&text[start..], expected, "{lines} of {text:?}");
         }
     }
 }

@@ -28,19 +28,19 @@ use self::args::{
 };
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let chosen = match &args.command {
+    let requested = match &args.command {
         Command::Up(UpArgs { name, .. })
         | Command::Down { name, .. }
         | Command::List(ListArgs { name, .. }) => name.clone(),
         _ => None,
     };
-    let chosen = match (chosen, args.lab) {
+    let requested = match (requested, args.lab) {
         (Some(name), Some(lab)) if name != lab => {
             bail!("conflicting lab names: {name}, and --lab {lab}")
         }
         (name, lab) => name.or(lab),
     };
-    let name = match &chosen {
+    let name = match &requested {
         Some(name) => name.clone(),
         None => default_lab().parse().context(LAB_VARIABLE)?,
     };
@@ -50,17 +50,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 
     match args.command {
-        Command::Up(args) => return bring_up(name, args),
+        Command::Up(args) => return create_lab(name, args),
         Command::Down { all: true, .. } => {
-            if let Some(name) = chosen {
+            if let Some(name) = requested {
                 bail!("conflicting flags: --all, and --lab {name}");
             }
             for lab in state::labs() {
-                take_down(&lab)?;
+                remove_lab(&lab)?;
             }
         }
-        Command::Down { .. } => take_down(&name)?,
-        Command::List(args) => print_list(args.output, chosen.as_ref())?,
+        Command::Down { .. } => remove_lab(&name)?,
+        Command::List(args) => print_list(args.output, requested.as_ref())?,
         Command::Exec(args) => match exec::exec(&name, &args.member, &args.command)? {},
         Command::Pod(PodCommand::Run(args)) => run_pod(&name, args)?,
         Command::Pod(PodCommand::Rm { pod }) => {
@@ -84,7 +84,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn take_down(name: &LabName) -> anyhow::Result<()> {
+fn remove_lab(name: &LabName) -> anyhow::Result<()> {
     match down::down(name)? {
         Some(removed) => println!(
             "removed lab \"{name}\": {} processes, {} network namespaces",
@@ -95,7 +95,7 @@ fn take_down(name: &LabName) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
+fn create_lab(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
     let server_args = [args.agent_arg.clone(), args.server_arg].concat();
     let options = UpOptions {
         name: name.clone(),
@@ -130,26 +130,29 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
     }
     interrupt::catch().context("catch signals")?;
 
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let is_terminal = io::stderr().is_terminal();
     let outcome = up::up(options, &|step: Progress| {
         // Scripts only need the result.
         if is_terminal || matches!(step, Progress::Waiting(_)) {
-            print_to_stderr(format_args!("{:6.3} s  {step}", begun.elapsed().as_secs_f64()));
+            print_to_stderr(format_args!(
+                "{:6.3} s  {step}",
+                started_at.elapsed().as_secs_f64()
+            ));
         }
     });
 
     match outcome {
         Ok(Outcome::Made) => println!(
             "lab \"{name}\" is up after {:.2} s",
-            begun.elapsed().as_secs_f64()
+            started_at.elapsed().as_secs_f64()
         ),
         Ok(Outcome::WasUp) => println!("lab \"{name}\" is already up"),
         Err(error) => {
             let Some(Interrupted(signal)) = error.downcast_ref() else {
                 return Err(error);
             };
-            let rest = if keep {
+            let state = if keep {
                 format!(
                     "lab {name} is incomplete: `svcnet lab down{}` removes it",
                     name.option()
@@ -157,7 +160,7 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
             } else {
                 format!("removed lab \"{name}\"")
             };
-            print_to_stderr(format_args!("svcnet: interrupted: {rest}"));
+            print_to_stderr(format_args!("svcnet: interrupted: {state}"));
             // The shell's convention for a program that was terminated by a signal.
             return Ok(ExitCode::from(128 + u8::try_from(*signal as i32)?));
         }
@@ -333,13 +336,13 @@ fn run_node(lab: &LabName, command: NodeCommand) -> anyhow::Result<()> {
                 StopSignal::Term => Signal::SIGTERM,
                 StopSignal::Kill => Signal::SIGKILL,
             };
-            let extent = if keep_pods {
+            let scope = if keep_pods {
                 StopScope::Agent
             } else {
                 StopScope::Machine
             };
 
-            node::stop(lab, node, signal, extent)?;
+            node::stop(lab, node, signal, scope)?;
             println!("{node} is stopped");
         }
         NodeCommand::Start {
@@ -367,6 +370,7 @@ fn run_node(lab: &LabName, command: NodeCommand) -> anyhow::Result<()> {
                 println!("{node} is ready");
             }
         }
+
         NodeCommand::Restart { node } => {
             node::stop(lab, node, Signal::SIGTERM, StopScope::Machine)?;
             node::start(lab, node, &[], true)?;
