@@ -1,4 +1,4 @@
-// The browser's copy of the dashboard state (src/picture.rs), and the stream that updates it.
+// The browser's copy of the dashboard state (src/view_model.rs), and the stream that updates it.
 
 const TABLES =
   "services entrances traffic responses flows gaps nodes agents problems features notices policies".split(" ");

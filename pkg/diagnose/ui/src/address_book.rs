@@ -81,10 +81,10 @@ impl AddressBook {
     }
 
     fn add_nodes(&mut self, cluster: &Cluster) {
-        for found in &cluster.nodes {
-            let name = found.metadata.name.clone().unwrap_or_default();
-            let mut addresses: Vec<IpAddr> = node::addresses(found).collect();
-            for cidr in node::pod_cidrs(found) {
+        for object in &cluster.nodes {
+            let name = object.metadata.name.clone().unwrap_or_default();
+            let mut addresses: Vec<IpAddr> = node::addresses(object).collect();
+            for cidr in node::pod_cidrs(object) {
                 // The addresses of the overlay's device, the pods' gateway, the relays and the agent.
                 addresses.extend([cidr.net().network(), cidr.gateway()]);
                 if let Some(relay) = cidr.relay() {
@@ -108,30 +108,30 @@ impl AddressBook {
     }
 
     fn add_pods(&mut self, cluster: &Cluster) {
-        for found in &cluster.pods {
-            if pod::is_on_host_network(found) || pod::has_finished(found) {
+        for object in &cluster.pods {
+            if pod::is_on_host_network(object) || pod::has_finished(object) {
                 continue;
             }
 
-            let key = ObjectKey::of(&found.metadata);
+            let key = ObjectKey::of(&object.metadata);
             let owner = Owner {
-                peer: Peer::new(PeerKind::Workload, &key.namespace, workload_name(found)),
-                node: pod::node_name(found).unwrap_or_default().to_string(),
+                peer: Peer::new(PeerKind::Workload, &key.namespace, workload_name(object)),
+                node: pod::node_name(object).unwrap_or_default().to_string(),
                 source: key.to_string(),
             };
-            for address in pod::addresses(found) {
+            for address in pod::addresses(object) {
                 self.owners.insert(address, owner.clone());
             }
         }
     }
 
     fn add_services(&mut self, cluster: &Cluster) {
-        for found in &cluster.services {
-            let key = ObjectKey::of(&found.metadata);
-            for port in service::ports(found) {
-                let addresses = service::cluster_ips(found)
-                    .chain(published_addresses(found))
-                    .chain(service::external_ips(found));
+        for object in &cluster.services {
+            let key = ObjectKey::of(&object.metadata);
+            for port in service::ports(object) {
+                let addresses = service::cluster_ips(object)
+                    .chain(published_addresses(object))
+                    .chain(service::external_ips(object));
                 for address in addresses {
                     let frontend = Frontend::Address(SocketAddr::new(address, port.number), port.protocol);
                     self.services.insert(frontend, key.clone());
@@ -182,16 +182,16 @@ impl AddressBook {
         }
     }
 
-    /// Returns the owner of an address, or `None` if it is external. `here` is the node that observed it.
-    pub(crate) fn owner(&self, address: IpAddr, here: &str) -> Option<Owner> {
+    /// Returns the owner of an address, or `None` if it is external. `local_node` is the node that observed it.
+    pub(crate) fn owner(&self, address: IpAddr, local_node: &str) -> Option<Owner> {
         if let Some(owner) = self.owners.get(&address) {
             return Some(owner.clone());
         }
         if address.is_loopback() {
             return Some(Owner {
                 peer: Peer::new(PeerKind::Nodes, "", "nodes"),
-                node: here.to_string(),
-                source: here.to_string(),
+                node: local_node.to_string(),
+                source: local_node.to_string(),
             });
         }
 
@@ -204,25 +204,25 @@ impl AddressBook {
     }
 
     /// The Service with this address and port, or else with this node port.
-    pub(crate) fn service_at(&self, at: SocketAddr, protocol: Protocol) -> Option<&ObjectKey> {
-        let frontend = Frontend::Address(SocketAddr::new(at.ip(), at.port()), protocol);
+    pub(crate) fn find_service(&self, address: SocketAddr, protocol: Protocol) -> Option<&ObjectKey> {
+        let frontend = Frontend::Address(SocketAddr::new(address.ip(), address.port()), protocol);
         if let Some(service) = self.services.get(&frontend) {
             return Some(service);
         }
 
-        let is_node = at.ip().is_loopback()
+        let is_node = address.ip().is_loopback()
             || self
                 .owners
-                .get(&at.ip())
+                .get(&address.ip())
                 .is_some_and(|owner| owner.peer.kind == PeerKind::Nodes);
         if !is_node {
             return None;
         }
-        self.services.get(&Frontend::NodePort(at.port(), protocol))
+        self.services.get(&Frontend::NodePort(address.port(), protocol))
     }
 
     /// The Services that have this endpoint.
-    pub(crate) fn services_of(&self, endpoint: SocketAddr, protocol: Protocol) -> &[String] {
+    pub(crate) fn endpoint_services(&self, endpoint: SocketAddr, protocol: Protocol) -> &[String] {
         self.endpoints
             .get(&(endpoint, protocol))
             .map_or(&[], Vec::as_slice)

@@ -19,12 +19,12 @@ pub const FLOWS: &str = "/inspect/flows";
 /// A dump cannot be interrupted, and takes in the order of a second of CPU time at this size.
 const ENTRIES_MAX: u64 = 500_000;
 /// The maximum number of distinct flows to count.
-const COUNTED_MAX: usize = 20_000;
+const TRACKED_FLOWS_MAX: usize = 20_000;
 /// The maximum number of distinct flows to external servers. Further servers are merged, so that a crawler
 /// cannot displace other flows.
-const EXTERNAL_MAX: usize = 200;
+const EXTERNAL_FLOWS_MAX: usize = 200;
 /// The maximum number of flows in the response. The busiest are kept.
-const RETURNED_MAX: usize = 2000;
+const RETURNED_FLOWS_MAX: usize = 2000;
 /// Closed TCP connections stay in conntrack, for 120 seconds by default. They reveal clients that connect
 /// rarely.
 const CLOSED_WITHIN_SECONDS: u32 = 60;
@@ -68,6 +68,7 @@ pub(crate) struct FlowCounts {
     /// The subset of `closed` that was closed within [`RECENT`].
     pub(crate) recent: u32,
 }
+
 /// The addresses of one conntrack entry.
 struct Connection {
     client: SocketAddr,
@@ -83,7 +84,7 @@ struct Aggregator {
     /// The node addresses, sorted.
     node_addresses: Vec<IpAddr>,
     flows: HashMap<Flow, FlowCounts>,
-    external: usize,
+    external_flows: usize,
     is_truncated: bool,
 }
 
@@ -179,7 +180,7 @@ impl Aggregator {
             pod_networks,
             node_addresses,
             flows: HashMap::new(),
-            external: 0,
+            external_flows: 0,
             is_truncated: false,
         }
     }
@@ -222,13 +223,13 @@ impl Aggregator {
             protocol,
         };
         if frontend.is_none() && !self.is_internal(server.ip()) && !self.flows.contains_key(&flow) {
-            self.external += 1;
-            if self.external > EXTERNAL_MAX {
+            self.external_flows += 1;
+            if self.external_flows > EXTERNAL_FLOWS_MAX {
                 flow.server = None;
             }
         }
 
-        if self.flows.len() < COUNTED_MAX || self.flows.contains_key(&flow) {
+        if self.flows.len() < TRACKED_FLOWS_MAX || self.flows.contains_key(&flow) {
             self.flows.entry(flow).or_default().add(counts);
         } else {
             self.is_truncated = true;
@@ -239,8 +240,8 @@ impl Aggregator {
         let mut flows: Vec<_> = self.flows.into_iter().collect();
         flows.compact_sort_by_key(|(flow, counts)| (std::cmp::Reverse(counts.total()), *flow));
 
-        let is_truncated = self.is_truncated || flows.len() > RETURNED_MAX;
-        flows.truncate(RETURNED_MAX);
+        let is_truncated = self.is_truncated || flows.len() > RETURNED_FLOWS_MAX;
+        flows.truncate(RETURNED_FLOWS_MAX);
         FlowTable { flows, is_truncated }
     }
 }
@@ -258,32 +259,38 @@ mod tests {
         })
     }
 
-    fn add(aggregator: &mut Aggregator, ends: [&str; 3]) {
+    fn add(aggregator: &mut Aggregator, client: &str, destination: &str, server: &str) {
         let open = FlowCounts {
             open: 1,
             ..FlowCounts::default()
         };
-        let [client, destination, server] = ends.map(|end| end.parse().unwrap());
-        aggregator.add(
-            Connection {
-                client,
-                destination,
-                server,
-            },
-            Protocol::Tcp,
-            open,
-        );
+        let connection = Connection {
+            client: client.parse().unwrap(),
+            destination: destination.parse().unwrap(),
+            server: server.parse().unwrap(),
+        };
+        aggregator.add(connection, Protocol::Tcp, open);
     }
 
     #[test]
     fn connections_of_the_host_are_omitted_and_external_clients_merged() {
-        let mut all = aggregator();
-        add(&mut all, ["198.51.100.1:1", "192.0.2.1:22", "192.0.2.1:22"]);
-        add(&mut all, ["198.51.100.1:1", "192.0.2.1:30080", "10.244.1.2:80"]);
-        add(&mut all, ["198.51.100.2:2", "192.0.2.1:30080", "10.244.1.2:80"]);
-        add(&mut all, ["[fd00::2]:1", "[fd00::3]:80", "[fd00::3]:80"]);
+        let mut aggregator = aggregator();
+        add(&mut aggregator, "198.51.100.1:1", "192.0.2.1:22", "192.0.2.1:22");
+        add(
+            &mut aggregator,
+            "198.51.100.1:1",
+            "192.0.2.1:30080",
+            "10.244.1.2:80",
+        );
+        add(
+            &mut aggregator,
+            "198.51.100.2:2",
+            "192.0.2.1:30080",
+            "10.244.1.2:80",
+        );
+        add(&mut aggregator, "[fd00::2]:1", "[fd00::3]:80", "[fd00::3]:80");
 
-        let flows = all.finish().flows;
+        let flows = aggregator.finish().flows;
         let flows = flows
             .iter()
             .map(|(flow, counts)| (flow.client, flow.frontend, counts.open));
@@ -298,20 +305,27 @@ mod tests {
 
     #[test]
     fn huge_tables_are_bounded_and_keep_the_busiest_flows() {
-        let mut all = aggregator();
+        let mut aggregator = aggregator();
         for port in 1..=1000 {
             let server = format!("198.51.100.1:{port}");
-            add(&mut all, ["10.244.1.2:1", &server, &server]);
+            add(&mut aggregator, "10.244.1.2:1", &server, &server);
         }
-        assert_eq!((all.flows.len(), all.is_truncated), (EXTERNAL_MAX + 1, false));
+        assert_eq!(
+            (aggregator.flows.len(), aggregator.is_truncated),
+            (EXTERNAL_FLOWS_MAX + 1, false)
+        );
 
         for port in 1..=30_000 {
             let server = format!("10.244.1.3:{port}");
-            add(&mut all, ["10.244.1.2:1", &server, &server]);
+            add(&mut aggregator, "10.244.1.2:1", &server, &server);
         }
-        assert_eq!(all.flows.len(), COUNTED_MAX);
-        let table = all.finish();
-        assert_eq!((table.flows.len(), table.is_truncated), (RETURNED_MAX, true));
+        assert_eq!(aggregator.flows.len(), TRACKED_FLOWS_MAX);
+
+        let table = aggregator.finish();
+        assert_eq!(
+            (table.flows.len(), table.is_truncated),
+            (RETURNED_FLOWS_MAX, true)
+        );
         assert_eq!((table.flows[0].0.server, table.flows[0].1.open), (None, 800));
     }
 }

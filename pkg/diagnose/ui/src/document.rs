@@ -47,8 +47,8 @@ pub(crate) struct Document {
 
 impl Document {
     pub(crate) fn new() -> Self {
-        let style = joined(STYLES);
-        let script = format!("\"use strict\";\n{}", joined(SCRIPTS));
+        let style = concatenate(STYLES);
+        let script = format!("\"use strict\";\n{}", concatenate(SCRIPTS));
         Self {
             // Trusted Types without a policy: the browser refuses to turn any string into markup.
             content_security_policy: format!(
@@ -57,7 +57,7 @@ impl Document {
                 hash(&script),
                 hash(&style)
             ),
-            html: joined(HTML)
+            html: concatenate(HTML)
                 .replace("<style></style>", &format!("<style>{style}</style>"))
                 .replace("<script></script>", &format!("<script>{script}</script>")),
         }
@@ -68,10 +68,10 @@ fn hash(text: &str) -> String {
     STANDARD.encode(Sha256::digest(text))
 }
 
-fn joined(files: &[File]) -> String {
+fn concatenate(files: &[File]) -> String {
     let mut text = String::new();
     for file in files {
-        text += edited(file.name).as_deref().unwrap_or(file.content);
+        text += read_override(file.name).as_deref().unwrap_or(file.content);
     }
 
     // Browsers remove carriage returns before they compute the hash.
@@ -79,7 +79,7 @@ fn joined(files: &[File]) -> String {
 }
 
 /// Reads a file from `$SVCNET_PAGE_DIR`, in a debug build.
-fn edited(name: &str) -> Option<String> {
+fn read_override(name: &str) -> Option<String> {
     if !cfg!(debug_assertions) {
         return None;
     }
@@ -97,11 +97,12 @@ mod tests {
         let html = Document::new().html;
         assert!(html.len() < 110_000, "{} bytes", html.len());
         assert_eq!(html.matches("</script>").count(), 1);
+
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("page");
         for entry in std::fs::read_dir(dir).unwrap() {
             let name = entry.unwrap().file_name();
-            let mut all = HTML.iter().chain(STYLES).chain(SCRIPTS);
-            assert!(all.any(|file| name == file.name), "{name:?} is not listed");
+            let mut files = HTML.iter().chain(STYLES).chain(SCRIPTS);
+            assert!(files.any(|file| name == file.name), "{name:?} is not listed");
         }
     }
 }

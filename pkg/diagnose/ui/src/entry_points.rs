@@ -1,4 +1,4 @@
-//! Collects the external entry points (entrances) of each Service: hosts and paths, LoadBalancer addresses,
+//! Collects the external entry points of each Service: hosts and paths, LoadBalancer addresses,
 //! external addresses and node ports.
 //!
 //! Ingresses and routes are shown as written, regardless of which controller serves them.
@@ -24,7 +24,7 @@ use svcnet_why::cluster::published_addresses;
 use crate::services::port_text;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Entrance {
+pub(crate) struct EntryPoint {
     /// A stable identifier that is unique within the Service.
     pub(crate) id: String,
     /// A protocol, `LB`, `IP` or `NODE`.
@@ -42,7 +42,7 @@ pub(crate) struct Entrance {
     /// The target to pass to `svcnet why`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) target: Option<String>,
-    /// The key in [`ServiceTraffic::entrances`](crate::traffic::ServiceTraffic).
+    /// The key in [`ServiceTraffic::entry_points`](crate::traffic::ServiceTraffic).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) counter: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,7 @@ struct Attachment<'a> {
 
 /// An address of a Service that is reachable from outside the cluster.
 struct ExternalAddress<'a> {
-    /// The value of [`Entrance::kind`].
+    /// The value of [`EntryPoint::kind`].
     kind: &'static str,
     ip: IpAddr,
     /// The node that receives its traffic, if known.
@@ -90,18 +90,18 @@ enum Scheme {
 
 struct Builder<'a> {
     services: HashMap<ObjectKey, &'a Service>,
-    entrances: BTreeMap<String, Vec<Entrance>>,
+    entry_points: BTreeMap<String, Vec<EntryPoint>>,
 }
 
 /// Collects the entry points, by Service.
-pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String, Vec<Entrance>> {
+pub(crate) fn entry_points(cluster: &Cluster, routing: &Routing) -> BTreeMap<String, Vec<EntryPoint>> {
     let mut builder = Builder {
         services: cluster
             .services
             .iter()
             .map(|service| (ObjectKey::of(&service.metadata), &**service))
             .collect(),
-        entrances: BTreeMap::new(),
+        entry_points: BTreeMap::new(),
     };
 
     for ingress in &routing.ingresses {
@@ -122,7 +122,7 @@ pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String
         builder.add_addresses(cluster, service, ready_node);
     }
 
-    builder.entrances
+    builder.entry_points
 }
 
 impl Parents {
@@ -173,29 +173,32 @@ impl Parents {
 }
 
 impl Builder<'_> {
-    fn add(&mut self, service: &ObjectKey, mut entrance: Entrance) {
-        entrance.id = format!("{} {} {}", entrance.kind, entrance.label, entrance.origin);
+    fn add(&mut self, service: &ObjectKey, mut entry_point: EntryPoint) {
+        entry_point.id = format!(
+            "{} {} {}",
+            entry_point.kind, entry_point.label, entry_point.origin
+        );
 
-        let all = self.entrances.entry(service.to_string()).or_default();
-        match all.iter_mut().find(|known| known.id == entrance.id) {
+        let entries = self.entry_points.entry(service.to_string()).or_default();
+        match entries.iter_mut().find(|existing| existing.id == entry_point.id) {
             // A route may have several matches for one path.
-            Some(known) if !known.note.contains(&entrance.note) => {
-                known.note += &format!("; {}", entrance.note)
+            Some(existing) if !existing.note.contains(&entry_point.note) => {
+                existing.note += &format!("; {}", entry_point.note)
             }
             Some(_) => {}
-            None => all.push(entrance),
+            None => entries.push(entry_point),
         }
     }
 
     /// Why a port of a Service cannot be a backend.
-    fn missing_backend(&self, key: &ObjectKey, port: &PortRef) -> Option<String> {
+    fn backend_error(&self, key: &ObjectKey, port: &PortRef) -> Option<String> {
         let Some(service) = self.services.get(key) else {
             return Some(format!("the Service {key} does not exist"));
         };
 
-        let has_port = service::ports(service).any(|known| match port {
-            PortRef::Name(name) => known.name == name,
-            PortRef::Number(number) => i32::from(known.number) == *number,
+        let has_port = service::ports(service).any(|service_port| match port {
+            PortRef::Name(name) => service_port.name == name,
+            PortRef::Number(number) => i32::from(service_port.number) == *number,
         });
         if has_port || service::external_name(service).is_some() {
             return None;
@@ -235,14 +238,14 @@ impl Builder<'_> {
         let scheme = if is_secure { Scheme::Https } else { Scheme::Http };
         let service = ObjectKey::new(&key.namespace, &backend.service);
 
-        let entrance = Entrance {
+        let entry_point = EntryPoint {
             note: canary_note(&ingress.annotations.settings.canary),
             origin: format!("Ingress {key}"),
             addresses: ingress.addresses.clone(),
-            problem: self.missing_backend(&service, &backend.port),
-            ..web_entrance(scheme, host, None, path)
+            problem: self.backend_error(&service, &backend.port),
+            ..http_entry_point(scheme, host, None, path)
         };
-        self.add(&service, entrance);
+        self.add(&service, entry_point);
     }
 
     fn add_route(&mut self, kind: RouteKind, object: &DynamicObject, parents: &Parents) {
@@ -277,7 +280,7 @@ impl Builder<'_> {
             });
         }
 
-        let refusal = not_accepted(Status::new(&route.status));
+        let rejection = rejection_message(Status::new(&route.status));
         for Attachment {
             listener,
             host,
@@ -291,19 +294,19 @@ impl Builder<'_> {
                 }
 
                 for matched in matches {
-                    let entrance = Entrance {
+                    let entry_point = EntryPoint {
                         origin: origin.clone(),
                         addresses: addresses.to_vec(),
-                        problem: refusal.clone(),
-                        ..route_entrance(kind, *listener, host, matched)
+                        problem: rejection.clone(),
+                        ..route_entry_point(kind, *listener, host, matched)
                     };
-                    self.add_backends(rule, &entrance);
+                    self.add_backends(rule, &entry_point);
                 }
             }
         }
     }
 
-    fn add_backends(&mut self, rule: &Rule, entrance: &Entrance) {
+    fn add_backends(&mut self, rule: &Rule, entry_point: &EntryPoint) {
         let total: f64 = rule
             .backends
             .iter()
@@ -312,16 +315,16 @@ impl Builder<'_> {
 
         for backend in &rule.backends {
             let Ok(service) = &backend.service else { continue };
-            let mut entrance = entrance.clone();
+            let mut entry_point = entry_point.clone();
 
             if rule.backends.len() > 1 {
                 let share = 100.0 * f64::from(backend.weight) / total.max(1.0);
-                entrance.note = format!("{share:.0}% {}", entrance.note).trim_end().to_string();
+                entry_point.note = format!("{share:.0}% {}", entry_point.note).trim_end().to_string();
             }
 
-            let missing = self.missing_backend(service, &PortRef::Number(backend.port));
-            entrance.problem = missing.or(entrance.problem);
-            self.add(service, entrance);
+            let missing = self.backend_error(service, &PortRef::Number(backend.port));
+            entry_point.problem = missing.or(entry_point.problem);
+            self.add(service, entry_point);
         }
     }
 
@@ -346,15 +349,15 @@ impl Builder<'_> {
         for port in service::ports(service) {
             for ExternalAddress { kind, ip, node } in &addresses {
                 let label = address_label(Some(*ip), port.number, port.protocol);
-                let entrance = Entrance {
+                let entry_point = EntryPoint {
                     kind,
                     note: node.map(|node| format!("via {node}")).unwrap_or_default(),
                     target: Some(label.clone()),
                     counter: label.clone(),
                     label,
-                    ..Entrance::default()
+                    ..EntryPoint::default()
                 };
-                self.add(&key, entrance);
+                self.add(&key, entry_point);
             }
         }
 
@@ -364,14 +367,14 @@ impl Builder<'_> {
             };
 
             let label = address_label(None, number, port.protocol);
-            let entrance = Entrance {
+            let entry_point = EntryPoint {
                 kind: "NODE",
                 target: ready_node.map(|node| format!("{node}:{}", port_text(number, port.protocol))),
                 counter: label.clone(),
                 label,
-                ..Entrance::default()
+                ..EntryPoint::default()
             };
-            self.add(&key, entrance);
+            self.add(&key, entry_point);
         }
     }
 }
@@ -387,7 +390,7 @@ pub(crate) fn address_label(ip: Option<IpAddr>, port: u16, protocol: Protocol) -
 }
 
 /// The key under which the ingress counts the requests of a rule.
-pub(crate) fn counter(host: &str, path: &str) -> String {
+pub(crate) fn counter_key(host: &str, path: &str) -> String {
     format!("{host}{}", if path.is_empty() { "/" } else { path })
 }
 
@@ -414,12 +417,12 @@ impl Scheme {
     }
 }
 
-fn web_entrance(scheme: Scheme, host: &str, port: Option<i64>, path: &str) -> Entrance {
+fn http_entry_point(scheme: Scheme, host: &str, port: Option<i64>, path: &str) -> EntryPoint {
     let port = match port {
         Some(port) if port != scheme.default_port() => format!(":{port}"),
         _ => String::new(),
     };
-    let (shown, example) = match host {
+    let (display_host, example) = match host {
         "" => ("*", "any.invalid".to_string()),
         host => (host, host.replace('*', "any")),
     };
@@ -430,43 +433,43 @@ fn web_entrance(scheme: Scheme, host: &str, port: Option<i64>, path: &str) -> En
         .take_while(|c| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c))
         .collect();
 
-    Entrance {
+    EntryPoint {
         kind: scheme.protocol(),
-        label: counter(&format!("{shown}{port}"), path),
+        label: counter_key(&format!("{display_host}{port}"), path),
         target: Some(format!("{}://{example}{port}{literal}", scheme.name())),
-        counter: counter(host, path),
-        ..Entrance::default()
+        counter: counter_key(host, path),
+        ..EntryPoint::default()
     }
 }
 
-fn stream_entrance(kind: &'static str, host: &str, port: Option<i64>) -> Entrance {
+fn stream_entry_point(kind: &'static str, host: &str, port: Option<i64>) -> EntryPoint {
     let host = if host.is_empty() { "*" } else { host };
-    Entrance {
+    EntryPoint {
         kind,
         label: format!("{host}:{}", port.unwrap_or_default()),
-        ..Entrance::default()
+        ..EntryPoint::default()
     }
 }
 
-fn route_entrance(
+fn route_entry_point(
     kind: RouteKind,
     listener: Option<&Listener>,
     host: &str,
     matched: Option<&Match>,
-) -> Entrance {
+) -> EntryPoint {
     let port = listener.map(|listener| listener.port);
     match kind {
-        RouteKind::Tls => stream_entrance("TLS", host, port),
-        RouteKind::Tcp => stream_entrance("TCP", host, port),
-        RouteKind::Udp => stream_entrance("UDP", host, port),
+        RouteKind::Tls => stream_entry_point("TLS", host, port),
+        RouteKind::Tcp => stream_entry_point("TCP", host, port),
+        RouteKind::Udp => stream_entry_point("UDP", host, port),
         RouteKind::Http | RouteKind::Grpc => {
             let scheme = match listener {
                 Some(listener) if listener.protocol == gateway_view::Protocol::Https => Scheme::Https,
                 _ => Scheme::Http,
             };
-            Entrance {
+            EntryPoint {
                 note: matched.map(conditions).unwrap_or_default(),
-                ..web_entrance(scheme, host, port, matched.map_or("/", |matched| &matched.path))
+                ..http_entry_point(scheme, host, port, matched.map_or("/", |matched| &matched.path))
             }
         }
     }
@@ -505,35 +508,35 @@ fn canary_note(canary: &Canary) -> String {
 }
 
 /// The hosts of a route that a listener serves. A route without hostnames inherits the listener's.
-fn common_hosts(of_route: &[String], listener: &Listener) -> Vec<String> {
-    if of_route.is_empty() {
+fn common_hosts(route_hostnames: &[String], listener: &Listener) -> Vec<String> {
+    if route_hostnames.is_empty() {
         return vec![listener.hostname.clone()];
     }
-    of_route
+    route_hostnames
         .iter()
-        .filter_map(|host| narrower(host, &listener.hostname))
+        .filter_map(|host| intersect_hostnames(host, &listener.hostname))
         .collect()
 }
 
 /// The host that a route and its listener have in common.
-fn narrower(of_route: &str, of_listener: &str) -> Option<String> {
-    if gateway_view::covers(of_listener, of_route) {
-        Some(of_route.to_string())
-    } else if gateway_view::covers(of_route, of_listener) {
-        Some(of_listener.to_string())
+fn intersect_hostnames(route_hostname: &str, listener_hostname: &str) -> Option<String> {
+    if gateway_view::covers(listener_hostname, route_hostname) {
+        Some(route_hostname.to_string())
+    } else if gateway_view::covers(route_hostname, listener_hostname) {
+        Some(listener_hostname.to_string())
     } else {
         None
     }
 }
 
 /// Why a Gateway has not accepted a route, according to its controller.
-fn not_accepted(status: Status<'_>) -> Option<String> {
-    let refused = status
+fn rejection_message(status: Status<'_>) -> Option<String> {
+    let condition = status
         .parents()
         .find_map(|parent| parent.conditions().find_false("Accepted"))?;
-    Some(refused.message().to_string())
+    Some(condition.message().to_string())
 }
 
 #[cfg(test)]
-#[path = "entrances_tests.rs"]
+#[path = "entry_points_tests.rs"]
 mod tests;

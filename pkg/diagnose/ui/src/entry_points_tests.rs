@@ -19,25 +19,50 @@ fn cluster() -> Cluster {
     }
 }
 
+fn format_entry_point(entry_point: &EntryPoint) -> String {
+    let EntryPoint {
+        kind, label, note, ..
+    } = entry_point;
+    let target = entry_point.target.as_deref().unwrap_or_default();
+    let problem = entry_point.problem.as_deref().unwrap_or_default();
+    format!("{kind} {label}|{note}|{target}|{problem}")
+}
+
 fn lines(routing: &Routing, service: &str) -> Vec<String> {
-    let line = |entrance: &Entrance| {
-        let Entrance {
-            kind, label, note, ..
-        } = entrance;
-        let [target, problem] =
-            [&entrance.target, &entrance.problem].map(|text| text.as_deref().unwrap_or_default());
-        format!("{kind} {label}|{note}|{target}|{problem}")
-    };
-    entrances(&cluster(), routing)[service].iter().map(line).collect()
+    entry_points(&cluster(), routing)[service]
+        .iter()
+        .map(format_entry_point)
+        .collect()
+}
+
+fn ingress_path(path: &str, service: &str, port: u16) -> Value {
+    json!({
+        "path": path,
+        "pathType": "ImplementationSpecific",
+        "backend": {"service": {"name": service, "port": {"number": port}}},
+    })
+}
+
+/// An HTTPRoute that is attached to a ListenerSet, and routes to the Service of the same name.
+fn listener_set_route(name: &str, set: &str) -> (RouteKind, Arc<DynamicObject>) {
+    let route = json!({
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": "HTTPRoute",
+        "metadata": metadata(name),
+        "spec": {
+            "parentRefs": [{"kind": "ListenerSet", "name": set}],
+            "rules": [{"backendRefs": [{"name": name, "port": 80}]}],
+        },
+    });
+    (RouteKind::Http, Arc::new(from_value(route).unwrap()))
 }
 
 #[test]
 fn paths_and_addresses_lead_to_their_services() {
-    let path = |path, name, port| json!({"path": path, "pathType": "ImplementationSpecific", "backend": {"service": {"name": name, "port": {"number": port}}}});
     let paths = [
-        path("/api(/|$)(.*)", "web", 80),
-        path("/old", "web", 81),
-        path("/cart", "cart", 80),
+        ingress_path("/api(/|$)(.*)", "web", 80),
+        ingress_path("/old", "web", 81),
+        ingress_path("/cart", "cart", 80),
     ];
     let spec = json!({"tls": [{"hosts": ["*.shop.test"]}], "rules": [{"host": "*.shop.test", "http": {"paths": paths}}]});
     let routing = Routing {
@@ -46,6 +71,7 @@ fn paths_and_addresses_lead_to_their_services() {
         )],
         ..Routing::default()
     };
+
     assert_eq!(
         lines(&routing, "shop/web"),
         [
@@ -83,6 +109,7 @@ fn a_route_has_the_port_of_its_listener_and_hides_values_of_headers() {
         routes: vec![(RouteKind::Http, Arc::new(from_value(route).unwrap()))],
         ..Routing::default()
     };
+
     assert_eq!(
         lines(&routing, "shop/next"),
         [
@@ -100,29 +127,24 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
     });
     let listeners = json!([{"name": "team", "protocol": "HTTPS", "port": 8443, "hostname": "team.test"}]);
     let set = json!({"metadata": metadata("team"), "spec": {"parentRef": {"name": "edge"}, "listeners": listeners}});
-    let route = |name: &str, set: &str| {
-        let spec = json!({
-            "parentRefs": [{"kind": "ListenerSet", "name": set}],
-            "rules": [{"backendRefs": [{"name": name, "port": 80}]}],
-        });
-        let route = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(name), "spec": spec});
-        (RouteKind::Http, Arc::new(from_value(route).unwrap()))
-    };
     let routing = Routing {
         gateways: vec![Arc::new(from_value(gateway).unwrap())],
         listener_sets: vec![Arc::new(from_value(set).unwrap())],
-        routes: vec![route("web", "team"), route("orphan", "missing")],
+        routes: vec![
+            listener_set_route("web", "team"),
+            listener_set_route("orphan", "missing"),
+        ],
         ..Routing::default()
     };
 
-    let all = entrances(&cluster(), &routing);
-    let attached = &all["shop/web"][0];
+    let by_service = entry_points(&cluster(), &routing);
+    let attached = &by_service["shop/web"][0];
     assert_eq!(
         (attached.kind, attached.label.as_str()),
         ("HTTPS", "team.test:8443/")
     );
     assert_eq!(attached.addresses, ["192.0.2.80"]);
-    assert_eq!(all["shop/orphan"][0].origin, "HTTPRoute shop/orphan");
+    assert_eq!(by_service["shop/orphan"][0].origin, "HTTPRoute shop/orphan");
 }
 
 #[test]
@@ -143,10 +165,13 @@ fn the_addresses_of_nodes_lead_to_their_service() {
         ..Cluster::default()
     };
 
-    let entrance = &entrances(&cluster, &Routing::default())["shop/web"][0];
-    assert_eq!([&entrance.label, &entrance.note], ["192.0.2.1:80", "via n1"]);
+    let entry_point = &entry_points(&cluster, &Routing::default())["shop/web"][0];
+    assert_eq!(
+        [&entry_point.label, &entry_point.note],
+        ["192.0.2.1:80", "via n1"]
+    );
 
     let book = crate::address_book::AddressBook::of(&cluster);
-    let service = book.service_at("192.0.2.1:80".parse().unwrap(), Protocol::Tcp);
+    let service = book.find_service("192.0.2.1:80".parse().unwrap(), Protocol::Tcp);
     assert_eq!(service, Some(&ObjectKey::new("shop", "web")));
 }

@@ -12,13 +12,13 @@ use svcnet_sort::CompactSort as _;
 
 use crate::address_book::{AddressBook, Peer, PeerKind};
 use crate::conntrack_flows::{Flow, FlowCounts};
-use crate::entrances::address_label;
+use crate::entry_points::address_label;
 use crate::services::port_text;
 
 /// The maximum number of rows sent to the browser, for allowed and for denied traffic separately.
 pub(crate) const ROWS_MAX: usize = 500;
 /// The maximum number of ports, Services, addresses or policies in one row.
-const LISTED_MAX: usize = 20;
+const ITEMS_PER_ROW_MAX: usize = 20;
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct FlowRow {
@@ -90,8 +90,8 @@ impl<'a> Flows<'a> {
         }
 
         // Each node serves the DNS Service's address locally, without NAT.
-        let used = flow.frontend.or(flow.server);
-        let via = used.and_then(|used| self.book.service_at(used, flow.protocol));
+        let destination = flow.frontend.or(flow.server);
+        let via = destination.and_then(|destination| self.book.find_service(destination, flow.protocol));
         let server = flow.server.and_then(|server| self.book.owner(server.ip(), node));
         let to = match (server.map(|server| server.peer), via, flow.server) {
             (Some(peer), ..) if peer.kind == PeerKind::Workload => peer,
@@ -115,7 +115,7 @@ impl<'a> Flows<'a> {
 
         let services = match (via, flow.server) {
             (Some(via), _) => &[via.to_string()],
-            (None, Some(server)) => self.book.services_of(server, flow.protocol),
+            (None, Some(server)) => self.book.endpoint_services(server, flow.protocol),
             (None, None) => &[],
         };
 
@@ -127,9 +127,9 @@ impl<'a> Flows<'a> {
         });
         row.counts.add(counts);
         row.rate = f64::from(row.counts.recent) / RECENT.as_secs_f64();
-        extend(&mut row.services, services.iter().cloned());
-        if let Some(used) = used {
-            row.add_target(source, used, flow.protocol);
+        extend_bounded(&mut row.services, services.iter().cloned());
+        if let Some(destination) = destination {
+            row.add_target(source, destination, flow.protocol);
         }
     }
 
@@ -159,9 +159,11 @@ impl<'a> Flows<'a> {
             via: None,
             denied_at: Some(direction),
         });
-        extend(
+        extend_bounded(
             &mut row.services,
-            book.services_of(dropped.server, dropped.protocol).iter().cloned(),
+            book.endpoint_services(dropped.server, dropped.protocol)
+                .iter()
+                .cloned(),
         );
         row.add_target(source, dropped.server, dropped.protocol);
 
@@ -172,13 +174,13 @@ impl<'a> Flows<'a> {
             isolated: BTreeSet::new(),
         });
         denied.age_seconds = denied.age_seconds.min(dropped.age_ms / 1000);
-        extend(&mut denied.policies, dropped.policies.iter().cloned());
+        extend_bounded(&mut denied.policies, dropped.policies.iter().cloned());
         let isolated = if dropped.is_egress {
             dropped.client
         } else {
             dropped.server.ip()
         };
-        extend(&mut denied.isolated, [isolated]);
+        extend_bounded(&mut denied.isolated, [isolated]);
     }
 
     /// Returns the peer with an address, and its name as a source for `svcnet why`.
@@ -240,11 +242,11 @@ impl<'a> Flows<'a> {
 
 impl FlowRow {
     fn add_target(&mut self, source: String, target: SocketAddr, protocol: Protocol) {
-        extend(&mut self.ports, [port_text(target.port(), protocol)]);
+        extend_bounded(&mut self.ports, [port_text(target.port(), protocol)]);
 
         // Keep the smallest example, so that the link does not depend on the order of conntrack entries.
         let example = (source, address_label(Some(target.ip()), target.port(), protocol));
-        if self.example.as_ref().is_none_or(|known| example < *known) {
+        if self.example.as_ref().is_none_or(|current| example < *current) {
             self.example = Some(example);
         }
     }
@@ -254,22 +256,26 @@ fn is_pod(peer: &Peer) -> bool {
     matches!(peer.kind, PeerKind::Workload | PeerKind::Unknown)
 }
 
+fn peer_id(peer: &Peer) -> String {
+    format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name)
+}
+
 fn row_id(key: Key) -> String {
-    let [from, to] =
-        [key.from, key.to].map(|peer| format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name));
-    let how = match key.denied_at {
+    let from = peer_id(&key.from);
+    let to = peer_id(&key.to);
+    let suffix = match key.denied_at {
         Some(Direction::Egress) => "egress denied".to_string(),
         Some(Direction::Ingress) => "ingress denied".to_string(),
         None => key.via.unwrap_or_default(),
     };
-    format!("{from} > {to} {how}")
+    format!("{from} > {to} {suffix}")
 }
 
-/// Keeps the [`LISTED_MAX`] smallest items.
-fn extend<T: Ord>(set: &mut BTreeSet<T>, items: impl IntoIterator<Item = T>) {
+/// Keeps the [`ITEMS_PER_ROW_MAX`] smallest items.
+fn extend_bounded<T: Ord>(set: &mut BTreeSet<T>, items: impl IntoIterator<Item = T>) {
     for item in items {
         set.insert(item);
-        if set.len() > LISTED_MAX {
+        if set.len() > ITEMS_PER_ROW_MAX {
             set.pop_last();
         }
     }

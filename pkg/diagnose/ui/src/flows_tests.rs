@@ -1,30 +1,46 @@
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, from_value, json};
+use svcnet_model::types::Pod;
 use svcnet_model::wellknown::LABEL_SERVICE_NAME;
 use svcnet_why::Cluster;
 
 use super::*;
 
+fn node(number: u8) -> Node {
+    let node = json!({
+        "metadata": {"name": format!("n{number}")},
+        "spec": {"podCIDR": format!("10.244.{number}.0/24")},
+        "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]},
+    });
+    from_value(node).unwrap()
+}
+
+fn pod(name: &str, replica_set: &str, node: &str, address: &str) -> Pod {
+    let owner = json!({
+        "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": replica_set, "uid": "", "controller": true,
+    });
+    let pod = json!({
+        "metadata": {
+            "namespace": "shop", "name": name, "ownerReferences": [owner],
+            "labels": {"pod-template-hash": "5d"},
+        },
+        "spec": {"nodeName": node},
+        "status": {"podIP": address},
+    });
+    from_value(pod).unwrap()
+}
+
 /// The Deployment `front` on n1 and n2, and the Service `db` with its pod on n2.
 fn book() -> AddressBook {
-    let node = |n: u8| {
-        let status = json!({"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{n}")}]});
-        let spec = json!({"podCIDR": format!("10.244.{n}.0/24")});
-        from_value(json!({"metadata": {"name": format!("n{n}")}, "spec": spec, "status": status})).unwrap()
-    };
-    let pod = |name: &str, owner: &str, node: &str, address: &str| {
-        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": owner, "uid": "", "controller": true});
-        let metadata = json!({"namespace": "shop", "name": name, "ownerReferences": [owner], "labels": {"pod-template-hash": "5d"}});
-        from_value(json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"podIP": address}}))
-            .unwrap()
-    };
     let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5"], "ports": [{"port": 5432, "nodePort": 30432}]});
     let service = json!({"metadata": {"namespace": "shop", "name": "db"}, "spec": spec});
     let slice = json!({
         "metadata": {"namespace": "shop", "labels": {LABEL_SERVICE_NAME: "db"}},
         "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.2.3"]}], "ports": [{"port": 5432}],
     });
+
     AddressBook::of(&Cluster {
         nodes: vec![node(1), node(2)],
         pods: vec![
@@ -39,8 +55,8 @@ fn book() -> AddressBook {
     })
 }
 
-/// Empty texts stand for `None`.
-fn add(flows: &mut Flows<'_>, node: &str, [client, frontend, server]: [&str; 3]) {
+/// Adds one open connection. An empty string means `None`.
+fn add(flows: &mut Flows<'_>, node: &str, client: &str, frontend: &str, server: &str) {
     let flow = Flow {
         client: client.parse().ok(),
         frontend: frontend.parse().ok(),
@@ -58,25 +74,32 @@ fn add(flows: &mut Flows<'_>, node: &str, [client, frontend, server]: [&str; 3])
 fn each_connection_counts_once_for_its_workloads() {
     let book = book();
     let mut flows = Flows::new(&book);
+
     // Through the Service, from both pods. The server's node sees the first one too.
     add(
         &mut flows,
         "n1",
-        ["10.244.1.2", "10.96.0.5:5432", "10.244.2.3:5432"],
+        "10.244.1.2",
+        "10.96.0.5:5432",
+        "10.244.2.3:5432",
     );
-    add(&mut flows, "n2", ["10.244.1.2", "", "10.244.2.3:5432"]);
+    add(&mut flows, "n2", "10.244.1.2", "", "10.244.2.3:5432");
     add(
         &mut flows,
         "n2",
-        ["10.244.2.2", "10.96.0.5:5432", "10.244.2.3:5432"],
+        "10.244.2.2",
+        "10.96.0.5:5432",
+        "10.244.2.3:5432",
     );
+
     // Through a node port, masqueraded by n1.
-    add(&mut flows, "n1", ["", "192.0.2.1:30432", "10.244.2.3:5432"]);
-    add(&mut flows, "n2", ["10.244.1.0", "", "10.244.2.3:5432"]);
+    add(&mut flows, "n1", "", "192.0.2.1:30432", "10.244.2.3:5432");
+    add(&mut flows, "n2", "10.244.1.0", "", "10.244.2.3:5432");
+
     // Directly from a deleted pod, to the internet, and to a container of another program.
-    add(&mut flows, "n1", ["10.244.1.77", "", "10.244.2.3:5432"]);
-    add(&mut flows, "n2", ["10.244.2.3", "", "198.51.100.7:30432"]);
-    add(&mut flows, "n1", ["", "192.0.2.1:8080", "172.17.0.2:80"]);
+    add(&mut flows, "n1", "10.244.1.77", "", "10.244.2.3:5432");
+    add(&mut flows, "n2", "10.244.2.3", "", "198.51.100.7:30432");
+    add(&mut flows, "n1", "", "192.0.2.1:8080", "172.17.0.2:80");
 
     let rows = flows.finish().0;
     let lines = rows
@@ -97,6 +120,7 @@ fn each_connection_counts_once_for_its_workloads() {
 fn drops_name_their_policies_and_a_port_scan_is_one_row() {
     let book = book();
     let mut flows = Flows::new(&book);
+
     for port in 5000..6000 {
         let dropped = DroppedFlow {
             client: [10, 244, 1, 2].into(),
@@ -109,6 +133,7 @@ fn drops_name_their_policies_and_a_port_scan_is_one_row() {
         };
         flows.add_drop("n2", &dropped);
     }
+
     // The same attempts, as the client's node sees them.
     let attempt = Flow {
         client: Some([10, 244, 1, 2].into()),
@@ -124,7 +149,7 @@ fn drops_name_their_policies_and_a_port_scan_is_one_row() {
 
     let rows: Vec<Value> = flows.finish().0.values().map(|row| json!(row)).collect();
     let [row] = &rows[..] else { panic!("{rows:?}") };
-    assert_eq!(row["ports"].as_array().unwrap().len(), LISTED_MAX);
+    assert_eq!(row["ports"].as_array().unwrap().len(), ITEMS_PER_ROW_MAX);
     assert_eq!(row["services"], json!(["shop/db"]));
     assert_eq!(row["example"], json!(["shop/front-5d-a", "10.244.2.3:5000"]));
     assert_eq!(

@@ -35,12 +35,12 @@ const fn dynamic(name: ResourceName) -> Kind<DynamicObject> {
 }
 
 pub(crate) fn all() -> Vec<WatchedKind> {
-    let mut shown = CLUSTER.to_vec();
-    shown.extend(RoutingObjects::resources());
-    shown.push(dynamic(LISTENER_SETS).resource());
+    let mut resources = CLUSTER.to_vec();
+    resources.extend(RoutingObjects::resources());
+    resources.push(dynamic(LISTENER_SETS).resource());
 
     let mut kinds = Vec::new();
-    for resource in shown {
+    for resource in resources {
         let on_change = if resource.name == LEASES.resource().name {
             OnChange::Ignore
         } else {

@@ -1,9 +1,9 @@
 //! A live view of a cluster's network: the dashboard (`svcnet ui` and `/ui/`) and `svcnet status --watch`.
 //!
 //! ```text
-//! watches ──> services, entrances, policy_matrix, problems ──┐            ┌─> requests ──> page/*.js
-//!                                                            ├─> picture ─┤
-//! samples ──> traffic, node_paths, observations ─────────────┘            └─> screen ────> terminal
+//! watches ──> services, entry_points, policy_matrix, problems ──┐               ┌─> requests ──> page/*.js
+//!                                                               ├─> view_model ─┤
+//! samples ──> traffic, node_paths, observations ────────────────┘               └─> screen ────> terminal
 //! ```
 //!
 //! `observations` are status codes (`route_stats`) and the traffic between workloads (`flows`), which agents
@@ -12,20 +12,19 @@
 //! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so no data crosses
 //! permission boundaries, and nothing runs without a viewer. The modules in the middle are pure.
 //!
-//! The `picture` is the view model: the tables that a viewer sees. The browser receives only that, never an
+//! The `view_model` consists of the tables that a viewer sees. The browser receives only that, never an
 //! API object. It holds only names, addresses, ports, selectors and the texts of problems.
 
 mod address_book;
 mod conntrack_flows;
 mod document;
-mod entrances;
+mod entry_points;
 mod flows;
 mod kinds;
 mod live;
 mod local_server;
 mod node_paths;
 mod observations;
-mod picture;
 mod policy_groups;
 mod policy_matrix;
 mod problems;
@@ -36,6 +35,7 @@ mod screen;
 mod services;
 mod terminal;
 mod traffic;
+mod view_model;
 mod watches;
 
 pub use conntrack_flows::{FLOWS, FlowQuery, FlowTable};

@@ -1,4 +1,4 @@
-//! Keeps the view model ([`Picture`]) of one viewer up to date.
+//! Keeps the [`ViewModel`] of one viewer up to date.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::MissedTickBehavior;
 
 use crate::address_book::AddressBook;
-use crate::entrances::{Routing, entrances};
+use crate::entry_points::{Routing, entry_points};
 use crate::node_paths::AgentRow;
-use crate::observations::observed;
-use crate::picture::Picture;
+use crate::observations::aggregate;
 use crate::policy_matrix::policy_matrix;
 use crate::problems::problems;
-use crate::samples::{AgentReports, INTERVAL_MIN, Samples, Wanted};
+use crate::samples::{AgentReports, INTERVAL_MIN, ObservationConfig, Samples};
 use crate::services;
+use crate::view_model::ViewModel;
 use crate::watches::{Snapshot, Watches};
 
 /// The debounce interval, because changes come in bursts.
@@ -37,44 +37,41 @@ const PAUSE_FACTOR: u32 = 3;
 /// cached for this long, instead of being watched.
 const WORKLOADS_TTL: Duration = Duration::from_secs(5);
 /// The equivalent of [`PAUSE_FACTOR`] for these lists.
-const WORKLOADS_FACTOR: u32 = 20;
+const LIST_PAUSE_FACTOR: u32 = 20;
 
-/// The minimum pause between two reads of the [`Inventory`]. [`WORKLOADS_FACTOR`] applies too.
+/// The minimum pause between two reads of the [`Inventory`]. [`LIST_PAUSE_FACTOR`] applies too.
 const INVENTORY_PAUSE_MIN: Duration = Duration::from_secs(10);
 const INVENTORY_PAUSE_MAX: Duration = Duration::from_secs(120);
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const MATRIX: &str = "matrix";
 
-/// The latest picture. An error is stored as its message, because the channel's values must be cloneable.
-type Latest = Result<Arc<Picture>, String>;
+/// The latest view model. An error is stored as its message, because the channel's values must be cloneable.
+type ViewModelResult = Result<Arc<ViewModel>, String>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Display {
+pub(crate) enum DisplayKind {
     Terminal,
     Browser,
 }
 
 /// The live state for one viewer. Dropping it stops all work.
-pub(crate) struct Live {
-    pictures: watch::Receiver<Latest>,
+pub(crate) struct LiveView {
+    view_models: watch::Receiver<ViewModelResult>,
     _tasks: JoinSet<()>,
 }
 
-impl Live {
+impl LiveView {
     /// Starts updates for a terminal, which shows no status codes, flows or drops.
     pub(crate) fn start(client: kube::Client) -> Self {
-        Self::start_for(client, Display::Terminal)
+        Self::start_for(client, DisplayKind::Terminal)
     }
 
-    pub(crate) fn start_for(client: kube::Client, display: Display) -> Self {
-        let (sender, pictures) = watch::channel(Ok(Arc::default()));
+    pub(crate) fn start_for(client: kube::Client, display: DisplayKind) -> Self {
+        let (sender, view_models) = watch::channel(Ok(Arc::default()));
         let (inventories, inventory) = watch::channel(None);
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow_inventory(
-            InventoryReader::new(client.clone()),
-            inventories,
-        ));
+        tasks.spawn(poll_inventory(InventoryReader::new(client.clone()), inventories));
 
         let builder = Builder {
             inventories: inventory,
@@ -86,7 +83,7 @@ impl Live {
             book: None,
             balancing: None,
             workloads: None,
-            picture: Picture::default(),
+            view_model: ViewModel::default(),
         };
         tasks.spawn(async move {
             if let Err(error) = builder.run(&sender).await {
@@ -95,35 +92,35 @@ impl Live {
         });
 
         Self {
-            pictures,
+            view_models,
             _tasks: tasks,
         }
     }
 
-    /// Waits for a newer picture. Fails if the API cannot be read at the start, or when the user may no
+    /// Waits for a newer view model. Fails if the API cannot be read at the start, or when the user may no
     /// longer read it.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Arc<Picture>> {
-        self.pictures
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Arc<ViewModel>> {
+        self.view_models
             .changed()
             .await
             .context("cannot compute the dashboard state")?;
 
-        self.pictures
+        self.view_models
             .borrow_and_update()
             .clone()
             .map_err(|text| anyhow!(text))
     }
 }
 
-/// Reads the inventory periodically, in a task of its own, so that a slow list does not delay the picture.
-async fn follow_inventory(reader: InventoryReader, inventories: watch::Sender<Option<Inventory>>) {
+/// Reads the inventory periodically, in a task of its own, so that a slow list does not delay the view model.
+async fn poll_inventory(reader: InventoryReader, inventories: watch::Sender<Option<Inventory>>) {
     loop {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         if let Ok(inventory) = tokio::time::timeout(INVENTORY_TIMEOUT, reader.read()).await {
             inventories.send_replace(Some(inventory));
         }
 
-        let pause = begun.elapsed() * WORKLOADS_FACTOR;
+        let pause = started_at.elapsed() * LIST_PAUSE_FACTOR;
         tokio::time::sleep(pause.clamp(INVENTORY_PAUSE_MIN, INVENTORY_PAUSE_MAX)).await;
     }
 }
@@ -152,7 +149,7 @@ struct Builder {
     client: kube::Client,
     watches: Watches,
     samples: Samples,
-    display: Display,
+    display: DisplayKind,
     /// Set only for a browser whose user may list Pods and NetworkPolicies.
     book: Option<Arc<AddressBook>>,
     balancing: Option<CachedBalancing>,
@@ -160,11 +157,11 @@ struct Builder {
     inventories: watch::Receiver<Option<Inventory>>,
     /// The last inventory that arrived while the API was reachable.
     inventory: Inventory,
-    picture: Picture,
+    view_model: ViewModel,
 }
 
 impl Builder {
-    async fn run(mut self, pictures: &watch::Sender<Latest>) -> anyhow::Result<()> {
+    async fn run(mut self, view_models: &watch::Sender<ViewModelResult>) -> anyhow::Result<()> {
         let mut ticks = tokio::time::interval(INTERVAL_MIN);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -177,11 +174,11 @@ impl Builder {
                 continue;
             };
 
-            let mut took = Duration::ZERO;
+            let mut elapsed = Duration::ZERO;
             let is_stale = self
                 .workloads
                 .as_ref()
-                .is_some_and(|known| known.expires < Instant::now());
+                .is_some_and(|entry| entry.expires < Instant::now());
             let has_new_inventory = self.inventories.has_changed().unwrap_or_default();
             if !is_tick
                 || is_stale
@@ -189,22 +186,22 @@ impl Builder {
                 || self.samples.has_new_reports()
                 || self.balancing.is_none()
             {
-                self.picture.warnings = Arc::new(warnings(&snapshot)?);
-                took = self.update(snapshot).await?;
+                self.view_model.warnings = Arc::new(warnings(&snapshot)?);
+                elapsed = self.update(snapshot).await?;
             }
 
             if is_tick {
-                self.picture.traffic = Arc::new(self.samples.traffic());
-                took += self.update_observations().await?;
-                self.picture.sample += 1;
+                self.view_model.traffic = Arc::new(self.samples.traffic());
+                elapsed += self.update_observations().await?;
+                self.view_model.sample += 1;
             }
 
-            _ = pictures.send(Ok(Arc::new(self.picture.clone())));
-            tokio::time::sleep(PAUSE_MIN.max(took * PAUSE_FACTOR)).await;
+            _ = view_models.send(Ok(Arc::new(self.view_model.clone())));
+            tokio::time::sleep(PAUSE_MIN.max(elapsed * PAUSE_FACTOR)).await;
         }
     }
 
-    /// Recomputes the picture, and returns the time that this took.
+    /// Recomputes the view model, and returns the time that this took.
     async fn update(&mut self, snapshot: Snapshot) -> anyhow::Result<Duration> {
         // Keep the last result: failed requests would return empty lists.
         let is_reachable = snapshot.failure(SERVICES.resource().name).is_none();
@@ -233,34 +230,35 @@ impl Builder {
             snapshot.failure(POLICIES.resource().name),
             Some(Failure::Refused(_))
         );
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut objects = spawn_blocking(move || {
             // Freeing a large snapshot takes too long for a worker.
             drop(snapshot);
             Objects::take(&mut listings, balancing, Settings::default())
         })
         .await??;
-        if self.display == Display::Browser {
+        if self.display == DisplayKind::Browser {
             objects = self.update_address_book(objects, may_list_policies).await?;
         }
-        let assembling = begun.elapsed();
+        let assembly_time = started_at.elapsed();
 
         if objects.pods_refused.is_none() {
             self.add_workloads(&mut objects.cluster, is_reachable).await;
         }
 
-        self.samples.follow(
+        self.samples.update_nodes(
             &objects.cluster,
             !routing.ingresses.is_empty() || !routing.routes.is_empty(),
         );
 
         let reports = self.samples.reports();
-        let old = self.picture.clone();
-        let begun = Instant::now();
+        let old = self.view_model.clone();
+        let started_at = Instant::now();
         let inventory = self.inventory.clone();
-        self.picture =
-            spawn_blocking(move || picture(objects, &routing, routes, inventory, reports, old)).await?;
-        Ok(assembling + begun.elapsed())
+        self.view_model =
+            spawn_blocking(move || build_view_model(objects, &routing, routes, inventory, reports, old))
+                .await?;
+        Ok(assembly_time + started_at.elapsed())
     }
 
     async fn update_address_book(
@@ -268,41 +266,41 @@ impl Builder {
         objects: Objects,
         may_list_policies: bool,
     ) -> anyhow::Result<Objects> {
-        let (objects, book, wanted) = spawn_blocking(move || {
+        let (objects, book, config) = spawn_blocking(move || {
             let is_permitted = objects.pods_refused.is_none() && may_list_policies;
             let book = if is_permitted {
                 Some(AddressBook::of(&objects.cluster))
             } else {
                 None
             };
-            let wanted = Wanted {
+            let config = ObservationConfig {
                 flows: book.as_ref().map(|book| Arc::new(book.query())),
                 has_policies: !objects.cluster.policies.is_empty(),
             };
-            (objects, book, wanted)
+            (objects, book, config)
         })
         .await?;
 
         self.book = book.map(Arc::new);
-        self.samples.observe(wanted);
+        self.samples.set_observation_config(config);
         Ok(objects)
     }
 
     /// Recomputes the observations, and returns the time that this took.
     async fn update_observations(&mut self) -> anyhow::Result<Duration> {
-        if self.display == Display::Terminal {
+        if self.display == DisplayKind::Terminal {
             return Ok(Duration::ZERO);
         }
 
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let nodes = self.samples.observations();
         let book = self.book.clone();
-        let observed = spawn_blocking(move || observed(&nodes, book.as_deref())).await?;
+        let aggregates = spawn_blocking(move || aggregate(&nodes, book.as_deref())).await?;
 
-        self.picture.responses = Arc::new(observed.responses);
-        self.picture.flows = Arc::new(observed.flows);
-        self.picture.gaps = Arc::new(observed.gaps);
-        Ok(begun.elapsed())
+        self.view_model.responses = Arc::new(aggregates.responses);
+        self.view_model.flows = Arc::new(aggregates.flows);
+        self.view_model.gaps = Arc::new(aggregates.gaps);
+        Ok(started_at.elapsed())
     }
 
     async fn add_workloads(&mut self, cluster: &mut Cluster, is_reachable: bool) {
@@ -316,19 +314,19 @@ impl Builder {
             return;
         }
 
-        if let Some(known) = &self.workloads
-            && (known.is_fresh_for(&services) || !is_reachable)
+        if let Some(entry) = &self.workloads
+            && (entry.is_fresh_for(&services) || !is_reachable)
         {
-            copy_workloads(&known.cached, cluster);
+            copy_workloads(&entry.cached, cluster);
             return;
         }
 
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut cached = Cluster::default();
         workloads::read(&self.client, cluster).await;
         copy_workloads(cluster, &mut cached);
 
-        let expires = Instant::now() + WORKLOADS_TTL.max(begun.elapsed() * WORKLOADS_FACTOR);
+        let expires = Instant::now() + WORKLOADS_TTL.max(started_at.elapsed() * LIST_PAUSE_FACTOR);
         self.workloads = Some(Workloads {
             services,
             expires,
@@ -343,27 +341,28 @@ fn copy_workloads(from: &Cluster, to: &mut Cluster) {
     to.events.clone_from(&from.events);
 }
 
-/// Describes what is missing from the picture. Fails if essential objects are missing.
+/// Describes what is missing from the view model. Fails if essential objects are missing.
 fn warnings(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
     let mut warnings = BTreeMap::new();
     for listing in &snapshot.listings {
         let plural = listing.kind.resource.name.plural;
         match (&listing.failure, listing.kind.resource.need) {
-            (Some(Failure::Refused(why)), Need::Essential) => {
-                bail!("The API server denied the request to list {plural}: {why}")
+            (Some(Failure::Refused(reason)), Need::Essential) => {
+                bail!("The API server denied the request to list {plural}: {reason}")
             }
             (Some(Failure::NotServed), Need::Essential) => {
                 bail!("The API server does not serve {plural}.")
             }
-            (Some(Failure::Unreachable(why)), Need::Essential) if !listing.is_listed => {
-                bail!("The API server is not responding: {why}")
+            (Some(Failure::Unreachable(reason)), Need::Essential) if !listing.is_listed => {
+                bail!("The API server is not responding: {reason}")
             }
-            (Some(Failure::Unreachable(why)), Need::Essential | Need::Expected) => {
-                let text = format!("This is the last known state. The API server is not responding: {why}");
+            (Some(Failure::Unreachable(reason)), Need::Essential | Need::Expected) => {
+                let text =
+                    format!("This is the last known state. The API server is not responding: {reason}");
                 warnings.entry(String::new()).or_insert(text);
             }
-            (Some(Failure::Refused(why)), Need::Expected) => {
-                warnings.insert(plural.to_string(), format!("Not shown: {why}"));
+            (Some(Failure::Refused(reason)), Need::Expected) => {
+                warnings.insert(plural.to_string(), format!("Not shown: {reason}"));
             }
             _ => {}
         }
@@ -385,37 +384,37 @@ fn routing(snapshot: &Snapshot) -> Routing {
     }
 }
 
-fn picture(
+fn build_view_model(
     objects: Objects,
     routing: &Routing,
     routes: RoutingObjects,
     inventory: Inventory,
     AgentReports { reports, evidence }: AgentReports,
-    old: Picture,
-) -> Picture {
+    old: ViewModel,
+) -> ViewModel {
     let survey = Survey::with_inventory(objects, routes, inventory, reports, evidence);
     let features = survey
         .feature_states()
         .map(|state| (state.to_string(), state.to_string()));
     let cluster = survey.cluster();
-    let entrances = entrances(cluster, routing);
+    let entry_points = entry_points(cluster, routing);
     let agents = survey
         .agents
         .iter()
-        .map(|(node, report)| (node.clone(), AgentRow::of(report)));
+        .map(|(node, report)| (node.clone(), AgentRow::from_report(report)));
 
     let mut policies = BTreeMap::new();
     if let Some(matrix) = policy_matrix(cluster, old.policies.get(MATRIX)) {
         policies.insert(MATRIX.to_string(), matrix);
     }
 
-    Picture {
+    ViewModel {
         services: Arc::new(services::services(cluster)),
         nodes: Arc::new(services::nodes(cluster)),
         agents: Arc::new(agents.collect()),
         problems: Arc::new(problems(survey.findings())),
         features: Arc::new(features.collect()),
-        entrances: Arc::new(entrances),
+        entry_points: Arc::new(entry_points),
         policies: Arc::new(policies),
         ..old
     }

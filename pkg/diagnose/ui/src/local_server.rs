@@ -31,14 +31,15 @@ pub struct LocalServer {
 impl LocalServer {
     /// Binds to `port`. Without one, uses the default port, or any free port if that is in use.
     pub async fn bind(port: Option<u16>) -> anyhow::Result<Self> {
-        let wanted = port.unwrap_or(DEFAULT_PORT);
-        let bound = match TcpListener::bind((Ipv4Addr::LOCALHOST, wanted)).await {
+        let preferred_port = port.unwrap_or(DEFAULT_PORT);
+        let bound = match TcpListener::bind((Ipv4Addr::LOCALHOST, preferred_port)).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && port.is_none() => {
                 TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await
             }
             bound => bound,
         };
-        let listener = bound.with_context(|| format!("cannot listen on 127.0.0.1:{wanted} (--port)"))?;
+        let listener =
+            bound.with_context(|| format!("cannot listen on 127.0.0.1:{preferred_port} (--port)"))?;
 
         Ok(Self {
             address: listener.local_addr()?,
@@ -72,7 +73,7 @@ impl LocalServer {
             }
 
             let path = request.uri().path().trim_start_matches('/').to_string();
-            match check(request.headers(), &key, path.is_empty()) {
+            match validate_request(request.headers(), &key, path.is_empty()) {
                 Ok(()) => respond(client, path, request).await,
                 Err(message) => error_response(StatusCode::FORBIDDEN, message),
             }
@@ -92,7 +93,7 @@ fn is_loopback(host: Authority) -> bool {
 }
 
 /// Validates a request. The document holds no data, and needs no key. Any port is accepted, for `ssh -L`.
-fn check(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), &'static str> {
+fn validate_request(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), &'static str> {
     let host = header(headers, HOST).unwrap_or_default();
     if !host.parse().is_ok_and(is_loopback) {
         return Err("The dashboard is only served at 127.0.0.1 and localhost.");
@@ -115,19 +116,21 @@ fn check(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), &'stat
 mod tests {
     use super::*;
 
-    fn passes(headers: &[(&'static str, &'static str)], is_document: bool) -> bool {
+    fn is_allowed(headers: &[(&'static str, &'static str)], is_document: bool) -> bool {
         let headers = headers
             .iter()
             .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-        check(&headers.collect(), "secret", is_document).is_ok()
+        validate_request(&headers.collect(), "secret", is_document).is_ok()
     }
 
     #[test]
     fn data_needs_the_key_and_a_loopback_name() {
-        let (host, key) = (("host", "127.0.0.1:10280"), ("svcnet-page", "secret"));
-        assert!(passes(&[host], true));
-        assert!(passes(&[host, key], false));
-        assert!(passes(
+        let host = ("host", "127.0.0.1:10280");
+        let key = ("svcnet-page", "secret");
+
+        assert!(is_allowed(&[host], true));
+        assert!(is_allowed(&[host, key], false));
+        assert!(is_allowed(
             &[
                 ("host", "localhost:8000"),
                 ("origin", "http://localhost:8000"),
@@ -135,11 +138,18 @@ mod tests {
             ],
             false
         ));
-        assert!(!passes(&[host], false));
-        assert!(!passes(&[host, ("svcnet-page", "secre")], false));
-        assert!(!passes(&[key], false));
-        assert!(!passes(&[("host", "localhost.example.test:10280"), key], true));
-        assert!(!passes(&[host, ("origin", "http://127.0.0.1:8000"), key], false));
-        assert!(!passes(&[host, ("origin", "null"), key], false));
+
+        assert!(!is_allowed(&[host], false));
+        assert!(!is_allowed(&[host, ("svcnet-page", "secre")], false));
+        assert!(!is_allowed(&[key], false));
+        assert!(!is_allowed(
+            &[("host", "localhost.example.test:10280"), key],
+            true
+        ));
+        assert!(!is_allowed(
+            &[host, ("origin", "http://127.0.0.1:8000"), key],
+            false
+        ));
+        assert!(!is_allowed(&[host, ("origin", "null"), key], false));
     }
 }

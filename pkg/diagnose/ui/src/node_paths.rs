@@ -43,9 +43,9 @@ struct NodePath {
 }
 
 impl AgentRow {
-    pub(crate) fn of(report: &Result<NodeReport, AskError>) -> Self {
+    pub(crate) fn from_report(report: &Result<NodeReport, AskError>) -> Self {
         match report {
-            Ok(report) => Self::of_roles(&report.roles),
+            Ok(report) => Self::from_roles(&report.roles),
             Err(error) => Self {
                 error: Some(error.to_string()),
                 ..Self::default()
@@ -53,7 +53,7 @@ impl AgentRow {
         }
     }
 
-    fn of_roles(roles: &Status) -> Self {
+    fn from_roles(roles: &Status) -> Self {
         let proxy = reported::<svcnet_proxy::inspect::Facts>(roles, "proxy");
         let mut row = Self {
             proxy: proxy.as_ref().map(|proxy| proxy.mode.to_string()),
@@ -102,8 +102,8 @@ impl AgentRow {
             path.mtu = Some(mtu);
             path.limited = true;
         }
-        for (node, why) in overlay.unreachable {
-            self.path_to(&node).problem = Some(why);
+        for (node, reason) in overlay.unreachable {
+            self.path_to(&node).problem = Some(reason);
         }
 
         self.link = Some(overlay.link);
@@ -123,22 +123,22 @@ impl AgentRow {
             nodes.entry(path.text()).or_default().push(node);
         }
 
-        let mut all = Vec::new();
+        let mut parts = Vec::new();
         if let Some(path) = &self.usual_path {
-            all.push(path.text());
+            parts.push(path.text());
         }
         for (path, nodes) in &nodes {
             if nodes.len() > 3 {
-                all.push(format!("{} nodes: {path}", nodes.len()));
+                parts.push(format!("{} nodes: {path}", nodes.len()));
             } else {
-                all.push(format!("{}: {path}", nodes.join(", ")));
+                parts.push(format!("{}: {path}", nodes.join(", ")));
             }
         }
 
-        if all.is_empty() {
+        if parts.is_empty() {
             "unknown".to_string()
         } else {
-            all.join("; ")
+            parts.join("; ")
         }
     }
 }
@@ -250,7 +250,8 @@ mod tests {
         };
         let roles =
             json!({"overlay": {"ready": true, "facts": overlay}, "probe": {"ready": true, "facts": probe}});
-        let row = AgentRow::of_roles(&serde_json::from_value(roles).unwrap());
+
+        let row = AgentRow::from_roles(&serde_json::from_value(roles).unwrap());
         assert_eq!(
             row.paths_text(),
             "VXLAN, MTU 1500; n2: VXLAN, MTU 1400; n3: unreachable"
@@ -264,7 +265,8 @@ mod tests {
             json!({"path": {"kind": "relayed", "relay": "n2"}, "mtu": 1360, "cause": "two routers"});
         let peers = json!({"n2": direct, "n3": direct, "n4": relayed, "n5": {"path": {"kind": "none"}}});
         let roles = json!({"overlay": {"ready": true, "facts": {"wireguard": {"peers": peers}}}});
-        let row = AgentRow::of_roles(&serde_json::from_value(roles).unwrap());
+
+        let row = AgentRow::from_roles(&serde_json::from_value(roles).unwrap());
         assert_eq!(
             row.paths_text(),
             "n4: WireGuard through n2, MTU 1360; n2, n3: WireGuard, MTU 1420; n5: unreachable"

@@ -14,22 +14,22 @@ use crate::flows::{FlowRow, Flows, ROWS_MAX};
 use crate::route_stats::{RouteStats, route_stats};
 
 /// The maximum number of nodes that a gap lists.
-const NAMED_MAX: usize = 3;
+const LISTED_NODES_MAX: usize = 3;
 
-pub(crate) type Answer<T> = Result<Arc<T>, AskError>;
+pub(crate) type QueryResult<T> = Result<Arc<T>, AskError>;
 
 /// The latest responses of one agent. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeObservations {
     /// `None` until the agent first responds. It is empty if the node has nothing to report, for example
     /// because it does not run the role.
-    pub(crate) responses: Option<Answer<RecentResponses>>,
-    pub(crate) flows: Option<Answer<FlowTable>>,
-    pub(crate) drops: Option<Answer<RecentDrops>>,
+    pub(crate) responses: Option<QueryResult<RecentResponses>>,
+    pub(crate) flows: Option<QueryResult<FlowTable>>,
+    pub(crate) drops: Option<QueryResult<RecentDrops>>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
+pub(crate) struct Aggregates {
     pub(crate) responses: BTreeMap<String, RouteStats>,
     pub(crate) flows: BTreeMap<String, FlowRow>,
     /// Why `responses`, `flows` or `drops` are incomplete.
@@ -38,7 +38,7 @@ pub(crate) struct Observed {
 
 /// The nodes whose data is missing or incomplete, by reason.
 #[derive(Default)]
-struct Gap<'a>(BTreeMap<String, BTreeSet<&'a str>>);
+struct MissingData<'a>(BTreeMap<String, BTreeSet<&'a str>>);
 
 impl NodeObservations {
     pub(crate) fn failed(error: &AskError) -> Self {
@@ -52,34 +52,41 @@ impl NodeObservations {
 
 /// Aggregates the observations. `book` is `None` if the viewer may not list Pods or NetworkPolicies, which
 /// the rows would reveal.
-pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<&AddressBook>) -> Observed {
-    let mut gap = Gap::default();
-    let answers = nodes.iter().filter_map(|(node, answers)| {
-        gap.check(node, answers.responses.as_ref(), |recent| recent.omitted > 0)
+pub(crate) fn aggregate(
+    nodes: &BTreeMap<String, NodeObservations>,
+    book: Option<&AddressBook>,
+) -> Aggregates {
+    let mut missing = MissingData::default();
+    let responses = nodes.iter().filter_map(|(node, observations)| {
+        missing.check(node, observations.responses.as_ref(), |recent| recent.omitted > 0)
     });
-    let mut observed = Observed {
-        responses: route_stats(answers),
-        ..Observed::default()
+    let mut aggregates = Aggregates {
+        responses: route_stats(responses),
+        ..Aggregates::default()
     };
-    observed.add_gap("responses", "Status codes", &gap);
+    aggregates.add_gap("responses", "Status codes", &missing);
 
     let Some(book) = book else {
         let text = "Traffic between workloads and policy drops require permission to list pods and \
              networkpolicies.";
-        observed.gaps.insert("flows".to_string(), text.to_string());
-        return observed;
+        aggregates.gaps.insert("flows".to_string(), text.to_string());
+        return aggregates;
     };
 
     let mut flows = Flows::new(book);
-    let mut flows_gap = Gap::default();
-    let mut drops_gap = Gap::default();
-    for (node, answers) in nodes {
-        if let Some(table) = flows_gap.check(node, answers.flows.as_ref(), |table| table.is_truncated) {
+    let mut missing_flows = MissingData::default();
+    let mut missing_drops = MissingData::default();
+    for (node, observations) in nodes {
+        if let Some(table) =
+            missing_flows.check(node, observations.flows.as_ref(), |table| table.is_truncated)
+        {
             for (flow, counts) in &table.flows {
                 flows.add_flow(node, flow, *counts);
             }
         }
-        if let Some(recent) = drops_gap.check(node, answers.drops.as_ref(), |recent| recent.is_truncated) {
+        if let Some(recent) =
+            missing_drops.check(node, observations.drops.as_ref(), |recent| recent.is_truncated)
+        {
             for dropped in &recent.drops {
                 flows.add_drop(node, dropped);
             }
@@ -87,45 +94,45 @@ pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<
     }
 
     let (rows, is_truncated) = flows.finish();
-    observed.flows = rows;
-    observed.add_gap("flows", "Connections", &flows_gap);
-    observed.add_gap("drops", "Policy drops", &drops_gap);
+    aggregates.flows = rows;
+    aggregates.add_gap("flows", "Connections", &missing_flows);
+    aggregates.add_gap("drops", "Policy drops", &missing_drops);
     if is_truncated {
         let text = format!("Only the {ROWS_MAX} busiest flows and the {ROWS_MAX} latest drops are shown.");
-        observed.gaps.insert("limit".to_string(), text);
+        aggregates.gaps.insert("limit".to_string(), text);
     }
-    observed
+    aggregates
 }
 
-impl Observed {
-    fn add_gap(&mut self, key: &str, subject: &str, gap: &Gap<'_>) {
-        if !gap.0.is_empty() {
-            self.gaps.insert(key.to_string(), gap.text(subject));
+impl Aggregates {
+    fn add_gap(&mut self, key: &str, subject: &str, missing: &MissingData<'_>) {
+        if !missing.0.is_empty() {
+            self.gaps.insert(key.to_string(), missing.text(subject));
         }
     }
 }
 
-impl<'a> Gap<'a> {
+impl<'a> MissingData<'a> {
     /// Returns a node's response, and records the node if the response is missing or truncated.
     fn check<T>(
         &mut self,
         node: &'a str,
-        answer: Option<&'a Answer<T>>,
+        result: Option<&'a QueryResult<T>>,
         is_truncated: impl Fn(&T) -> bool,
     ) -> Option<&'a T> {
-        let known = answer.and_then(|answer| answer.as_deref().ok());
-        let reason = match answer {
-            Some(Ok(answer)) if !is_truncated(answer) => return known,
+        let response = result.and_then(|result| result.as_deref().ok());
+        let reason = match result {
+            Some(Ok(result)) if !is_truncated(result) => return response,
             Some(Ok(_)) => "are incomplete: there are too many".to_string(),
             None => "are not known yet".to_string(),
             Some(Err(error @ AskError::Forbidden)) => format!("are unknown: {error}"),
             Some(Err(AskError::TooOld { .. })) => "are unknown: the agent is an older release".to_string(),
-            Some(Err(AskError::Failed { why, .. })) => format!("are unknown: {why}"),
+            Some(Err(AskError::Failed { why: reason, .. })) => format!("are unknown: {reason}"),
             Some(Err(_)) => "are unknown: the agent does not respond".to_string(),
         };
 
         self.0.entry(reason).or_default().insert(node);
-        known
+        response
     }
 
     fn text(&self, subject: &str) -> String {
@@ -133,7 +140,7 @@ impl<'a> Gap<'a> {
             .0
             .iter()
             .map(|(reason, nodes)| {
-                let names: Vec<&str> = nodes.iter().take(NAMED_MAX).copied().collect();
+                let names: Vec<&str> = nodes.iter().take(LISTED_NODES_MAX).copied().collect();
                 match nodes.len() - names.len() {
                     0 => format!("{subject} on {} {reason}.", names.join(", ")),
                     more => format!("{subject} on {} and {more} more {reason}.", names.join(", ")),
@@ -149,7 +156,7 @@ mod tests {
     use super::*;
 
     fn nodes() -> BTreeMap<String, NodeObservations> {
-        let answered = NodeObservations {
+        let truncated = NodeObservations {
             responses: Some(Ok(Arc::default())),
             flows: Some(Ok(Arc::new(FlowTable {
                 is_truncated: true,
@@ -160,12 +167,12 @@ mod tests {
         let old = NodeObservations::failed(&AskError::TooOld {
             node: "n2".to_string(),
         });
-        [("n1".to_string(), answered), ("n2".to_string(), old)].into()
+        [("n1".to_string(), truncated), ("n2".to_string(), old)].into()
     }
 
     #[test]
     fn older_agents_and_truncated_answers_are_gaps() {
-        let gaps = observed(&nodes(), Some(&AddressBook::default())).gaps;
+        let gaps = aggregate(&nodes(), Some(&AddressBook::default())).gaps;
         assert_eq!(
             gaps.values().collect::<Vec<_>>(),
             [
@@ -179,6 +186,6 @@ mod tests {
 
     #[test]
     fn flows_need_the_right_to_list_pods() {
-        assert!(observed(&nodes(), None).gaps["flows"].contains("permission to list pods"));
+        assert!(aggregate(&nodes(), None).gaps["flows"].contains("permission to list pods"));
     }
 }

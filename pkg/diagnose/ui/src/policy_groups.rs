@@ -34,13 +34,19 @@ pub(crate) struct Group {
     #[serde(skip)]
     pub(crate) pod: Option<ObjectKey>,
     /// Another member, for connections within the group.
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "name_of")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "serialize_pod_name"
+    )]
     pub(crate) second: Option<(ObjectKey, IpAddr)>,
     #[serde(skip)]
     signature: Signature,
 }
 
-fn name_of<S: Serializer>(member: &Option<(ObjectKey, IpAddr)>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_pod_name<S: Serializer>(
+    member: &Option<(ObjectKey, IpAddr)>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     member
         .as_ref()
         .map(|(pod, _)| pod.to_string())
@@ -88,35 +94,41 @@ struct References<'a> {
 
 impl<'a> References<'a> {
     fn of(view: &'a View) -> Self {
-        let mut all = Self::default();
-        let mut known = HashSet::new();
+        let mut references = Self::default();
+        let mut seen = HashSet::new();
         let rules = view
             .policies
             .values()
-            .flat_map(|policy| Direction::BOTH.into_iter().filter_map(|to| policy.rules(to)))
+            .flat_map(|policy| {
+                Direction::BOTH
+                    .into_iter()
+                    .filter_map(|direction| policy.rules(direction))
+            })
             .flatten();
 
         for Rule { peers, ports } in rules {
             for peer in peers.iter().flatten() {
                 match peer {
                     Peer::Pods(selector) => {
-                        let is_new = known.insert(selector);
+                        let is_new = seen.insert(selector);
                         if is_new {
-                            all.selectors.push(selector);
+                            references.selectors.push(selector);
                         }
                     }
-                    Peer::Block(block) if !all.blocks.contains(&block) => all.blocks.push(block),
+                    Peer::Block(block) if !references.blocks.contains(&block) => {
+                        references.blocks.push(block)
+                    }
                     Peer::Block(_) => {}
                 }
             }
 
             for port in ports.iter().flatten() {
                 if let PortMatch::Named(name) = &port.at {
-                    all.port_names.insert(name);
+                    references.port_names.insert(name);
                 }
             }
         }
-        all
+        references
     }
 
     fn signature(&self, view: &View, key: &ObjectKey, facts: &PodFacts, address: IpAddr) -> Signature {
@@ -127,7 +139,7 @@ impl<'a> References<'a> {
         let included = selected.chain(self.blocks.iter().map(|block| contains(block, address)));
         let isolating = Direction::BOTH
             .into_iter()
-            .flat_map(|to| view.isolating(key, facts, to));
+            .flat_map(|direction| view.isolating(key, facts, direction));
         let named = facts
             .ports
             .iter()
@@ -196,7 +208,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
     groups.compact_sort_by(|a, b| {
         (a.is_ingress, &a.namespace, &a.names).cmp(&(b.is_ingress, &b.namespace, &b.names))
     });
-    groups.extend(outside(&references.blocks));
+    groups.extend(external_groups(&references.blocks));
     groups
 }
 
@@ -233,11 +245,11 @@ fn contains(block: &Block, address: IpAddr) -> bool {
 
 /// One group for each block, and one for all other addresses. Each has an address that is in as few other
 /// blocks as possible.
-fn outside(blocks: &[&Block]) -> Vec<Group> {
+fn external_groups(blocks: &[&Block]) -> Vec<Group> {
     let mut candidates = vec![OTHER_ADDRESSES];
     for block in blocks {
         for net in block.except.iter().chain([&block.net]) {
-            candidates.extend([first_host(net), after(net.broadcast())]);
+            candidates.extend([first_host(net), next_address(net.broadcast())]);
         }
     }
 
@@ -274,7 +286,7 @@ fn first_host(net: &IpNet) -> IpAddr {
     net.hosts().next().unwrap_or_else(|| net.network())
 }
 
-fn after(address: IpAddr) -> IpAddr {
+fn next_address(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(v4) => v4.saturating_add(1).into(),
         IpAddr::V6(v6) => v6.saturating_add(1).into(),

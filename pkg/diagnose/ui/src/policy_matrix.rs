@@ -98,13 +98,13 @@ fn cells_and_verdicts(view: &View, groups: &[Group]) -> (Vec<Vec<Option<usize>>>
     for from in groups {
         let mut row = Vec::with_capacity(groups.len());
         for to in groups {
-            let Some((client, server)) = ends(view, from, to) else {
+            let Some((client, server)) = connection_ends(view, from, to) else {
                 row.push(None);
                 continue;
             };
 
             let index = indexes
-                .entry(access(view, client, server))
+                .entry(evaluate_access(view, client, server))
                 .or_insert_with_key(|access| {
                     verdicts.push(access.clone());
                     verdicts.len() - 1
@@ -117,7 +117,11 @@ fn cells_and_verdicts(view: &View, groups: &[Group]) -> (Vec<Vec<Option<usize>>>
     (cells, verdicts)
 }
 
-fn ends<'a>(view: &'a View, from: &Group, to: &Group) -> Option<(ConnectionEnd<'a>, ConnectionEnd<'a>)> {
+fn connection_ends<'a>(
+    view: &'a View,
+    from: &Group,
+    to: &Group,
+) -> Option<(ConnectionEnd<'a>, ConnectionEnd<'a>)> {
     if to.is_ingress || (from.pod.is_none() && to.pod.is_none()) {
         return None;
     }
@@ -147,13 +151,13 @@ fn connection_end<'a>(
                 .addresses
                 .iter()
                 .copied()
-                .find(|own| own.is_ipv6() == other.is_ipv6())
+                .find(|candidate| candidate.is_ipv6() == other.is_ipv6())
         })
         .unwrap_or(address);
     ConnectionEnd { address, pod }
 }
 
-fn names(policies: Vec<ObjectKey>) -> BTreeSet<String> {
+fn policy_names(policies: Vec<ObjectKey>) -> BTreeSet<String> {
     policies.iter().map(ToString::to_string).collect()
 }
 
@@ -181,17 +185,17 @@ impl PortRange {
 
 /// Evaluates the policies between two ends. All ports between two ports that rules mention are treated alike,
 /// so one evaluation per range is exact.
-fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access {
+fn evaluate_access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access {
     // Only rules without ports allow other protocols.
     let other_protocol = Target {
         protocol: None,
         port: 0,
     };
-    let mut denying = match view.evaluate(from, to, other_protocol) {
+    let mut denying_policies = match view.evaluate(from, to, other_protocol) {
         Verdict::Open => return Access::default(),
         Verdict::Allowed(policies) => {
             return Access {
-                policies: names(policies),
+                policies: policy_names(policies),
                 ..Access::default()
             };
         }
@@ -201,17 +205,17 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
     let mut access = Access::default();
     let mut allowed: Vec<PortRange> = Vec::new();
     for (protocol, starts) in range_starts(view, from, to) {
-        let lasts = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
-        for (first, last) in starts.iter().copied().zip(lasts) {
+        let ends = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
+        for (first, last) in starts.iter().copied().zip(ends) {
             let target = Target {
                 protocol: Some(protocol),
                 port: first,
             };
             match view.evaluate(from, to, target) {
-                Verdict::Allowed(policies) => access.policies.extend(names(policies)),
+                Verdict::Allowed(policies) => access.policies.extend(policy_names(policies)),
                 Verdict::Open => {}
                 Verdict::Denied(denied) => {
-                    denying.extend(denied.policies);
+                    denying_policies.extend(denied.policies);
                     continue;
                 }
             }
@@ -230,7 +234,7 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
     }
 
     if allowed.is_empty() {
-        access.policies = names(denying);
+        access.policies = policy_names(denying_policies);
     }
     access.example = allowed
         .first()
@@ -357,27 +361,34 @@ mod tests {
         }
     }
 
+    fn cell_text(matrix: &PolicyMatrix, cell: Option<usize>) -> String {
+        let Some(index) = cell else {
+            return String::new();
+        };
+
+        match &matrix.verdicts[index].ports {
+            None => "all".to_string(),
+            Some(ports) if ports.is_empty() => "no".to_string(),
+            Some(ports) => ports.join(" + "),
+        }
+    }
+
     fn lines(matrix: &PolicyMatrix) -> Vec<String> {
-        let cell = |place: &Option<usize>| match place.map(|place| &matrix.verdicts[place].ports) {
-            None => String::new(),
-            Some(None) => "all".to_string(),
-            Some(Some(ports)) if ports.is_empty() => "no".to_string(),
-            Some(Some(ports)) => ports.join(" + "),
-        };
-        let line = |(group, cells): (&Group, &Vec<Option<usize>>)| {
+        let mut lines = Vec::new();
+        for (group, row) in matrix.groups.iter().zip(&matrix.cells) {
             let names: Vec<String> = group.names.iter().cloned().collect();
-            format!(
-                "{}: {}",
-                names.join(" "),
-                cells.iter().map(cell).collect::<Vec<_>>().join("|")
-            )
-        };
-        matrix.groups.iter().zip(&matrix.cells).map(line).collect()
+            let cells: Vec<String> = row.iter().map(|cell| cell_text(matrix, *cell)).collect();
+            lines.push(format!("{}: {}", names.join(" "), cells.join("|")));
+        }
+        lines
+    }
+
+    fn app(name: &str) -> Value {
+        json!({"matchLabels": {"app": name}})
     }
 
     #[test]
     fn a_cell_has_the_ports_that_both_ends_allow() {
-        let app = |name| json!({"matchLabels": {"app": name}});
         let into_db = json!({"podSelector": app("db"), "ingress": [
             {"from": [{"podSelector": app("api")}], "ports": [{"port": "sql"}, {"port": 9000, "endPort": 9100}, {"port": 9101}]},
             {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
@@ -385,11 +396,13 @@ mod tests {
         let out_of_api = json!({"podSelector": app("api"), "policyTypes": ["Egress"], "egress": [
             {"to": [{"podSelector": {}}], "ports": [{"port": 5000, "endPort": 9050}, {"protocol": "UDP"}]},
         ]});
+
         let matrix = policy_matrix(
             &cluster(&[("into-db", into_db), ("out-of-api", out_of_api)]),
             None,
         )
         .unwrap();
+
         assert_eq!(
             lines(&matrix),
             [
@@ -400,6 +413,7 @@ mod tests {
                 "other addresses: all|no|all||",
             ]
         );
+
         let denied = &matrix.verdicts[matrix.cells[2][1].unwrap()];
         assert_eq!(denied.policies, ["shop/into-db".to_string()].into());
         assert_eq!(

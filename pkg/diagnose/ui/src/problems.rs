@@ -1,4 +1,4 @@
-//! The findings of `svcnet status` as rows of the picture.
+//! The findings of `svcnet status` as rows of the view model.
 
 use std::collections::BTreeMap;
 

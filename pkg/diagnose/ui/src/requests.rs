@@ -16,8 +16,8 @@ use svcnet_agent_api::Agents;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::document::Document;
-use crate::live::{Display, Live};
-use crate::picture::Picture;
+use crate::live::{DisplayKind, LiveView};
+use crate::view_model::ViewModel;
 
 /// A header that the dashboard sends with each data request. Other sites cannot send it without the server's
 /// consent (CORS), so they cannot start probes through a user's `kubectl proxy`.
@@ -25,7 +25,7 @@ pub(crate) const PAGE_HEADER: HeaderName = HeaderName::from_static("svcnet-page"
 /// The maximum number of open dashboards. Each has its own copy of the cluster's objects in this process.
 const VIEWERS_MAX: usize = 8;
 /// The heartbeat interval. Only a write reveals that a client has disconnected.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum query length, enough for the longest host name and a long path.
 const QUERY_BYTES_MAX: usize = 4096;
 
@@ -48,8 +48,8 @@ pub fn respond(client: kube::Client, path: String, request: Request) -> BoxFutur
             "changes" | "why" if !request.headers.contains_key(PAGE_HEADER) => {
                 error_response(StatusCode::FORBIDDEN, "The Svcnet-Page header is missing.")
             }
-            "changes" => changes(client, request.extensions.get().cloned()),
-            "why" => why(client, request.uri.query().unwrap_or_default()).await,
+            "changes" => stream_changes(client, request.extensions.get().cloned()),
+            "why" => handle_why(client, request.uri.query().unwrap_or_default()).await,
             _ => error_response(StatusCode::NOT_FOUND, "Page not found."),
         };
 
@@ -80,16 +80,16 @@ fn document() -> Response {
 }
 
 struct Viewer {
-    live: Live,
-    /// The cluster name, which is sent with the first picture.
+    live: LiveView,
+    /// The cluster name, which is sent with the first view model.
     cluster_name: Option<ClusterName>,
-    /// The last picture that was sent to the browser.
-    sent: Option<Arc<Picture>>,
+    /// The last view model that was sent to the browser.
+    last_sent: Option<Arc<ViewModel>>,
     _permit: SemaphorePermit<'static>,
 }
 
 /// Streams one line of JSON for each change. A slow browser skips updates instead of queueing them.
-fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response {
+fn stream_changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response {
     let Ok(permit) = VIEWERS.try_acquire() else {
         let message = format!(
             "This server has reached its limit of {VIEWERS_MAX} open dashboards. Run `svcnet ui` to \
@@ -99,25 +99,25 @@ fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response 
     };
 
     let viewer = Viewer {
-        live: Live::start_for(client, Display::Browser),
+        live: LiveView::start_for(client, DisplayKind::Browser),
         cluster_name,
-        sent: None,
+        last_sent: None,
         _permit: permit,
     };
 
     let lines = futures::stream::unfold(Some(viewer), async |viewer| {
         let mut viewer = viewer?;
-        let (line, viewer) = match tokio::time::timeout(HEARTBEAT, viewer.live.next()).await {
+        let (line, viewer) = match tokio::time::timeout(HEARTBEAT_INTERVAL, viewer.live.next()).await {
             Err(_) => (String::new(), Some(viewer)),
             Ok(Err(error)) => (json!({ "error": error.to_string() }).to_string(), None),
-            Ok(Ok(picture)) => {
-                let mut changes = picture.changes_since(viewer.sent.as_deref());
+            Ok(Ok(view_model)) => {
+                let mut changes = view_model.changes_since(viewer.last_sent.as_deref());
                 if let Some(ClusterName(name)) = viewer.cluster_name.take()
                     && let Some(fields) = changes.as_object_mut()
                 {
                     fields.insert("clusterName".to_string(), name.into());
                 }
-                viewer.sent = Some(picture);
+                viewer.last_sent = Some(view_model);
                 (changes.to_string(), Some(viewer))
             }
         };
@@ -127,7 +127,7 @@ fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response 
     ([(CONTENT_TYPE, "application/jsonl")], Body::from_stream(lines)).into_response()
 }
 
-async fn why(client: kube::Client, query: &str) -> Response {
+async fn handle_why(client: kube::Client, query: &str) -> Response {
     if query.len() > QUERY_BYTES_MAX {
         let message = format!("The query is longer than {QUERY_BYTES_MAX} bytes.");
         return error_response(StatusCode::URI_TOO_LONG, &message);
@@ -137,8 +137,8 @@ async fn why(client: kube::Client, query: &str) -> Response {
     let to = parameter(query, "to").unwrap_or_default();
     let probe = parameter(query, "probe").is_some();
 
-    match answer(&Agents::new(client), &from, &to, probe).await {
-        Ok(answer) => json_response(StatusCode::OK, &answer),
+    match run_query(&Agents::new(client), &from, &to, probe).await {
+        Ok(report) => json_response(StatusCode::OK, &report),
         Err(error) => error_response(StatusCode::BAD_REQUEST, &svcnet_runtime::reason(&*error)),
     }
 }
@@ -150,7 +150,7 @@ fn parameter(query: &str, name: &str) -> Option<String> {
 }
 
 /// Runs a query, and returns the same JSON as `svcnet why -o json`.
-async fn answer(agents: &Agents, from: &str, to: &str, probe: bool) -> anyhow::Result<serde_json::Value> {
+async fn run_query(agents: &Agents, from: &str, to: &str, probe: bool) -> anyhow::Result<serde_json::Value> {
     let report = svcnet_why::gather::report(agents, from, to, probe).await?;
     Ok(serde_json::to_value(report)?)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use svcnet_ingress::responses::{Origin, Outcome, RecentResponses, RouteResponses};
 
-use crate::entrances::counter;
+use crate::entry_points::counter_key;
 
 /// A route counts as failing, or as recovered, once it has had only errors, or none, for this long.
 const HEALTH_DELAY_MS: u64 = 5000;
@@ -53,7 +53,7 @@ struct LastError {
 }
 
 /// Computes the statistics, keyed by `SERVICE COUNTER`, or by `ORIGIN COUNTER` if no backend was chosen; see
-/// [`Entrance`](crate::entrances::Entrance).
+/// [`EntryPoint`](crate::entry_points::Entrance).
 pub(crate) fn route_stats<'a>(
     nodes: impl Iterator<Item = &'a RecentResponses>,
 ) -> BTreeMap<String, RouteStats> {
@@ -66,7 +66,7 @@ pub(crate) fn route_stats<'a>(
                 Some(service) => service.clone(),
                 None => format!("{} {}/{}", route.kind, route.namespace, route.name),
             };
-            let key = format!("{owner} {}", counter(&route.host, &route.path));
+            let key = format!("{owner} {}", counter_key(&route.host, &route.path));
 
             let (sum, rate) = sums.entry(key).or_default();
             sum.add(row);
@@ -105,8 +105,8 @@ impl RouteStats {
         let health = match (last_error, last_success) {
             (None, _) => Health::Good,
             (Some(_), None) => Health::Bad,
-            (Some(error), Some(other)) if is_older(other, error) => Health::Bad,
-            (Some(error), Some(other)) if is_older(error, other) || errors < count / 2 => Health::Warn,
+            (Some(error), Some(success)) if is_older(success, error) => Health::Bad,
+            (Some(error), Some(success)) if is_older(error, success) || errors < count / 2 => Health::Warn,
             (Some(_), Some(_)) => Health::Bad,
         };
 
@@ -137,14 +137,19 @@ mod tests {
 
     use super::*;
 
-    /// One node for each status, count and age.
+    /// The responses of a node with one route and one status code.
+    fn node_responses(status: u16, count: u64, age_ms: u64) -> RecentResponses {
+        let outcome = json!({"status": status, "origin": "backend", "count": count, "ageMs": age_ms});
+        let route = json!({"host": "a.test", "path": "/", "service": "shop/web", "outcomes": [outcome]});
+        from_value(json!({"windowMs": 50_000, "routes": [route]})).unwrap()
+    }
+
+    /// Aggregates one node for each status, count and age.
     fn stats(outcomes: &[(u16, u64, u64)]) -> RouteStats {
-        let node = |(status, count, age_ms): &(u16, u64, u64)| {
-            let outcome = json!({"status": status, "origin": "backend", "count": count, "ageMs": age_ms});
-            let route = json!({"host": "a.test", "path": "/", "service": "shop/web", "outcomes": [outcome]});
-            from_value(json!({"windowMs": 50_000, "routes": [route]})).unwrap()
-        };
-        let nodes: Vec<RecentResponses> = outcomes.iter().map(node).collect();
+        let nodes: Vec<RecentResponses> = outcomes
+            .iter()
+            .map(|&(status, count, age_ms)| node_responses(status, count, age_ms))
+            .collect();
         route_stats(nodes.iter()).remove("shop/web a.test/").unwrap()
     }
 
@@ -155,7 +160,7 @@ mod tests {
             (&[(200, 95, 0), (500, 5, 100)], Health::Warn),
             (&[(200, 10, 0), (500, 90, 100)], Health::Bad),
             (&[(503, 100, 40_000)], Health::Bad),
-            // It has just broken, and it has just been repaired.
+            // A route that has just started to fail, and one that has just recovered.
             (&[(200, 90, 6000), (503, 10, 0)], Health::Bad),
             (&[(200, 10, 0), (503, 90, 6000)], Health::Warn),
         ] {

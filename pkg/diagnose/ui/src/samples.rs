@@ -15,7 +15,7 @@ use svcnet_why::Cluster;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::conntrack_flows::{FLOWS, FlowQuery};
-use crate::observations::{Answer, NodeObservations};
+use crate::observations::{NodeObservations, QueryResult};
 use crate::traffic::{REQUESTS, RequestCounts, RequestRates, ServiceTraffic, traffic};
 
 pub(crate) const INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ struct State {
     has_new_reports: bool,
     traffic: HashMap<String, TrafficSample>,
     /// `None` in a terminal, which shows none of `observations`.
-    wanted: Option<Wanted>,
+    config: Option<ObservationConfig>,
     observations: HashMap<String, NodeObservations>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct AgentReports {
 
 /// The observations that the dashboard needs besides status codes.
 #[derive(Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct ObservationConfig {
     /// `None` if the viewer lacks the permissions. In that case drops are not requested either.
     pub(crate) flows: Option<Arc<FlowQuery>>,
     pub(crate) has_policies: bool,
@@ -85,7 +85,7 @@ impl Samples {
     }
 
     /// Updates the set of polled nodes from the cluster.
-    pub(crate) fn follow(&mut self, cluster: &Cluster, has_routes: bool) {
+    pub(crate) fn update_nodes(&mut self, cluster: &Cluster, has_routes: bool) {
         let nodes = Inquiry::for_nodes(cluster, has_routes);
         for (_, task) in self.by_node.extract_if(|name, _| !nodes.contains_key(name)) {
             task.abort();
@@ -116,8 +116,8 @@ impl Samples {
         state.has_routes = has_routes;
     }
 
-    pub(crate) fn observe(&self, wanted: Wanted) {
-        self.shared.0.lock().wanted = Some(wanted);
+    pub(crate) fn set_observation_config(&self, config: ObservationConfig) {
+        self.shared.0.lock().config = Some(config);
     }
 
     /// Returns an entry for every node.
@@ -127,8 +127,8 @@ impl Samples {
             .nodes
             .keys()
             .map(|node| {
-                let known = state.observations.get(node).cloned();
-                (node.clone(), known.unwrap_or_default())
+                let observations = state.observations.get(node).cloned();
+                (node.clone(), observations.unwrap_or_default())
             })
             .collect()
     }
@@ -168,9 +168,9 @@ impl Sampler {
     async fn run(mut self, mut pause: Duration) {
         for sample in (0..SAMPLES_PER_REPORT).cycle() {
             tokio::time::sleep(pause).await;
-            let begun = Instant::now();
+            let started_at = Instant::now();
             if sample == 0 {
-                self.report().await;
+                self.fetch_report().await;
             }
 
             let error = self
@@ -183,19 +183,19 @@ impl Sampler {
             if error.is_none() {
                 self.sample_traffic().await;
             }
-            self.observe(sample == 0, error.as_ref()).await;
+            self.fetch_observations(sample == 0, error.as_ref()).await;
 
             let nodes = u32::try_from(self.shared.0.lock().nodes.len()).unwrap_or(u32::MAX);
-            let rest = (begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
+            let backoff = (started_at.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             pause = match error {
                 Some(AskError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_PER_REPORT,
                 Some(_) => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes),
-                None => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes).max(rest),
+                None => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes).max(backoff),
             };
         }
     }
 
-    async fn report(&self) {
+    async fn fetch_report(&self) {
         let inquiry = self.shared.0.lock().nodes.get(&self.node).cloned();
         let (report, evidence) = inquiry.unwrap_or_default().ask(&self.agents, &self.node).await;
 
@@ -210,24 +210,32 @@ impl Sampler {
 
     /// Queries the dashboard's observations. Flows need a pass over conntrack, so flows and drops are only
     /// queried if `with_flows` is set. `error` is the error of the latest report.
-    async fn observe(&self, with_flows: bool, error: Option<&AskError>) {
-        let (wanted, has_routes, mut known) = {
+    async fn fetch_observations(&self, with_flows: bool, error: Option<&AskError>) {
+        let (config, has_routes, mut observations) = {
             let state = self.shared.0.lock();
-            let known = state.observations.get(&self.node).cloned();
-            (state.wanted.clone(), state.has_routes, known.unwrap_or_default())
+            let previous = state.observations.get(&self.node).cloned();
+            (
+                state.config.clone(),
+                state.has_routes,
+                previous.unwrap_or_default(),
+            )
         };
-        let Some(wanted) = wanted else { return };
+        let Some(config) = config else { return };
 
         if let Some(error) = error {
-            known = NodeObservations::failed(error);
+            observations = NodeObservations::failed(error);
         } else {
-            known.responses = Some(self.query_role("ingress", RESPONSES, has_routes).await);
-            if with_flows && let Some(query) = wanted.flows {
-                known.flows = Some(self.agents.post(&self.node, FLOWS, &*query).await.map(Arc::new));
-                known.drops = Some(self.query_role("policy", DROPS, wanted.has_policies).await);
+            observations.responses = Some(self.query_role("ingress", RESPONSES, has_routes).await);
+            if with_flows && let Some(query) = config.flows {
+                observations.flows = Some(self.agents.post(&self.node, FLOWS, &*query).await.map(Arc::new));
+                observations.drops = Some(self.query_role("policy", DROPS, config.has_policies).await);
             }
         }
-        self.shared.0.lock().observations.insert(self.node.clone(), known);
+        self.shared
+            .0
+            .lock()
+            .observations
+            .insert(self.node.clone(), observations);
     }
 
     /// Queries a role's handler. The result is empty if it is not needed or the agent does not run the role,
@@ -237,7 +245,7 @@ impl Sampler {
         role: &str,
         path: &str,
         is_needed: bool,
-    ) -> Answer<T> {
+    ) -> QueryResult<T> {
         let has_role = match self.shared.0.lock().reports.get(&self.node) {
             Some(Ok(report)) => report.roles.contains_key(role),
             _ => true,
@@ -262,9 +270,9 @@ impl Sampler {
 
         let requests = counts.map(|counts| (Instant::now(), counts));
         let rates = if let Some((now, counts)) = &requests
-            && let Some((then, earlier)) = &self.requests
+            && let Some((previous_time, previous_counts)) = &self.requests
         {
-            counts.rates_since(earlier, *now - *then)
+            counts.rates_since(previous_counts, *now - *previous_time)
         } else {
             RequestRates::default()
         };

@@ -1,4 +1,4 @@
-//! Renders the picture as lines for a terminal.
+//! Renders the view model as lines for a terminal.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use svcnet_sort::CompactSort as _;
 use svcnet_status::Severity;
 
 use crate::node_paths::AgentRow;
-use crate::picture::Picture;
 use crate::problems::ProblemRow;
 use crate::services::{EndpointState, ServiceRow};
+use crate::view_model::ViewModel;
 
 /// Lists in a cell are truncated after this many entries.
-const NAMED_MAX: usize = 3;
+const LIST_ITEMS_MAX: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
@@ -38,20 +38,20 @@ impl Line {
     }
 }
 
-fn count(number: usize, noun: &str) -> String {
+fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn abbreviated_list<T: AsRef<str>>(names: impl IntoIterator<Item = T>, limit: usize) -> String {
     let mut names = names.into_iter();
-    let named: Vec<String> = names
+    let listed: Vec<String> = names
         .by_ref()
         .take(limit)
         .map(|name| name.as_ref().to_string())
         .collect();
     match names.count() {
-        0 => named.join(", "),
-        rest => format!("{} +{rest}", named.join(", ")),
+        0 => listed.join(", "),
+        omitted => format!("{} +{omitted}", listed.join(", ")),
     }
 }
 
@@ -60,28 +60,33 @@ fn rate_text(rate: f64) -> String {
     format!("{rate:.decimals$}")
 }
 
-pub(crate) fn summary(picture: &Picture) -> String {
-    let problems = match picture.problems.values().filter(|problem| problem.fault).count() {
+pub(crate) fn summary(view_model: &ViewModel) -> String {
+    let problems = match view_model
+        .problems
+        .values()
+        .filter(|problem| problem.fault)
+        .count()
+    {
         0 => "No problems".to_string(),
-        faults => count(faults, "problem"),
+        faults => pluralize(faults, "problem"),
     };
-    let services = count(picture.services.len(), "Service");
-    let nodes = count(picture.nodes.len(), "node");
+    let services = pluralize(view_model.services.len(), "Service");
+    let nodes = pluralize(view_model.nodes.len(), "node");
     format!("{problems} among {services} on {nodes}")
 }
 
-/// Renders the picture. Sentences are wrapped at `width`; table rows may be longer.
-pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
-    let mut lines = vec![Line::new(Style::Bold, &summary(picture))];
-    if picture.agents.values().any(|agent| agent.error.is_none()) {
-        lines.push(Line::new(Style::Dim, &traffic_summary(picture)));
+/// Renders the view model. Sentences are wrapped at `width`; table rows may be longer.
+pub(crate) fn lines(view_model: &ViewModel, width: usize) -> Vec<Line> {
+    let mut lines = vec![Line::new(Style::Bold, &summary(view_model))];
+    if view_model.agents.values().any(|agent| agent.error.is_none()) {
+        lines.push(Line::new(Style::Dim, &traffic_summary(view_model)));
     }
 
     for part in [
-        problems(picture, width),
-        nodes(picture),
-        features(picture),
-        services(picture),
+        problems(view_model, width),
+        nodes(view_model),
+        features(view_model),
+        services(view_model),
     ] {
         if !part.is_empty() {
             lines.push(Line::new(Style::Plain, ""));
@@ -91,11 +96,11 @@ pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
     lines
 }
 
-fn traffic_summary(picture: &Picture) -> String {
+fn traffic_summary(view_model: &ViewModel) -> String {
     let mut open = 0;
     let mut connections = 0.0;
     let mut requests = 0.0;
-    for traffic in picture.traffic.values() {
+    for traffic in view_model.traffic.values() {
         open += traffic.connections.open;
         connections += traffic.connections.rate;
         requests += traffic.requests;
@@ -103,34 +108,34 @@ fn traffic_summary(picture: &Picture) -> String {
 
     format!(
         "{}, {} connections/s, {} requests/s",
-        count(open, "open connection"),
+        pluralize(open, "open connection"),
         rate_text(connections),
         rate_text(requests)
     )
 }
 
 /// The warnings about missing data, followed by the findings.
-fn problems(picture: &Picture, width: usize) -> Vec<Line> {
+fn problems(view_model: &ViewModel, width: usize) -> Vec<Line> {
     let mut lines = Vec::new();
-    for warning in picture.warnings.values() {
-        lines.extend(wrapped(Style::Warning, "! ", warning, width));
+    for warning in view_model.warnings.values() {
+        lines.extend(wrap(Style::Warning, "! ", warning, width));
     }
 
-    for ProblemRow { finding, .. } in picture.problems.values() {
-        let (style, mark) = match finding.severity {
+    for ProblemRow { finding, .. } in view_model.problems.values() {
+        let (style, prefix) = match finding.severity {
             Severity::Error => (Style::Fault, "✕ "),
             Severity::Warning => (Style::Warning, "! "),
             Severity::Note => (Style::Dim, "· "),
         };
         let text = format!("{} [{}]", finding.text, finding.id);
-        lines.extend(wrapped(style, mark, &text, width));
+        lines.extend(wrap(style, prefix, &text, width));
     }
     lines
 }
 
-fn wrapped(style: Style, mark: &str, text: &str, width: usize) -> Vec<Line> {
+fn wrap(style: Style, prefix: &str, text: &str, width: usize) -> Vec<Line> {
     let mut lines = Vec::new();
-    let mut line = mark.to_string();
+    let mut line = prefix.to_string();
     for word in text.split_whitespace() {
         if line.chars().count() + word.chars().count() > width && line.chars().count() > 2 {
             lines.push(Line::new(style, line.trim_end()));
@@ -143,9 +148,9 @@ fn wrapped(style: Style, mark: &str, text: &str, width: usize) -> Vec<Line> {
     lines
 }
 
-fn table<const N: usize>(head: [&str; N], rows: Vec<(Style, [String; N])>) -> Vec<Line> {
+fn table<const N: usize>(header: [&str; N], rows: Vec<(Style, [String; N])>) -> Vec<Line> {
     let (styles, rows): (Vec<Style>, Vec<[String; N]>) =
-        std::iter::once((Style::Dim, head.map(str::to_string)))
+        std::iter::once((Style::Dim, header.map(str::to_string)))
             .chain(rows)
             .map(|(style, cells)| (style, cells.map(|cell| Line::new(style, &cell).text)))
             .unzip();
@@ -162,8 +167,8 @@ fn style(is_broken: bool) -> Style {
     if is_broken { Style::Fault } else { Style::Plain }
 }
 
-fn nodes(picture: &Picture) -> Vec<Line> {
-    let faulty: BTreeSet<&String> = picture
+fn nodes(view_model: &ViewModel) -> Vec<Line> {
+    let faulty: BTreeSet<&String> = view_model
         .problems
         .values()
         .filter(|problem| problem.fault)
@@ -171,8 +176,8 @@ fn nodes(picture: &Picture) -> Vec<Line> {
         .collect();
 
     let mut rows = Vec::new();
-    for (name, node) in picture.nodes.iter() {
-        let paths = picture.agents.get(name).map(AgentRow::paths_text);
+    for (name, node) in view_model.nodes.iter() {
+        let paths = view_model.agents.get(name).map(AgentRow::paths_text);
         let state = if node.ready { "Ready" } else { "NotReady" };
         let cells = [
             name,
@@ -189,38 +194,39 @@ fn nodes(picture: &Picture) -> Vec<Line> {
     table(["NODE", "STATE", "ADDRESS", "PODS", "PATHS TO OTHER NODES"], rows)
 }
 
-fn features(picture: &Picture) -> Vec<Line> {
-    if picture.features.is_empty() {
+fn features(view_model: &ViewModel) -> Vec<Line> {
+    if view_model.features.is_empty() {
         return Vec::new();
     }
 
-    let rows = picture
+    let rows = view_model
         .features
         .values()
         .map(|state| (Style::Plain, [state.clone()]));
     table(["OPTIONAL FEATURES"], rows.collect())
 }
 
-fn services(picture: &Picture) -> Vec<Line> {
-    let faulty: BTreeSet<&String> = picture
+fn services(view_model: &ViewModel) -> Vec<Line> {
+    let faulty: BTreeSet<&String> = view_model
         .problems
         .values()
         .filter(|problem| problem.fault)
         .filter_map(|problem| problem.finding.service.as_ref())
         .collect();
 
-    let mut services: Vec<(&String, &ServiceRow)> = picture.services.iter().collect();
-    services.compact_sort_by_key(|(key, _)| (!faulty.contains(key), !picture.entrances.contains_key(*key)));
+    let mut services: Vec<(&String, &ServiceRow)> = view_model.services.iter().collect();
+    services
+        .compact_sort_by_key(|(key, _)| (!faulty.contains(key), !view_model.entry_points.contains_key(*key)));
 
     let rows = services.into_iter().map(|(key, service)| {
-        let entrances = picture.entrances.get(key).into_iter().flatten();
-        let traffic = picture.traffic.get(key);
+        let entry_points = view_model.entry_points.get(key).into_iter().flatten();
+        let traffic = view_model.traffic.get(key);
         let cells = [
             key.clone(),
             traffic.map_or(0, |traffic| traffic.connections.open).to_string(),
             rate_text(traffic.map_or(0.0, |traffic| traffic.connections.rate + traffic.requests)),
             endpoints_text(service),
-            abbreviated_list(entrances.map(|entrance| &entrance.label), NAMED_MAX),
+            abbreviated_list(entry_points.map(|entry_point| &entry_point.label), LIST_ITEMS_MAX),
         ];
         (style(faulty.contains(key)), cells)
     });
@@ -247,7 +253,7 @@ fn endpoints_text(service: &ServiceRow) -> String {
     match service.endpoints.len() {
         0 => service.served_by.clone().unwrap_or_else(|| "none".to_string()),
         total if nodes.is_empty() => format!("{ready}/{total}"),
-        total => format!("{ready}/{total} on {}", abbreviated_list(nodes, NAMED_MAX)),
+        total => format!("{ready}/{total} on {}", abbreviated_list(nodes, LIST_ITEMS_MAX)),
     }
 }
 
@@ -260,11 +266,12 @@ mod tests {
     #[test]
     fn sentences_are_wrapped_and_cannot_steer_the_terminal() {
         let notice = "a pod says \u{1b}[2Jhello\nto all who read this";
-        let picture = Picture {
+        let view_model = ViewModel {
             warnings: Arc::new([(String::new(), notice.to_string())].into()),
-            ..Picture::default()
+            ..ViewModel::default()
         };
-        let texts: Vec<String> = lines(&picture, 24).into_iter().map(|line| line.text).collect();
+
+        let texts: Vec<String> = lines(&view_model, 24).into_iter().map(|line| line.text).collect();
         let expected = [
             "No problems among 0 Services on 0 nodes",
             "",

@@ -93,17 +93,17 @@ pub(crate) fn services(cluster: &Cluster) -> BTreeMap<String, ServiceRow> {
         slices.entry(owner).or_default().push(slice);
     }
 
-    let mut node_at: HashMap<IpAddr, &str> = HashMap::new();
+    let mut node_by_address: HashMap<IpAddr, &str> = HashMap::new();
     for node in &cluster.nodes {
         if let Some(name) = node.metadata.name.as_deref() {
-            node_at.extend(node::addresses(node).map(|address| (address, name)));
+            node_by_address.extend(node::addresses(node).map(|address| (address, name)));
         }
     }
 
     let mut rows = BTreeMap::new();
     for service in &cluster.services {
         let key = ObjectKey::of(&service.metadata);
-        let endpoints = endpoints(slices.get(&key).map_or(&[], Vec::as_slice), &node_at);
+        let endpoints = endpoints(slices.get(&key).map_or(&[], Vec::as_slice), &node_by_address);
         rows.insert(key.to_string(), service_row(service, &key, endpoints));
     }
     rows
@@ -158,8 +158,8 @@ fn settings(service: &Service) -> Vec<String> {
     if service::is_external_local(service) {
         settings.push("externalTrafficPolicy: Local".to_string());
     }
-    if let Some(how) = service::traffic_distribution(service) {
-        settings.push(format!("trafficDistribution: {how}"));
+    if let Some(distribution) = service::traffic_distribution(service) {
+        settings.push(format!("trafficDistribution: {distribution}"));
     }
     settings
 }
@@ -179,8 +179,8 @@ fn type_of(service: &Service) -> &'static str {
 }
 
 /// Lists the endpoints. A pod counts once, even if it is in several slices.
-fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<Endpoint> {
-    let mut all: BTreeMap<String, Endpoint> = BTreeMap::new();
+fn endpoints(slices: &[&EndpointSlice], node_by_address: &HashMap<IpAddr, &str>) -> Vec<Endpoint> {
+    let mut by_name: BTreeMap<String, Endpoint> = BTreeMap::new();
     for slice in slices {
         let port = endpoint_slice::ports(slice).next();
         for endpoint in endpoint_slice::endpoints(slice) {
@@ -189,13 +189,13 @@ fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<
             };
 
             let name = endpoint.pod.map_or_else(|| address.to_string(), str::to_string);
-            let known = all.entry(name).or_insert_with(|| Endpoint {
+            let entry = by_name.entry(name).or_insert_with(|| Endpoint {
                 pod: endpoint.pod.map(str::to_string),
                 addresses: Vec::new(),
                 port: port.map(|(_, protocol, number)| port_text(number, protocol)),
                 node: endpoint
                     .node
-                    .or(node_at.get(&address).copied())
+                    .or(node_by_address.get(&address).copied())
                     .map(str::to_string),
                 state: match (endpoint.terminating, endpoint.ready) {
                     (true, _) => EndpointState::Terminating,
@@ -204,12 +204,12 @@ fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<
                 },
             });
 
-            if let Err(index) = known.addresses.binary_search(&address) {
-                known.addresses.insert(index, address);
+            if let Err(index) = entry.addresses.binary_search(&address) {
+                entry.addresses.insert(index, address);
             }
         }
     }
-    all.into_values().collect()
+    by_name.into_values().collect()
 }
 
 pub(crate) fn nodes(cluster: &Cluster) -> BTreeMap<String, NodeRow> {
@@ -248,32 +248,41 @@ pub(crate) fn nodes(cluster: &Cluster) -> BTreeMap<String, NodeRow> {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::{from_value, json};
+    use serde_json::{Value, from_value, json};
     use svcnet_model::wellknown::LABEL_SERVICE_NAME;
 
     use super::*;
 
+    fn slice(family: &str, endpoints: &[Value]) -> Arc<EndpointSlice> {
+        let slice = json!({
+            "metadata": {"namespace": "shop", "labels": {LABEL_SERVICE_NAME: "web"}},
+            "addressType": family,
+            "endpoints": endpoints,
+            "ports": [{"port": 8080}],
+        });
+        Arc::new(from_value(slice).unwrap())
+    }
+
+    fn pod_endpoint(address: &str) -> Value {
+        json!({"addresses": [address], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "web-1"}})
+    }
+
     #[test]
     fn a_pod_with_two_families_is_one_endpoint() {
-        let slice = |family: &str, endpoints| {
-            let metadata = json!({"namespace": "shop", "labels": {LABEL_SERVICE_NAME: "web"}});
-            let slice = json!({"metadata": metadata, "addressType": family, "endpoints": endpoints, "ports": [{"port": 8080}]});
-            Arc::new(from_value(slice).unwrap())
-        };
-        let of_pod = |address| json!({"addresses": [address], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "web-1"}});
-        let written = json!({"addresses": ["192.0.2.11"], "conditions": {"ready": false}});
+        let manual = json!({"addresses": ["192.0.2.11"], "conditions": {"ready": false}});
         let service =
             json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": {"clusterIP": "None"}});
         let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]}});
         let cluster = Cluster {
             services: vec![Arc::new(from_value(service).unwrap())],
             slices: vec![
-                slice("IPv6", json!([of_pod("fd00::2")])),
-                slice("IPv4", json!([of_pod("10.244.1.2"), written])),
+                slice("IPv6", &[pod_endpoint("fd00::2")]),
+                slice("IPv4", &[pod_endpoint("10.244.1.2"), manual]),
             ],
             nodes: vec![from_value(node).unwrap()],
             ..Cluster::default()
         };
+
         let row = &services(&cluster)["shop/web"];
         assert_eq!(row.type_, "Headless");
         assert_eq!(

@@ -11,14 +11,14 @@ use svcnet_status::Finding;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::live::Live;
-use crate::picture::{Picture, Table};
+use crate::live::LiveView;
 use crate::screen::{self, Line, Style};
+use crate::view_model::{Table, ViewModel};
 
 /// Switches to the alternate screen, hides the cursor, and turns off wrapping, so that the terminal cuts long
 /// lines.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
-const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
+const ENTER_SCREEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
+const LEAVE_SCREEN: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,11 +31,11 @@ pub enum WatchFormat {
 
 /// Runs until the user quits or the output is closed.
 pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<()> {
-    let live = Live::start(client);
+    let live = LiveView::start(client);
     let has_screen =
         io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
     let result = match format {
-        WatchFormat::Text if has_screen => fill_screen(live).await,
+        WatchFormat::Text if has_screen => run_full_screen(live).await,
         _ => print_changes(live, format).await,
     };
 
@@ -51,25 +51,25 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
         .is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()> {
-    let mut known: BTreeMap<String, Option<Finding>> = BTreeMap::new();
-    let mut known_summary = String::new();
-    let mut known_features = Table::<String>::default();
+async fn print_changes(mut live: LiveView, format: WatchFormat) -> anyhow::Result<()> {
+    let mut previous: BTreeMap<String, Option<Finding>> = BTreeMap::new();
+    let mut previous_summary = String::new();
+    let mut previous_features = Table::<String>::default();
 
     loop {
-        let picture = live.next().await?;
-        let findings = picture
+        let view_model = live.next().await?;
+        let findings = view_model
             .problems
             .values()
             .map(|row| (row.finding.text.clone(), Some(row.finding.clone())));
-        let warnings = picture.warnings.values().map(|text| (text.clone(), None));
-        let now: BTreeMap<_, _> = findings.chain(warnings).collect();
-        let summary = screen::summary(&picture);
+        let warnings = view_model.warnings.values().map(|text| (text.clone(), None));
+        let current: BTreeMap<_, _> = findings.chain(warnings).collect();
+        let summary = screen::summary(&view_model);
 
-        for (text, finding) in known.iter().filter(|(text, _)| !now.contains_key(*text)) {
+        for (text, finding) in previous.iter().filter(|(text, _)| !current.contains_key(*text)) {
             print_event(format, "ended", text, finding.as_ref())?;
         }
-        for (text, finding) in now.iter().filter(|(text, _)| !known.contains_key(*text)) {
+        for (text, finding) in current.iter().filter(|(text, _)| !previous.contains_key(*text)) {
             let event = if finding.as_ref().is_some_and(Finding::is_error) {
                 "problem"
             } else {
@@ -78,18 +78,18 @@ async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()
             print_event(format, event, text, finding.as_ref())?;
         }
 
-        for state in picture.features.keys() {
-            if !known_features.contains_key(state) {
+        for state in view_model.features.keys() {
+            if !previous_features.contains_key(state) {
                 print_event(format, "feature", state, None)?;
             }
         }
-        if summary != known_summary {
+        if summary != previous_summary {
             print_event(format, "summary", &summary, None)?;
         }
 
-        known = now;
-        known_summary = summary;
-        known_features = picture.features.clone();
+        previous = current;
+        previous_summary = summary;
+        previous_features = view_model.features.clone();
     }
 }
 
@@ -113,7 +113,7 @@ fn print_event(format: WatchFormat, event: &str, text: &str, finding: Option<&Fi
     writeln!(svcnet_text::terminal::stdout(), "{line}")
 }
 
-async fn fill_screen(mut live: Live) -> anyhow::Result<()> {
+async fn run_full_screen(mut live: LiveView) -> anyhow::Result<()> {
     let mut resized = signal(SignalKind::window_change())?;
     let mut terminated = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
@@ -121,13 +121,13 @@ async fn fill_screen(mut live: Live) -> anyhow::Result<()> {
     let screen = Screen::enter()?;
     let mut keys = screen.keys();
 
-    let mut picture: Option<Arc<Picture>> = None;
+    let mut view_model: Option<Arc<ViewModel>> = None;
     let mut top = 0_usize;
     loop {
         let (width, height) = terminal_size::terminal_size()
             .map_or(DEFAULT_SIZE, |(width, height)| (width.0.into(), height.0.into()));
-        let lines = match &picture {
-            Some(picture) => screen::lines(picture, width),
+        let lines = match &view_model {
+            Some(view_model) => screen::lines(view_model, width),
             None => vec![Line::new(Style::Dim, "Reading the cluster…")],
         };
 
@@ -137,7 +137,7 @@ async fn fill_screen(mut live: Live) -> anyhow::Result<()> {
         draw(&lines, top, rows, width)?;
 
         tokio::select! {
-            next = live.next() => picture = Some(next?),
+            next = live.next() => view_model = Some(next?),
             Some(key) = keys.recv() => match &key[..] {
                 b"q" | b"\x03" | b"\x1b" => return Ok(()),
                 b"j" | b"\x1b[B" | b"\x1bOB" => top += 1,
@@ -169,10 +169,10 @@ fn draw(lines: &[Line], top: usize, rows: usize, width: usize) -> io::Result<()>
     };
     let keys = Line::new(Style::Dim, &help);
     let blank = Line::new(Style::Plain, "");
-    let shown = lines.iter().skip(top).chain(std::iter::repeat(&blank)).take(rows);
+    let visible = lines.iter().skip(top).chain(std::iter::repeat(&blank)).take(rows);
 
     let mut frame = String::new();
-    for (row, line) in shown.chain([&keys]).enumerate() {
+    for (row, line) in visible.chain([&keys]).enumerate() {
         let code = match line.style {
             Style::Bold => 1,
             Style::Dim => 2,
@@ -205,7 +205,7 @@ impl Screen {
         }
 
         let screen = Self { settings };
-        io::stdout().write_all(ENTER.as_bytes())?;
+        io::stdout().write_all(ENTER_SCREEN.as_bytes())?;
         Ok(screen)
     }
 
@@ -244,7 +244,7 @@ fn key_length(input: &[u8]) -> usize {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        _ = io::stdout().write_all(LEAVE.as_bytes());
+        _ = io::stdout().write_all(LEAVE_SCREEN.as_bytes());
         _ = io::stdout().flush();
         if let Some(settings) = &self.settings {
             _ = tcsetattr(io::stdin(), SetArg::TCSANOW, settings);

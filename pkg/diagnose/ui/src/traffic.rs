@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use svcnet_proxy::inspect::{EndpointConnections, RECENT};
 
-use crate::entrances::{address_label, counter};
+use crate::entry_points::{address_label, counter_key};
 
 /// The agent's handler that returns its [`RequestCounts`].
 pub const REQUESTS: &str = "/inspect/requests";
@@ -29,7 +29,8 @@ pub(crate) struct ServiceTraffic {
     pub(crate) requests: f64,
     endpoints: BTreeMap<IpAddr, Load>,
     /// The load by host and path, or by address and port.
-    entrances: BTreeMap<String, Load>,
+    #[serde(rename = "entrances")]
+    entry_points: BTreeMap<String, Load>,
 }
 
 /// Requests since a node's ingress started, by Service, and by host and path.
@@ -43,7 +44,7 @@ pub(crate) struct RequestRates(Vec<RequestRate>);
 struct RequestRate {
     service: String,
     /// The host and path.
-    entrance: String,
+    entry_point: String,
     per_second: f64,
 }
 
@@ -63,25 +64,25 @@ impl RequestCounts {
             }
 
             let service = format!("{}/{service}", label(&labels, "exported_namespace"));
-            let entrance = counter(label(&labels, "host"), label(&labels, "path"));
-            let total = counts.entry(service).or_default().entry(entrance).or_default();
+            let entry_point = counter_key(label(&labels, "host"), label(&labels, "path"));
+            let total = counts.entry(service).or_default().entry(entry_point).or_default();
             *total += count.parse().unwrap_or(0.0);
         }
         Self(counts)
     }
 
     /// Computes the rates. A counter that has decreased was reset by a restart, and gives no rate.
-    pub(crate) fn rates_since(&self, earlier: &Self, elapsed: Duration) -> RequestRates {
+    pub(crate) fn rates_since(&self, previous: &Self, elapsed: Duration) -> RequestRates {
         let mut rates = Vec::new();
         for (service, counts) in &self.0 {
-            for (entrance, count) in counts {
-                let before = earlier.0.get(service).and_then(|counts| counts.get(entrance));
-                let added = count - before.unwrap_or(&0.0);
-                if added > 0.0 {
+            for (entry_point, count) in counts {
+                let before = previous.0.get(service).and_then(|counts| counts.get(entry_point));
+                let increase = count - before.unwrap_or(&0.0);
+                if increase > 0.0 {
                     rates.push(RequestRate {
                         service: service.clone(),
-                        entrance: entrance.clone(),
-                        per_second: added / elapsed.as_secs_f64(),
+                        entry_point: entry_point.clone(),
+                        per_second: increase / elapsed.as_secs_f64(),
                     });
                 }
             }
@@ -123,42 +124,47 @@ fn parse_labels(mut text: &str) -> HashMap<&str, String> {
 pub(crate) fn traffic<'a>(
     nodes: impl Iterator<Item = (&'a [EndpointConnections], &'a RequestRates)>,
 ) -> BTreeMap<String, ServiceTraffic> {
-    let mut all: BTreeMap<String, ServiceTraffic> = BTreeMap::new();
+    let mut by_service: BTreeMap<String, ServiceTraffic> = BTreeMap::new();
     for (connections, requests) in nodes {
         for row in connections.iter().filter(|row| row.live + row.recent > 0) {
-            let service = all.entry(row.service.clone()).or_default();
+            let service = by_service.entry(row.service.clone()).or_default();
             let endpoint = service.endpoints.entry(row.endpoint.ip()).or_default();
             let label = address_label(row.frontend_ip, row.frontend_port, row.protocol);
-            let entrance = service.entrances.entry(label).or_default();
-            for load in [endpoint, entrance, &mut service.connections] {
+            let entry_point = service.entry_points.entry(label).or_default();
+            for load in [endpoint, entry_point, &mut service.connections] {
                 load.open += row.live;
                 load.rate += row.recent as f64 / RECENT.as_secs_f64();
             }
         }
 
         for rate in &requests.0 {
-            let service = all.entry(rate.service.clone()).or_default();
+            let service = by_service.entry(rate.service.clone()).or_default();
             service.requests += rate.per_second;
-            service.entrances.entry(rate.entrance.clone()).or_default().rate += rate.per_second;
+            service
+                .entry_points
+                .entry(rate.entry_point.clone())
+                .or_default()
+                .rate += rate.per_second;
         }
     }
-    all
+    by_service
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn metric_line(status: u16, count: u32) -> String {
+        format!(
+            r#"{REQUESTS_METRIC}exported_namespace="shop",service="web",status="{status}",host="shop.test",path="/a\\.b\"}} c"}} {count}"#
+        )
+    }
+
     fn counts(ok: u32, failed: u32) -> RequestCounts {
-        let line = |status, count| {
-            format!(
-                r#"{REQUESTS_METRIC}exported_namespace="shop",service="web",status="{status}",host="shop.test",path="/a\\.b\"}} c"}} {count}"#
-            )
-        };
         RequestCounts::parse(&format!(
             "# TYPE x counter\n{}\n{}\nother 1\n",
-            line(200, ok),
-            line(503, failed)
+            metric_line(200, ok),
+            metric_line(503, failed)
         ))
     }
 
@@ -176,9 +182,10 @@ mod tests {
             live: 3,
             recent: 5 * RECENT.as_secs() as usize,
         }];
-        let all = traffic([(&connections[..], &rates), (&connections[..], &restarted)].into_iter());
+
+        let by_service = traffic([(&connections[..], &rates), (&connections[..], &restarted)].into_iter());
         assert_eq!(
-            serde_json::json!(all),
+            serde_json::json!(by_service),
             serde_json::json!({"shop/web": {
                 "open": 6, "rate": 10.0, "requests": 10.0,
                 "endpoints": {"10.244.1.2": {"open": 6, "rate": 10.0}},

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::entrances::Entrance;
+use crate::entry_points::EntryPoint;
 use crate::flows::FlowRow;
 use crate::node_paths::AgentRow;
 use crate::policy_matrix::PolicyMatrix;
@@ -16,15 +16,15 @@ use crate::route_stats::RouteStats;
 use crate::services::{NodeRow, ServiceRow};
 use crate::traffic::ServiceTraffic;
 
-/// A table. Successive pictures share unchanged tables.
+/// A table. Successive view models share unchanged tables.
 pub(crate) type Table<T> = Arc<BTreeMap<String, T>>;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Picture {
+pub(crate) struct ViewModel {
     /// The Services, by `namespace/name`.
     pub(crate) services: Table<ServiceRow>,
     /// The entry points, by the Service that they route to, which may not exist.
-    pub(crate) entrances: Table<Vec<Entrance>>,
+    pub(crate) entry_points: Table<Vec<EntryPoint>>,
     /// The traffic, by Service. Services without traffic are omitted.
     pub(crate) traffic: Table<ServiceTraffic>,
     /// The responses, by Service and route. Routes without recent requests are omitted.
@@ -39,7 +39,7 @@ pub(crate) struct Picture {
     pub(crate) problems: Table<ProblemRow>,
     /// The states of the optional features that work. Each text is its own key.
     pub(crate) features: Table<String>,
-    /// The parts of the picture that are missing or stale, and why.
+    /// The parts of the view model that are missing or stale, and why.
     pub(crate) warnings: Table<String>,
     /// The only row is `matrix`.
     pub(crate) policies: Table<PolicyMatrix>,
@@ -47,14 +47,14 @@ pub(crate) struct Picture {
     pub(crate) sample: u64,
 }
 
-impl Picture {
+impl ViewModel {
     /// The rows that differ, by table and key; `null` for a removed row.
     pub(crate) fn changes_since(&self, old: Option<&Self>) -> Value {
         let empty = Self::default();
         let old = old.unwrap_or(&empty);
         let tables = [
             ("services", changed_rows(&old.services, &self.services)),
-            ("entrances", changed_rows(&old.entrances, &self.entrances)),
+            ("entrances", changed_rows(&old.entry_points, &self.entry_points)),
             ("traffic", changed_rows(&old.traffic, &self.traffic)),
             ("responses", changed_rows(&old.responses, &self.responses)),
             ("flows", changed_rows(&old.flows, &self.flows)),
@@ -105,18 +105,19 @@ mod tests {
 
     use super::*;
 
+    fn with_warnings(rows: &[(&str, &str)]) -> ViewModel {
+        let warnings = rows.iter().map(|(key, text)| (key.to_string(), text.to_string()));
+        ViewModel {
+            warnings: Arc::new(warnings.collect()),
+            ..ViewModel::default()
+        }
+    }
+
     #[test]
     fn only_rows_that_differ_are_sent() {
-        let picture = |rows: &[(&str, &str)]| Picture {
-            warnings: Arc::new(
-                rows.iter()
-                    .map(|(key, text)| (key.to_string(), text.to_string()))
-                    .collect(),
-            ),
-            ..Picture::default()
-        };
-        let old = picture(&[("gone", "1"), ("same", "2"), ("other", "3")]);
-        let new = picture(&[("same", "2"), ("other", "4"), ("new", "5")]);
+        let old = with_warnings(&[("gone", "1"), ("same", "2"), ("other", "3")]);
+        let new = with_warnings(&[("same", "2"), ("other", "4"), ("new", "5")]);
+
         assert_eq!(
             new.changes_since(Some(&old)),
             json!({"notices": {"gone": null, "other": "4", "new": "5"}})

@@ -64,8 +64,8 @@ impl Snapshot {
             }
 
             let objects = match &listing.failure {
-                Some(Failure::Refused(why)) => {
-                    let status = Status::failure(why, "Forbidden").with_code(403);
+                Some(Failure::Refused(reason)) => {
+                    let status = Status::failure(reason, "Forbidden").with_code(403);
                     Err(kube::Error::Api(status.boxed()))
                 }
                 _ => Ok(listing.objects.values().cloned().collect()),
@@ -151,7 +151,7 @@ impl Watch {
         loop {
             // A resumed watch does not signal its recovery, so each error starts a new watcher. Its list
             // clears the failure.
-            let Some(failure) = self.follow().await.err().and_then(failure_of) else {
+            let Some(failure) = self.list_and_watch().await.err().and_then(classify_error) else {
                 continue;
             };
 
@@ -174,7 +174,7 @@ impl Watch {
 
     /// Lists and watches until the first error. The watcher renews its request every five minutes, and the
     /// server then checks the user's permissions again.
-    async fn follow(&self) -> watcher::Result<()> {
+    async fn list_and_watch(&self) -> watcher::Result<()> {
         let resource = &self.kind.resource;
         let mut events = watch_text(self.client.clone(), &resource.name.into(), resource.namespace);
         let mut listed = BTreeMap::new();
@@ -201,7 +201,7 @@ impl Watch {
                     }
                 }
                 Event::Delete(json) => {
-                    let key = key(&json);
+                    let key = object_key(&json);
                     self.update(|listing| {
                         listing.objects.remove(&key);
                     });
@@ -226,7 +226,7 @@ impl Watch {
         } else {
             self.kind.resource.decode(json).ok()
         };
-        (key(json), object)
+        (object_key(json), object)
     }
 
     fn update(&self, change: impl FnOnce(&mut Listing)) {
@@ -245,7 +245,7 @@ impl Watch {
 }
 
 /// Returns `None` for an expired resource version, which only requires a new list.
-fn failure_of(error: watcher::Error) -> Option<Failure> {
+fn classify_error(error: watcher::Error) -> Option<Failure> {
     match error {
         watcher::Error::InitialListFailed(error)
         | watcher::Error::WatchStartFailed(error)
@@ -256,7 +256,7 @@ fn failure_of(error: watcher::Error) -> Option<Failure> {
     }
 }
 
-fn key(json: &str) -> ObjectKey {
+fn object_key(json: &str) -> ObjectKey {
     let object: Value = serde_json::from_str(json).unwrap_or_default();
     ObjectKey::new(meta::namespace(&object), meta::name(&object))
 }
@@ -279,7 +279,7 @@ mod tests {
         json!({"metadata": {"namespace": "default", "name": name, "resourceVersion": "1"}, "spec": spec})
     }
 
-    fn name(plural: &str) -> ResourceName {
+    fn resource_name(plural: &str) -> ResourceName {
         let mut names = kinds::all().into_iter().map(|kind| kind.resource.name);
         names.find(|name| name.plural == plural).unwrap()
     }
@@ -288,23 +288,51 @@ mod tests {
         json!({"kind": "Status", "status": "Failure", "code": code, "message": "not for you"})
     }
 
+    fn valid_service(name: &str) -> Value {
+        service(name, &json!({}))
+    }
+
+    fn list(items: &[Value]) -> String {
+        json!({"metadata": {"resourceVersion": "1"}, "items": items}).to_string()
+    }
+
+    fn event(kind: &str, object: &Value) -> String {
+        format!("{}\n", json!({"type": kind, "object": object}))
+    }
+
+    fn service_names(snapshot: &Snapshot) -> Vec<String> {
+        snapshot
+            .all::<Service>(resource_name("services"))
+            .filter_map(|service| service.metadata.name.clone())
+            .collect()
+    }
+
+    /// Serves only HTTPRoutes: a list of one, and a watch without events.
+    async fn serve_routes(uri: Uri) -> (StatusCode, String) {
+        if !uri.path().ends_with("/httproutes") {
+            return (StatusCode::NOT_FOUND, status(404).to_string());
+        }
+        if uri.query().is_some_and(|query| query.contains("watch=true")) {
+            std::future::pending::<()>().await;
+        }
+
+        (StatusCode::OK, list(&[valid_service("a")]))
+    }
+
     /// Refuses Pods and serves only Services. Their first watch adds `b` and expires. In the second list,
     /// `a` is gone, `b` is undecodable and `c` is new. The second watch adds `d` and deletes `c`.
-    async fn respond(State(requests): State<Arc<AtomicUsize>>, uri: Uri) -> (StatusCode, String) {
+    async fn serve_services(State(requests): State<Arc<AtomicUsize>>, uri: Uri) -> (StatusCode, String) {
         match uri.path() {
             "/api/v1/services" => {}
             "/api/v1/pods" => return (StatusCode::FORBIDDEN, status(403).to_string()),
             _ => return (StatusCode::NOT_FOUND, status(404).to_string()),
         }
 
-        let valid = |name| service(name, &json!({}));
-        let list = |items| json!({"metadata": {"resourceVersion": "1"}, "items": items}).to_string();
-        let event = |kind, object| format!("{}\n", json!({"type": kind, "object": object}));
         let body = match requests.fetch_add(1, Ordering::Relaxed) {
-            0 => list(vec![valid("a")]),
-            1 => event("ADDED", valid("b")) + &event("ERROR", status(410)),
-            2 => list(vec![service("b", &json!({"ports": "none"})), valid("c")]),
-            3 => event("ADDED", valid("d")) + &event("DELETED", valid("c")),
+            0 => list(&[valid_service("a")]),
+            1 => event("ADDED", &valid_service("b")) + &event("ERROR", &status(410)),
+            2 => list(&[service("b", &json!({"ports": "none"})), valid_service("c")]),
+            3 => event("ADDED", &valid_service("d")) + &event("DELETED", &valid_service("c")),
             _ => std::future::pending().await,
         };
         (StatusCode::OK, body)
@@ -312,17 +340,7 @@ mod tests {
 
     #[tokio::test]
     async fn routes_get_their_kind_from_their_list() {
-        let respond = async |uri: Uri| {
-            if !uri.path().ends_with("/httproutes") {
-                return (StatusCode::NOT_FOUND, status(404).to_string());
-            }
-            if uri.query().is_some_and(|query| query.contains("watch=true")) {
-                std::future::pending::<()>().await;
-            }
-            let list = json!({"metadata": {"resourceVersion": "1"}, "items": [service("a", &json!({}))]});
-            (StatusCode::OK, list.to_string())
-        };
-        let server: Router = Router::new().fallback(respond);
+        let server: Router = Router::new().fallback(serve_routes);
         let watches = Watches::start(&kube::Client::new(server, "default"));
 
         let listed = async {
@@ -336,25 +354,22 @@ mod tests {
         let snapshot = tokio::time::timeout(Duration::from_secs(60), listed)
             .await
             .unwrap();
+
         let routes = RoutingObjects::take(&mut snapshot.to_listings()).routes;
         assert!(matches!(routes[..], [(RouteKind::Http, _)]));
     }
 
     #[tokio::test]
     async fn watches_follow_changes_keep_undecodable_objects_and_report_refusals() {
-        let server: Router = Router::new().fallback(respond).with_state(Arc::default());
+        let server: Router = Router::new().fallback(serve_services).with_state(Arc::default());
         let watches = Watches::start(&kube::Client::new(server, "default"));
 
-        let is_final = |snapshot: &Snapshot| {
-            let names = snapshot
-                .all::<Service>(name("services"))
-                .filter_map(|service| service.metadata.name.clone());
-            names.eq(["b", "d"])
-        };
         let converged = async {
             loop {
                 watches.changed().await;
-                if let Some(snapshot) = watches.snapshot().filter(is_final) {
+                if let Some(snapshot) = watches.snapshot()
+                    && service_names(&snapshot) == ["b", "d"]
+                {
                     return snapshot;
                 }
             }
@@ -363,11 +378,14 @@ mod tests {
             .await
             .unwrap();
 
-        assert_eq!(snapshot.failure(name("services")), None);
+        assert_eq!(snapshot.failure(resource_name("services")), None);
         assert_eq!(
-            snapshot.failure(name("pods")),
+            snapshot.failure(resource_name("pods")),
             Some(&Failure::Refused("not for you".into()))
         );
-        assert_eq!(snapshot.failure(name("nodes")), Some(&Failure::NotServed));
+        assert_eq!(
+            snapshot.failure(resource_name("nodes")),
+            Some(&Failure::NotServed)
+        );
     }
 }
