@@ -30,14 +30,14 @@ use crate::{LIFETIME, NAMESPACE_PREFIX};
 pub(crate) const START: &str = "/inspect/test/start";
 pub(crate) const LISTEN: &str = "/inspect/test/listen";
 pub(crate) const CONNECT: &str = "/inspect/test/connect";
-/// The label that says whether a pod is a client or a server.
+/// The label with a pod's [`PodRole`].
 pub(crate) const LABEL_ROLE: &str = "svcnet.io/test-role";
 /// The maximum number of attempts in one request. They run concurrently.
 pub(crate) const ATTEMPTS_MAX: usize = 64;
 /// The maximum number of pod processes that an agent starts, enough for four concurrent tests.
 const PODS_MAX: usize = 8;
 /// How often a server checks whether its pod still exists.
-const POD_INTERVAL: Duration = Duration::from_secs(1);
+const POD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -122,7 +122,8 @@ impl TestPod {
 
     fn netns(&self, data_dir: &Path) -> anyhow::Result<NetNs> {
         self.check()?;
-        pod_namespace(data_dir, &format!("{}/{}", self.namespace, self.name)).map_err(|why| anyhow!(why))
+        pod_namespace(data_dir, &format!("{}/{}", self.namespace, self.name))
+            .map_err(|reason| anyhow!(reason))
     }
 }
 
@@ -169,14 +170,14 @@ fn listen(pod: &TestPod, data_dir: &Path) -> anyhow::Result<()> {
     let pod = pod.clone();
     let data_dir = data_dir.to_path_buf();
     svcnet_runtime::task::spawn(timeout(LIFETIME, async move {
-        let gone = async {
+        let pod_deleted = async {
             while pod.netns(&data_dir).is_ok() {
-                sleep(POD_INTERVAL).await;
+                sleep(POD_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             _ = server.run() => {}
-            () = gone => {}
+            () = pod_deleted => {}
         }
     }));
     Ok(())
@@ -226,11 +227,14 @@ fn prepare(attempt: &Attempt) -> anyhow::Result<PreparedRequest> {
             prepare_socket(Client::tcp, to, Some(duration.min(DURATION_MAX)))
         }
         Attempt::Dns { server, ref expected } => match query_dns(cluster_address(server)?, expected) {
-            DnsAnswer::Answered(found) if found == expected.addresses => Ok(PreparedRequest::Done),
-            DnsAnswer::Answered(found) => {
-                bail!("the DNS answer is {found:?}, expected {:?}", expected.addresses)
+            DnsAnswer::Answered(addresses) if addresses == expected.addresses => Ok(PreparedRequest::Done),
+            DnsAnswer::Answered(addresses) => {
+                bail!(
+                    "the DNS answer is {addresses:?}, expected {:?}",
+                    expected.addresses
+                )
             }
-            DnsAnswer::Silent { why, .. } => bail!(why),
+            DnsAnswer::Silent { why: reason, .. } => bail!(reason),
         },
     }
 }
@@ -259,18 +263,19 @@ fn cluster_address(ip: IpAddr) -> anyhow::Result<IpAddr> {
 mod tests {
     use super::*;
 
+    fn is_accepted(namespace: &str, name: &str) -> bool {
+        let pod = TestPod {
+            namespace: namespace.to_string(),
+            name: name.to_string(),
+            role: PodRole::Client,
+        };
+        pod.check().is_ok()
+    }
+
     #[test]
     fn only_pods_of_tests_are_entered() {
-        let check = |namespace: &str, name: &str| {
-            let pod = TestPod {
-                namespace: namespace.to_string(),
-                name: name.to_string(),
-                role: PodRole::Client,
-            };
-            pod.check().is_ok()
-        };
-        assert!(check("svcnet-test-a1", "client-n1"));
-        assert!(!check("default", "web"));
-        assert!(!check("svcnet-test-a1", "--help"));
+        assert!(is_accepted("svcnet-test-a1", "client-n1"));
+        assert!(!is_accepted("default", "web"));
+        assert!(!is_accepted("svcnet-test-a1", "--help"));
     }
 }

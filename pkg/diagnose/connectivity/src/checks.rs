@@ -9,7 +9,7 @@ use svcnet_overlay::wireguard::Path;
 use svcnet_why::trace::DnsExpected;
 
 use crate::agent::{Attempt, AttemptResult, PodRole};
-use crate::sockets::{GUARDED_PORT, PORT};
+use crate::sockets::{PORT, RESTRICTED_PORT};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -88,10 +88,10 @@ pub(crate) struct Source {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expected {
-    Answer,
+    Response,
     /// A response from a server that sees this client address.
-    SeenAs(IpAddr),
-    NoAnswer,
+    ClientAddress(IpAddr),
+    NoResponse,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,15 +107,17 @@ impl Check {
     /// Why the result is unexpected, if it is.
     pub(crate) fn failure(&self, result: &AttemptResult) -> Option<String> {
         match (self.expected, result) {
-            (Expected::NoAnswer, Ok(_)) => {
+            (Expected::NoResponse, Ok(_)) => {
                 Some("connected, although the NetworkPolicy denies it".to_string())
             }
-            (Expected::NoAnswer, Err(_)) | (Expected::Answer, Ok(_)) => None,
-            (Expected::SeenAs(own), Ok(reply)) => {
-                let seen = reply.seen_as.filter(|seen| *seen != own)?;
-                Some(format!("the server sees {seen}, not the client's address {own}"))
+            (Expected::NoResponse, Err(_)) | (Expected::Response, Ok(_)) => None,
+            (Expected::ClientAddress(client), Ok(reply)) => {
+                let observed = reply.seen_as.filter(|observed| *observed != client)?;
+                Some(format!(
+                    "the server sees {observed}, not the client's address {client}"
+                ))
             }
-            (_, Err(why)) => Some(why.clone()),
+            (_, Err(error)) => Some(error.clone()),
         }
     }
 }
@@ -140,7 +142,7 @@ impl TestNode {
     /// Whether this node can be expected to reach the addresses of another one. Other overlays require that.
     /// WireGuard does not: behind NAT or a relay, the peer's address may be unreachable here, or belong to a
     /// different machine.
-    fn reaches(&self, other: &Self) -> bool {
+    fn can_reach(&self, other: &Self) -> bool {
         match self.paths.get(&other.node) {
             None | Some(Path::Unencrypted) => true,
             Some(Path::Direct { endpoint }) => {
@@ -155,34 +157,34 @@ impl TestNode {
     }
 }
 
-fn tcp(from: Source, to: &str, at: SocketAddr, expected: Expected) -> Check {
+fn tcp_check(from: Source, to: &str, address: SocketAddr, expected: Expected) -> Check {
     Check {
         from,
-        to: format!("{to} ({at}/tcp)"),
-        attempt: Attempt::Tcp(at),
+        to: format!("{to} ({address}/tcp)"),
+        attempt: Attempt::Tcp(address),
         expected,
     }
 }
 
-fn tcp_and_udp(from: Source, to: &str, at: SocketAddr, expected: Expected) -> [Check; 2] {
+fn tcp_and_udp_checks(from: Source, to: &str, address: SocketAddr, expected: Expected) -> [Check; 2] {
     let udp = Check {
         from: from.clone(),
-        to: format!("{to} ({at}/udp)"),
-        attempt: Attempt::Udp(at),
+        to: format!("{to} ({address}/udp)"),
+        attempt: Attempt::Udp(address),
         expected,
     };
-    [tcp(from, to, at, expected), udp]
+    [tcp_check(from, to, address, expected), udp]
 }
 
 fn with_port(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr> {
     addresses.iter().map(move |ip| SocketAddr::new(*ip, port))
 }
 
-fn of_family(addresses: &[IpAddr], like: IpAddr) -> Option<IpAddr> {
+fn same_family_address(addresses: &[IpAddr], reference: IpAddr) -> Option<IpAddr> {
     addresses
         .iter()
         .copied()
-        .find(|ip| ip.is_ipv4() == like.is_ipv4())
+        .find(|ip| ip.is_ipv4() == reference.is_ipv4())
 }
 
 impl Targets {
@@ -201,7 +203,7 @@ impl Targets {
     pub(crate) fn spans_networks(&self) -> bool {
         self.test_nodes
             .iter()
-            .any(|test_node| self.test_nodes.iter().any(|other| !test_node.reaches(other)))
+            .any(|test_node| self.test_nodes.iter().any(|other| !test_node.can_reach(other)))
     }
 
     fn checks_from(&self, kind: CheckKind, test_node: &TestNode, next: &TestNode) -> Vec<Check> {
@@ -212,29 +214,34 @@ impl Targets {
         match kind {
             CheckKind::PodToPod => {
                 for other in &self.test_nodes {
-                    checks.extend(pod_to_pod(test_node, other));
+                    checks.extend(pod_to_pod_checks(test_node, other));
                 }
             }
             CheckKind::NodeToPod => {
                 for address in with_port(&next.server, PORT) {
-                    checks.push(tcp(host.clone(), &next.server_name(), address, Expected::Answer));
+                    checks.push(tcp_check(
+                        host.clone(),
+                        &next.server_name(),
+                        address,
+                        Expected::Response,
+                    ));
                 }
             }
             CheckKind::Service => {
                 for address in with_port(&self.cluster_ips, PORT) {
                     for from in [&pod, &host] {
-                        checks.extend(tcp_and_udp(
+                        checks.extend(tcp_and_udp_checks(
                             from.clone(),
                             "the Service",
                             address,
-                            Expected::Answer,
+                            Expected::Response,
                         ));
                     }
                 }
             }
             CheckKind::Dns => {
                 for server in &self.dns_servers {
-                    checks.push(self.dns(&pod, *server));
+                    checks.push(self.dns_check(&pod, *server));
                 }
             }
             CheckKind::NodePort => {
@@ -242,7 +249,7 @@ impl Targets {
                 let to = format!("the node port of {}", next.node);
                 for address in self.node_port_addresses(next) {
                     for from in [&pod, &host] {
-                        checks.push(tcp(from.clone(), &to, address, Expected::Answer));
+                        checks.push(tcp_check(from.clone(), &to, address, Expected::Response));
                     }
                 }
             }
@@ -256,24 +263,24 @@ impl Targets {
                 let to = "the LoadBalancer address";
                 for address in with_port(&addresses, PORT) {
                     for from in [&pod, &host] {
-                        checks.push(tcp(from.clone(), to, address, Expected::Answer));
+                        checks.push(tcp_check(from.clone(), to, address, Expected::Response));
                     }
                 }
             }
             CheckKind::Policy => {
                 for (role, port) in [
                     (PodRole::Client, PORT),
-                    (PodRole::Client, GUARDED_PORT),
-                    (PodRole::Server, GUARDED_PORT),
+                    (PodRole::Client, RESTRICTED_PORT),
+                    (PodRole::Server, RESTRICTED_PORT),
                 ] {
-                    let is_denied = matches!(role, PodRole::Client) && port == GUARDED_PORT;
+                    let is_denied = matches!(role, PodRole::Client) && port == RESTRICTED_PORT;
                     let expected = if is_denied {
-                        Expected::NoAnswer
+                        Expected::NoResponse
                     } else {
-                        Expected::Answer
+                        Expected::Response
                     };
                     for address in with_port(&next.server, port) {
-                        checks.push(tcp(
+                        checks.push(tcp_check(
                             test_node.source(Some(role)),
                             &next.server_name(),
                             address,
@@ -293,7 +300,7 @@ impl Targets {
         };
         self.cluster_ips
             .iter()
-            .filter_map(|ip| of_family(&node.addresses, *ip))
+            .filter_map(|ip| same_family_address(&node.addresses, *ip))
             .map(|ip| SocketAddr::new(ip, port))
             .collect()
     }
@@ -304,11 +311,11 @@ impl Targets {
             .iter()
             .skip_while(|other| *other != next)
             .chain(&self.test_nodes)
-            .find(|other| test_node.reaches(other))
+            .find(|other| test_node.can_reach(other))
             .unwrap_or(test_node)
     }
 
-    fn dns(&self, from: &Source, server: IpAddr) -> Check {
+    fn dns_check(&self, from: &Source, server: IpAddr) -> Check {
         let expected = DnsExpected {
             name: self.name.clone(),
             addresses: self.cluster_ips.clone(),
@@ -317,22 +324,22 @@ impl Targets {
             from: from.clone(),
             to: format!("the cluster DNS ({server})"),
             attempt: Attempt::Dns { server, expected },
-            expected: Expected::Answer,
+            expected: Expected::Response,
         }
     }
 }
 
 /// Checks pod-to-pod traffic, which must preserve the client's address.
-fn pod_to_pod(from: &TestNode, to: &TestNode) -> Vec<Check> {
+fn pod_to_pod_checks(from: &TestNode, to: &TestNode) -> Vec<Check> {
     let mut checks = Vec::new();
     for address in with_port(&to.server, PORT) {
-        if let Some(client) = of_family(&from.client, address.ip()) {
+        if let Some(client) = same_family_address(&from.client, address.ip()) {
             let source = from.source(Some(PodRole::Client));
-            checks.extend(tcp_and_udp(
+            checks.extend(tcp_and_udp_checks(
                 source,
                 &to.server_name(),
                 address,
-                Expected::SeenAs(client),
+                Expected::ClientAddress(client),
             ));
         }
     }
@@ -344,14 +351,17 @@ mod tests {
     use super::*;
     use crate::sockets::Reply;
 
-    fn targets(nodes: u8) -> Targets {
-        let test_node = |n: u8| TestNode {
-            node: format!("n{n}"),
-            addresses: vec![[192, 0, 2, n].into()],
+    fn test_node(number: u8) -> TestNode {
+        TestNode {
+            node: format!("n{number}"),
+            addresses: vec![[192, 0, 2, number].into()],
             paths: BTreeMap::new(),
-            client: vec![[10, 244, n, 2].into()],
-            server: vec![[10, 244, n, 3].into()],
-        };
+            client: vec![[10, 244, number, 2].into()],
+            server: vec![[10, 244, number, 3].into()],
+        }
+    }
+
+    fn targets(nodes: u8) -> Targets {
         Targets {
             test_nodes: (1..=nodes).map(test_node).collect(),
             cluster_ips: vec![[10, 96, 0, 80].into()],
@@ -360,11 +370,15 @@ mod tests {
         }
     }
 
+    fn check_counts(nodes: u8) -> [usize; 7] {
+        CheckKind::ALL.map(|kind| targets(nodes).checks(kind).len())
+    }
+
     #[test]
     fn pods_try_each_pair_and_the_rest_the_next_node() {
-        let counts = |nodes| CheckKind::ALL.map(|kind| targets(nodes).checks(kind).len());
-        assert_eq!(counts(1), [2, 1, 4, 0, 2, 0, 3]);
-        assert_eq!(counts(10), [200, 10, 40, 0, 20, 0, 30]);
+        assert_eq!(check_counts(1), [2, 1, 4, 0, 2, 0, 3]);
+        assert_eq!(check_counts(10), [200, 10, 40, 0, 20, 0, 30]);
+
         let last = targets(3).checks(CheckKind::NodePort).pop().unwrap();
         assert_eq!(
             format!("{} to {}", last.from, last.to),
@@ -381,12 +395,12 @@ mod tests {
         };
 
         let checks = targets.checks(CheckKind::LoadBalancer);
-        let tried = checks
+        let destinations = checks
             .iter()
             .step_by(2)
             .map(|check| format!("{} to {}", check.from.node, check.to));
         assert_eq!(
-            Vec::from_iter(tried),
+            Vec::from_iter(destinations),
             [
                 "n1 to the LoadBalancer address (192.0.2.2:7000/tcp)",
                 "n3 to the LoadBalancer address (192.0.2.1:7000/tcp)"
@@ -395,9 +409,10 @@ mod tests {
     }
 
     /// The node whose node port each node tries, if `path` gives the path between two nodes by their numbers.
-    fn node_ports_tried(nodes: u8, path: impl Fn(u8, u8) -> Path) -> Vec<String> {
+    fn node_port_destinations(nodes: u8, path: impl Fn(u8, u8) -> Path) -> Vec<String> {
         let mut targets = targets(nodes);
         assert!(!targets.spans_networks());
+
         for (from, test_node) in (1..).zip(&mut targets.test_nodes) {
             let peers = (1..=nodes).filter(|to| *to != from);
             test_node.paths = peers.map(|to| (format!("n{to}"), path(from, to))).collect();
@@ -418,40 +433,43 @@ mod tests {
     #[test]
     fn node_ports_behind_other_routers_are_left_out() {
         // n1 is public, n2 and n3 share a router, and n4 has its own.
-        let tried = node_ports_tried(4, |from, to| match (from, to) {
+        let destinations = node_port_destinations(4, |from, to| match (from, to) {
             (_, 1) | (2, 3) | (3, 2) => direct([192, 0, 2, to]),
             _ => direct([203, 0, 113, to]),
         });
-        assert_eq!(tried, ["n1", "n3", "n1", "n1"]);
+
+        assert_eq!(destinations, ["n1", "n3", "n1", "n1"]);
     }
 
     #[test]
     fn node_ports_beside_a_server_behind_forwarded_ports_are_left_out() {
         // n1 and n2 share a router that forwards ports to n1. n3 is public.
-        let tried = node_ports_tried(3, |from, to| match (from, to) {
+        let destinations = node_port_destinations(3, |from, to| match (from, to) {
             (3, 1) => direct([203, 0, 113, 1]),
             (3, 2) => Path::Relayed {
                 relay: "n1".to_string(),
             },
             _ => direct([192, 0, 2, to]),
         });
-        assert_eq!(tried, ["n2", "n3", "n3"]);
+
+        assert_eq!(destinations, ["n2", "n3", "n3"]);
     }
 
     #[test]
     fn a_replaced_address_and_a_policy_without_effect_are_failures() {
-        let answer = Ok(Reply {
+        let response = Ok(Reply {
             seen_as: Some([192, 0, 2, 1].into()),
             bits_per_second: None,
         });
         assert_eq!(
             targets(2).checks(CheckKind::PodToPod)[0]
-                .failure(&answer)
+                .failure(&response)
                 .unwrap(),
             "the server sees 192.0.2.1, not the client's address 10.244.1.2"
         );
+
         let denied = &targets(2).checks(CheckKind::Policy)[1];
-        assert!(denied.failure(&answer).is_some());
+        assert!(denied.failure(&response).is_some());
         assert_eq!(denied.failure(&Err("no response".into())), None);
     }
 }

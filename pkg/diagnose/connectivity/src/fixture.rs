@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::agent::{LABEL_ROLE, PodRole, START, TestPod};
 use crate::checks::LoadBalancer;
-use crate::sockets::{GUARDED_PORT, PORT};
+use crate::sockets::{PORT, RESTRICTED_PORT};
 use crate::{LIFETIME, NAMESPACE_PREFIX};
 
 /// Marks the namespaces of tests.
@@ -29,12 +29,12 @@ const LABEL_TEST: &str = "svcnet.io/test";
 /// The Service with a cluster IP and a node port.
 pub(crate) const SERVICE: &str = "server";
 const LOAD_BALANCER: &str = "load-balancer";
-pub(crate) const POLL: Duration = Duration::from_millis(300);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Kubernetes rejects pods until it has created the ServiceAccount of their namespace.
-const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(20);
+const SERVICE_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Nodes add their addresses one by one. The list counts as complete once it is unchanged for this long.
-const NODES_QUIET_PERIOD: Duration = Duration::from_secs(2);
+const ADDRESS_SETTLE_TIME: Duration = Duration::from_secs(2);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest node name that is used in a pod's name. Longer names are hashed.
 const NODE_NAME_MAX: usize = 48;
@@ -63,16 +63,16 @@ impl Fixture {
     /// Creates the namespace and its objects. Also deletes stale namespaces of tests that were killed.
     pub(crate) async fn create(&self) -> anyhow::Result<()> {
         let namespaces = Api::<Namespace>::all(self.client.clone());
-        let earlier = namespaces
+        let existing = namespaces
             .list_leniently(&ListParams::default().labels(LABEL_TEST))
             .await
             .context("list namespaces")?;
-        for namespace in earlier {
+        for namespace in existing {
             let age = namespace
                 .creation_timestamp()
                 .map(|at| Timestamp::now().duration_since(at.0));
-            let is_old = age.is_some_and(|age| age.is_positive() && age.unsigned_abs() > LIFETIME);
-            if is_old && namespace.name_any().starts_with(NAMESPACE_PREFIX) {
+            let is_stale = age.is_some_and(|age| age.is_positive() && age.unsigned_abs() > LIFETIME);
+            if is_stale && namespace.name_any().starts_with(NAMESPACE_PREFIX) {
                 _ = namespaces
                     .delete(&namespace.name_any(), &DeleteParams::default())
                     .await;
@@ -123,10 +123,10 @@ impl Fixture {
     }
 
     /// Starts the pods. On a node without a kubelet, the agent starts a process for each.
-    pub(crate) async fn start_pods(&self, agents: &Agents, on: &Node, image: &str) -> anyhow::Result<()> {
-        let name = on.name_any();
+    pub(crate) async fn start_pods(&self, agents: &Agents, target: &Node, image: &str) -> anyhow::Result<()> {
+        let name = target.name_any();
         for pod in [PodRole::Client, PodRole::Server].map(|role| self.pod(&name, role)) {
-            if node::has_kubelet(on) || !agents.post::<bool>(&name, START, &pod).await? {
+            if node::has_kubelet(target) || !agents.post::<bool>(&name, START, &pod).await? {
                 self.create_pod(pod_object(&pod, &name, image)).await?;
             }
         }
@@ -134,11 +134,14 @@ impl Fixture {
     }
 
     async fn create_pod(&self, object: Value) -> anyhow::Result<()> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             match create::<Pod>(&self.client, object.clone()).await {
-                Err(error) if lacks_service_account(&error) && begun.elapsed() < ACCOUNT_TIMEOUT => {
-                    sleep(POLL).await;
+                Err(error)
+                    if is_service_account_missing(&error)
+                        && started_at.elapsed() < SERVICE_ACCOUNT_TIMEOUT =>
+                {
+                    sleep(POLL_INTERVAL).await;
                 }
                 created => return created.map(drop).context("create a pod"),
             }
@@ -181,43 +184,46 @@ impl Fixture {
         self.create_service(LOAD_BALANCER, "LoadBalancer", json!([{"port": PORT}]))
             .await?;
 
-        let begun = Instant::now();
-        let mut known = LoadBalancer::default();
-        let mut changed = begun;
+        let started_at = Instant::now();
+        let mut observed = LoadBalancer::default();
+        let mut changed_at = started_at;
         loop {
-            let found = self.service(LOAD_BALANCER).await?;
+            let service = self.service(LOAD_BALANCER).await?;
             let current = LoadBalancer {
-                addresses: published_addresses(&found).collect(),
-                is_on_nodes: node_addresses::is_in_use(&found),
+                addresses: published_addresses(&service).collect(),
+                is_on_nodes: node_addresses::is_in_use(&service),
             };
-            if current != known {
-                known = current;
-                changed = Instant::now();
+            if current != observed {
+                observed = current;
+                changed_at = Instant::now();
             }
 
-            let is_overdue = begun.elapsed() > ADDRESS_TIMEOUT;
-            let is_complete = !known.is_on_nodes || is_overdue || changed.elapsed() > NODES_QUIET_PERIOD;
-            if !known.addresses.is_empty() && is_complete {
-                return Ok(Assignment::Assigned(known));
+            let is_timed_out = started_at.elapsed() > ADDRESS_TIMEOUT;
+            let is_complete =
+                !observed.is_on_nodes || is_timed_out || changed_at.elapsed() > ADDRESS_SETTLE_TIME;
+            if !observed.addresses.is_empty() && is_complete {
+                return Ok(Assignment::Assigned(observed));
             }
 
-            let mut refusal = svcnet_model::metallb::refusal(&found);
+            let mut refusal = svcnet_model::metallb::refusal(&service);
             // A refusal by the nodes is not final, because it is also reported until the first node has
             // decided.
-            if refusal.is_none() && is_overdue {
-                refusal = node_addresses::refusal(&found);
+            if refusal.is_none() && is_timed_out {
+                refusal = node_addresses::refusal(&service);
             }
-            if let Some(why) = refusal {
-                return Ok(Assignment::Unassigned(format!("no LoadBalancer address: {why}")));
+            if let Some(reason) = refusal {
+                return Ok(Assignment::Unassigned(format!(
+                    "no LoadBalancer address: {reason}"
+                )));
             }
-            if is_overdue {
+            if is_timed_out {
                 let seconds = ADDRESS_TIMEOUT.as_secs();
                 return Ok(Assignment::Unassigned(format!(
                     "no LoadBalancer address within {seconds} s"
                 )));
             }
 
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -227,7 +233,7 @@ impl Fixture {
             "metadata": {"name": SERVICE, "namespace": self.namespace},
             "spec": {
                 "podSelector": selector(PodRole::Server),
-                "ingress": [ingress_rule(PodRole::Client, PORT), ingress_rule(PodRole::Server, GUARDED_PORT)],
+                "ingress": [ingress_rule(PodRole::Client, PORT), ingress_rule(PodRole::Server, RESTRICTED_PORT)],
             },
         });
         create::<NetworkPolicy>(&self.client, object)
@@ -241,17 +247,17 @@ impl Fixture {
         let namespaces = Api::<Namespace>::all(self.client.clone());
         let name = &self.namespace;
 
-        let deleting = async {
+        let deletion = async {
             if namespaces.get_opt(name).await?.is_some() {
                 namespaces.delete(name, &DeleteParams::default()).await?;
             }
             while namespaces.get_opt(name).await?.is_some() {
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
             anyhow::Ok(())
         };
 
-        tokio::time::timeout(DELETE_TIMEOUT, deleting)
+        tokio::time::timeout(DELETE_TIMEOUT, deletion)
             .await
             .unwrap_or_else(|_| Err(anyhow::Error::msg("timed out waiting for its deletion")))
             .with_context(|| {
@@ -292,6 +298,6 @@ fn pod_object(pod: &TestPod, node: &str, image: &str) -> Value {
 
 /// Whether Kubernetes' admission plugin `ServiceAccount` has rejected a pod. Only its message distinguishes this
 /// from other refusals: `serviceaccount "default" not found`.
-fn lacks_service_account(error: &kube::Error) -> bool {
+fn is_service_account_missing(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.message.contains("serviceaccount"))
 }

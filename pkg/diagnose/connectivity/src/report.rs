@@ -9,7 +9,7 @@ use svcnet_text::table;
 use crate::checks::CheckKind;
 
 /// The maximum number of failures of each kind in the text output.
-const LISTED_MAX: usize = 6;
+const LISTED_FAILURES_MAX: usize = 6;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -58,12 +58,12 @@ pub(crate) struct Throughput {
 }
 
 impl KindResult {
-    pub(crate) fn skipped(kind: CheckKind, why: &str) -> Self {
+    pub(crate) fn skipped(kind: CheckKind, reason: &str) -> Self {
         Self {
             kind,
             passed: 0,
             failures: Vec::new(),
-            note: Some(why.to_string()),
+            note: Some(reason.to_string()),
         }
     }
 
@@ -77,7 +77,7 @@ impl KindResult {
 }
 
 impl Report {
-    pub(crate) fn conclude(&mut self) {
+    pub(crate) fn compute_verdict(&mut self) {
         self.passed = self.untested_nodes.is_empty()
             && self.cleanup_error.is_none()
             && self.checks.iter().all(|result| result.failures.is_empty())
@@ -135,13 +135,13 @@ impl fmt::Display for Report {
 
         for result in self.checks.iter().filter(|result| !result.failures.is_empty()) {
             writeln!(f, "\n{}:", result.kind.name())?;
-            for failure in result.failures.iter().take(LISTED_MAX) {
+            for failure in result.failures.iter().take(LISTED_FAILURES_MAX) {
                 writeln!(f, "  from {} to {}: {}", failure.from, failure.to, failure.error)?;
                 if let Some(cause) = &failure.cause {
                     writeln!(f, "    why: {cause}")?;
                 }
             }
-            let omitted = result.failures.len().saturating_sub(LISTED_MAX);
+            let omitted = result.failures.len().saturating_sub(LISTED_FAILURES_MAX);
             if omitted > 0 {
                 writeln!(f, "  and {omitted} more; -o json lists all")?;
             }
@@ -150,8 +150,8 @@ impl fmt::Display for Report {
         if !self.untested_nodes.is_empty() {
             writeln!(f, "\nNOT TESTED (use --nodes to exclude nodes):")?;
         }
-        for (node, why) in &self.untested_nodes {
-            writeln!(f, "  {node}: {why}")?;
+        for (node, reason) in &self.untested_nodes {
+            writeln!(f, "  {node}: {reason}")?;
         }
 
         if let Some(error) = &self.cleanup_error {

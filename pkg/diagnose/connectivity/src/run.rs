@@ -22,17 +22,17 @@ use tokio::time::sleep;
 
 use crate::agent::{ATTEMPTS_MAX, Attempt, AttemptResult, Attempts, CONNECT, LISTEN, PodRole};
 use crate::checks::{Check, CheckKind, Expected, LoadBalancer, Source, Targets, TestNode};
-use crate::fixture::{Assignment, Fixture, POLL, SERVICE};
+use crate::fixture::{Assignment, Fixture, POLL_INTERVAL, SERVICE};
 use crate::report::{Failure, KindResult, Report, Throughput};
 use crate::sockets::{Client, PORT, Reply};
 
 /// The maximum number of concurrent requests to agents and to the API server.
-const PARALLEL: usize = 16;
+const CONCURRENCY: usize = 16;
 /// The number of attempts before a check fails. A new Service or policy takes a moment to reach all nodes.
 const ROUNDS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of failures to diagnose. Each takes up to ten seconds.
-const EXPLAINED_MAX: usize = 3;
+const DIAGNOSES_MAX: usize = 3;
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -55,14 +55,14 @@ pub async fn run(
     progress: &dyn Fn(&str),
     interrupted: impl Future<Output = ()>,
 ) -> anyhow::Result<Report> {
-    let mut test = Test {
+    let mut test = TestRun {
         agents,
         options,
         progress,
         fixture: Fixture::new(agents.client().clone()),
         report: Report::default(),
     };
-    let (nodes, roles) = test.choose_nodes().await?;
+    let (nodes, roles) = test.select_nodes().await?;
 
     let outcome = tokio::select! {
         outcome = test.run(nodes, &roles) => outcome,
@@ -79,11 +79,11 @@ pub async fn run(
     }
 
     outcome?;
-    test.report.conclude();
+    test.report.compute_verdict();
     Ok(test.report)
 }
 
-struct Test<'a> {
+struct TestRun<'a> {
     agents: &'a Agents,
     options: &'a Options,
     progress: &'a dyn Fn(&str),
@@ -91,65 +91,65 @@ struct Test<'a> {
     report: Report,
 }
 
-impl Test<'_> {
+impl TestRun<'_> {
     async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
-        let all = Api::<Node>::all(self.agents.client().clone());
-        let list = all
+        let api = Api::<Node>::all(self.agents.client().clone());
+        let list = api
             .list_leniently(&ListParams::default())
             .await
             .context("list the nodes")?;
         Ok(list.items)
     }
 
-    /// The nodes whose agents can take part, and the roles of the first one.
-    async fn choose_nodes(&mut self) -> anyhow::Result<(Vec<Node>, Status)> {
+    /// The nodes whose agents can participate, and the roles of the first one.
+    async fn select_nodes(&mut self) -> anyhow::Result<(Vec<Node>, Status)> {
         let mut nodes = self.nodes().await?;
-        let wanted = &self.options.nodes;
-        if let Some(unknown) = wanted
+        let requested = &self.options.nodes;
+        if let Some(unknown) = requested
             .iter()
             .find(|name| !nodes.iter().any(|node| node.name_any() == **name))
         {
             bail!("node {unknown:?} not found (--nodes)");
         }
 
-        nodes.retain(|node| wanted.is_empty() || wanted.contains(&node.name_any()));
+        nodes.retain(|node| requested.is_empty() || requested.contains(&node.name_any()));
 
-        let answers: Vec<anyhow::Result<Status>> = stream::iter(&nodes)
-            .map(|node| self.roles_of(node))
-            .buffered(PARALLEL)
+        let responses: Vec<anyhow::Result<Status>> = stream::iter(&nodes)
+            .map(|node| self.query_roles(node))
+            .buffered(CONCURRENCY)
             .collect()
             .await;
 
-        let mut chosen = Vec::new();
-        let mut first = None;
-        for (node, answer) in nodes.into_iter().zip(answers) {
-            match answer {
+        let mut selected = Vec::new();
+        let mut first_roles = None;
+        for (node, response) in nodes.into_iter().zip(responses) {
+            match response {
                 Ok(roles) => {
-                    first.get_or_insert(roles);
-                    chosen.push(node);
+                    first_roles.get_or_insert(roles);
+                    selected.push(node);
                 }
                 Err(error) => self.exclude(node.name_any(), error.to_string()),
             }
         }
 
-        Ok((chosen, first.with_context(|| self.no_node())?))
+        Ok((selected, first_roles.with_context(|| self.no_nodes_message())?))
     }
 
-    /// Queries the roles of a node's agent. Fails if the node cannot take part.
-    async fn roles_of(&self, node: &Node) -> anyhow::Result<Status> {
+    /// Queries the roles of a node's agent. Fails if the node cannot participate.
+    async fn query_roles(&self, node: &Node) -> anyhow::Result<Status> {
         let roles: Status = self.agents.get(&node.name_any(), "/status").await?;
         ensure!(roles.contains_key("cni"), "the node uses another CNI plugin");
         ensure!(node::is_ready(node), "the node is not ready: see svcnet status");
         Ok(roles)
     }
 
-    fn exclude(&mut self, node: String, why: String) {
-        self.report.untested_nodes.insert(node, why);
+    fn exclude(&mut self, node: String, reason: String) {
+        self.report.untested_nodes.insert(node, reason);
     }
 
-    fn no_node(&self) -> String {
+    fn no_nodes_message(&self) -> String {
         match self.report.untested_nodes.first_key_value() {
-            Some((node, why)) => format!("no node can be tested; {node}: {why}"),
+            Some((node, reason)) => format!("no node can be tested; {node}: {reason}"),
             None => "the cluster has no nodes".to_string(),
         }
     }
@@ -170,7 +170,7 @@ impl Test<'_> {
 
         for kind in CheckKind::ALL {
             let result = match self.prepare(kind, &mut targets, roles).await? {
-                Some(why) => KindResult::skipped(kind, &why),
+                Some(reason) => KindResult::skipped(kind, &reason),
                 None => self.check(kind, &targets).await,
             };
             (self.progress)(&format!("{}: {}", kind.name(), result.verdict()));
@@ -178,7 +178,7 @@ impl Test<'_> {
         }
 
         if let Some(duration) = self.options.throughput {
-            self.measure(&targets.test_nodes, duration).await;
+            self.measure_throughput(&targets.test_nodes, duration).await;
         }
         Ok(())
     }
@@ -187,40 +187,40 @@ impl Test<'_> {
     async fn start_test_nodes(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<TestNode>> {
         let started: Vec<anyhow::Result<()>> = stream::iter(nodes)
             .map(|node| self.fixture.start_pods(self.agents, node, &self.options.image))
-            .buffered(PARALLEL)
+            .buffered(CONCURRENCY)
             .collect()
             .await;
 
-        let mut waiting = Vec::new();
+        let mut pending = Vec::new();
         for (node, started) in nodes.iter().zip(started) {
             match started {
-                Ok(()) => waiting.push(node),
+                Ok(()) => pending.push(node),
                 Err(error) => self.exclude(node.name_any(), format!("{error:#}")),
             }
         }
 
-        let begun = Instant::now();
-        let found = loop {
+        let started_at = Instant::now();
+        let ready = loop {
             let pods = self.fixture.pods().await?;
-            let found: Vec<Option<TestNode>> = waiting
+            let ready: Vec<Option<TestNode>> = pending
                 .iter()
                 .map(|node| self.ready_test_node(node, &pods))
                 .collect();
-            if found.iter().all(Option::is_some) || begun.elapsed() > self.options.start_timeout {
-                break found;
+            if ready.iter().all(Option::is_some) || started_at.elapsed() > self.options.start_timeout {
+                break ready;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         };
 
         let mut test_nodes = Vec::new();
-        for (node, test_node) in waiting.iter().map(|node| node.name_any()).zip(found) {
+        for (node, test_node) in pending.iter().map(|node| node.name_any()).zip(ready) {
             match self.listen(&node, test_node).await {
                 Ok(test_node) => test_nodes.push(test_node),
                 Err(error) => self.exclude(node, error.to_string()),
             }
         }
 
-        ensure!(!test_nodes.is_empty(), self.no_node());
+        ensure!(!test_nodes.is_empty(), self.no_nodes_message());
         Ok(test_nodes)
     }
 
@@ -241,7 +241,7 @@ impl Test<'_> {
         let Some(test_node) = test_node else {
             let target = format!("{}.{}:{PORT}", SERVICE, server.namespace);
             let cause = self
-                .why(&format!("{}/{}", server.namespace, server.name), &target)
+                .diagnose(&format!("{}/{}", server.namespace, server.name), &target)
                 .await;
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             bail!("timed out waiting for its pods to become ready (--start-timeout, --image){cause}");
@@ -252,7 +252,7 @@ impl Test<'_> {
     }
 
     async fn targets(&self, test_nodes: Vec<TestNode>, roles: &Status) -> anyhow::Result<Targets> {
-        let found = self.fixture.service(SERVICE).await?;
+        let server = self.fixture.service(SERVICE).await?;
         let mut dns_servers = LocalNode::of_roles("", "".as_ref(), roles.clone()).dns;
         if dns_servers.is_empty() {
             let services = Api::<Service>::namespaced(self.agents.client().clone(), NAMESPACE_SYSTEM);
@@ -268,10 +268,10 @@ impl Test<'_> {
         let domain = domain(roles).unwrap_or_else(|| DEFAULT_CLUSTER_DOMAIN.to_string());
         Ok(Targets {
             test_nodes,
-            cluster_ips: service::cluster_ips(&found).collect(),
+            cluster_ips: service::cluster_ips(&server).collect(),
             name: format!("{SERVICE}.{}.svc.{domain}", self.fixture.namespace),
             dns_servers,
-            node_port: service::ports(&found).find_map(|port| port.node_port),
+            node_port: service::ports(&server).find_map(|port| port.node_port),
             load_balancer: LoadBalancer::default(),
         })
     }
@@ -298,12 +298,12 @@ impl Test<'_> {
             // The paths of a new node are known only once its pods have reached the others.
             CheckKind::NodePort => {
                 stream::iter(&mut targets.test_nodes)
-                    .for_each_concurrent(PARALLEL, |test_node| self.read_paths(test_node))
+                    .for_each_concurrent(CONCURRENCY, |test_node| self.read_paths(test_node))
                     .await;
             }
             CheckKind::LoadBalancer => match self.fixture.load_balancer().await? {
                 Assignment::Assigned(load_balancer) => targets.load_balancer = load_balancer,
-                Assignment::Unassigned(why) => return Ok(Some(why)),
+                Assignment::Unassigned(reason) => return Ok(Some(reason)),
             },
             _ => {}
         }
@@ -339,7 +339,7 @@ impl Test<'_> {
                 (self.progress)(&format!("{}: retrying {} of {total}", kind.name(), pending.len()));
                 sleep(RETRY_DELAY).await;
             }
-            (pending, errors) = self.failing(pending).await.into_iter().unzip();
+            (pending, errors) = self.run_checks(pending).await.into_iter().unzip();
         }
 
         let earlier_failures: usize = self
@@ -348,13 +348,13 @@ impl Test<'_> {
             .iter()
             .map(|result| result.failures.len())
             .sum();
-        let mut explanations = EXPLAINED_MAX.saturating_sub(earlier_failures);
+        let mut diagnoses_left = DIAGNOSES_MAX.saturating_sub(earlier_failures);
         let mut failures = Vec::new();
         for (check, error) in pending.into_iter().zip(errors) {
             let mut cause = None;
-            if explanations > 0 {
-                explanations -= 1;
-                cause = self.cause(&check).await;
+            if diagnoses_left > 0 {
+                diagnoses_left -= 1;
+                cause = self.diagnose_check(&check).await;
             }
             failures.push(Failure {
                 from: check.from.to_string(),
@@ -381,7 +381,7 @@ impl Test<'_> {
     }
 
     /// Tries each check once, and returns those that fail, with the error.
-    async fn failing(&self, checks: Vec<Check>) -> Vec<(Check, String)> {
+    async fn run_checks(&self, checks: Vec<Check>) -> Vec<(Check, String)> {
         let mut by_source: BTreeMap<Source, Vec<Check>> = BTreeMap::new();
         for check in checks {
             by_source.entry(check.from.clone()).or_default().push(check);
@@ -389,14 +389,14 @@ impl Test<'_> {
 
         let batches = by_source.values().flat_map(|checks| checks.chunks(ATTEMPTS_MAX));
         stream::iter(batches)
-            .map(|batch| self.failing_in_batch(batch))
-            .buffered(PARALLEL)
+            .map(|batch| self.run_batch(batch))
+            .buffered(CONCURRENCY)
             .concat()
             .await
     }
 
-    /// Like [`Self::failing`], for checks that have the same source and fit into one request.
-    async fn failing_in_batch(&self, checks: &[Check]) -> Vec<(Check, String)> {
+    /// Like [`Self::run_checks`], for checks that have the same source and fit into one request.
+    async fn run_batch(&self, checks: &[Check]) -> Vec<(Check, String)> {
         let attempts = checks.iter().map(|check| check.attempt.clone()).collect();
         match self.connect(&checks[0].from, attempts).await {
             Ok(results) => checks
@@ -404,9 +404,9 @@ impl Test<'_> {
                 .zip(&results)
                 .filter_map(|(check, result)| Some((check.clone(), check.failure(result)?)))
                 .collect(),
-            Err(why) => checks
+            Err(reason) => checks
                 .iter()
-                .map(|check| (check.clone(), format!("skipped: {why}")))
+                .map(|check| (check.clone(), format!("skipped: {reason}")))
                 .collect(),
         }
     }
@@ -425,14 +425,14 @@ impl Test<'_> {
         Ok(results)
     }
 
-    async fn cause(&self, check: &Check) -> Option<String> {
-        if check.expected == Expected::NoAnswer {
+    async fn diagnose_check(&self, check: &Check) -> Option<String> {
+        if check.expected == Expected::NoResponse {
             return None;
         }
 
         let target = match &check.attempt {
-            Attempt::Tcp(at) | Attempt::Throughput(at, _) => at.to_string(),
-            Attempt::Udp(at) => format!("{at}/udp"),
+            Attempt::Tcp(address) | Attempt::Throughput(address, _) => address.to_string(),
+            Attempt::Udp(address) => format!("{address}/udp"),
             Attempt::Dns { expected, .. } => format!("{}:{PORT}", expected.name),
         };
         let source = match check.from.pod {
@@ -443,11 +443,11 @@ impl Test<'_> {
             None => check.from.node.clone(),
         };
 
-        self.why(&source, &target).await
+        self.diagnose(&source, &target).await
     }
 
     /// The cause that `svcnet why --probe` finds, if any.
-    async fn why(&self, source: &str, target: &str) -> Option<String> {
+    async fn diagnose(&self, source: &str, target: &str) -> Option<String> {
         let explanation = answer(self.agents, &source.parse().ok()?, &target.parse().ok()?, true).await;
         let reason = match explanation.ok()?.outcome {
             Outcome::NotReached(reason) => reason,
@@ -458,7 +458,7 @@ impl Test<'_> {
     }
 
     /// Measures one pair at a time, so that measurements do not compete.
-    async fn measure(&mut self, test_nodes: &[TestNode], duration: Duration) {
+    async fn measure_throughput(&mut self, test_nodes: &[TestNode], duration: Duration) {
         let pairs = test_nodes
             .iter()
             .flat_map(|from| test_nodes.iter().map(move |to| (from, to)));
@@ -481,7 +481,9 @@ impl Test<'_> {
             self.report.throughput.push(Throughput {
                 from: from.node.clone(),
                 to: to.node.clone(),
-                bits_per_second: results.ok().and_then(|mut all| all.pop()?.ok()?.bits_per_second),
+                bits_per_second: results
+                    .ok()
+                    .and_then(|mut results| results.pop()?.ok()?.bits_per_second),
             });
         }
     }
@@ -494,12 +496,12 @@ async fn probe_from_this_host(address: IpAddr) -> String {
     let to = SocketAddr::new(address, PORT);
     let result = match exchange(to).await {
         Err(_) => exchange(to).await,
-        answered => answered,
+        reply => reply,
     };
     match result {
         Ok(_) => format!("{address} is also reachable from this machine"),
-        Err(why) => {
-            format!("{address} IS NOT REACHABLE FROM THIS MACHINE, which may be in another network: {why}")
+        Err(reason) => {
+            format!("{address} IS NOT REACHABLE FROM THIS MACHINE, which may be in another network: {reason}")
         }
     }
 }

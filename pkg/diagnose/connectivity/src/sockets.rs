@@ -19,11 +19,11 @@ use tokio::time::timeout;
 /// The servers' port for TCP and UDP.
 pub(crate) const PORT: u16 = 7000;
 /// A second TCP port, which the policy closes to clients.
-pub(crate) const GUARDED_PORT: u16 = 7001;
-const MARK: &str = "svcnet-test ";
+pub(crate) const RESTRICTED_PORT: u16 = 7001;
+const GREETING_PREFIX: &str = "svcnet-test ";
 const LINE_MAX: usize = 128;
 /// The transfer size. It spans many full-size packets, to expose a wrong MTU.
-const CHUNK: usize = 128 << 10;
+const CHUNK_SIZE: usize = 128 << 10;
 /// The timeout for each step, long enough for one retransmission.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum duration of a measurement.
@@ -48,8 +48,8 @@ impl Server {
     /// Opens the ports in the network namespace of the calling thread.
     pub(crate) fn bind() -> io::Result<Self> {
         Ok(Self {
-            tcp: [listening(PORT)?, listening(GUARDED_PORT)?],
-            udp: bound(Type::DGRAM, PORT)?,
+            tcp: [bind_listener(PORT)?, bind_listener(RESTRICTED_PORT)?],
+            udp: bind_wildcard(Type::DGRAM, PORT)?,
         })
     }
 
@@ -57,18 +57,18 @@ impl Server {
     pub(crate) async fn run(self) -> io::Result<()> {
         let [first, second] = self.tcp.map(|socket| TcpListener::from_std(socket.into()));
         let udp = UdpSocket::from_std(self.udp.into())?;
-        tokio::try_join!(accept(first?), accept(second?), answer(udp)).map(drop)
+        tokio::try_join!(serve_tcp(first?), serve_tcp(second?), serve_udp(udp)).map(drop)
     }
 }
 
-fn listening(port: u16) -> io::Result<Socket> {
-    let socket = bound(Type::STREAM, port)?;
+fn bind_listener(port: u16) -> io::Result<Socket> {
+    let socket = bind_wildcard(Type::STREAM, port)?;
     socket.listen(1024)?;
     Ok(socket)
 }
 
 /// Binds to all addresses of both families, or only IPv4 if the kernel lacks IPv6.
-fn bound(kind: Type, port: u16) -> io::Result<Socket> {
+fn bind_wildcard(kind: Type, port: u16) -> io::Result<Socket> {
     let (socket, any): (Socket, IpAddr) = match Socket::new(Domain::IPV6, kind, None) {
         Ok(socket) => {
             socket.set_only_v6(false)?;
@@ -86,10 +86,10 @@ fn bound(kind: Type, port: u16) -> io::Result<Socket> {
 }
 
 fn greeting(client: SocketAddr) -> String {
-    format!("{MARK}{}\n", client.ip().to_canonical())
+    format!("{GREETING_PREFIX}{}\n", client.ip().to_canonical())
 }
 
-async fn accept(listener: TcpListener) -> io::Result<()> {
+async fn serve_tcp(listener: TcpListener) -> io::Result<()> {
     let mut connections = JoinSet::new();
     loop {
         let (mut stream, from) = listener.accept().await?;
@@ -100,14 +100,14 @@ async fn accept(listener: TcpListener) -> io::Result<()> {
 
         connections.spawn(timeout(DURATION_MAX + 2 * STEP_TIMEOUT, async move {
             stream.write_all(greeting(from).as_bytes()).await?;
-            let mut reader = BufReader::with_capacity(CHUNK, &mut stream);
+            let mut reader = BufReader::with_capacity(CHUNK_SIZE, &mut stream);
             let bytes = tokio::io::copy_buf(&mut reader, &mut tokio::io::sink()).await?;
             stream.write_all(format!("{bytes}\n").as_bytes()).await
         }));
     }
 }
 
-async fn answer(socket: UdpSocket) -> io::Result<()> {
+async fn serve_udp(socket: UdpSocket) -> io::Result<()> {
     let mut request = [0; LINE_MAX];
     loop {
         // A reply is never larger than its request, and is never a valid request. This prevents amplification
@@ -167,25 +167,25 @@ impl Client {
 async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> anyhow::Result<Reply> {
     const STALLED: &str = "connected, but large packets are lost";
 
-    let greeting = with_timeout("connected, but no greeting", line(&mut stream)).await?;
+    let greeting = with_timeout("connected, but no greeting", read_line(&mut stream)).await?;
     let mut reply = parse_greeting(&greeting)?;
 
-    let begun = Instant::now();
-    let chunk = vec![0; CHUNK];
+    let started_at = Instant::now();
+    let chunk = vec![0; CHUNK_SIZE];
     let mut sent = 0;
-    while sent == 0 || begun.elapsed() < duration.unwrap_or_default() {
+    while sent == 0 || started_at.elapsed() < duration.unwrap_or_default() {
         with_timeout(STALLED, stream.write_all(&chunk)).await?;
-        sent += CHUNK;
+        sent += CHUNK_SIZE;
     }
 
     with_timeout(STALLED, stream.shutdown()).await?;
-    let received = with_timeout(STALLED, line(&mut stream)).await?;
+    let received = with_timeout(STALLED, read_line(&mut stream)).await?;
     if received.trim().parse() != Ok(sent) {
         bail!("the server did not acknowledge all {sent} bytes");
     }
 
     #[expect(clippy::cast_precision_loss, reason = "no measurement sends 2^52 bytes")]
-    let rate = 8.0 * sent as f64 / begun.elapsed().as_secs_f64();
+    let rate = 8.0 * sent as f64 / started_at.elapsed().as_secs_f64();
     if duration.is_some() {
         reply.bits_per_second = Some(rate);
     }
@@ -194,7 +194,7 @@ async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> anyhow::
 
 /// Reads one line. The temporary buffer loses nothing, because the server sends no more until the client has
 /// acted on the line.
-async fn line(stream: &mut TcpStream) -> io::Result<String> {
+async fn read_line(stream: &mut TcpStream) -> io::Result<String> {
     let mut line = String::new();
     BufReader::new(stream.take(LINE_MAX as u64))
         .read_line(&mut line)
@@ -204,7 +204,7 @@ async fn line(stream: &mut TcpStream) -> io::Result<String> {
 
 fn parse_greeting(line: &str) -> anyhow::Result<Reply> {
     let address = line
-        .strip_prefix(MARK)
+        .strip_prefix(GREETING_PREFIX)
         .and_then(|address| address.trim().parse().ok())
         .context("the response did not come from the test server")?;
     Ok(Reply {
@@ -235,11 +235,13 @@ mod tests {
     async fn a_client_learns_its_address_and_the_rate() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
-        tokio::spawn(accept(listener));
+        tokio::spawn(serve_tcp(listener));
+
         let reply = Client::tcp(to)
             .unwrap()
             .exchange(to, Some(Duration::from_millis(20)))
             .await;
+
         assert_eq!(reply.as_ref().unwrap().seen_as, Some(to.ip()));
         assert!(reply.unwrap().bits_per_second.unwrap() > 0.0);
     }
@@ -248,16 +250,18 @@ mod tests {
     async fn another_server_gets_no_data() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
-        let other = async {
+        let other_server = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.write_all(b"SSH-2.0-OpenSSH\r\n").await.unwrap();
             stream.read_to_end(&mut Vec::new()).await.unwrap()
         };
-        let (reply, got) = tokio::join!(Client::tcp(to).unwrap().exchange(to, None), other);
+
+        let (reply, received_bytes) = tokio::join!(Client::tcp(to).unwrap().exchange(to, None), other_server);
+
         assert_eq!(
             reply.unwrap_err().to_string(),
             "the response did not come from the test server"
         );
-        assert_eq!(got, 0);
+        assert_eq!(received_bytes, 0);
     }
 }
