@@ -35,135 +35,162 @@ pub enum Seen {
 }
 
 /// The positions that an informer may have reached in a name's writes, as numbers of writes seen.
-type Places = BTreeSet<usize>;
+type Positions = BTreeSet<usize>;
 
 /// Returns a description of each disagreement.
 pub fn disagreements(acknowledged: &Acknowledged, seen: &[Seen]) -> Vec<String> {
-    let mut walk = Walk {
+    let mut checker = Checker {
         acknowledged,
-        places: BTreeMap::new(),
+        positions: BTreeMap::new(),
         revision: 0,
-        wrong: Vec::new(),
+        errors: Vec::new(),
     };
-    for one in seen {
-        walk.step(one);
+    for observation in seen {
+        checker.check(observation);
     }
+
     for (name, ops) in acknowledged {
-        let at = walk.places.get(name).cloned().unwrap_or_default();
-        if !at.contains(&ops.len()) {
-            let all = ops.len();
-            walk.wrong.push(format!(
-                "{name}: {all} writes were acknowledged, it ends after {at:?}"
+        let positions = checker.positions.get(name).cloned().unwrap_or_default();
+        if !positions.contains(&ops.len()) {
+            let total = ops.len();
+            checker.errors.push(format!(
+                "{name}: {total} writes were acknowledged, it ends after {positions:?}"
             ));
         }
     }
-    walk.wrong
+    checker.errors
 }
 
-struct Walk<'a> {
+struct Checker<'a> {
     acknowledged: &'a Acknowledged,
-    places: BTreeMap<String, Places>,
+    positions: BTreeMap<String, Positions>,
     revision: u64,
-    wrong: Vec<String>,
+    errors: Vec<String>,
 }
 
-impl Walk<'_> {
-    fn step(&mut self, seen: &Seen) {
+impl Checker<'_> {
+    fn check(&mut self, seen: &Seen) {
         match seen {
-            Seen::List(revision, objects) => self.list(*revision, objects),
+            Seen::List(revision, objects) => self.check_list(*revision, objects),
             Seen::Added(name, value, revision) | Seen::Modified(name, value, revision) => {
-                let adds = matches!(seen, Seen::Added(..));
-                self.event(seen, name, *revision, |before, op| {
-                    let told = Op::Put {
-                        value: *value,
-                        revision: *revision,
-                    };
-                    *op == told && adds == matches!(before, None | Some(Op::Delete))
+                let is_added = matches!(seen, Seen::Added(..));
+                let observed = Op::Put {
+                    value: *value,
+                    revision: *revision,
+                };
+                self.check_event(seen, name, *revision, |previous, op| {
+                    *op == observed && is_added == is_absent_after(previous)
                 });
             }
             Seen::Deleted(name, revision) => {
-                self.event(seen, name, *revision, |_, op| *op == Op::Delete);
+                self.check_event(seen, name, *revision, |_, op| *op == Op::Delete);
             }
-            Seen::Bookmark(revision) => self.reach(seen, *revision, false),
+            Seen::Bookmark(revision) => self.advance_revision(seen, *revision, false),
         }
     }
 
-    fn reach(&mut self, seen: &Seen, revision: u64, new: bool) {
-        if revision < self.revision || new && revision == self.revision {
-            self.wrong
+    fn advance_revision(&mut self, seen: &Seen, revision: u64, must_increase: bool) {
+        if revision < self.revision || (must_increase && revision == self.revision) {
+            self.errors
                 .push(format!("{seen:?} comes after revision {}", self.revision));
         }
         self.revision = self.revision.max(revision);
     }
 
-    fn list(&mut self, revision: u64, objects: &BTreeMap<String, (u64, u64)>) {
+    fn check_list(&mut self, revision: u64, objects: &BTreeMap<String, (u64, u64)>) {
         if revision < self.revision {
-            self.wrong.push(format!(
+            self.errors.push(format!(
                 "a list of {revision} comes after revision {}",
                 self.revision
             ));
         }
         self.revision = revision;
-        for name in objects
-            .keys()
-            .filter(|name| !self.acknowledged.contains_key(*name))
-        {
-            self.wrong
-                .push(format!("{name} is in a list, but was never written"));
+
+        for name in objects.keys() {
+            if !self.acknowledged.contains_key(name) {
+                self.errors
+                    .push(format!("{name} is in a list, but was never written"));
+            }
         }
+
         for (name, ops) in self.acknowledged {
-            let before = self
-                .places
+            let listed = objects.get(name);
+            let listed_write = listed.map(|&(value, revision)| Op::Put { value, revision });
+            let start = self
+                .positions
                 .get(name)
-                .and_then(|at| at.first().copied())
+                .and_then(|positions| positions.first().copied())
                 .unwrap_or(0);
-            let behind = |op: &Op| matches!(op, Op::Put { revision: r, .. } if *r <= revision);
-            let ahead = |op: &Op| matches!(op, Op::Put { revision: r, .. } if *r > revision);
-            let fits = |at: &usize| {
-                let last = at.checked_sub(1).map(|i| ops[i]);
-                let shown = match (objects.get(name), last) {
-                    (Some((value, revision)), Some(last)) => {
-                        last == Op::Put {
-                            value: *value,
-                            revision: *revision,
-                        }
-                    }
-                    (None, last) => matches!(last, None | Some(Op::Delete)),
-                    (Some(_), None) => false,
-                };
-                shown && !ops[..*at].iter().any(ahead) && !ops[*at..].iter().any(behind)
-            };
-            let places: Places = (before..=ops.len()).filter(fits).collect();
-            if places.is_empty() {
-                let shown = objects.get(name);
-                self.wrong.push(format!(
-                    "{name}: a list of {revision} shows {shown:?}, after {before} of {ops:?}"
+
+            let positions: Positions = (start..=ops.len())
+                .filter(|position| is_list_position(ops, *position, listed_write, revision))
+                .collect();
+            if positions.is_empty() {
+                self.errors.push(format!(
+                    "{name}: a list of {revision} shows {listed:?}, after {start} of {ops:?}"
                 ));
             }
-            self.places.insert(name.clone(), places);
+            self.positions.insert(name.clone(), positions);
         }
     }
 
-    fn event(&mut self, seen: &Seen, name: &str, revision: u64, is: impl Fn(Option<&Op>, &Op) -> bool) {
-        self.reach(seen, revision, true);
+    /// `matches_event` receives the previous write and the next one.
+    fn check_event(
+        &mut self,
+        seen: &Seen,
+        name: &str,
+        revision: u64,
+        matches_event: impl Fn(Option<&Op>, &Op) -> bool,
+    ) {
+        self.advance_revision(seen, revision, true);
         let Some(ops) = self.acknowledged.get(name) else {
-            self.wrong.push(format!("{seen:?}: never written"));
+            self.errors.push(format!("{seen:?}: never written"));
             return;
         };
-        let places = self.places.entry(name.to_string()).or_default();
-        let next = |at: &usize| {
-            let before = at.checked_sub(1).and_then(|i| ops.get(i));
-            ops.get(*at).is_some_and(|op| is(before, op)).then_some(at + 1)
-        };
-        let reached: Places = places.iter().filter_map(next).collect();
-        if reached.is_empty() {
-            self.wrong.push(format!(
-                "{seen:?} is not the next of {name}, which is after {places:?} of {ops:?}"
+
+        let positions = self.positions.entry(name.to_string()).or_default();
+        let mut next_positions = Positions::new();
+        for &position in positions.iter() {
+            if let Some(op) = ops.get(position)
+                && matches_event(ops[..position].last(), op)
+            {
+                next_positions.insert(position + 1);
+            }
+        }
+
+        if next_positions.is_empty() {
+            self.errors.push(format!(
+                "{seen:?} is not the next of {name}, which is after {positions:?} of {ops:?}"
             ));
             return;
         }
-        *places = reached;
+        *positions = next_positions;
     }
+}
+
+fn is_absent_after(last_write: Option<&Op>) -> bool {
+    matches!(last_write, None | Some(Op::Delete))
+}
+
+/// Whether a list at `list_revision` can be the result of the first `position` writes. `listed` is the write
+/// that it contains, if any.
+fn is_list_position(ops: &[Op], position: usize, listed: Option<Op>, list_revision: u64) -> bool {
+    let (applied, pending) = ops.split_at(position);
+    let matches_object = match listed {
+        Some(write) => applied.last() == Some(&write),
+        None => is_absent_after(applied.last()),
+    };
+
+    matches_object
+        && put_revisions(applied).all(|revision| revision <= list_revision)
+        && put_revisions(pending).all(|revision| revision > list_revision)
+}
+
+fn put_revisions(ops: &[Op]) -> impl Iterator<Item = u64> {
+    ops.iter().filter_map(|op| match op {
+        Op::Put { revision, .. } => Some(*revision),
+        Op::Delete => None,
+    })
 }
 
 #[cfg(test)]
@@ -177,77 +204,88 @@ mod tests {
     fn list(revision: u64, objects: &[(&str, u64, u64)]) -> Seen {
         let objects = objects
             .iter()
-            .map(|(name, value, at)| (name.to_string(), (*value, *at)));
+            .map(|(name, value, revision)| (name.to_string(), (*value, *revision)));
         Seen::List(revision, objects.collect())
     }
 
-    fn written() -> Acknowledged {
+    fn acknowledged() -> Acknowledged {
         let a = vec![put(1, 10), put(2, 12), Op::Delete, put(3, 16), Op::Delete];
         BTreeMap::from([("a".to_string(), a), ("b".to_string(), vec![put(4, 11)])])
     }
 
-    fn all() -> Vec<Seen> {
-        let a = || "a".to_string();
+    fn complete_history() -> Vec<Seen> {
         vec![
             list(10, &[("a", 1, 10)]),
             Seen::Added("b".to_string(), 4, 11),
-            Seen::Modified(a(), 2, 12),
-            Seen::Deleted(a(), 13),
+            Seen::Modified("a".to_string(), 2, 12),
+            Seen::Deleted("a".to_string(), 13),
             Seen::Bookmark(15),
-            Seen::Added(a(), 3, 16),
-            Seen::Deleted(a(), 17),
+            Seen::Added("a".to_string(), 3, 16),
+            Seen::Deleted("a".to_string(), 17),
         ]
     }
 
     #[test]
     fn a_complete_informer_agrees() {
-        assert_eq!(disagreements(&written(), &all()), Vec::<String>::new());
-        // A later list may skip any number of writes.
-        let mut later = all();
-        later.splice(2..5, [list(14, &[("b", 4, 11)])]);
-        assert_eq!(disagreements(&written(), &later), Vec::<String>::new());
         assert_eq!(
-            disagreements(&written(), &[list(20, &[("b", 4, 11)])]),
+            disagreements(&acknowledged(), &complete_history()),
+            Vec::<String>::new()
+        );
+
+        // A later list may skip any number of writes.
+        let mut later = complete_history();
+        later.splice(2..5, [list(14, &[("b", 4, 11)])]);
+        assert_eq!(disagreements(&acknowledged(), &later), Vec::<String>::new());
+        assert_eq!(
+            disagreements(&acknowledged(), &[list(20, &[("b", 4, 11)])]),
             Vec::<String>::new()
         );
     }
 
     #[test]
     fn missed_repeated_and_reordered_events_are_reported() {
-        for index in 1..all().len() {
-            let mut missed = all();
-            let bookmark = matches!(missed.remove(index), Seen::Bookmark(_));
+        for index in 1..complete_history().len() {
+            let mut missed = complete_history();
+            let is_bookmark = matches!(missed.remove(index), Seen::Bookmark(_));
             assert_eq!(
-                disagreements(&written(), &missed).is_empty(),
-                bookmark,
+                disagreements(&acknowledged(), &missed).is_empty(),
+                is_bookmark,
                 "without {index}"
             );
-            let mut doubled = all();
-            doubled.insert(index, doubled[index].clone());
+
+            let mut duplicated = complete_history();
+            duplicated.insert(index, duplicated[index].clone());
             assert_eq!(
-                disagreements(&written(), &doubled).is_empty(),
-                bookmark,
+                disagreements(&acknowledged(), &duplicated).is_empty(),
+                is_bookmark,
                 "twice {index}"
             );
-            let mut moved = all();
-            moved.swap(index, index - 1);
-            assert!(!disagreements(&written(), &moved).is_empty(), "{index} too early");
+
+            let mut reordered = complete_history();
+            reordered.swap(index, index - 1);
+            assert!(
+                !disagreements(&acknowledged(), &reordered).is_empty(),
+                "{index} too early"
+            );
         }
     }
 
     #[test]
     fn lists_that_go_back_in_time_are_reported() {
-        let back = [
-            all(),
+        let rewound = [
+            complete_history(),
             vec![list(12, &[("a", 2, 12), ("b", 4, 11)]), list(20, &[("b", 4, 11)])],
         ]
         .concat();
-        assert!(!disagreements(&written(), &back).is_empty());
+        assert!(!disagreements(&acknowledged(), &rewound).is_empty());
+
         let stale = [list(20, &[("a", 3, 16), ("b", 4, 11)])];
-        assert!(!disagreements(&written(), &stale).is_empty());
+        assert!(!disagreements(&acknowledged(), &stale).is_empty());
+
         let lost = [list(20, &[])];
-        assert!(!disagreements(&written(), &lost).is_empty());
-        let invented = [list(20, &[("b", 4, 11), ("c", 9, 19)])];
-        assert!(!disagreements(&written(), &invented).is_empty());
+        assert!(!disagreements(&acknowledged(), &lost).is_empty());
+
+        let unknown = [list(20, &[("b", 4, 11), ("c", 9, 19)])];
+        assert!(!disagreements(&acknowledged(), &unknown).is_empty());
     }
 }

@@ -43,60 +43,57 @@ impl Server {
     pub fn begin(&mut self) {
         assert!(self.process.is_none(), "it is already running");
         self.process = Some(self.spawn());
+
         until("the server is ready", || {
-            let ended = self.process.as_mut().and_then(|p| p.try_wait().ok().flatten());
-            assert!(ended.is_none(), "the server has ended: {}", self.log());
-            let asked = Command::new("kubectl")
-                .args([
-                    "--kubeconfig",
-                    &self.kubeconfig().to_string_lossy(),
-                    "--cache-dir",
-                ])
-                .arg(self.path("kubectl-cache"))
-                .args(["get", "--raw", "/readyz"])
-                .env("HOME", self.dir.path())
-                .stdin(Stdio::null())
-                .output();
-            asked.is_ok_and(|o| o.stdout == b"ok").then_some(())
+            let exit_status = self
+                .process
+                .as_mut()
+                .and_then(|child| child.try_wait().ok().flatten());
+            assert!(exit_status.is_none(), "the server has ended: {}", self.log());
+
+            if self.is_ready() { Some(()) } else { None }
         });
+    }
+
+    fn is_ready(&self) -> bool {
+        let output = Command::new("kubectl")
+            .arg("--kubeconfig")
+            .arg(self.kubeconfig())
+            .arg("--cache-dir")
+            .arg(self.path("kubectl-cache"))
+            .args(["get", "--raw", "/readyz"])
+            .env("HOME", self.dir.path())
+            .stdin(Stdio::null())
+            .output();
+        output.is_ok_and(|output| output.stdout == b"ok")
     }
 
     fn spawn(&self) -> Child {
         let log = File::options().create(true).append(true).open(self.path("log"));
         let log = log.unwrap_or_else(|error| panic!("no log for the server: {error}"));
-        let at = |name: &str| self.path(name).to_string_lossy().into_owned();
+
         let mut command = role_command();
         command
-            .args([
-                "server",
-                "--disable-agent",
-                "--disable",
-                "ingress",
-                "--node-name",
-                "n1",
-                "--node-ip",
-                "127.0.0.1",
-            ])
-            .args([
-                "--bind-address",
-                "127.0.0.1",
-                "--secure-port",
-                &self.port.to_string(),
-            ])
-            .args(["--metrics-bind-address", "127.0.0.1:0", "--log-level", "warn"])
-            .args([
-                "--config",
-                "/dev/null",
-                "--data-dir",
-                &at("data"),
-                "--run-dir",
-                &at("run"),
-            ])
-            .args(["--kubeconfig-out", &at("kubeconfig.yaml")])
+            .args(["server", "--disable-agent"])
+            .args(["--disable", "ingress"])
+            .args(["--node-name", "n1"])
+            .args(["--node-ip", "127.0.0.1"])
+            .args(["--bind-address", "127.0.0.1"])
+            .args(["--secure-port", &self.port.to_string()])
+            .args(["--metrics-bind-address", "127.0.0.1:0"])
+            .args(["--log-level", "warn"])
+            .args(["--config", "/dev/null"])
+            .arg("--data-dir")
+            .arg(self.path("data"))
+            .arg("--run-dir")
+            .arg(self.path("run"))
+            .arg("--kubeconfig-out")
+            .arg(self.kubeconfig())
             .args(&self.flags)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
+
         command
             .spawn()
             .unwrap_or_else(|error| panic!("{command:?}: {error}"))

@@ -21,6 +21,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -44,25 +45,34 @@ impl Kubectl {
     /// # Panics
     /// If there is no kubectl: a skipped test would hide failures.
     pub fn all() -> Vec<Self> {
-        let named = std::env::var("SVCNET_CONFORMANCE_KUBECTL").unwrap_or_default();
-        if named.is_empty() {
-            return vec![Self::at(Path::new("kubectl"))];
+        let paths = std::env::var("SVCNET_CONFORMANCE_KUBECTL").unwrap_or_default();
+        if paths.is_empty() {
+            return vec![Self::from_path(Path::new("kubectl"))];
         }
-        let mut seen = BTreeSet::new();
-        let named = named.split(':').map(|path| Self::at(Path::new(path)));
-        named.filter(|kubectl| seen.insert(kubectl.minor)).collect()
+
+        let mut minors = BTreeSet::new();
+        let mut binaries = Vec::new();
+        for path in paths.split(':') {
+            let kubectl = Self::from_path(Path::new(path));
+            if minors.insert(kubectl.minor) {
+                binaries.push(kubectl);
+            }
+        }
+        binaries
     }
 
-    fn at(path: &Path) -> Self {
+    fn from_path(path: &Path) -> Self {
         let output = Command::new(path)
             .args(["version", "--client", "-o", "json"])
             .output();
         let output = output.unwrap_or_else(|error| panic!("no kubectl at {}: {error}", path.display()));
+
         let version: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let minor = version
             .pointer("/clientVersion/minor")
             .and_then(serde_json::Value::as_str);
-        let minor = minor.and_then(|m| m.trim_end_matches('+').parse().ok());
+        let minor = minor.and_then(|minor| minor.trim_end_matches('+').parse().ok());
+
         Self {
             path: path.to_path_buf(),
             minor: minor.unwrap_or_else(|| panic!("{} reports no version: {output:?}", path.display())),
@@ -74,106 +84,172 @@ impl Kubectl {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Step {
     command: String,
-    again: bool,
+    is_retried: bool,
     stdin: String,
-    out: Vec<String>,
-    err: Vec<String>,
-    code: i32,
+    stdout: Vec<String>,
+    stderr: Vec<String>,
+    exit_code: i32,
 }
 
 /// A case of the table: commands that share a namespace.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Case {
     title: String,
-    versions: (u32, u32),
+    /// The minor versions of kubectl to which the case applies.
+    versions: RangeInclusive<u32>,
     steps: Vec<Step>,
 }
 
-/// Returns the server's flags and the cases.
-fn parse(text: &str) -> (Vec<String>, Vec<Case>) {
-    let (mut flags, mut cases) = (Vec::new(), Vec::<Case>::new());
-    for (index, line) in text.lines().enumerate() {
-        let wrong = || -> ! { panic!("line {}: {line:?} is not part of a table", index + 1) };
+/// A parsed table.
+#[derive(Debug, Default)]
+struct Table {
+    server_flags: Vec<String>,
+    cases: Vec<Case>,
+}
+
+impl Table {
+    fn parse(text: &str) -> Self {
+        let mut table = Self::default();
+        for (index, line) in text.lines().enumerate() {
+            if table.parse_line(line).is_none() {
+                panic!("line {}: {line:?} is not part of a table", index + 1);
+            }
+        }
+        table
+    }
+
+    /// Adds a line to the table. Returns `None` if it is malformed or out of place.
+    fn parse_line(&mut self, line: &str) -> Option<()> {
+        if line.is_empty() || line.starts_with("# ") || line.starts_with("source: ") {
+            return Some(());
+        }
+
         if let Some(title) = line.strip_prefix("## ") {
-            cases.push(Case {
+            self.cases.push(Case {
                 title: title.to_string(),
-                versions: (0, u32::MAX),
+                versions: 0..=u32::MAX,
                 steps: Vec::new(),
             });
-            continue;
+            return Some(());
         }
-        if line.is_empty() || line.starts_with("# ") || line.starts_with("source: ") {
-            continue;
+
+        if let Some(flags) = line.strip_prefix("server: ") {
+            self.server_flags
+                .extend(flags.split_whitespace().map(str::to_string));
+            return Some(());
         }
-        if let Some(more) = line.strip_prefix("server: ") {
-            flags.extend(more.split_whitespace().map(str::to_string));
-            continue;
-        }
-        let Some(case) = cases.last_mut() else { wrong() };
+
+        let case = self.cases.last_mut()?;
         if let Some(range) = line.strip_prefix("kubectl: ") {
-            case.versions = versions(range).unwrap_or_else(|| wrong());
-            continue;
+            case.versions = parse_versions(range)?;
+            return Some(());
         }
+
         if let Some(command) = line.strip_prefix('$') {
             case.steps.push(Step {
-                again: command.starts_with('~'),
+                is_retried: command.starts_with('~'),
                 command: command.trim_start_matches('~').trim().to_string(),
                 ..Step::default()
             });
-            continue;
+            return Some(());
         }
-        let Some(step) = case.steps.last_mut() else {
-            wrong()
-        };
-        match line.split_at_checked(1) {
-            Some(("|", text)) => step.stdin += &format!("{}\n", text.strip_prefix(' ').unwrap_or(text)),
-            Some((" ", text)) => step.out.push(text.strip_prefix(' ').unwrap_or(text).to_string()),
-            Some(("!", text)) => step.err.push(text.strip_prefix(' ').unwrap_or(text).to_string()),
-            Some(("?", code)) => step.code = code.trim().parse().unwrap_or_else(|_| wrong()),
-            _ => wrong(),
+
+        let step = case.steps.last_mut()?;
+        let (marker, text) = line.split_at_checked(1)?;
+        let text = text.strip_prefix(' ').unwrap_or(text);
+        match marker {
+            "|" => step.stdin += &format!("{text}\n"),
+            " " => step.stdout.push(text.to_string()),
+            "!" => step.stderr.push(text.to_string()),
+            "?" => step.exit_code = text.trim().parse().ok()?,
+            _ => return None,
         }
+        Some(())
     }
-    (flags, cases)
 }
 
-fn versions(range: &str) -> Option<(u32, u32)> {
-    let minor = |text: &str, open| match text.trim() {
-        "" => Some(open),
-        text => text.strip_prefix("1.")?.parse().ok(),
-    };
-    let (from, to) = range.split_once('-')?;
-    Some((minor(from, 0)?, minor(to, u32::MAX)?))
+/// Parses a range such as `1.28-1.31` into minor versions.
+fn parse_versions(range: &str) -> Option<RangeInclusive<u32>> {
+    let (first, last) = range.split_once('-')?;
+    Some(parse_minor(first, 0)?..=parse_minor(last, u32::MAX)?)
+}
+
+fn parse_minor(version: &str, default: u32) -> Option<u32> {
+    match version.trim() {
+        "" => Some(default),
+        version => version.strip_prefix("1.")?.parse().ok(),
+    }
 }
 
 /// Whether the lines match the expected ones.
-fn matches(wanted: &[String], lines: &[&str]) -> bool {
-    match (wanted.split_first(), lines.split_first()) {
+fn matches(expected: &[String], lines: &[&str]) -> bool {
+    match (expected.split_first(), lines.split_first()) {
         (None, rest) => rest.is_none(),
         (Some((first, after)), _) if first == "..." => {
             (0..=lines.len()).any(|skip| matches(after, &lines[skip..]))
         }
         (Some((first, after)), Some((line, rest))) => {
-            like(first.trim_end(), line.trim_end()) && matches(after, rest)
+            line_matches(first.trim_end(), line.trim_end()) && matches(after, rest)
         }
         (Some(_), None) => false,
     }
 }
 
-fn like(wanted: &str, line: &str) -> bool {
-    match wanted.split_once("[..]") {
-        None => wanted == line,
-        Some((head, tail)) => line.strip_prefix(head).is_some_and(|rest| {
-            let ends = (0..=rest.len()).filter(|at| rest.is_char_boundary(*at));
-            ends.into_iter().any(|at| like(tail, &rest[at..]))
-        }),
+fn line_matches(pattern: &str, line: &str) -> bool {
+    let Some((prefix, pattern_rest)) = pattern.split_once("[..]") else {
+        return pattern == line;
+    };
+    let Some(rest) = line.strip_prefix(prefix) else {
+        return false;
+    };
+
+    (0..=rest.len())
+        .filter(|index| rest.is_char_boundary(*index))
+        .any(|index| line_matches(pattern_rest, &rest[index..]))
+}
+
+/// The result of a command, with the namespace replaced by `[NS]`.
+struct CommandOutput {
+    stdout: String,
+    stderr: String,
+    exit_code: i32,
+}
+
+impl Step {
+    fn accepts(&self, output: &CommandOutput) -> bool {
+        let stdout: Vec<&str> = output.stdout.lines().collect();
+        let stderr: Vec<&str> = output.stderr.lines().collect();
+        matches(&self.stdout, &stdout) && matches(&self.stderr, &stderr) && output.exit_code == self.exit_code
+    }
+
+    /// Formats the actual and the expected output in the syntax of a table.
+    fn describe_mismatch(&self, output: &CommandOutput) -> String {
+        let mut text = format!("$ {}\n", self.command);
+        for line in output.stdout.lines() {
+            _ = writeln!(text, "  {line}");
+        }
+        for line in output.stderr.lines() {
+            _ = writeln!(text, "! {line}");
+        }
+        _ = writeln!(text, "? {}", output.exit_code);
+
+        text += "--- wanted\n";
+        for line in &self.stdout {
+            _ = writeln!(text, "  {line}");
+        }
+        for line in &self.stderr {
+            _ = writeln!(text, "! {line}");
+        }
+        _ = writeln!(text, "? {}", self.exit_code);
+        text
     }
 }
 
 /// Directory of the `kubectl` wrapper that the cases run.
-const BIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bin");
+const WRAPPER_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bin");
 
 /// The environment in which a case's commands run.
-struct Room<'a> {
+struct CaseEnv<'a> {
     server: &'a Server,
     namespace: String,
     dir: PathBuf,
@@ -181,37 +257,45 @@ struct Room<'a> {
     cache: PathBuf,
 }
 
-impl<'a> Room<'a> {
+impl<'a> CaseEnv<'a> {
     /// Creates the namespace, and a kubeconfig that defaults to it.
-    fn open(server: &'a Server, kubectl: &'a Kubectl, number: usize) -> Self {
+    fn create(server: &'a Server, kubectl: &'a Kubectl, number: usize) -> Self {
         let namespace = format!("c{}-{number}", kubectl.minor);
         let dir = server.path(&namespace);
-        let room = Self {
+        let case_env = Self {
             server,
             namespace,
             dir,
             kubectl: which(&kubectl.path),
             cache: server.path(&format!("cache-{}", kubectl.minor)),
         };
-        let fail = |what: &str, error: std::io::Error| -> ! { panic!("{what}: {error}") };
-        std::fs::create_dir_all(&room.dir).unwrap_or_else(|error| fail("the case's directory", error));
-        let config =
-            std::fs::read_to_string(server.kubeconfig()).unwrap_or_else(|e| fail("the kubeconfig", e));
-        let inside = format!("  context:\n    namespace: {}", room.namespace);
-        let config = config.replacen("  context:", &inside, 1);
-        assert!(config.contains(&inside), "unexpected kubeconfig: {config}");
-        std::fs::write(room.dir.join("config"), config).unwrap_or_else(|e| fail("the kubeconfig", e));
-        let made = room.run(&format!("kubectl create namespace {}", room.namespace), "");
-        assert_eq!(made.2, 0, "{}{}", made.0, made.1);
-        room
+
+        std::fs::create_dir_all(&case_env.dir)
+            .unwrap_or_else(|error| panic!("the case's directory: {error}"));
+        case_env.write_kubeconfig();
+
+        let output = case_env.run(&format!("kubectl create namespace {}", case_env.namespace), "");
+        assert_eq!(output.exit_code, 0, "{}{}", output.stdout, output.stderr);
+        case_env
     }
 
-    /// Returns standard output, standard error and the exit code.
-    fn run(&self, command: &str, stdin: &str) -> (String, String, i32) {
+    fn write_kubeconfig(&self) {
+        let config = std::fs::read_to_string(self.server.kubeconfig())
+            .unwrap_or_else(|error| panic!("the kubeconfig: {error}"));
+
+        let context = format!("  context:\n    namespace: {}", self.namespace);
+        let config = config.replacen("  context:", &context, 1);
+        assert!(config.contains(&context), "unexpected kubeconfig: {config}");
+
+        std::fs::write(self.dir.join("config"), config)
+            .unwrap_or_else(|error| panic!("the kubeconfig: {error}"));
+    }
+
+    fn run(&self, command: &str, stdin: &str) -> CommandOutput {
         let path = std::env::var("PATH").unwrap_or_default();
         let child = Command::new("bash")
             .args(["-c", command])
-            .env("PATH", format!("{BIN}:{path}"))
+            .env("PATH", format!("{WRAPPER_DIR}:{path}"))
             .env("CASE_KUBECTL", &self.kubectl)
             .env("CASE_DIR", &self.dir)
             .env("CASE_CACHE", &self.cache)
@@ -225,6 +309,7 @@ impl<'a> Room<'a> {
             .stderr(Stdio::piped())
             .spawn();
         let mut child = child.unwrap_or_else(|error| panic!("bash: {error}"));
+
         if let Some(mut pipe) = child.stdin.take() {
             let stdin = if stdin.starts_with('{') {
                 format!("---\n{stdin}")
@@ -234,41 +319,34 @@ impl<'a> Room<'a> {
             // A command that does not read its input closes the pipe.
             _ = pipe.write_all(stdin.as_bytes());
         }
+
         let output = child
             .wait_with_output()
             .unwrap_or_else(|error| panic!("{command}: {error}"));
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(&self.namespace, "[NS]");
-        (
-            text(&output.stdout),
-            text(&output.stderr),
-            output.status.code().unwrap_or(-1),
-        )
+        CommandOutput {
+            stdout: self.mask_namespace(&output.stdout),
+            stderr: self.mask_namespace(&output.stderr),
+            exit_code: output.status.code().unwrap_or(-1),
+        }
     }
 
-    /// Returns how the output differs from the expected one, if it does.
-    fn step(&self, step: &Step) -> Option<String> {
-        let begun = Instant::now();
+    fn mask_namespace(&self, output: &[u8]) -> String {
+        String::from_utf8_lossy(output).replace(&self.namespace, "[NS]")
+    }
+
+    /// Runs a step. Returns how its output differs from the expected one, if it does.
+    fn run_step(&self, step: &Step) -> Option<String> {
+        let started_at = Instant::now();
         loop {
-            let (out, err, code) = self.run(&step.command, &step.stdin);
-            let lines = |text: &'_ str| text.lines().map(str::to_string).collect::<Vec<_>>();
-            let right = |wanted: &[String], got: &str| matches(wanted, &got.lines().collect::<Vec<_>>());
-            if right(&step.out, &out) && right(&step.err, &err) && code == step.code {
+            let output = self.run(&step.command, &step.stdin);
+            if step.accepts(&output) {
                 return None;
             }
-            if step.again && begun.elapsed() < TIMEOUT {
-                std::thread::sleep(Duration::from_millis(200));
-                continue;
+            if !step.is_retried || started_at.elapsed() >= TIMEOUT {
+                return Some(step.describe_mismatch(&output));
             }
-            let mut said = format!("$ {}\n", step.command);
-            for (mark, lines) in [("  ", lines(&out)), ("! ", lines(&err))] {
-                lines.iter().for_each(|line| _ = writeln!(said, "{mark}{line}"));
-            }
-            _ = writeln!(said, "? {code}\n--- wanted");
-            for (mark, lines) in [("  ", &step.out), ("! ", &step.err)] {
-                lines.iter().for_each(|line| _ = writeln!(said, "{mark}{line}"));
-            }
-            _ = writeln!(said, "? {}", step.code);
-            return Some(said);
+
+            std::thread::sleep(Duration::from_millis(200));
         }
     }
 }
@@ -277,6 +355,7 @@ fn which(program: &Path) -> PathBuf {
     if program.components().count() > 1 {
         return program.to_path_buf();
     }
+
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
         .map(|dir| dir.join(program))
@@ -292,23 +371,31 @@ fn which(program: &Path) -> PathBuf {
 pub fn run_table(name: &str) {
     let path = format!("{}/tables/{name}.txt", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
-    let (flags, cases) = parse(&text);
-    let server = Server::start(&flags);
-    let (mut wrong, mut count) = (String::new(), 0);
+    let table = Table::parse(&text);
+    let server = Server::start(&table.server_flags);
+
+    let mut failures = String::new();
+    let mut count = 0;
     for kubectl in Kubectl::all() {
-        for (number, case) in cases.iter().enumerate() {
-            if !(case.versions.0..=case.versions.1).contains(&kubectl.minor) {
+        for (number, case) in table.cases.iter().enumerate() {
+            if !case.versions.contains(&kubectl.minor) {
                 continue;
             }
-            let room = Room::open(&server, &kubectl, number);
+
+            let case_env = CaseEnv::create(&server, &kubectl, number);
             count += 1;
-            if let Some(said) = case.steps.iter().find_map(|step| room.step(step)) {
-                _ = writeln!(wrong, "\n## {} (kubectl 1.{})\n{said}", case.title, kubectl.minor);
+            if let Some(mismatch) = case.steps.iter().find_map(|step| case_env.run_step(step)) {
+                _ = writeln!(
+                    failures,
+                    "\n## {} (kubectl 1.{})\n{mismatch}",
+                    case.title, kubectl.minor
+                );
             }
         }
     }
+
     assert!(count > 0, "{path} has no row for this kubectl");
-    assert!(wrong.is_empty(), "{path}:\n{wrong}");
+    assert!(failures.is_empty(), "{path}:\n{failures}");
 }
 
 #[cfg(test)]
@@ -317,29 +404,32 @@ mod tests {
 
     #[test]
     fn tables_are_read() {
-        let (flags, cases) = parse(
+        let Table { server_flags, cases } = Table::parse(
             "server: --a b\n\n## one\nsource: s\nkubectl: 1.28-\n$ kubectl x\n| in\n  out\n! err\n? 1\n$~ second\n",
         );
-        assert_eq!(flags, ["--a", "b"]);
-        assert_eq!(
-            (cases[0].title.as_str(), cases[0].versions),
-            ("one", (28, u32::MAX))
-        );
+
+        assert_eq!(server_flags, ["--a", "b"]);
+        assert_eq!(cases[0].title, "one");
+        assert_eq!(cases[0].versions, 28..=u32::MAX);
+
         let [first, second] = &cases[0].steps[..] else {
             panic!("{cases:?}")
         };
-        assert_eq!((first.stdin.as_str(), first.code), ("in\n", 1));
-        assert_eq!(
-            (&first.out[..], &first.err[..]),
-            (&["out".to_string()][..], &["err".to_string()][..])
-        );
-        assert!(second.again && second.command == "second");
+        assert_eq!(first.stdin, "in\n");
+        assert_eq!(first.exit_code, 1);
+        assert_eq!(first.stdout, ["out"]);
+        assert_eq!(first.stderr, ["err"]);
+        assert!(second.is_retried);
+        assert_eq!(second.command, "second");
     }
 
     #[test]
     fn wildcards_stand_for_parts_of_lines_and_for_lines() {
-        let wanted: Vec<String> = ["a[..]c", "...", "z"].map(str::to_string).into();
-        assert!(matches(&wanted, &["abc", "z"]) && matches(&wanted, &["ac", "q", "r", "z"]));
-        assert!(!matches(&wanted, &["ab", "z"]) && !matches(&wanted, &["abc", "z", "y"]));
+        let expected: Vec<String> = ["a[..]c", "...", "z"].map(str::to_string).into();
+
+        assert!(matches(&expected, &["abc", "z"]));
+        assert!(matches(&expected, &["ac", "q", "r", "z"]));
+        assert!(!matches(&expected, &["ab", "z"]));
+        assert!(!matches(&expected, &["abc", "z", "y"]));
     }
 }

@@ -18,12 +18,12 @@ use crate::model::{Acknowledged, Op};
 pub const END: &str = "end";
 
 /// Retry interval while the server is down.
-const AGAIN: Duration = Duration::from_millis(50);
-/// Timeout for a response. The server ends every request sooner; but one client future was seen to hang
-/// through ten server restarts, with no connection left to wait for.
-const ANSWER_MAX: Duration = Duration::from_secs(90);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for a response. The server's own timeout is shorter, but a client future can hang across
+/// server restarts without a connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of names per writer.
-const NAMES: u64 = 4;
+const NAMES_PER_WRITER: u64 = 4;
 
 /// Running writers.
 pub struct Writers {
@@ -36,18 +36,21 @@ pub struct Writers {
 impl Writers {
     /// Starts `count` writers, each with its own names.
     pub fn start(client: &Client, count: u64) -> Self {
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let written = Arc::new(AtomicU64::new(0));
+
         let mut tasks = JoinSet::new();
         for number in 0..count {
             let writer = Writer {
                 api: Api::default_namespaced(client.clone()),
                 number,
-                random: StdRng::seed_from_u64(number),
+                rng: StdRng::seed_from_u64(number),
                 acknowledged: BTreeMap::new(),
                 written: written.clone(),
             };
             tasks.spawn(writer.run(stop.clone()));
         }
+
         Self {
             tasks,
             stop,
@@ -67,14 +70,16 @@ impl Writers {
     /// If a writer failed.
     pub async fn finish(mut self) -> Acknowledged {
         self.stop.store(true, Ordering::Relaxed);
+
         let mut all = Acknowledged::new();
-        while let Some(done) = self.tasks.join_next().await {
-            all.extend(done.unwrap_or_else(|error| panic!("a writer has failed: {error}")));
+        while let Some(result) = self.tasks.join_next().await {
+            all.extend(result.unwrap_or_else(|error| panic!("a writer has failed: {error}")));
         }
+
         let mut last = Writer {
             api: Api::default_namespaced(self.client.clone()),
             number: u64::MAX / 1_000_000,
-            random: StdRng::seed_from_u64(0),
+            rng: StdRng::seed_from_u64(0),
             acknowledged: BTreeMap::new(),
             written: self.written.clone(),
         };
@@ -87,7 +92,7 @@ impl Writers {
 struct Writer {
     api: Api<ConfigMap>,
     number: u64,
-    random: StdRng,
+    rng: StdRng,
     acknowledged: Acknowledged,
     written: Arc<AtomicU64>,
 }
@@ -97,9 +102,9 @@ impl Writer {
         let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
             count += 1;
-            let name = format!("w{}-{}", self.number, self.random.random_range(0..NAMES));
-            let is_there = matches!(self.ops(&name).last(), Some(Op::Put { .. }));
-            if is_there && self.random.random_range(0..4) == 0 {
+            let name = format!("w{}-{}", self.number, self.rng.random_range(0..NAMES_PER_WRITER));
+            let exists = matches!(self.ops(&name).last(), Some(Op::Put { .. }));
+            if exists && self.rng.random_range(0..4) == 0 {
                 self.delete(&name).await;
             } else {
                 self.put(&name, self.number * 1_000_000 + count).await;
@@ -112,7 +117,7 @@ impl Writer {
         self.acknowledged.entry(name.to_string()).or_default()
     }
 
-    fn done(&mut self, name: &str, op: Op) {
+    fn record(&mut self, name: &str, op: Op) {
         self.ops(name).push(op);
         self.written.fetch_add(1, Ordering::Relaxed);
     }
@@ -126,83 +131,86 @@ impl Writer {
             data: Some(BTreeMap::from([("value".to_string(), value.to_string())])),
             ..ConfigMap::default()
         };
-        let is_there = matches!(self.ops(name).last(), Some(Op::Put { .. }));
+
+        let exists = matches!(self.ops(name).last(), Some(Op::Put { .. }));
         let params = PostParams::default();
+
         loop {
-            let answer = if is_there {
-                answered(self.api.replace(name, &params, &object)).await
+            let response = if exists {
+                with_timeout(self.api.replace(name, &params, &object)).await
             } else {
-                answered(self.api.create(&params, &object)).await
+                with_timeout(self.api.create(&params, &object)).await
             };
-            let made = match answer {
-                Ok(made) => Some(made),
+
+            let stored = match response {
+                Ok(stored) => Some(stored),
                 Err(error) => {
-                    refuse_refusals(&error);
+                    assert_transient(&error);
                     // The write may have succeeded before the server died. No other writer uses this name.
                     self.find(name)
                         .await
-                        .filter(|found| value_of(found) == Some(value))
+                        .filter(|found| stored_value(found) == Some(value))
                 }
             };
-            if let Some(made) = made {
-                let revision = revision_of(&made.metadata);
-                return self.done(name, Op::Put { value, revision });
+
+            if let Some(stored) = stored {
+                let revision = parse_revision(&stored.metadata);
+                return self.record(name, Op::Put { value, revision });
             }
         }
     }
 
     async fn delete(&mut self, name: &str) {
         loop {
-            let gone = match answered(self.api.delete(name, &DeleteParams::default())).await {
+            let is_deleted = match with_timeout(self.api.delete(name, &DeleteParams::default())).await {
                 Ok(_) => true,
                 Err(error) => {
-                    refuse_refusals(&error);
+                    assert_transient(&error);
                     self.find(name).await.is_none()
                 }
             };
-            if gone {
-                return self.done(name, Op::Delete);
+            if is_deleted {
+                return self.record(name, Op::Delete);
             }
         }
     }
 
-    /// Reads the object, retrying until the server is back.
+    /// Reads the object, retrying until the server responds.
     async fn find(&self, name: &str) -> Option<ConfigMap> {
         loop {
-            match answered(self.api.get_opt(name)).await {
+            match with_timeout(self.api.get_opt(name)).await {
                 Ok(found) => return found,
-                Err(error) => refuse_refusals(&error),
+                Err(error) => assert_transient(&error),
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Turns a timeout into an error, and logs it: the caller then checks whether the write took effect, as after
 /// a crash.
-async fn answered<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
-    let Ok(answer) = tokio::time::timeout(ANSWER_MAX, request).await else {
-        eprintln!("a request timed out after {ANSWER_MAX:?}");
+async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
+    let Ok(response) = tokio::time::timeout(REQUEST_TIMEOUT, request).await else {
+        eprintln!("a request timed out after {REQUEST_TIMEOUT:?}");
         return Err(kube::Error::Service("no answer".into()));
     };
-    answer
+    response
 }
 
 /// Tolerates errors of a server that is down or stopping; panics on a rejected request.
-fn refuse_refusals(error: &kube::Error) {
-    let going = |code: u16| code >= 500 || code == 429;
-    assert!(
-        !matches!(error, kube::Error::Api(status) if !going(status.code)),
-        "refused: {error}"
-    );
+fn assert_transient(error: &kube::Error) {
+    if let kube::Error::Api(status) = error {
+        let is_transient = status.code >= 500 || status.code == 429;
+        assert!(is_transient, "refused: {error}");
+    }
 }
 
 /// The value that a writer stored in the object.
-pub(crate) fn value_of(object: &ConfigMap) -> Option<u64> {
+pub(crate) fn stored_value(object: &ConfigMap) -> Option<u64> {
     object.data.as_ref()?.get("value")?.parse().ok()
 }
 
-fn revision_of(metadata: &ObjectMeta) -> u64 {
+fn parse_revision(metadata: &ObjectMeta) -> u64 {
     let revision = metadata.resource_version.as_deref().unwrap_or_default();
     revision
         .parse()
@@ -215,6 +223,6 @@ fn revision_of(metadata: &ObjectMeta) -> u64 {
 /// If no writer made the object.
 pub fn seen(object: &ConfigMap) -> (String, u64, u64) {
     let name = object.metadata.name.clone().unwrap_or_default();
-    let value = value_of(object).unwrap_or_else(|| panic!("{name} has no value"));
-    (name, value, revision_of(&object.metadata))
+    let value = stored_value(object).unwrap_or_else(|| panic!("{name} has no value"));
+    (name, value, parse_revision(&object.metadata))
 }

@@ -1,5 +1,19 @@
 //! Runs kubectl against the tables, with one server per table.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+/// The sorted names of the files in `tables`.
+fn table_files() -> Vec<String> {
+    let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tables")).unwrap();
+
+    let mut names = Vec::new();
+    for entry in entries {
+        names.push(entry.unwrap().file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    names
+}
+
+/// Defines a test for each table, and one that checks that the list is complete.
 macro_rules! tables {
     ($($name:ident),* $(,)?) => {
         $(
@@ -11,13 +25,10 @@ macro_rules! tables {
 
         #[test]
         fn every_table_is_run() {
-            let dir = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tables"));
-            let files = dir.into_iter().flatten().flatten().map(|file| file.file_name());
-            let mut files: Vec<String> = files.map(|name| name.to_string_lossy().into_owned()).collect();
-            files.sort();
             let mut listed = [$(concat!(stringify!($name), ".txt")),*];
             listed.sort_unstable();
-            assert_eq!(files, listed);
+
+            assert_eq!(table_files(), listed);
         }
     };
 }

@@ -1,5 +1,5 @@
 //! The tables in `suites`: the tests that they name exist, and `suites/README.md` has their counts.
-#![allow(clippy::unwrap_used, reason = "a test says what it expects")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,24 +19,29 @@ fn is_test(name: &str) -> bool {
         Some(("src", rest)) => format!("pkg/network/ingress/src/{rest}.rs"),
         _ => format!("pkg/network/ingress/tests/ingress/{file}.rs"),
     };
+
     let source = read(&path);
-    let before = source
-        .split_once(&format!("fn {function}()"))
-        .map(|(before, _)| before);
-    let attributes = before.and_then(|before| before.rsplit("\n\n").next());
-    attributes.is_some_and(|text| text.contains("test]") && !text.contains("#[ignore"))
+    let Some((before, _)) = source.split_once(&format!("fn {function}()")) else {
+        return false;
+    };
+
+    let attributes = before.rsplit("\n\n").next().unwrap_or_default();
+    attributes.contains("test]") && !attributes.contains("#[ignore")
 }
 
-/// Returns the number of rows.
-fn check(table: &str) -> usize {
+/// Checks the rows of a table and its summary, and returns the number of rows.
+fn check_table(table: &str) -> usize {
     let text = read(&format!("test/conformance/suites/{table}.md"));
-    let (mut counts, mut seen) = (BTreeMap::<&str, [usize; 4]>::new(), BTreeSet::new());
+    let mut counts: BTreeMap<&str, [usize; 4]> = BTreeMap::new();
+    let mut seen = BTreeSet::new();
+
     for row in text.lines().filter(|line| line.starts_with('|')).skip(2) {
         let ["", name, group, result, reason, tests, ""] =
             row.split('|').map(str::trim).collect::<Vec<_>>()[..]
         else {
             panic!("not five columns: {row}");
         };
+
         assert!(seen.insert((group, name)) && !reason.is_empty(), "{row}");
         assert!(
             !tests.is_empty() || !matches!(result, "covered" | "partial"),
@@ -45,15 +50,16 @@ fn check(table: &str) -> usize {
         for test in tests.split(", ").filter(|test| !test.is_empty()) {
             assert!(is_test(test), "{name}: {test} is no test");
         }
-        counts.entry(group).or_default()[RESULTS.iter().position(|known| *known == result).unwrap()] += 1;
+
+        let column = RESULTS.iter().position(|known| *known == result).unwrap();
+        counts.entry(group).or_default()[column] += 1;
     }
+
     let summary = read("test/conformance/suites/README.md");
     for (group, counts) in counts {
-        let (total, each) = (
-            counts.iter().sum::<usize>(),
-            counts.map(|count| count.to_string()).join(" | "),
-        );
-        let row = format!("| {group} | {total} | {each} |");
+        let total: usize = counts.iter().sum();
+        let cells = counts.map(|count| count.to_string()).join(" | ");
+        let row = format!("| {group} | {total} | {cells} |");
         assert!(summary.contains(&row), "suites/README.md lacks the row {row}");
     }
     seen.len()
@@ -61,10 +67,10 @@ fn check(table: &str) -> usize {
 
 #[test]
 fn all_conformance_tests_of_the_gateway_api_are_accounted_for() {
-    assert_eq!(check("gateway-api"), 131);
+    assert_eq!(check_table("gateway-api"), 131);
 }
 
 #[test]
 fn the_files_of_ingress_nginx_are_accounted_for() {
-    check("ingress-nginx");
+    check_table("ingress-nginx");
 }

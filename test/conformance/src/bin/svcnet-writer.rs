@@ -1,8 +1,8 @@
-//! The guest side of `test/vm/power-cut`: reports what the API server holds after a boot, then writes
+//! The guest side of `test/vm/power-cut`: reports the objects in the API server after a boot, then writes
 //! ConfigMaps of 1 KB to 1 MB until the machine loses power. It prints one line for each object found and
 //! each write acknowledged.
 //!
-//! An object is named `b-BOOT-WRITER-TURN-SIZE`, and its content derives from the name.
+//! An object is named `b-BOOT-WRITER-SEQUENCE-SIZE`, and its content derives from the name.
 
 use std::time::Duration;
 
@@ -27,20 +27,21 @@ async fn main() {
         eprintln!("svcnet-writer: BOOT is a number");
         std::process::exit(2);
     };
-    let maps = until_answered(kubeconfig, boot).await;
+
+    let api = connect_and_report(kubeconfig, boot).await;
     println!("all");
-    join_all((0..WRITERS).map(|writer| write(maps.clone(), boot, writer))).await;
+    join_all((0..WRITERS).map(|writer| write_objects(api.clone(), boot, writer))).await;
 }
 
 /// Waits for the server, prints its objects, and deletes those created two or more boots ago.
-async fn until_answered(kubeconfig: &str, boot: u64) -> Api<ConfigMap> {
+async fn connect_and_report(kubeconfig: &str, boot: u64) -> Api<ConfigMap> {
     loop {
         if let Ok(client) = client(kubeconfig).await {
-            let maps: Api<ConfigMap> = Api::namespaced(client, "default");
-            if let Ok(list) = maps.list(&ListParams::default()).await {
-                let names: Vec<String> = list.items.iter().filter_map(told).collect();
-                tokio::spawn(clear(maps.clone(), names, boot));
-                return maps;
+            let api: Api<ConfigMap> = Api::namespaced(client, "default");
+            if let Ok(list) = api.list(&ListParams::default()).await {
+                let names: Vec<String> = list.items.iter().filter_map(report_object).collect();
+                tokio::spawn(delete_old_objects(api.clone(), names, boot));
+                return api;
             }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -54,35 +55,37 @@ async fn client(kubeconfig: &str) -> Result<Client, Box<dyn std::error::Error>> 
 }
 
 /// Reports an object of the writers. The server creates ConfigMaps of its own.
-fn told(map: &ConfigMap) -> Option<String> {
+fn report_object(map: &ConfigMap) -> Option<String> {
     let name = map.metadata.name.clone().filter(|name| name.starts_with("b-"))?;
     let text = map.data.as_ref().and_then(|data| data.get("text"));
-    let is_right = text.is_some_and(|text| *text == content(&name));
-    println!("{} {name}", if is_right { "there" } else { "wrong" });
+
+    let is_intact = text.is_some_and(|text| *text == content(&name));
+    println!("{} {name}", if is_intact { "there" } else { "wrong" });
     Some(name)
 }
 
-async fn clear(maps: Api<ConfigMap>, names: Vec<String>, boot: u64) {
+async fn delete_old_objects(api: Api<ConfigMap>, names: Vec<String>, boot: u64) {
     for name in names {
-        let made: Option<u64> = name.split('-').nth(1).and_then(|boot| boot.parse().ok());
-        if made.is_some_and(|made| made + 2 <= boot)
-            && maps.delete(&name, &DeleteParams::default()).await.is_ok()
+        let created_in: Option<u64> = name.split('-').nth(1).and_then(|boot| boot.parse().ok());
+        if created_in.is_some_and(|created_in| created_in + 2 <= boot)
+            && api.delete(&name, &DeleteParams::default()).await.is_ok()
         {
             println!("gone {name}");
         }
     }
 }
 
-async fn write(maps: Api<ConfigMap>, boot: u64, writer: usize) {
-    for turn in 0.. {
+async fn write_objects(api: Api<ConfigMap>, boot: u64, writer: usize) {
+    for sequence in 0.. {
         // Log-uniform: as many sizes between 1 and 10 KB as between 100 KB and 1 MB.
         let size = 1000.0 * 10_f64.powf(rand::rng().random_range(0.0..3.0));
-        let name = format!("b-{boot}-{writer}-{turn}-{size:.0}");
+        let name = format!("b-{boot}-{writer}-{sequence}-{size:.0}");
         let map = json!({"metadata": {"name": name}, "data": {"text": content(&name)}});
         let Ok(map) = serde_json::from_value(map) else {
             return;
         };
-        match maps.create(&PostParams::default(), &map).await {
+
+        match api.create(&PostParams::default(), &map).await {
             Ok(_) => println!("made {name}"),
             Err(error) => println!("refused {name}: {error}"),
         }
