@@ -177,17 +177,17 @@ pub fn prepare(netns: &NetNs) -> anyhow::Result<()> {
 fn set_loopback_up(netns: &NetNs) -> Result<(), rt::Error> {
     let mut rtnl = Rtnl::open_in(netns)?;
     match rtnl.link("lo")? {
-        Some(found) => rtnl.change_link(found.index, &Change::up()),
+        Some(loopback) => rtnl.change_link(loopback.index, &Change::up()),
         None => Ok(()),
     }
 }
 
 /// Calls ADD through the agent that uses this run directory.
 pub fn add(attachment: &Attachment, run_dir: &Path) -> Result<Added, CniError> {
-    let answer = call("ADD", attachment, run_dir)?;
-    serde_json::from_str(&answer).map_err(|_| CniError::Answer {
+    let response = call("ADD", attachment, run_dir)?;
+    serde_json::from_str(&response).map_err(|_| CniError::Answer {
         command: "ADD",
-        answer,
+        answer: response,
     })
 }
 
@@ -228,12 +228,12 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
     }
 
     let output = plugin.wait_with_output().map_err(CniError::Run)?;
-    let answer = String::from_utf8_lossy(&output.stdout).into_owned();
+    let response = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(answer);
+        return Ok(response);
     }
 
-    Err(match serde_json::from_str::<ErrorResult>(&answer) {
+    Err(match serde_json::from_str::<ErrorResult>(&response) {
         Ok(result) => CniError::Refused {
             command,
             code: result.code,
@@ -242,7 +242,10 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
                 details => format!("{}: {details}", result.msg),
             },
         },
-        Err(_) => CniError::Answer { command, answer },
+        Err(_) => CniError::Answer {
+            command,
+            answer: response,
+        },
     })
 }
 

@@ -159,7 +159,7 @@ pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -
 
 /// Whether a container's command is the server of a known image, such as `./podinfo`. This machine lacks that
 /// program.
-pub(super) fn is_own_program(reference: &Reference, program: &str) -> bool {
+pub(super) fn is_image_entrypoint(reference: &Reference, program: &str) -> bool {
     let name = reference.name();
     let is_known = ECHO_SERVERS.iter().any(|server| server.name == name);
     is_known && program.rsplit('/').next() == Some(name)
@@ -191,11 +191,11 @@ pub(super) fn image_in(
             .replace("{tag}", tag.trim_start_matches('v'));
         let ports = [server.port];
         let optional = optional_ports(&ports, request, &[], &context.sibling_ports);
-        let does = format!(
+        let description = format!(
             "svcnet responds on port {}",
             format_ports(&[&ports[..], &optional].concat())
         );
-        return echo_server(&ports, &optional, &text, does);
+        return echo_server(&ports, &optional, &text, description);
     }
 
     match name {
@@ -230,7 +230,7 @@ pub(super) fn image_in(
             does: PROGRAMS.to_string(),
             ..Image::empty()
         },
-        _ => unknown(reference, request, context, add_command),
+        _ => unknown_image(reference, request, context, add_command),
     }
 }
 
@@ -272,13 +272,13 @@ fn script(path: &str, kind: &str) -> ImageFile {
     }
 }
 
-fn server(kind: &str, arguments: &[&str], ports: &[u16], does: &str) -> Image {
+fn server(kind: &str, arguments: &[&str], ports: &[u16], description: &str) -> Image {
     Image {
         entrypoint: to_strings(&[SVCNET, "stand-in", kind]),
         arguments: to_strings(arguments),
         files: vec![script(&format!("/{kind}"), kind)],
         ports: ports.to_vec(),
-        does: does.to_string(),
+        does: description.to_string(),
         ..Image::empty()
     }
 }
@@ -381,7 +381,7 @@ fn curl() -> Image {
 
 /// Responds to every path with 200, so that probes succeed. The `optional` ports are skipped if they are in
 /// use.
-fn echo_server(ports: &[u16], optional: &[u16], text: &str, does: String) -> Image {
+fn echo_server(ports: &[u16], optional: &[u16], text: &str, description: String) -> Image {
     let mut entrypoint = to_strings(&[SVCNET, "stand-in", "answer"]);
     entrypoint.extend(ports.iter().map(|port| format!("--port={port}")));
     entrypoint.extend(optional.iter().map(|port| format!("--optional-port={port}")));
@@ -391,19 +391,24 @@ fn echo_server(ports: &[u16], optional: &[u16], text: &str, does: String) -> Ima
     Image {
         entrypoint,
         ports: [ports, optional].concat(),
-        does,
+        does: description,
         ..Image::empty()
     }
 }
 
 /// The ports other than `known` that appear in the container's arguments or probes, unless they belong to
 /// another container.
-fn optional_ports(known: &[u16], request: &ImageRequest, probed: &[u16], sibling_ports: &[u16]) -> Vec<u16> {
+fn optional_ports(
+    known: &[u16],
+    request: &ImageRequest,
+    probe_ports: &[u16],
+    sibling_ports: &[u16],
+) -> Vec<u16> {
     let flags = Flags(&request.args);
     let in_flags = PORT_FLAGS
         .iter()
         .flat_map(|name| flags.ports(name, &[]).unwrap_or_default());
-    let mut ports: Vec<u16> = in_flags.chain(probed.iter().copied()).collect();
+    let mut ports: Vec<u16> = in_flags.chain(probe_ports.iter().copied()).collect();
 
     ports.retain(|port| *port != 0 && !known.contains(port) && !sibling_ports.contains(port));
     ports.compact_sort();
@@ -411,7 +416,7 @@ fn optional_ports(known: &[u16], request: &ImageRequest, probed: &[u16], sibling
     ports
 }
 
-fn unknown(
+fn unknown_image(
     reference: &Reference,
     request: &ImageRequest,
     context: &ContainerContext,
@@ -420,12 +425,12 @@ fn unknown(
     let hint = format!("To run your own program: {add_command} {reference} -- PROGRAM [ARGUMENT]...");
     if context.is_task {
         // A server would never exit, and block whatever waits for the task.
-        let does = format!("it does none of the image's work, and exits with status 0. {hint}");
+        let description = format!("it does none of the image's work, and exits with status 0. {hint}");
         let mut entrypoint = to_strings(&SKIP);
-        entrypoint.push(format!("{reference} is a stand-in: {does}"));
+        entrypoint.push(format!("{reference} is a stand-in: {description}"));
         return Image {
             entrypoint,
-            does,
+            does: description,
             ..Image::empty()
         };
     }
@@ -439,8 +444,8 @@ fn unknown(
         request.hostname
     );
 
-    let optional = optional_ports(ports, request, &context.probed, &context.sibling_ports);
-    let does = match [ports, &optional].concat().as_slice() {
+    let optional = optional_ports(ports, request, &context.probe_ports, &context.sibling_ports);
+    let description = match [ports, &optional].concat().as_slice() {
         [] => format!("it declares no port, so svcnet only sleeps. {hint}"),
         ports => format!(
             "svcnet responds with its name on port {}. {hint}",
@@ -448,5 +453,5 @@ fn unknown(
         ),
     };
 
-    echo_server(ports, &optional, &text, does)
+    echo_server(ports, &optional, &text, description)
 }

@@ -54,7 +54,7 @@ pub struct ImageRequest {
 #[derive(Debug, Default)]
 pub(crate) struct ContainerContext {
     /// The ports that the container's probes and hooks connect to.
-    pub(crate) probed: Vec<u16>,
+    pub(crate) probe_ports: Vec<u16>,
     /// The ports on which the pod's other containers listen.
     pub(crate) sibling_ports: Vec<u16>,
     /// Whether something waits for the container to exit.
@@ -66,7 +66,7 @@ impl ImageRequest {
     fn normalized(&self, reference: &Reference) -> Self {
         let mut request = self.clone();
         if let Some((program, arguments)) = self.command.split_first()
-            && catalog::is_own_program(reference, program)
+            && catalog::is_image_entrypoint(reference, program)
         {
             request.command.clear();
             request.args = [arguments, &self.args].concat();
@@ -161,12 +161,12 @@ impl Images {
         let command = request.command_line(image.entrypoint, image.arguments);
 
         let name = &request.image;
-        let does = if is_replaced {
+        let description = if is_replaced {
             catalog::PROGRAMS
         } else {
             &image.does
         };
-        let note = format!("{name} is a stand-in: {does}");
+        let note = format!("{name} is a stand-in: {description}");
 
         Ok(ImageProgram {
             command,
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn command_and_args_replace_those_of_the_image() {
-        for (image, command, args, wanted) in [
+        for (image, command, args, expected) in [
             ("nginx", "", "", "/svcnet stand-in nginx -g daemon off;"),
             ("nginx:1.29-alpine", "", "sleep 1", "sleep 1"),
             ("nginx", "sh -c true", "", "sh -c true"),
@@ -255,7 +255,11 @@ mod tests {
             ),
             ("shop/api:1.2", "./api", "--port 80", "./api --port 80"),
         ] {
-            assert_eq!(program(image, command, args).command.join(" "), wanted, "{image}");
+            assert_eq!(
+                program(image, command, args).command.join(" "),
+                expected,
+                "{image}"
+            );
         }
     }
 
@@ -320,6 +324,7 @@ mod tests {
             hostname: "api-1".to_string(),
             ..ImageRequest::default()
         };
+
         let program = images.program(&request).unwrap();
         assert_eq!(program.command[1..4], ["stand-in", "answer", "--port=9000"]);
         assert!(program.command[4].starts_with("--text=shop/api:1.2 in pod api-1: {method} {uri}\n"));
@@ -330,11 +335,14 @@ mod tests {
             "{}",
             program.note
         );
+
         request.ports.clear();
         assert_eq!(images.program(&request).unwrap().ports, [80, 8080]);
+
         // These may belong to another container of the pod.
         request.has_neighbours = true;
         assert!(images.program(&request).unwrap().ports.is_empty());
+
         request.image = "Shop".to_string();
         assert!(images.program(&request).is_err());
     }
@@ -343,7 +351,7 @@ mod tests {
     fn stand_ins_listen_on_the_ports_of_flags_and_probes() {
         let images = Images::read(Path::new("/nonexistent"), "").unwrap();
         let context = ContainerContext {
-            probed: vec![7000, 7001, 80],
+            probe_ports: vec![7000, 7001, 80],
             sibling_ports: vec![80],
             is_task: false,
         };

@@ -115,10 +115,10 @@ impl OwnImages {
     }
 }
 
-fn is_same_image(one: &str, other: &str) -> bool {
-    match (one.parse::<Reference>(), other.parse::<Reference>()) {
-        (Ok(one), Ok(other)) => one == other,
-        _ => one == other,
+fn is_same_image(left: &str, right: &str) -> bool {
+    match (left.parse::<Reference>(), right.parse::<Reference>()) {
+        (Ok(left), Ok(right)) => left == right,
+        _ => left == right,
     }
 }
 
@@ -242,6 +242,7 @@ mod tests {
         );
         assert_eq!(find_command("shop/api:2").as_deref(), Some("any"));
         assert_eq!(find_command("shop/web"), None);
+
         assert!(images.remove("shop/api:1.2") && !images.remove("shop/api:1.2"));
     }
 

@@ -165,9 +165,10 @@ mod tests {
                 (owner, name, tag),
                 "{text}"
             );
-            let again: Reference = reference.to_string().parse().unwrap();
-            assert_eq!(again, reference);
+            let reparsed: Reference = reference.to_string().parse().unwrap();
+            assert_eq!(reparsed, reference);
         }
+
         for bad in [
             "",
             "Nginx",

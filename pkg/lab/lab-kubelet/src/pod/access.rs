@@ -50,7 +50,7 @@ impl Pods {
 
     /// Finds a pod. If several have the same name, prefers one that is not being deleted.
     fn find(&self, namespace: &str, name: &str, uid: Option<&str>) -> Result<Arc<PodEntry>, AccessError> {
-        let mut found: Vec<_> = self
+        let mut matching: Vec<_> = self
             .all()
             .into_iter()
             .filter(|entry| {
@@ -59,45 +59,45 @@ impl Pods {
                 is_named && uid.is_none_or(|uid| view.uid == uid)
             })
             .collect();
-        found.compact_sort_by_key(|entry| entry.latest().view.deletion.is_some());
+        matching.compact_sort_by_key(|entry| entry.latest().view.deletion.is_some());
 
-        found.into_iter().next().ok_or_else(|| {
+        matching.into_iter().next().ok_or_else(|| {
             AccessError::NotFound(format!("pod \"{name}_{namespace}\" does not exist on this node"))
         })
     }
 
-    fn running(&self, of: &ContainerRef) -> Result<Arc<dyn Container>, AccessError> {
-        let entry = self.find(&of.namespace, &of.pod, of.uid.as_deref())?;
-        let name = &of.container;
+    fn running(&self, target: &ContainerRef) -> Result<Arc<dyn Container>, AccessError> {
+        let entry = self.find(&target.namespace, &target.pod, target.uid.as_deref())?;
+        let name = &target.container;
         entry
             .container(name)
             .ok_or_else(|| match entry.latest().view.spec.container(name) {
                 Some(_) => {
-                    AccessError::BadRequest(format!("container {name} of pod {} is not running", of.pod))
+                    AccessError::BadRequest(format!("container {name} of pod {} is not running", target.pod))
                 }
-                None => AccessError::NotFound(format!("pod {} has no container {name}", of.pod)),
+                None => AccessError::NotFound(format!("pod {} has no container {name}", target.pod)),
             })
     }
 }
 
 #[async_trait]
 impl PodAccess for Pods {
-    async fn exec(&self, of: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError> {
-        Ok(self.running(of)?.exec(command, io).await?)
+    async fn exec(&self, target: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError> {
+        Ok(self.running(target)?.exec(command, io).await?)
     }
 
-    async fn attach(&self, of: &ContainerRef, io: Io) -> Result<Session, AccessError> {
-        Ok(self.running(of)?.attach(io).await?)
+    async fn attach(&self, target: &ContainerRef, io: Io) -> Result<Session, AccessError> {
+        Ok(self.running(target)?.attach(io).await?)
     }
 
     async fn logs(
         &self,
-        of: &ContainerRef,
+        target: &ContainerRef,
         options: &LogOptions,
     ) -> Result<Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>, AccessError> {
-        let entry = self.find(&of.namespace, &of.pod, of.uid.as_deref())?;
-        let pod = &of.pod;
-        let name = &of.container;
+        let entry = self.find(&target.namespace, &target.pod, target.uid.as_deref())?;
+        let pod = &target.pod;
+        let name = &target.container;
         if entry.latest().view.spec.container(name).is_none() {
             let message = format!("container {name} is not valid for pod {pod}");
             return Err(AccessError::BadRequest(message));
@@ -119,7 +119,7 @@ impl PodAccess for Pods {
         } else {
             entry.container(name)
         };
-        let ended = Box::pin(async move {
+        let exited = Box::pin(async move {
             if let Some(container) = container {
                 container.wait().await;
             }
@@ -128,7 +128,7 @@ impl PodAccess for Pods {
         Ok(logs::read(
             entry.files.log(name, *attempt),
             options.clone(),
-            ended,
+            exited,
         ))
     }
 
@@ -151,21 +151,21 @@ impl PodAccess for Pods {
     }
 
     fn containers(&self) -> Vec<(ContainerRef, Arc<dyn Container>)> {
-        let mut all = Vec::new();
+        let mut containers = Vec::new();
         for entry in self.all() {
             let view = entry.latest().view;
             for (name, container) in entry.containers() {
-                let of = ContainerRef {
+                let target = ContainerRef {
                     namespace: view.key.namespace.clone(),
                     pod: view.key.name.clone(),
                     uid: Some(view.uid.clone()),
                     container: name,
                 };
-                all.push((of, container));
+                containers.push((target, container));
             }
         }
 
-        all
+        containers
     }
 }
 

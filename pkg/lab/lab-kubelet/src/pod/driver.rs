@@ -20,14 +20,14 @@ use super::view::{PodView, Probe};
 use crate::container::Container;
 
 /// The pod at the time an operation begins.
-pub(crate) struct Snapshot {
+pub(crate) struct PodSnapshot {
     pub(crate) view: Arc<PodView>,
     pub(crate) sources: PodSources,
     pub(crate) addresses: Vec<IpAddr>,
 }
 
 /// A container that was just started.
-pub(crate) struct Launched {
+pub(crate) struct LaunchedContainer {
     pub(crate) container: Arc<dyn Container>,
     pub(crate) started: StartedContainer,
     /// Events that precede `Started`.
@@ -57,17 +57,22 @@ pub(crate) trait Driver: Send + Sync + 'static {
     fn record_event(&self, view: &PodView, event: PodEvent);
 
     /// Creates the volumes, or updates their files. Returns when the first token has to be renewed.
-    async fn write_volumes(&self, _pod: Snapshot) -> Result<Option<Timestamp>, PodError> {
+    async fn write_volumes(&self, _pod: PodSnapshot) -> Result<Option<Timestamp>, PodError> {
         Ok(None)
     }
 
     /// Sets up the pod's network and returns its addresses.
-    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, PodError>;
+    async fn connect(&self, pod: PodSnapshot) -> Result<Vec<IpAddr>, PodError>;
 
-    async fn disconnect(&self, pod: Snapshot) -> Result<(), PodError>;
+    async fn disconnect(&self, pod: PodSnapshot) -> Result<(), PodError>;
 
     /// Starts a container. `attempt` is its restart count.
-    async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError>;
+    async fn start(
+        &self,
+        pod: PodSnapshot,
+        name: &str,
+        attempt: u32,
+    ) -> Result<LaunchedContainer, StartError>;
 
     /// Called for each container that the worker supervises, including those of an earlier process.
     fn register(&self, _name: &str, _container: &Arc<dyn Container>) {}
@@ -75,7 +80,7 @@ pub(crate) trait Driver: Send + Sync + 'static {
     async fn probe(&self, target: &Target, probe: &Probe) -> Result<(), PodError>;
 
     /// Called when a container has exited. Returns its termination message.
-    async fn exited(&self, pod: Snapshot, name: &str, code: i32) -> String;
+    async fn exited(&self, pod: PodSnapshot, name: &str, code: i32) -> String;
 
     /// Adapts the status before it is written. `None` withholds it.
     fn prepare_status(&self, status: Value) -> Option<Value> {
@@ -91,5 +96,5 @@ pub(crate) trait Driver: Send + Sync + 'static {
 
     /// Deletes the pod, as its final operation. `final_status` is a status that the API server does not have
     /// yet.
-    async fn remove(&self, pod: Snapshot, final_status: Option<Value>) -> Result<(), PodError>;
+    async fn remove(&self, pod: PodSnapshot, final_status: Option<Value>) -> Result<(), PodError>;
 }

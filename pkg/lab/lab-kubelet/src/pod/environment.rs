@@ -205,9 +205,9 @@ fn is_variable(key: &str) -> bool {
 pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut expanded = String::new();
     let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        expanded += &rest[..at];
-        rest = &rest[at + 1..];
+    while let Some(index) = rest.find('$') {
+        expanded += &rest[..index];
+        rest = &rest[index + 1..];
 
         if let Some(after) = rest.strip_prefix('$') {
             expanded.push('$');

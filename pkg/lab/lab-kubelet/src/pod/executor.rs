@@ -79,12 +79,12 @@ impl Executor {
         let mut tokens = Tokens::new();
         let mut renewal = None;
         for token in volumes::tokens_needed(&self.view.spec.volumes) {
-            let (text, at) = self
+            let (text, renew_at) = self
                 .token(token)
                 .await
                 .map_err(|error| PodError::new(format!("{error:#}")))?;
             tokens.insert(token.clone(), text);
-            renewal = Some(renewal.map_or(at, |first: Timestamp| first.min(at)));
+            renewal = Some(renewal.map_or(renew_at, |earliest: Timestamp| earliest.min(renew_at)));
         }
 
         for volume in &self.view.spec.volumes {
@@ -133,8 +133,11 @@ impl Executor {
 
             let path = self.claimed_path(&claim.claim_name).await?;
             ConfinedPath::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(PodError::new)?;
-            return super::files::write_shared(&self.files.claim(&volume.name), &path.display().to_string())
-                .map_err(PodError::new);
+            return super::files::write_in_place(
+                &self.files.claim(&volume.name),
+                &path.display().to_string(),
+            )
+            .map_err(PodError::new);
         }
 
         Err(PodError::new("lab nodes do not support this volume type"))
@@ -176,10 +179,10 @@ impl Executor {
 
         let bound = loop {
             let object = self.get(&path, claim).await?;
-            let found = volume::Claim::of(&object.metadata, &object.fields);
+            let observed = volume::Claim::of(&object.metadata, &object.fields);
             // Anyone can name a volume in a claim; only the binder sets the phase.
-            if found.phase == volume::Phase::Bound {
-                break found;
+            if observed.phase == volume::Phase::Bound {
+                break observed;
             }
 
             if tokio::time::Instant::now() > deadline {
@@ -348,7 +351,7 @@ impl Executor {
 
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match svcnet_runtime::task::spawn_blocking(work).await {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic.into_panic()),
     }
 }

@@ -143,11 +143,11 @@ pub(crate) fn read_tail(path: &Path, length_max: usize) -> io::Result<Vec<u8>> {
 
 /// Compares a file that a container controls, without reading more than `content` and one byte.
 pub(crate) fn has_content(path: &Path, content: &[u8]) -> bool {
-    read_tail(path, content.len() + 1).is_ok_and(|known| known == content)
+    read_tail(path, content.len() + 1).is_ok_and(|actual| actual == content)
 }
 
 /// Writes a file in place, because containers may have it mounted.
-pub(crate) fn write_shared(path: &Path, content: &str) -> io::Result<()> {
+pub(crate) fn write_in_place(path: &Path, content: &str) -> io::Result<()> {
     if has_content(path, content.as_bytes()) {
         return Ok(());
     }
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(read_tail(&path, 3).unwrap(), b"end");
         assert!(!has_content(&path, b"the end"));
 
-        write_shared(&path, "short").unwrap();
+        write_in_place(&path, "short").unwrap();
         assert_eq!(read_tail(&path, 4096).unwrap(), b"short");
 
         let fifo = dir.path().join("fifo");

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::api;
-use super::driver::{Driver, Launched, Snapshot};
+use super::driver::{Driver, LaunchedContainer, PodSnapshot};
 use super::entry::PodEntry;
 use super::error::PodError;
 use super::executor::Executor;
@@ -63,7 +63,7 @@ pub(crate) fn worker(
 }
 
 impl NodeDriver {
-    fn executor(&self, pod: Snapshot) -> Executor {
+    fn executor(&self, pod: PodSnapshot) -> Executor {
         Executor {
             shared: self.shared.clone(),
             view: pod.view,
@@ -108,19 +108,24 @@ impl Driver for NodeDriver {
         self.shared.report(view, event);
     }
 
-    async fn write_volumes(&self, pod: Snapshot) -> Result<Option<Timestamp>, PodError> {
+    async fn write_volumes(&self, pod: PodSnapshot) -> Result<Option<Timestamp>, PodError> {
         self.executor(pod).write_volumes().await
     }
 
-    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, PodError> {
+    async fn connect(&self, pod: PodSnapshot) -> Result<Vec<IpAddr>, PodError> {
         self.executor(pod).connect().await
     }
 
-    async fn disconnect(&self, pod: Snapshot) -> Result<(), PodError> {
+    async fn disconnect(&self, pod: PodSnapshot) -> Result<(), PodError> {
         self.executor(pod).disconnect().await
     }
 
-    async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError> {
+    async fn start(
+        &self,
+        pod: PodSnapshot,
+        name: &str,
+        attempt: u32,
+    ) -> Result<LaunchedContainer, StartError> {
         let program = self.executor(pod).start(name.to_string(), attempt).await?;
         let image = if program.is_skipped {
             PodEvent::warning(name, "StandInSkipped", program.note)
@@ -128,7 +133,7 @@ impl Driver for NodeDriver {
             PodEvent::normal(name, "Pulled", program.note)
         };
 
-        Ok(Launched {
+        Ok(LaunchedContainer {
             started: StartedContainer {
                 id: program.container.id(),
                 image_id: program.image_id,
@@ -150,7 +155,7 @@ impl Driver for NodeDriver {
         target.handle(&probe.handler, Some(timeout)).await
     }
 
-    async fn exited(&self, pod: Snapshot, name: &str, code: i32) -> String {
+    async fn exited(&self, pod: PodSnapshot, name: &str, code: i32) -> String {
         self.executor(pod).termination_message(name, code).await
     }
 
@@ -158,7 +163,7 @@ impl Driver for NodeDriver {
         api::write_status(&self.shared.client, view, status).await
     }
 
-    async fn remove(&self, pod: Snapshot, final_status: Option<Value>) -> Result<(), PodError> {
+    async fn remove(&self, pod: PodSnapshot, final_status: Option<Value>) -> Result<(), PodError> {
         self.executor(pod).remove(final_status).await
     }
 }

@@ -63,12 +63,12 @@ pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestam
 
 fn is_current(dir: &Path, files: &Files) -> bool {
     let data = dir.join(DATA);
-    let Some(known) = list_files(&data, Path::new("")) else {
+    let Some(existing) = list_files(&data, Path::new("")) else {
         return false;
     };
 
-    known.len() == files.len()
-        && known.iter().all(|path| {
+    existing.len() == files.len()
+        && existing.iter().all(|path| {
             path.to_str()
                 .and_then(|path| files.get(path))
                 .is_some_and(|file| has_content(&data.join(path), &file.content))

@@ -261,7 +261,7 @@ fn restart_reason(container: &Container, running: &Running) -> Option<(StopReaso
         (ProbeKind::Liveness, StopReason::FailedLiveness),
     ] {
         if let Some(probe) = container.probe(kind)
-            && running.probe(kind).passes == Some(false)
+            && running.probe(kind).is_passing == Some(false)
         {
             return Some((reason, probe.termination_grace_period_seconds));
         }
@@ -273,10 +273,10 @@ fn restart_reason(container: &Container, running: &Running) -> Option<(StopReaso
 /// Whether a container's start is complete: its hook and its startup probe have succeeded.
 pub(crate) fn is_started(container: &Container, running: &Running) -> bool {
     running.post_start == Hook::Done
-        && (container.startup_probe.is_none() || running.startup.passes == Some(true))
+        && (container.startup_probe.is_none() || running.startup.is_passing == Some(true))
 }
 
 pub(crate) fn is_ready(container: &Container, running: &Running) -> bool {
     is_started(container, running)
-        && (container.readiness_probe.is_none() || running.readiness.passes == Some(true))
+        && (container.readiness_probe.is_none() || running.readiness.is_passing == Some(true))
 }

@@ -51,10 +51,10 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
         }
     }
 
-    let given = &spec.dns_config;
-    servers.extend(given.nameservers.iter().cloned());
-    searches.extend(given.searches.iter().cloned());
-    for option in &given.options {
+    let config = &spec.dns_config;
+    servers.extend(config.nameservers.iter().cloned());
+    searches.extend(config.searches.iter().cloned());
+    for option in &config.options {
         options.retain(|(name, _)| *name != option.name);
         options.push((option.name.clone(), option.value.clone()));
     }
@@ -83,18 +83,18 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
 
 /// Removes duplicates, keeping the order, and truncates the list to `limit` items.
 fn unique(list: Vec<String>, limit: usize) -> Vec<String> {
-    let mut kept = Vec::new();
+    let mut items = Vec::new();
     for item in list {
-        if !kept.contains(&item) && kept.len() < limit {
-            kept.push(item);
+        if !items.contains(&item) && items.len() < limit {
+            items.push(item);
         }
     }
 
-    kept
+    items
 }
 
 /// The FQDN of a pod with a subdomain, as in `web.db.default.svc.cluster.local`.
-pub(crate) fn full_name(view: &PodView, cluster: &ClusterDns) -> Option<String> {
+pub(crate) fn fqdn(view: &PodView, cluster: &ClusterDns) -> Option<String> {
     if view.spec.hostname_override.is_some() || view.spec.subdomain.is_empty() {
         return None;
     }
@@ -123,8 +123,8 @@ pub(crate) fn hosts(view: &PodView, addresses: &[IpAddr], cluster: &ClusterDns, 
             .to_string();
         let name = view.hostname();
         for address in addresses {
-            _ = match full_name(view, cluster) {
-                Some(full) => writeln!(text, "{address}\t{full}\t{name}"),
+            _ = match fqdn(view, cluster) {
+                Some(fqdn) => writeln!(text, "{address}\t{fqdn}\t{name}"),
                 None => writeln!(text, "{address}\t{name}"),
             };
         }

@@ -45,7 +45,7 @@ impl ServiceAddress {
 }
 
 impl ServiceTable {
-    pub(crate) fn take(&mut self, change: Change<Service>) {
+    pub(crate) fn apply(&mut self, change: Change<Service>) {
         self.0.take(change, ServiceAddress::of);
     }
 
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn containers_find_the_services_of_their_namespace_and_the_api() {
         let mut table = ServiceTable::default();
-        table.take(Change::Reset(vec![
+        table.apply(Change::Reset(vec![
             service("default", "kubernetes", "10.96.0.1"),
             service("shop", "my-db", "10.96.0.7"),
             service("shop", "headless", "None"),

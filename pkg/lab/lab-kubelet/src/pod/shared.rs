@@ -96,7 +96,7 @@ impl Shared {
 
     pub(crate) fn apply_service_change(&self, change: Change<Service>) {
         let mut services = self.services.write();
-        services.take(change);
+        services.apply(change);
     }
 
     pub(crate) fn with_services<T>(&self, read: impl FnOnce(&ServiceTable) -> T) -> T {
@@ -105,15 +105,16 @@ impl Shared {
 
     /// Writes an Event about a pod, or about one of its containers.
     pub(crate) fn report(&self, view: &PodView, event: PodEvent) {
-        let about = ObjectReference {
+        let involved_object = ObjectReference {
             field_path: event.container.map(|name| format!("spec.containers{{{name}}}")),
             ..reference::<svcnet_model::types::Pod>(&view.key, view.uid.as_str())
         };
 
         if event.is_warning {
-            self.recorder.warning(about, event.reason, event.message);
+            self.recorder
+                .warning(involved_object, event.reason, event.message);
         } else {
-            self.recorder.normal(about, event.reason, event.message);
+            self.recorder.normal(involved_object, event.reason, event.message);
         }
     }
 }

@@ -46,7 +46,7 @@ struct SourceKey {
 
 struct SourceWatch {
     /// `None` before the first state.
-    found: watch::Receiver<Option<SourceState>>,
+    state: watch::Receiver<Option<SourceState>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -60,7 +60,7 @@ struct PodSource {
     /// Whether the initial state has arrived. That does not count as a change: [`PodSources::all`] waits for
     /// it.
     is_synced: bool,
-    found: watch::Receiver<Option<SourceState>>,
+    state: watch::Receiver<Option<SourceState>>,
     _watch: Arc<SourceWatch>,
 }
 
@@ -113,11 +113,11 @@ impl SourceWatches {
                 }
             };
 
-            let is_synced = watch.found.borrow().is_some();
+            let is_synced = watch.state.borrow().is_some();
             all.push(PodSource {
                 source,
                 is_synced,
-                found: watch.found.clone(),
+                state: watch.state.clone(),
                 _watch: watch,
             });
         }
@@ -126,10 +126,10 @@ impl SourceWatches {
     }
 
     fn start_watch(&self, key: SourceKey) -> SourceWatch {
-        let (sender, found) = watch::channel(None);
+        let (sender, state) = watch::channel(None);
         let task = svcnet_runtime::task::spawn(watch_source(self.client.clone(), key, sender));
         SourceWatch {
-            found,
+            state,
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -139,13 +139,13 @@ impl PodSources {
     /// The state of all objects.
     pub(crate) async fn all(&self) -> Sources {
         let mut all = Sources::new();
-        for PodSource { source, found, .. } in &self.0 {
-            let mut found = found.clone();
-            let first = match timeout(FIRST_STATE_TIMEOUT, found.wait_for(Option::is_some)).await {
-                Ok(Ok(found)) => found.clone(),
+        for PodSource { source, state, .. } in &self.0 {
+            let mut receiver = state.clone();
+            let initial = match timeout(FIRST_STATE_TIMEOUT, receiver.wait_for(Option::is_some)).await {
+                Ok(Ok(state)) => state.clone(),
                 _ => None,
             };
-            let state = first
+            let state = initial
                 .unwrap_or_else(|| SourceState::Unreadable("the API server is not responding".to_string()));
             all.insert(source.clone(), state);
         }
@@ -160,7 +160,7 @@ impl PodSources {
         }
 
         loop {
-            let changes = self.0.iter_mut().map(|source| Box::pin(source.found.changed()));
+            let changes = self.0.iter_mut().map(|source| Box::pin(source.state.changed()));
             let (changed, index, _) = select_all(changes).await;
             if changed.is_err() {
                 // The watch has panicked.
@@ -178,7 +178,7 @@ impl PodSources {
     /// Marks the current states as seen.
     pub(crate) fn mark_seen(&mut self) {
         for source in &mut self.0 {
-            source.found.mark_unchanged();
+            source.state.mark_unchanged();
         }
     }
 }
@@ -222,13 +222,13 @@ async fn watch_source(client: kube::Client, key: SourceKey, sender: watch::Sende
     loop {
         match list(&client, &request, &fields).await {
             Ok(listed) => {
-                let found = listed.items.into_iter().next();
-                publish(&sender, state_of(found, &source));
+                let object = listed.items.into_iter().next();
+                publish(&sender, state_of(object, &source));
 
                 let version = listed.metadata.resource_version.unwrap_or_default();
                 backoff.reset();
-                let watched = watch_from(&client, &request, &fields, &version, |found| {
-                    publish(&sender, state_of(found, &source));
+                let watched = watch_from(&client, &request, &fields, &version, |object| {
+                    publish(&sender, state_of(object, &source));
                 });
                 if let Err(error) = watched.await {
                     tracing::debug!(object.name = name, %error, "the watch of a pod's ConfigMap or Secret was closed");
@@ -251,10 +251,10 @@ fn state_of(object: Option<Object>, source: &Source) -> SourceState {
 
 /// Notifies the pods, unless the state is unchanged.
 fn publish(sender: &watch::Sender<Option<SourceState>>, state: SourceState) {
-    sender.send_if_modified(|known| {
-        let is_new = known.as_ref() != Some(&state);
+    sender.send_if_modified(|current| {
+        let is_new = current.as_ref() != Some(&state);
         if is_new {
-            *known = Some(state);
+            *current = Some(state);
         }
         is_new
     });

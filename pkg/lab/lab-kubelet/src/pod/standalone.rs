@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api;
 use super::clock::SteadyClock;
-use super::driver::{Driver, Launched, Snapshot};
+use super::driver::{Driver, LaunchedContainer, PodSnapshot};
 use super::error::PodError;
 use super::handler::Target;
 use super::state::PodState;
@@ -112,7 +112,7 @@ impl StandalonePod {
         let terminate = async {
             driver
                 .stopping
-                .run_until_cancelled(driver.until_deleted(&view))
+                .run_until_cancelled(driver.wait_for_deletion(&view))
                 .await;
             driver.stopping.cancel();
             driver.pod.host.withdraw().await;
@@ -190,7 +190,7 @@ impl StandaloneDriver {
     }
 
     /// Watches the Pod and its Node until the Pod is deleted or replaced.
-    async fn until_deleted(&self, view: &PodView) {
+    async fn wait_for_deletion(&self, view: &PodView) {
         // Starting late skips the events of the pod's setup.
         self.started.notified().await;
 
@@ -249,7 +249,7 @@ impl Driver for StandaloneDriver {
         }
     }
 
-    async fn connect(&self, _: Snapshot) -> Result<Vec<IpAddr>, PodError> {
+    async fn connect(&self, _: PodSnapshot) -> Result<Vec<IpAddr>, PodError> {
         let connecting = self.pod.host.connect(self.stopping.clone());
         match self.stopping.run_until_cancelled(connecting).await {
             Some(Ok(addresses)) => return Ok(addresses),
@@ -261,14 +261,14 @@ impl Driver for StandaloneDriver {
     }
 
     /// A failure is returned to the caller instead of being retried.
-    async fn disconnect(&self, _: Snapshot) -> Result<(), PodError> {
+    async fn disconnect(&self, _: PodSnapshot) -> Result<(), PodError> {
         if let Err(error) = self.pod.host.release().await {
             self.fail(error);
         }
         Ok(())
     }
 
-    async fn start(&self, _: Snapshot, _: &str, attempt: u32) -> Result<Launched, StartError> {
+    async fn start(&self, _: PodSnapshot, _: &str, attempt: u32) -> Result<LaunchedContainer, StartError> {
         if self.stopping.is_cancelled() {
             return Err(StartError::Failed(TERMINATING.to_string()));
         }
@@ -287,7 +287,7 @@ impl Driver for StandaloneDriver {
 
         self.inner.lock().last_check = None;
         self.started.notify_one();
-        Ok(Launched {
+        Ok(LaunchedContainer {
             container,
             started: StartedContainer::default(),
             events: Vec::new(),
@@ -300,7 +300,7 @@ impl Driver for StandaloneDriver {
         result
     }
 
-    async fn exited(&self, _: Snapshot, _: &str, code: i32) -> String {
+    async fn exited(&self, _: PodSnapshot, _: &str, code: i32) -> String {
         if !self.stopping.is_cancelled() {
             tracing::info!(code, "the pod's process exited");
         }
@@ -353,7 +353,7 @@ impl Driver for StandaloneDriver {
     }
 
     /// [`PodHost::withdraw`] has deleted the object.
-    async fn remove(&self, _: Snapshot, _: Option<Value>) -> Result<(), PodError> {
+    async fn remove(&self, _: PodSnapshot, _: Option<Value>) -> Result<(), PodError> {
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use svcnet_sort::CompactSort as _;
 use super::environment::{Resource, expand, variables};
 use super::error::PodError;
 use super::executor::{Executor, blocking};
-use super::files::write_shared;
+use super::files::write_in_place;
 use super::resolver;
 use super::state::StartRejection;
 use super::transition::StartError;
@@ -26,7 +26,7 @@ use crate::images::{ContainerContext, ImageProgram, ImageRequest, Images};
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
 const HOSTNAME: &str = "/etc/hostname";
-const MESSAGE: &str = "/dev/termination-log";
+const TERMINATION_LOG: &str = "/dev/termination-log";
 /// The user of stand-ins that must run as non-root, as in distroless images.
 const USER_NON_ROOT: u32 = 65532;
 
@@ -134,7 +134,7 @@ impl Executor {
             command: program.command,
             working_dir: match container.working_dir.as_str() {
                 "" => program.working_dir,
-                given => PathBuf::from(given),
+                directory => PathBuf::from(directory),
             },
             root: program.root,
             files: program.files,
@@ -218,7 +218,7 @@ impl Executor {
             .images()
             .map_err(|error| config_error(format!("{error:#}")))?;
         let context = ContainerContext {
-            probed: probed_ports(container),
+            probe_ports: probe_ports(container),
             sibling_ports: self.sibling_ports(container, &images),
             is_task: self.view.is_task(&container.name),
         };
@@ -287,7 +287,7 @@ impl Executor {
         }
 
         if self.view.spec.set_hostname_as_fqdn
-            && let Some(name) = resolver::full_name(&self.view, &self.shared.config.cluster_dns)
+            && let Some(name) = resolver::fqdn(&self.view, &self.shared.config.cluster_dns)
         {
             return name;
         }
@@ -299,10 +299,10 @@ impl Executor {
         let image = program.user;
         let pod = &self.view.spec.security_context;
         let security = &container.security_context;
-        let given = security.run_as_user.or(pod.run_as_user);
+        let requested_uid = security.run_as_user.or(pod.run_as_user);
         let is_non_root = security.run_as_non_root.or(pod.run_as_non_root) == Some(true);
 
-        let uid = match given {
+        let uid = match requested_uid {
             Some(0) if is_non_root => {
                 return Err(config_error("container's runAsUser breaks non-root policy"));
             }
@@ -319,7 +319,7 @@ impl Executor {
         let gid = security.run_as_group.or(pod.run_as_group);
         Ok(User {
             uid,
-            gid: gid.unwrap_or(if given.is_some() { 0 } else { image.gid }),
+            gid: gid.unwrap_or(if requested_uid.is_some() { 0 } else { image.gid }),
         })
     }
 
@@ -340,11 +340,11 @@ impl Executor {
         for mount in volumes {
             let source = self.open_volume(mount, env)?;
             let to = PathBuf::from(&mount.mount_path);
-            mounts.retain(|known| known.to != to);
+            mounts.retain(|existing| existing.to != to);
             mounts.push(Mount {
                 from: source.path(),
                 to,
-                read_only: mount.read_only || self.is_written_by_node(&mount.name),
+                read_only: mount.read_only || self.is_kubelet_managed(&mount.name),
             });
             sources.push(source);
         }
@@ -354,7 +354,7 @@ impl Executor {
 
     /// Kubelets mount ConfigMaps, Secrets and projections read-only. The agent updates their files as root,
     /// so a container must not be able to replace them with links.
-    fn is_written_by_node(&self, name: &str) -> bool {
+    fn is_kubelet_managed(&self, name: &str) -> bool {
         self.view.spec.volumes.iter().any(|volume| {
             let is_directory = volume.empty_dir.is_some()
                 || volume.host_path.is_some()
@@ -411,7 +411,7 @@ impl Executor {
         let mut mounts = Vec::new();
         for (to, text) in texts {
             let from = self.files.etc(to.trim_start_matches("/etc/"));
-            write_shared(&from, &text)?;
+            write_in_place(&from, &text)?;
             mounts.push(Mount {
                 from,
                 to: to.into(),
@@ -420,11 +420,11 @@ impl Executor {
         }
 
         let message = self.files.message(&container.name);
-        write_shared(&message, "")?;
+        write_in_place(&message, "")?;
         // Any user may write it.
         fs::set_permissions(&message, Permissions::from_mode(0o666))?;
         let path = match container.termination_message_path.as_str() {
-            "" => MESSAGE,
+            "" => TERMINATION_LOG,
             path => path,
         };
 
@@ -449,7 +449,7 @@ fn limit(container: &ContainerView, resource: Resource<'_>) -> Option<u64> {
 fn variable<'a>(variables: &'a [(String, String)], name: &str) -> Option<&'a str> {
     variables
         .iter()
-        .find(|(known, _)| known == name)
+        .find(|(key, _)| key == name)
         .map(|(_, value)| value.as_str())
 }
 
@@ -459,7 +459,7 @@ fn expand_with(text: &str, variables: &[(String, String)]) -> String {
 }
 
 /// The ports of the pod that the container's probes and hooks connect to.
-fn probed_ports(container: &ContainerView) -> Vec<u16> {
+fn probe_ports(container: &ContainerView) -> Vec<u16> {
     let probes = [
         &container.startup_probe,
         &container.liveness_probe,
@@ -495,13 +495,13 @@ fn environment(
     container: &ContainerView,
     env: &[(String, String)],
 ) -> Vec<(String, String)> {
-    let mut all = program.env.clone();
-    all.push(("HOSTNAME".to_string(), hostname.to_string()));
+    let mut variables = program.env.clone();
+    variables.push(("HOSTNAME".to_string(), hostname.to_string()));
     if container.tty {
-        all.push(("TERM".to_string(), "xterm".to_string()));
+        variables.push(("TERM".to_string(), "xterm".to_string()));
     }
 
-    all.retain(|(name, _)| !env.iter().any(|(known, _)| known == name));
-    all.extend(env.iter().cloned());
-    all
+    variables.retain(|(name, _)| !env.iter().any(|(key, _)| key == name));
+    variables.extend(env.iter().cloned());
+    variables
 }

@@ -157,7 +157,8 @@ pub(crate) enum StopSignal {
 #[serde(default)]
 pub(crate) struct ProbeState {
     /// `None` before the first result that counts.
-    pub(crate) passes: Option<bool>,
+    #[serde(rename = "passes")]
+    pub(crate) is_passing: Option<bool>,
     #[serde(skip)]
     pub(crate) is_running: bool,
     /// The time of the next probe.
@@ -165,10 +166,10 @@ pub(crate) struct ProbeState {
     pub(crate) next: Timestamp,
     /// Failures count only from this time on.
     #[serde(skip)]
-    counts_from: Timestamp,
-    /// How many results in a row contradict `passes`.
+    counted_from: Timestamp,
+    /// How many results in a row contradict `is_passing`.
     #[serde(skip)]
-    streak: u32,
+    consecutive_results: u32,
     #[serde(skip)]
     early_attempts: u32,
 }
@@ -423,48 +424,54 @@ impl ProbeState {
     ///
     /// Until the first success, a container is probed more often than its period, so that it becomes ready as
     /// early as possible. These additional failures do not count.
-    pub(super) fn record(&mut self, passes: bool, probe: &Probe, since: Timestamp, now: Timestamp) -> bool {
+    pub(super) fn record(
+        &mut self,
+        succeeded: bool,
+        probe: &Probe,
+        since: Timestamp,
+        now: Timestamp,
+    ) -> bool {
         self.is_running = false;
         let first = saturating_add(since, seconds(probe.initial_delay_seconds.max(1)));
-        self.counts_from = self.counts_from.max(first);
+        self.counted_from = self.counted_from.max(first);
 
-        let is_counted = passes || now >= self.counts_from;
+        let is_counted = succeeded || now >= self.counted_from;
         if is_counted {
-            self.counts_from = saturating_add(now, seconds(probe.period_seconds.max(1)));
+            self.counted_from = saturating_add(now, seconds(probe.period_seconds.max(1)));
         }
 
-        self.next = self.counts_from;
-        if self.passes.is_none() && !passes {
+        self.next = self.counted_from;
+        if self.is_passing.is_none() && !succeeded {
             let early_retry = saturating_add(
                 now,
                 SignedDuration::from_millis(PROBE_DELAY_FIRST_MS << self.early_attempts),
             );
-            self.next = early_retry.min(self.counts_from);
+            self.next = early_retry.min(self.counted_from);
             self.early_attempts = (self.early_attempts + 1).min(PROBE_DOUBLINGS);
         }
 
         if is_counted {
-            self.count(passes, probe);
+            self.count(succeeded, probe);
         }
         is_counted
     }
 
-    fn count(&mut self, passes: bool, probe: &Probe) {
-        if self.passes == Some(passes) {
-            self.streak = 0;
+    fn count(&mut self, succeeded: bool, probe: &Probe) {
+        if self.is_passing == Some(succeeded) {
+            self.consecutive_results = 0;
             return;
         }
 
-        self.streak += 1;
-        let threshold = if passes {
+        self.consecutive_results += 1;
+        let threshold = if succeeded {
             probe.success_threshold
         } else {
             probe.failure_threshold
         };
 
-        if self.streak >= threshold {
-            self.passes = Some(passes);
-            self.streak = 0;
+        if self.consecutive_results >= threshold {
+            self.is_passing = Some(succeeded);
+            self.consecutive_results = 0;
         }
     }
 }

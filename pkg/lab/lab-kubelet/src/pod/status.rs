@@ -163,7 +163,7 @@ fn has_ever_started(state: &PodState, container: &Container) -> bool {
 
 fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Condition> {
     let has_sandbox = state.is_mounted && state.network.is_done() && !state.disconnection.is_done();
-    let mut all = vec![Condition::new("PodReadyToStartContainers", has_sandbox)];
+    let mut conditions = vec![Condition::new("PodReadyToStartContainers", has_sandbox)];
 
     let initializing = container_names(view, |kind, container| match (kind, state.run(&container.name)) {
         (ContainerKind::Init, Run::Terminated(termination)) => termination.code != 0,
@@ -182,7 +182,7 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
         "incomplete",
     );
 
-    all.extend(match phase {
+    conditions.extend(match phase {
         PodPhase::Succeeded => [
             Condition::with_reason("Initialized", true, "PodCompleted"),
             Condition::with_reason("Ready", false, "PodCompleted"),
@@ -205,10 +205,10 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
 
     // The scheduler sets this condition, unless the pod specifies `nodeName` itself.
     if state.conditions.contains_key("PodScheduled") || view.observed.condition("PodScheduled").is_none() {
-        all.push(Condition::new("PodScheduled", true));
+        conditions.push(Condition::new("PodScheduled", true));
     }
 
-    all
+    conditions
 }
 
 /// The names of the containers that match a predicate.

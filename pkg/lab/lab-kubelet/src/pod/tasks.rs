@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::access::Pods;
 use super::entry::{LatestPod, PodEntry};
 use super::files::{PodFiles, read_json, replace};
-use super::first_list::{PODS, PodList, SERVER_TIMEOUT, by_uid, current_pods, field_selector};
+use super::initial_list::{PODS, PodList, SERVER_TIMEOUT, by_uid, current_pods, field_selector};
 use super::node_driver;
 use super::shared::{Config, Shared};
 use super::started_elsewhere::is_started_elsewhere;
@@ -103,7 +103,7 @@ impl PodTasks {
         let Some(Change::Reset(first)) = self.changes.recv().await else {
             return;
         };
-        let (unconfirmed, mut current) = self.begin(by_uid(first)).await;
+        let (unconfirmed, mut current) = self.start_initial_pods(by_uid(first)).await;
 
         loop {
             tokio::select! {
@@ -117,16 +117,16 @@ impl PodTasks {
         }
     }
 
-    /// Starts the pods of the first list that still exist. If the server does not respond, starts all of them
+    /// Starts the pods of the initial list that still exist. If the server does not respond, starts all of them
     /// and terminates none.
     ///
     /// Returns the UIDs that still have to be checked against the server's list, and the request for that
     /// list.
-    pub(super) async fn begin(
+    pub(super) async fn start_initial_pods(
         &mut self,
-        first: PodList,
+        initial: PodList,
     ) -> (HashSet<String>, Fuse<BoxFuture<'static, PodList>>) {
-        let mut known: HashSet<String> = first.keys().cloned().collect();
+        let mut known: HashSet<String> = initial.keys().cloned().collect();
         known.extend(PodFiles::all(&self.shared.run_dir));
         let mut request = Fuse::terminated();
 
@@ -144,7 +144,7 @@ impl PodTasks {
                     self.terminate_missing(&known, &current);
                 }
                 Err(_) => {
-                    for pod in first.values() {
+                    for pod in initial.values() {
                         self.apply(pod);
                     }
                 }
@@ -192,12 +192,12 @@ impl PodTasks {
             Ok(mut view) => {
                 // A deletion is final, even if an older state of the pod arrives later: its network may
                 // already be gone.
-                if let Some(known) = self
+                if let Some(previous) = self
                     .views
                     .get(&view.uid)
-                    .and_then(|known| known.borrow().deletion)
+                    .and_then(|previous| previous.borrow().deletion)
                 {
-                    view.deletion = Some(view.deletion.map_or(known, |grace| grace.min(known)));
+                    view.deletion = Some(view.deletion.map_or(previous, |grace| grace.min(previous)));
                 }
                 Arc::new(view)
             }
@@ -215,10 +215,10 @@ impl PodTasks {
         if let Some(entry) = self.pods.get(&view.uid) {
             entry.set_latest(latest);
             if let Some(sender) = self.views.get(&view.uid) {
-                sender.send_if_modified(|known| {
-                    let is_new = **known != *view;
+                sender.send_if_modified(|previous| {
+                    let is_new = **previous != *view;
                     if is_new {
-                        *known = view;
+                        *previous = view;
                     }
                     is_new
                 });

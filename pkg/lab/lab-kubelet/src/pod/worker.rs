@@ -14,7 +14,7 @@ use svcnet_runtime::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::driver::{Driver, Launched, Snapshot};
+use super::driver::{Driver, LaunchedContainer, PodSnapshot};
 use super::handler::Target;
 use super::plan::{Operation, plan};
 use super::sources::PodSources;
@@ -48,7 +48,7 @@ enum Outcome {
         attempt: u32,
         observation: Observation,
     },
-    Started(String, Launched),
+    Started(String, LaunchedContainer),
     StatusWritten(Value, Result<(), kube::Error>),
     NoChange,
 }
@@ -214,8 +214,8 @@ impl Worker {
         }));
     }
 
-    fn snapshot(&self) -> Snapshot {
-        Snapshot {
+    fn snapshot(&self) -> PodSnapshot {
+        PodSnapshot {
             view: self.view.clone(),
             sources: self.sources.clone(),
             addresses: self.state.addresses.clone(),
@@ -243,10 +243,10 @@ impl Worker {
             }
             Operation::Remove => {
                 // The Job controller needs the pod's final status, and keeps its object until then.
-                let last = self.unreported_status(self.driver.now());
-                Box::pin(
-                    async move { Outcome::Observed(Observation::Removed(driver.remove(pod, last).await)) },
-                )
+                let final_status = self.unreported_status(self.driver.now());
+                Box::pin(async move {
+                    Outcome::Observed(Observation::Removed(driver.remove(pod, final_status).await))
+                })
             }
             Operation::Start(name) => {
                 let attempt = self.attempt(&name);

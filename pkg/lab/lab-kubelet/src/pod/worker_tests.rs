@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::entry::{LatestPod, PodEntry};
 use super::executor::Executor;
 use super::files::PodFiles;
-use super::first_list::by_uid;
+use super::initial_list::by_uid;
 use super::shared::{Config, Lab, Shared};
 use super::view::PodView;
 use super::worker::AdoptedContainers;
@@ -354,7 +354,9 @@ async fn after_restart(
     }
 
     let mut tasks = PodTasks::new(config(dir.path()), &context, Arc::new(Runtime::default()));
-    _ = tasks.begin(by_uid(journal.into_iter().map(Arc::new))).await;
+    _ = tasks
+        .start_initial_pods(by_uid(journal.into_iter().map(Arc::new)))
+        .await;
     tasks.access().get("u-1").map(|entry| entry.latest().view)
 }
 

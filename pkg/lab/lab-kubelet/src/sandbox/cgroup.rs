@@ -109,7 +109,7 @@ impl Cgroup {
         &self.groups
     }
 
-    pub(super) fn lacks_memory(&self) -> bool {
+    pub(super) fn lacks_memory_controller(&self) -> bool {
         self.missing.iter().any(|name| name == MEMORY)
     }
 
@@ -124,7 +124,7 @@ impl Cgroup {
     }
 
     /// Whether the kernel killed a process of the group because of its memory limit.
-    pub(super) fn was_out_of_memory(&self) -> bool {
+    pub(super) fn was_oom_killed(&self) -> bool {
         let files = ["memory.events", "memory.oom_control"];
         self.groups
             .iter()
@@ -228,10 +228,10 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<ControllerSettings> {
 impl Hierarchies {
     fn find() -> anyhow::Result<Self> {
         let mounts = mountinfo::read().context("read /proc/self/mountinfo")?;
-        let own = fs::read_to_string("/proc/self/cgroup").context("read /proc/self/cgroup")?;
-        let found = Self::of_version_1(&mounts, &own);
-        if !found.controllers.is_empty() {
-            return Ok(found);
+        let own_cgroups = fs::read_to_string("/proc/self/cgroup").context("read /proc/self/cgroup")?;
+        let v1 = Self::of_version_1(&mounts, &own_cgroups);
+        if !v1.controllers.is_empty() {
+            return Ok(v1);
         }
 
         let root = mounts.iter().find(|mount| mount.fs_type == "cgroup2");
@@ -240,9 +240,9 @@ impl Hierarchies {
             .unwrap_or_default())
     }
 
-    fn of_version_1(mounts: &[Mount], own: &str) -> Self {
+    fn of_version_1(mounts: &[Mount], own_cgroups: &str) -> Self {
         let mut controllers = BTreeMap::new();
-        for line in own.lines() {
+        for line in own_cgroups.lines() {
             // 4:memory:/user.slice
             let mut fields = line.splitn(3, ':').skip(1);
             let Some(names) = fields.next() else { continue };
@@ -256,9 +256,9 @@ impl Hierarchies {
                     mount.fs_type == "cgroup" && mount.super_options.split(',').any(|option| option == name)
                 });
                 if let Some(mount) = mount
-                    && let Ok(below) = Path::new(group).strip_prefix(&mount.root)
+                    && let Ok(relative) = Path::new(group).strip_prefix(&mount.root)
                 {
-                    controllers.insert(name.to_string(), mount.point.join(below));
+                    controllers.insert(name.to_string(), mount.point.join(relative));
                 }
             }
         }

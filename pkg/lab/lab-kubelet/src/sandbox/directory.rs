@@ -183,11 +183,11 @@ impl Directory {
 
 /// Creates the parent directories of a file, accessible to all users regardless of the umask: in an overlay,
 /// their modes override those of the host's directories.
-fn create_directories(below: &Path, file: &Path) -> io::Result<()> {
+fn create_directories(base: &Path, file: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = file
         .ancestors()
         .skip(1)
-        .take_while(|path| *path != below && !path.exists())
+        .take_while(|path| *path != base && !path.exists())
         .collect();
     for path in missing.into_iter().rev() {
         fs::create_dir(path)?;

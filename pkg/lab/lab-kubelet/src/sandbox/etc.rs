@@ -81,10 +81,10 @@ pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
         .filter(|name| LANGUAGES.iter().any(|language| name.starts_with(language)));
     for name in MOUNTED_PATHS.into_iter().map(str::to_string).chain(languages) {
         let from = host.join(&name);
-        let at = to.join(&name);
-        if from.is_dir() && !at.exists() {
-            fs::create_dir_all(&at)?;
-            DetachedMount::of(&from, true)?.attach(super::root::open(&at)?)?;
+        let target = to.join(&name);
+        if from.is_dir() && !target.exists() {
+            fs::create_dir_all(&target)?;
+            DetachedMount::of(&from, true)?.attach(super::root::open(&target)?)?;
         }
     }
 

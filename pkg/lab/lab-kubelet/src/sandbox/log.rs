@@ -70,8 +70,8 @@ impl Entries {
     pub fn add(&mut self, mut bytes: &[u8], now: Timestamp) -> Vec<u8> {
         let mut entries = Vec::new();
         while !bytes.is_empty() {
-            let room = LINE_MAX - self.line.len();
-            let chunk = &bytes[..bytes.len().min(room)];
+            let capacity = LINE_MAX - self.line.len();
+            let chunk = &bytes[..bytes.len().min(capacity)];
 
             if let Some(end) = chunk.iter().position(|byte| *byte == b'\n') {
                 self.line.extend_from_slice(&chunk[..end]);

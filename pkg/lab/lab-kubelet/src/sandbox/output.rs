@@ -31,25 +31,28 @@ pub(super) enum StdioEnds {
 impl StdioEnds {
     pub(super) fn new(terminal: bool, stdin: bool) -> io::Result<(Streams, Self)> {
         if terminal {
-            let (theirs, ours) = UnixStream::pair()?;
-            return Ok((Streams::Terminal(theirs), Self::Terminal(ours)));
+            let (container_end, supervisor_end) = UnixStream::pair()?;
+            return Ok((Streams::Terminal(container_end), Self::Terminal(supervisor_end)));
         }
 
-        let (input, their_input) = if stdin {
-            let (theirs, ours) = pipe2(OFlag::O_CLOEXEC)?;
-            (Some(ours), theirs)
+        let (input, container_input) = if stdin {
+            let (container_end, supervisor_end) = pipe2(OFlag::O_CLOEXEC)?;
+            (Some(supervisor_end), container_end)
         } else {
             (None, File::open("/dev/null")?.into())
         };
 
-        let (output, their_output) = pipe2(OFlag::O_CLOEXEC)?;
-        let (errors, their_errors) = pipe2(OFlag::O_CLOEXEC)?;
+        let (output, container_output) = pipe2(OFlag::O_CLOEXEC)?;
+        let (errors, container_errors) = pipe2(OFlag::O_CLOEXEC)?;
         let ends = Self::Separate {
             input,
             output,
             errors,
         };
-        Ok((Streams::Separate([their_input, their_output, their_errors]), ends))
+        Ok((
+            Streams::Separate([container_input, container_output, container_errors]),
+            ends,
+        ))
     }
 
     /// The container's input and its outputs, once it runs.
@@ -95,7 +98,7 @@ impl Output {
 
     /// Reads once, passes the bytes to the clients, and returns entries for the log. None if there is nothing
     /// to read now.
-    pub(super) fn read(&mut self, clients: &mut [Attached]) -> Option<Vec<u8>> {
+    pub(super) fn read(&mut self, clients: &mut [AttachedClient]) -> Option<Vec<u8>> {
         let mut buffer = [0; READ_MAX];
         let now = Timestamp::now();
         let bytes = match self.from.read(&mut buffer) {
@@ -128,7 +131,7 @@ impl Output {
 }
 
 /// A client's copy of a stream.
-pub(super) struct Attached {
+pub(super) struct AttachedClient {
     pub(super) to: File,
     pub(super) is_stderr: bool,
     /// Output that the client has not read yet.
@@ -136,7 +139,7 @@ pub(super) struct Attached {
     is_disconnected: bool,
 }
 
-impl Attached {
+impl AttachedClient {
     pub(super) fn new(to: OwnedFd, is_stderr: bool) -> io::Result<Self> {
         set_nonblocking(&to)?;
         Ok(Self {

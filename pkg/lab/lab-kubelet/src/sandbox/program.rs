@@ -139,7 +139,7 @@ impl Program<'_> {
         chdir(directory).with_context(|| format!("enter the working directory {}", directory.display()))?;
 
         let environment = environment(spec, has_terminal);
-        if self.record.cgroup.lacks_memory()
+        if self.record.cgroup.lacks_memory_controller()
             && let Some(bytes) = spec.limits.memory
         {
             setrlimit(Resource::RLIMIT_DATA, bytes, bytes).context("limit its memory")?;
@@ -158,20 +158,16 @@ impl Streams {
         let [input, output, errors] = match self {
             Self::Separate(streams) => streams,
             Self::Terminal(to) => {
-                let ours = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)?;
-                grantpt(&ours)?;
-                unlockpt(&ours)?;
+                let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)?;
+                grantpt(&master)?;
+                unlockpt(&master)?;
                 // The first terminal that a session leader opens becomes its controlling terminal.
-                let theirs = OpenOptions::new()
+                let slave = OpenOptions::new()
                     .read(true)
                     .write(true)
-                    .open(ptsname_r(&ours)?)?;
-                descriptors::send(&to, &[ours.as_fd()])?;
-                [
-                    theirs.try_clone()?.into(),
-                    theirs.try_clone()?.into(),
-                    theirs.into(),
-                ]
+                    .open(ptsname_r(&master)?)?;
+                descriptors::send(&to, &[master.as_fd()])?;
+                [slave.try_clone()?.into(), slave.try_clone()?.into(), slave.into()]
             }
         };
 

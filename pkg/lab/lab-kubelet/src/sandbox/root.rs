@@ -68,7 +68,7 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("stderr", "/proc/self/fd/2"),
 ];
 /// The paths in /proc that container engines mask, because they expose the host.
-const PROC_HIDDEN: [&str; 10] = [
+const PROC_MASKED: [&str; 10] = [
     "acpi",
     "asound",
     "interrupts",
@@ -141,7 +141,7 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
         Some(image) => mount_image(directory, image).map(|()| Vec::new())?,
         None => {
             DetachedMount::of(&root, false)
-                .and_then(|own| own.attach(open(&root)?))
+                .and_then(|bind_mount| bind_mount.attach(open(&root)?))
                 .context("mount its root")?;
             create_directories(&root)?;
             etc::write(&root.join("etc"), spec).context("write its /etc")?;
@@ -272,9 +272,10 @@ fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<Path
         fs::create_dir_all(directory.image(name))?;
         mount_overlay(name, &format!("image/{name}:/{name}"), &to)?;
         if to.join(LOCAL_CONFIG).is_dir() {
-            let own = directory.image(name).join(LOCAL_CONFIG);
-            fs::create_dir_all(&own)?;
-            DetachedMount::of(&own, false).and_then(|own| own.attach(open(&to.join(LOCAL_CONFIG))?))?;
+            let private_config = directory.image(name).join(LOCAL_CONFIG);
+            fs::create_dir_all(&private_config)?;
+            DetachedMount::of(&private_config, false)
+                .and_then(|private_config| private_config.attach(open(&to.join(LOCAL_CONFIG))?))?;
         }
         mounted.push(to);
     }
@@ -314,17 +315,17 @@ fn mount_proc(proc: &Path) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, proc, "proc", flags, "")?;
 
-    for name in PROC_HIDDEN {
+    for name in PROC_MASKED {
         let path = proc.join(name);
         let Ok(metadata) = fs::metadata(&path) else {
             continue;
         };
-        let hidden = if metadata.is_dir() {
+        let masked = if metadata.is_dir() {
             attach(None, &path, "tmpfs", flags | MsFlags::MS_RDONLY, "size=0")
         } else {
             attach(Some(Path::new("/dev/null")), &path, "", MsFlags::MS_BIND, "")
         };
-        hidden.with_context(|| format!("hide /proc/{name}"))?;
+        masked.with_context(|| format!("hide /proc/{name}"))?;
     }
 
     for name in PROC_READ_ONLY {

@@ -145,19 +145,19 @@ impl SandboxRuntime {
     }
 
     fn find(&self) -> anyhow::Result<Vec<(ContainerSpec, Sandbox)>> {
-        let mut found = Vec::new();
+        let mut containers = Vec::new();
         for pod in children(&self.directory)? {
             for path in children(&pod)? {
                 let directory = Directory::new(path);
                 match directory.record() {
-                    Ok(Record { id, spec, .. }) => found.push((spec, Sandbox { directory, id })),
+                    Ok(Record { id, spec, .. }) => containers.push((spec, Sandbox { directory, id })),
                     // This program was killed while it started the container.
                     Err(error) => tracing::debug!("{error:#}"),
                 }
             }
         }
 
-        Ok(found)
+        Ok(containers)
     }
 }
 
@@ -180,8 +180,8 @@ impl ContainerRuntime for SandboxRuntime {
 
     async fn running(&self) -> anyhow::Result<Vec<(ContainerSpec, Arc<dyn Container>)>> {
         let runtime = self.clone();
-        let found = spawn_blocking(move || runtime.find()).await??;
-        Ok(found
+        let containers = spawn_blocking(move || runtime.find()).await??;
+        Ok(containers
             .into_iter()
             .map(|(spec, sandbox)| (spec, Arc::new(sandbox) as Arc<dyn Container>))
             .collect())

@@ -26,13 +26,13 @@ use svcnet_netlink::{descriptors, memory, process, sysctl};
 
 use super::directory::{Directory, Record};
 use super::log::Log;
-use super::output::{Attached, Output, StdioEnds};
+use super::output::{AttachedClient, Output, StdioEnds};
 use super::program::{self, Program, Streams};
 use super::protocol::Request;
 use crate::container::Exit;
 
 /// How long to wait for slow attached clients after the container has exited.
-const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the container that the agent has described in the directory. Returns immediately, while a child of
 /// this process continues. Stderr is closed once the container is running, and is empty unless the start
@@ -71,7 +71,7 @@ struct Supervisor<'a> {
     /// The other end of the container's stdin, or its terminal.
     input: Option<OwnedFd>,
     outputs: Vec<Output>,
-    attached: Vec<Attached>,
+    attached: Vec<AttachedClient>,
     clients: Vec<Client>,
 }
 
@@ -87,7 +87,7 @@ enum Source {
     Signals,
     Requests,
     Output(usize),
-    Attached(usize),
+    AttachedClient(usize),
     Client(usize),
 }
 
@@ -132,10 +132,10 @@ impl<'a> Supervisor<'a> {
                     Source::Output(index) => {
                         self.copy(index);
                     }
-                    Source::Attached(index) if events.contains(PollFlags::POLLOUT) => {
+                    Source::AttachedClient(index) if events.contains(PollFlags::POLLOUT) => {
                         self.attached[index].add(&[])
                     }
-                    Source::Attached(index) => self.attached[index].close(),
+                    Source::AttachedClient(index) => self.attached[index].close(),
                     Source::Client(index) => self.clients[index].hang_up(),
                 }
             }
@@ -181,7 +181,7 @@ impl<'a> Supervisor<'a> {
             } else {
                 PollFlags::empty()
             };
-            sources.push(Source::Attached(index));
+            sources.push(Source::AttachedClient(index));
             fds.push(PollFd::new(client.to.as_fd(), events));
         }
 
@@ -294,7 +294,7 @@ impl<'a> Supervisor<'a> {
         connection: &UnixStream,
     ) -> anyhow::Result<()> {
         for (is_stderr, to) in streams.iter().zip(fds) {
-            self.attached.push(Attached::new(to, *is_stderr)?);
+            self.attached.push(AttachedClient::new(to, *is_stderr)?);
         }
 
         let terminal = self.record.spec.terminal;
@@ -355,7 +355,7 @@ impl<'a> Supervisor<'a> {
             while !self.outputs[index].is_closed && self.copy(index) {}
         }
 
-        let deadline = Instant::now() + LAST_OUTPUT_TIMEOUT;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         while let Some(client) = self.attached.iter_mut().find(|client| client.has_backlog()) {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let mut polled = [PollFd::new(client.to.as_fd(), PollFlags::POLLOUT)];
@@ -367,7 +367,7 @@ impl<'a> Supervisor<'a> {
 
         let exit = Exit {
             code,
-            out_of_memory: self.record.cgroup.was_out_of_memory(),
+            out_of_memory: self.record.cgroup.was_oom_killed(),
         };
         self.directory.write_exit(&exit)?;
         self.record.cgroup.remove();

@@ -21,7 +21,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// for this long.
 const OUTPUT_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit on an incomplete message on the stream of terminal sizes, in bytes.
-const SIZE_MAX: usize = 1 << 10;
+const RESIZE_MESSAGE_MAX: usize = 1 << 10;
 
 /// The client's request for a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl ClientStreams {
         let count = expected.iter().filter(|(_, is_expected)| *is_expected).count();
 
         let mut streams = HashMap::new();
-        let all = async {
+        let accept_all = async {
             while streams.len() < count {
                 let stream = opened.recv().await?;
                 let name = stream.headers.get("streamtype").to_string();
@@ -100,7 +100,7 @@ impl ClientStreams {
             Some(())
         };
 
-        timeout(OPEN_TIMEOUT, all).await.ok()??;
+        timeout(OPEN_TIMEOUT, accept_all).await.ok()??;
 
         Some(Self {
             error: streams.remove("error")?.output,
@@ -177,8 +177,8 @@ async fn connect(
     };
 
     let program = async {
-        let stdout = copy_program(stdout, to_stdout, &exited);
-        let stderr = copy_program(stderr, to_stderr, &exited);
+        let stdout = copy_output(stdout, to_stdout, &exited);
+        let stderr = copy_output(stderr, to_stderr, &exited);
         let (exit, (), ()) = tokio::join!(exit, stdout, stderr);
         exit
     };
@@ -208,7 +208,7 @@ async fn connect(
     }
 }
 
-async fn copy_program(from: Option<container::Output>, to: Option<&Output>, exited: &CancellationToken) {
+async fn copy_output(from: Option<container::Output>, to: Option<&Output>, exited: &CancellationToken) {
     if let Some(from) = from
         && let Some(to) = to
     {
@@ -243,7 +243,7 @@ async fn copy_sizes(mut sizes: Input, to: mpsc::Sender<TerminalSize>) {
 
         let read = parser.byte_offset();
         text.drain(..read);
-        if text.len() > SIZE_MAX {
+        if text.len() > RESIZE_MESSAGE_MAX {
             return;
         }
 

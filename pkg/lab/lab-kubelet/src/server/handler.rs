@@ -34,8 +34,8 @@ pub(super) type Permit = Arc<connections::Permit>;
 /// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is the default for clients
 /// that request none. Like a stock kubelet before 1.36, this server leaves kubectl's WebSocket protocols to
 /// the API server.
-const COMMANDS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
-const COMMANDS_SPDY: [&str; 5] = [
+const WEBSOCKET_PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
+const SPDY_PROTOCOLS: [&str; 5] = [
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
     "v3.channel.k8s.io",
@@ -192,7 +192,7 @@ fn negotiate<B>(
     let supported = if is_port_forward {
         Protocols::new(&[], &[PORT_FORWARD_SPDY])
     } else {
-        Protocols::new(&COMMANDS, &COMMANDS_SPDY)
+        Protocols::new(&WEBSOCKET_PROTOCOLS, &SPDY_PROTOCOLS)
     };
 
     match svcnet_streams::negotiate(request, supported) {

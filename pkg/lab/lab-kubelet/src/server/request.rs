@@ -116,7 +116,7 @@ impl Query {
     fn all(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0
             .iter()
-            .filter(move |(known, _)| known == name)
+            .filter(move |(key, _)| key == name)
             .map(|(_, value)| value.as_str())
     }
 

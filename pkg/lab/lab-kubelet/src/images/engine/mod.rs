@@ -97,9 +97,15 @@ impl Engine {
 
         let netns = directory.join("netns");
         File::create(&netns)?;
-        let own = Some("/proc/thread-self/ns/net");
-        mount(own, &netns, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .context("keep this network namespace for pulling images")?;
+        let current_netns = Some("/proc/thread-self/ns/net");
+        mount(
+            current_netns,
+            &netns,
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        )
+        .context("keep this network namespace for pulling images")?;
 
         let variables: Vec<_> = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -157,11 +163,11 @@ impl Engine {
             .directory
             .join("pulls")
             .join(&file[file.len().saturating_sub(255)..]);
-        let mut pull = lock(&path)?;
+        let mut pull_lock = lock(&path)?;
 
         let stored = match self.find(name)? {
             Some(stored) => stored,
-            None if may_pull => self.pull(name, &mut pull)?,
+            None if may_pull => self.pull(name, &mut pull_lock)?,
             None => return Err(PullError::NeverPull),
         };
 
@@ -170,16 +176,16 @@ impl Engine {
     }
 
     fn find(&self, name: &Reference) -> anyhow::Result<Option<StoredImage>> {
-        let found = match self.kind() {
+        let image = match self.kind() {
             EngineKind::Podman => podman::find(self, name),
             EngineKind::Containerd => containerd::find(self, name),
         }?;
 
-        if let Some(StoredImage { id, .. }) = &found {
+        if let Some(StoredImage { id, .. }) = &image {
             let is_digest = id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
             ensure!(is_digest, "{} reports the image ID {id:?}", self.kind());
         }
-        Ok(found)
+        Ok(image)
     }
 
     fn pull(&self, name: &Reference, record: &mut File) -> Result<StoredImage, PullError> {

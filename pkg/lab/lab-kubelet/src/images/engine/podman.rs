@@ -26,11 +26,11 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
         Err(error) => return Err(error),
     };
 
-    let found: Vec<InspectedImage> =
+    let images: Vec<InspectedImage> =
         serde_json::from_str(&text).context("parse the output of podman image inspect")?;
-    Ok(found.into_iter().next().map(|found| StoredImage {
-        id: found.id,
-        config: found.config,
+    Ok(images.into_iter().next().map(|image| StoredImage {
+        id: image.id,
+        config: image.config,
     }))
 }
 

@@ -95,8 +95,8 @@ fn read(root: &Path, name: &str) -> Option<String> {
 }
 
 /// Resolves `USER[:GROUP]`, each a name or a number, with the texts of /etc/passwd and /etc/group.
-fn user(wanted: &str, users: &str, groups: &str) -> anyhow::Result<User> {
-    let (user, group) = wanted.split_once(':').unwrap_or((wanted, ""));
+fn user(user_spec: &str, users: &str, groups: &str) -> anyhow::Result<User> {
+    let (user, group) = user_spec.split_once(':').unwrap_or((user_spec, ""));
     let user = if user.is_empty() { "0" } else { user };
 
     let uid = user.parse().ok().or_else(|| account_field(users, user, 2));
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn users_are_names_or_numbers() {
         let users = "root:x:0:0::/root:/bin/sh\nnginx:x:101:102::/:/bin/false\n";
-        for (wanted, ids) in [
+        for (user_spec, ids) in [
             ("", Some((0, 0))),
             ("nginx", Some((101, 102))),
             ("101", Some((101, 102))),
@@ -137,8 +137,8 @@ mod tests {
             ("nobody", None),
             ("nginx:staff", None),
         ] {
-            let found = user(wanted, users, "www:x:33:\n").ok();
-            assert_eq!(found.map(|user| (user.uid, user.gid)), ids, "{wanted}");
+            let resolved = user(user_spec, users, "www:x:33:\n").ok();
+            assert_eq!(resolved.map(|user| (user.uid, user.gid)), ids, "{user_spec}");
         }
     }
 

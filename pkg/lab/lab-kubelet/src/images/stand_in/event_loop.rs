@@ -24,7 +24,7 @@ const CONNECTIONS_MAX: usize = 1000;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Maximum size of an incomplete request, in bytes.
 const INPUT_MAX: usize = 2 << 20;
-const CHUNK: usize = 64 << 10;
+const FILE_CHUNK_SIZE: usize = 64 << 10;
 const SIGNALS: Token = Token(0);
 
 /// The protocol of the connected sockets.
@@ -62,7 +62,7 @@ pub(super) enum Next {
 #[derive(Debug)]
 pub(super) struct Reply {
     /// Length of the request.
-    pub(super) read: usize,
+    pub(super) consumed: usize,
     pub(super) data: Vec<u8>,
     /// A file to send after the data.
     pub(super) file: Option<io::Take<File>>,
@@ -150,7 +150,7 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
     }
 
     let first_connection_token = first_udp_token + sockets.udp.len();
-    let mut next = first_connection_token;
+    let mut next_token = first_connection_token;
     let mut connections: HashMap<usize, Connection> = HashMap::new();
     let mut events = Events::with_capacity(64);
     let mut last_sweep = Instant::now();
@@ -182,9 +182,9 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
             } else if token < first_udp_token {
                 while let Some(mut connection) = accept(&sockets.tcp[token - 1], &mut connections) {
                     let interest = Interest::READABLE | Interest::WRITABLE;
-                    registry.register(&mut connection.stream, Token(next), interest)?;
-                    connections.insert(next, connection);
-                    next += 1;
+                    registry.register(&mut connection.stream, Token(next_token), interest)?;
+                    connections.insert(next_token, connection);
+                    next_token += 1;
                 }
             } else if token < first_connection_token {
                 receive(&sockets.udp[token - first_udp_token], protocol);
@@ -311,7 +311,7 @@ impl Connection {
 
             match next {
                 Next::Reply(reply) => {
-                    self.input.drain(..reply.read.min(self.input.len()));
+                    self.input.drain(..reply.consumed.min(self.input.len()));
                     self.output = reply.data;
                     self.sent = 0;
                     self.file = reply.file;
@@ -367,7 +367,7 @@ impl Connection {
             };
 
             let remaining = file.limit();
-            if file.take(CHUNK as u64).read_to_end(&mut self.output)? == 0 {
+            if file.take(FILE_CHUNK_SIZE as u64).read_to_end(&mut self.output)? == 0 {
                 self.file = None;
                 // If the file was truncated, close the connection: the client would wait for the rest.
                 self.close |= remaining > 0;
@@ -380,7 +380,7 @@ impl Connection {
 mod tests {
     use std::net::{TcpStream, UdpSocket};
 
-    use super::super::answers::{Agnhost, TextHandler};
+    use super::super::handlers::{Agnhost, TextHandler};
     use super::super::http::{Handler, Http};
     use super::super::threaded::AnyProtocol;
     use super::*;
@@ -444,6 +444,7 @@ mod tests {
         ] {
             exchange(&mut stream, request, response);
         }
+
         let mut rest = String::new();
         stream.read_to_string(&mut rest).unwrap();
         let mut other = TcpStream::connect(address).unwrap();
@@ -478,6 +479,7 @@ mod tests {
         for _ in 0..40 {
             crate::pod::handler::check_health(address, "").await.unwrap();
         }
+
         let get = serde_json::from_value(serde_json::json!({"port": 1})).unwrap();
         for is_tls in [true, false] {
             let response = crate::pod::handler::request(address, is_tls, "/healthz", &get).await;

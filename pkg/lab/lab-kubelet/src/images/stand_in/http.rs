@@ -102,13 +102,13 @@ struct Exchange<'a> {
     line: String,
     headers: &'a [Header<'a>],
     /// Length of the request.
-    read: usize,
+    consumed: usize,
     /// Whether this is a HEAD request.
     is_head: bool,
     close: bool,
 }
 
-enum Content<'a> {
+enum ParsedBody<'a> {
     /// The body, and its length as it was sent.
     Complete(Cow<'a, [u8]>, usize),
     Incomplete,
@@ -131,13 +131,13 @@ impl<H: Handler> Protocol for Http<H> {
         let method = head.method.unwrap_or_default();
         let target = head.path.unwrap_or_default();
         let headers = &*head.headers;
-        let (body, body_length) = match content(headers, &input[length..]) {
-            Content::Complete(body, length) => (body, length),
-            Content::Incomplete if header(headers, "Expect").eq_ignore_ascii_case("100-continue") => {
+        let (body, body_length) = match parse_body(headers, &input[length..]) {
+            ParsedBody::Complete(body, length) => (body, length),
+            ParsedBody::Incomplete if header(headers, "Expect").eq_ignore_ascii_case("100-continue") => {
                 return Next::Interim(b"HTTP/1.1 100 Continue\r\n\r\n");
             }
-            Content::Incomplete => return Next::Incomplete,
-            Content::Rejected(status) => return self.reject(status, peer),
+            ParsedBody::Incomplete => return Next::Incomplete,
+            ParsedBody::Rejected(status) => return self.reject(status, peer),
         };
 
         let connection = header(headers, "Connection").to_ascii_lowercase();
@@ -145,7 +145,7 @@ impl<H: Handler> Protocol for Http<H> {
         let exchange = Exchange {
             line: format!("{method} {target} HTTP/1.{version}"),
             headers,
-            read: length + body_length,
+            consumed: length + body_length,
             is_head: method == "HEAD",
             close: connection.contains("close") || (version == 0 && !connection.contains("keep-alive")),
         };
@@ -176,7 +176,7 @@ impl<H: Handler> Http<H> {
         let exchange = Exchange {
             line: String::new(),
             headers: &[],
-            read: usize::MAX,
+            consumed: usize::MAX,
             is_head: false,
             close: true,
         };
@@ -213,7 +213,7 @@ impl<H: Handler> Http<H> {
         let sent = if exchange.is_head { 0 } else { length };
         log(now, exchange, response.status, sent, peer);
         Next::Reply(Reply {
-            read: exchange.read,
+            consumed: exchange.consumed,
             data,
             file,
             close: exchange.close,
@@ -229,7 +229,7 @@ fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, p
         "{} - - [{}] \"{}\" {} {sent} \"{}\" \"{}\" \"{}\"",
         peer.client.ip(),
         now.strftime("%d/%b/%Y:%H:%M:%S +0000"),
-        escaped(&exchange.line),
+        escape_log_text(&exchange.line),
         status.as_u16(),
         log_field(exchange.headers, "Referer"),
         log_field(exchange.headers, "User-Agent"),
@@ -240,80 +240,80 @@ fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, p
 fn log_field(headers: &[Header<'_>], name: &str) -> String {
     match &*header(headers, name) {
         "" => "-".to_string(),
-        value => escaped(value),
+        value => escape_log_text(value),
     }
 }
 
 /// Escapes characters that could end a field or a line, as nginx does.
-fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
+fn escape_log_text(text: &str) -> String {
+    let mut output = String::with_capacity(text.len());
     for c in text.chars() {
         if matches!(c, '"' | '\\') || c.is_control() {
-            escaped += &format!("\\x{:02X}", u32::from(c));
+            output += &format!("\\x{:02X}", u32::from(c));
         } else {
-            escaped.push(c);
+            output.push(c);
         }
     }
 
-    escaped
+    output
 }
 
-fn content<'a>(headers: &[Header<'_>], rest: &'a [u8]) -> Content<'a> {
+fn parse_body<'a>(headers: &[Header<'_>], rest: &'a [u8]) -> ParsedBody<'a> {
     let coding = header(headers, "Transfer-Encoding");
     if coding.eq_ignore_ascii_case("chunked") {
-        return chunked(rest);
+        return parse_chunked(rest);
     } else if !coding.is_empty() {
-        return Content::Rejected(StatusCode::NOT_IMPLEMENTED);
+        return ParsedBody::Rejected(StatusCode::NOT_IMPLEMENTED);
     }
 
     let length = match &*header(headers, "Content-Length") {
         "" => 0,
         text => match text.parse::<usize>() {
-            Ok(length) if length > BODY_MAX => return Content::Rejected(StatusCode::PAYLOAD_TOO_LARGE),
+            Ok(length) if length > BODY_MAX => return ParsedBody::Rejected(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(length) => length,
-            Err(_) => return Content::Rejected(StatusCode::BAD_REQUEST),
+            Err(_) => return ParsedBody::Rejected(StatusCode::BAD_REQUEST),
         },
     };
 
     match rest.get(..length) {
-        Some(body) => Content::Complete(body.into(), length),
-        None => Content::Incomplete,
+        Some(body) => ParsedBody::Complete(body.into(), length),
+        None => ParsedBody::Incomplete,
     }
 }
 
-fn chunked(input: &[u8]) -> Content<'static> {
+fn parse_chunked(input: &[u8]) -> ParsedBody<'static> {
     let mut body = Vec::new();
-    let mut read = 0;
+    let mut consumed = 0;
     loop {
-        let (size_line, size) = match httparse::parse_chunk_size(&input[read..]) {
-            Ok(Status::Complete(found)) => found,
-            Ok(Status::Partial) => return Content::Incomplete,
-            Err(_) => return Content::Rejected(StatusCode::BAD_REQUEST),
+        let (size_line, size) = match httparse::parse_chunk_size(&input[consumed..]) {
+            Ok(Status::Complete(parsed)) => parsed,
+            Ok(Status::Partial) => return ParsedBody::Incomplete,
+            Err(_) => return ParsedBody::Rejected(StatusCode::BAD_REQUEST),
         };
 
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         if size > BODY_MAX - body.len() {
-            return Content::Rejected(StatusCode::PAYLOAD_TOO_LARGE);
+            return ParsedBody::Rejected(StatusCode::PAYLOAD_TOO_LARGE);
         }
 
-        let begin = read + size_line;
+        let start = consumed + size_line;
         if size == 0 {
             // Trailers, up to an empty line.
-            let rest = &input[begin..];
+            let rest = &input[start..];
             if rest.starts_with(b"\r\n") {
-                return Content::Complete(body.into(), begin + 2);
+                return ParsedBody::Complete(body.into(), start + 2);
             }
             return match rest.windows(4).position(|end| end == b"\r\n\r\n") {
-                Some(end) => Content::Complete(body.into(), begin + end + 4),
-                None if rest.len() > HEAD_MAX => Content::Rejected(StatusCode::BAD_REQUEST),
-                None => Content::Incomplete,
+                Some(end) => ParsedBody::Complete(body.into(), start + end + 4),
+                None if rest.len() > HEAD_MAX => ParsedBody::Rejected(StatusCode::BAD_REQUEST),
+                None => ParsedBody::Incomplete,
             };
         }
 
-        match input.get(begin..begin + size + 2) {
+        match input.get(start..start + size + 2) {
             Some(chunk) => body.extend_from_slice(&chunk[..size]),
-            None => return Content::Incomplete,
+            None => return ParsedBody::Incomplete,
         }
-        read = begin + size + 2;
+        consumed = start + size + 2;
     }
 }

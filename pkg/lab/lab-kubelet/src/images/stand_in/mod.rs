@@ -8,12 +8,12 @@
 //! | [`event_loop`] | sockets and connections |
 //! | [`http`] | requests, responses and the access log |
 //! | [`site`], [`nginx_config`] | files of a directory, as nginx and httpd serve them |
-//! | [`answers`] | texts about the request and the pod |
+//! | [`handlers`] | responses that describe the request and the pod |
 //! | [`threaded`] | TLS and gRPC, for the probes of unknown images |
 //! | [`redis`] | a small Redis, and `redis-cli` |
 
-mod answers;
 mod event_loop;
+mod handlers;
 mod http;
 mod nginx_config;
 mod redis;
@@ -28,8 +28,8 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use self::answers::{Agnhost, TextHandler};
 use self::event_loop::Sockets;
+use self::handlers::{Agnhost, TextHandler};
 use self::http::Http;
 use self::redis::Redis;
 use self::site::{Server, Site};
@@ -86,7 +86,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
             )
         }
         "agnhost" => agnhost(&flags),
-        "pause" => wait(),
+        "pause" => pause(),
         // The container's arguments follow the message. They are meant for another program.
         "skip" => Ok(writeln!(
             io::stdout(),
@@ -140,7 +140,7 @@ fn serve_template(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 /// Sleeps until a signal arrives.
-fn wait() -> anyhow::Result<()> {
+fn pause() -> anyhow::Result<()> {
     serve(&[], &[], TextHandler::text(""))
 }
 
@@ -188,10 +188,10 @@ fn agnhost(flags: &Flags<'_>) -> anyhow::Result<()> {
         Some("serve-hostname") => serve(
             &flags.ports("port", &[9376])?,
             &[],
-            TextHandler::text(&answers::hostname()),
+            TextHandler::text(&handlers::hostname()),
         ),
         Some("test-webserver") => serve(&flags.ports("port", &[80])?, &[], TextHandler::text("")),
-        Some("pause") | None => wait(),
+        Some("pause") | None => pause(),
         Some(other) => {
             bail!("agnhost {other}: the lab only supports netexec, serve-hostname, test-webserver and pause")
         }

@@ -165,13 +165,13 @@ fn directives(path: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
 
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     svcnet_nginx::parse_unescaped(&text)
-        .map_err(describe)
+        .map_err(syntax_error)
         .and_then(|block| expand(block, path, depth))
         .with_context(|| path.display().to_string())
 }
 
 /// Reports the common syntax errors in nginx's words.
-fn describe(error: SyntaxError) -> anyhow::Error {
+fn syntax_error(error: SyntaxError) -> anyhow::Error {
     match error {
         SyntaxError::MissingSemicolon(_) | SyntaxError::UnclosedBlock => {
             anyhow!("unexpected end of file, expecting \";\" or \"}}\"")
@@ -188,7 +188,7 @@ fn expand(block: Vec<Directive>, file: &Path, depth: u8) -> anyhow::Result<Vec<D
     let mut expanded = Vec::new();
     for mut directive in block {
         if directive.name() == "include" {
-            for path in included(file, directive.args().first().map_or("", String::as_str)) {
+            for path in included_files(file, directive.args().first().map_or("", String::as_str)) {
                 expanded.extend(directives(&path, depth + 1)?);
             }
             continue;
@@ -204,7 +204,7 @@ fn expand(block: Vec<Directive>, file: &Path, depth: u8) -> anyhow::Result<Vec<D
 }
 
 /// Files that match `DIR/*.conf`, or the one file if it exists: `mime.types` is part of the stand-in.
-fn included(file: &Path, pattern: &str) -> Vec<PathBuf> {
+fn included_files(file: &Path, pattern: &str) -> Vec<PathBuf> {
     let pattern = file.parent().unwrap_or(Path::new("/")).join(pattern);
     let wildcard = pattern
         .file_name()
@@ -222,15 +222,15 @@ fn included(file: &Path, pattern: &str) -> Vec<PathBuf> {
         return Vec::new();
     };
 
-    let mut found: Vec<PathBuf> = entries
+    let mut paths: Vec<PathBuf> = entries
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| name.starts_with(start) && name.ends_with(end))
         .map(|name| dir.join(name))
         .filter(|path| path.is_file())
         .collect();
-    found.compact_sort();
-    found
+    paths.compact_sort();
+    paths
 }
 
 #[cfg(test)]

@@ -63,12 +63,12 @@ enum CommandError {
 
 impl Protocol for Redis {
     fn next(&mut self, input: &[u8], _: &Peer) -> Next {
-        let (words, read) = match parse(input) {
-            Ok(Some(found)) => found,
+        let (words, consumed) = match parse(input) {
+            Ok(Some(parsed)) => parsed,
             Ok(None) => return Next::Incomplete,
             Err(problem) => {
                 return Next::Reply(Reply {
-                    read: usize::MAX,
+                    consumed: usize::MAX,
                     data: Frame::Error(format!("ERR Protocol error: {problem}")).to_bytes(),
                     file: None,
                     close: true,
@@ -84,7 +84,7 @@ impl Protocol for Redis {
         };
 
         Next::Reply(Reply {
-            read,
+            consumed,
             data,
             file: None,
             close: command.is_some_and(|command| command.name == "QUIT"),
@@ -186,8 +186,8 @@ impl Redis {
             "SET" => self.set(command.word(0)?, command.word(1)?, &words[2..])?,
             "GET" => text_or_null(self.text(command.word(0)?)?.cloned()),
             "MGET" => {
-                let found = words.iter().map(|key| self.text(key).ok().flatten().cloned());
-                Frame::List(found.map(text_or_null).collect())
+                let values = words.iter().map(|key| self.text(key).ok().flatten().cloned());
+                Frame::List(values.map(text_or_null).collect())
             }
             "INCR" => self.add(command.word(0)?, 1)?,
             "DECR" => self.add(command.word(0)?, -1)?,
@@ -210,17 +210,17 @@ impl Redis {
             "DEL" | "UNLINK" => {
                 let mut removed = 0;
                 for key in words {
-                    if self.unexpired(key).is_some() {
+                    if self.live_entry(key).is_some() {
                         self.entries.remove(key);
                         removed += 1;
                     }
                 }
                 Frame::Integer(removed)
             }
-            "EXISTS" => count(words.iter().filter(|key| self.unexpired(key).is_some())),
+            "EXISTS" => count(words.iter().filter(|key| self.live_entry(key).is_some())),
             "EXPIRE" => {
                 let time = expiry_time(command.integer(1)?, 1000)?;
-                match self.unexpired(command.word(0)?) {
+                match self.live_entry(command.word(0)?) {
                     Some(entry) => {
                         entry.expires = Some(time);
                         Frame::Integer(1)
@@ -228,7 +228,7 @@ impl Redis {
                     None => Frame::Integer(0),
                 }
             }
-            "TTL" => match self.unexpired(command.word(0)?).map(|entry| entry.expires) {
+            "TTL" => match self.live_entry(command.word(0)?).map(|entry| entry.expires) {
                 None => Frame::Integer(-2),
                 Some(None) => Frame::Integer(-1),
                 Some(Some(time)) => {
@@ -239,7 +239,7 @@ impl Redis {
             "KEYS" => {
                 let pattern = command.word(0)?;
                 let mut keys: Vec<Vec<u8>> = self.entries.keys().cloned().collect();
-                keys.retain(|key| matches(pattern, key) && self.unexpired(key).is_some());
+                keys.retain(|key| matches(pattern, key) && self.live_entry(key).is_some());
                 Frame::List(keys.into_iter().map(Frame::Text).collect())
             }
             "DBSIZE" => count(self.entries.keys()),
@@ -274,7 +274,7 @@ impl Redis {
     }
 
     /// Returns an entry unless it has expired. Entries expire lazily, here, so that no timer is needed.
-    fn unexpired(&mut self, key: &[u8]) -> Option<&mut Entry> {
+    fn live_entry(&mut self, key: &[u8]) -> Option<&mut Entry> {
         let expires = self.entries.get(key)?.expires;
         if expires.is_some_and(|time| time <= Instant::now()) {
             self.entries.remove(key);
@@ -284,7 +284,7 @@ impl Redis {
     }
 
     fn text(&mut self, key: &[u8]) -> Result<Option<&mut Vec<u8>>, CommandError> {
-        match self.unexpired(key).map(|entry| &mut entry.value) {
+        match self.live_entry(key).map(|entry| &mut entry.value) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(Value::List(_)) => Err(CommandError::WrongType),
@@ -292,7 +292,7 @@ impl Redis {
     }
 
     fn list(&mut self, key: &[u8]) -> Result<&mut VecDeque<Vec<u8>>, CommandError> {
-        self.unexpired(key);
+        self.live_entry(key);
         let entry = self.entries.entry(key.to_vec()).or_insert_with(|| Entry {
             value: Value::List(VecDeque::new()),
             expires: None,
@@ -305,7 +305,7 @@ impl Redis {
     }
 
     fn set(&mut self, key: &[u8], text: &[u8], options: &[Vec<u8>]) -> Result<Frame, CommandError> {
-        let exists = self.unexpired(key).is_some();
+        let exists = self.live_entry(key).is_some();
 
         let mut expires = None;
         let mut options = options.iter();
@@ -325,12 +325,12 @@ impl Redis {
         Ok(ok())
     }
 
-    fn add(&mut self, key: &[u8], by: i64) -> Result<Frame, CommandError> {
+    fn add(&mut self, key: &[u8], increment: i64) -> Result<Frame, CommandError> {
         let old = match self.text(key)? {
             None => 0,
             Some(text) => integer(text).ok_or(CommandError::NotAnInteger)?,
         };
-        let new = old.checked_add(by).ok_or(CommandError::NotAnInteger)?;
+        let new = old.checked_add(increment).ok_or(CommandError::NotAnInteger)?;
         let text = new.to_string().into_bytes();
 
         match self.text(key)? {
@@ -347,8 +347,8 @@ fn ok() -> Frame {
     Frame::Status("OK".to_string())
 }
 
-fn count(found: impl Iterator) -> Frame {
-    Frame::Integer(i64::try_from(found.count()).unwrap_or(i64::MAX))
+fn count(items: impl Iterator) -> Frame {
+    Frame::Integer(i64::try_from(items.count()).unwrap_or(i64::MAX))
 }
 
 fn text_or_null(text: Option<Vec<u8>>) -> Frame {
@@ -384,33 +384,33 @@ fn expiry_time(count: i64, unit: u64) -> Result<Instant, CommandError> {
 
 /// Matches a glob: `*` matches any text, `?` one character.
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let mut p = 0;
-    let mut t = 0;
+    let mut pattern_index = 0;
+    let mut text_index = 0;
     // For backtracking: the position of the last `*`, and the end of the text that it matches so far.
     let mut star = None;
 
-    while t < text.len() {
-        match pattern.get(p) {
+    while text_index < text.len() {
+        match pattern.get(pattern_index) {
             Some(b'*') => {
-                star = Some((p, t));
-                p += 1;
+                star = Some((pattern_index, text_index));
+                pattern_index += 1;
             }
-            Some(wanted) if *wanted == b'?' || *wanted == text[t] => {
-                p += 1;
-                t += 1;
+            Some(byte) if *byte == b'?' || *byte == text[text_index] => {
+                pattern_index += 1;
+                text_index += 1;
             }
             _ => match &mut star {
-                Some((at, end)) => {
+                Some((star_index, end)) => {
                     *end += 1;
-                    p = *at + 1;
-                    t = *end;
+                    pattern_index = *star_index + 1;
+                    text_index = *end;
                 }
                 None => return false,
             },
         }
     }
 
-    pattern[p..].iter().all(|b| *b == b'*')
+    pattern[pattern_index..].iter().all(|b| *b == b'*')
 }
 
 impl Frame {

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 use svcnet_sort::CompactSort as _;
 
-use super::answers::hostname;
+use super::handlers::hostname;
 use super::http::{Body, Handler, Request, Response, date};
 use super::nginx_config;
 
@@ -151,7 +151,7 @@ impl Site {
             return self.page(StatusCode::METHOD_NOT_ALLOWED);
         }
 
-        let Some(path) = relative(request.path()) else {
+        let Some(path) = relative_path(request.path()) else {
             return self.page(StatusCode::BAD_REQUEST);
         };
 
@@ -161,14 +161,14 @@ impl Site {
 
         for candidate in candidates {
             let expanded = candidate.replace("$uri", &path.to_string_lossy());
-            let found = rules.file_path(Path::new(expanded.trim_matches('/')), matched);
+            let file_path = rules.file_path(Path::new(expanded.trim_matches('/')), matched);
             let exists = if expanded.ends_with('/') {
-                found.is_dir()
+                file_path.is_dir()
             } else {
-                found.is_file()
+                file_path.is_file()
             };
             if exists {
-                return self.file(&found, request, rules);
+                return self.file(&file_path, request, rules);
             }
         }
 
@@ -217,18 +217,18 @@ impl Site {
             _ => return self.page(StatusCode::NOT_FOUND),
         };
 
-        let changed = meta
+        let mtime = meta
             .modified()
             .ok()
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
             .unwrap_or_default();
-        let tag = format!("\"{:x}-{:x}\"", changed.as_nanos(), meta.len());
-        let is_unmodified = request.header("If-None-Match") == tag;
-        let modified = i64::try_from(changed.as_secs())
+        let etag = format!("\"{:x}-{:x}\"", mtime.as_nanos(), meta.len());
+        let is_unmodified = request.header("If-None-Match") == etag;
+        let modified = i64::try_from(mtime.as_secs())
             .ok()
             .and_then(|second| Timestamp::from_second(second).ok());
 
-        let mut headers = vec![("ETag".into(), tag)];
+        let mut headers = vec![("ETag".into(), etag)];
         if let Some(time) = modified {
             headers.push(("Last-Modified".into(), date(time)));
         }
@@ -283,7 +283,7 @@ impl Handler for Site {
 }
 
 /// The path below the root directory, without `..`.
-fn relative(path: &str) -> Option<PathBuf> {
+fn relative_path(path: &str) -> Option<PathBuf> {
     let decoded = percent_decode_str(path)
         .decode_utf8()
         .ok()
@@ -371,7 +371,7 @@ mod tests {
     use super::super::http::Http;
     use super::*;
 
-    /// The answer to a request, with its file.
+    /// The response to a request, with its file.
     fn exchange(site: &mut Http<Site>, request: &str) -> String {
         let peer = Peer {
             client: "10.244.1.2:5000".parse().unwrap(),
@@ -380,7 +380,7 @@ mod tests {
         let Next::Reply(mut reply) = site.next(request.as_bytes(), &peer) else {
             panic!("{request}: incomplete");
         };
-        assert_eq!(reply.read, request.len());
+        assert_eq!(reply.consumed, request.len());
         let mut text = reply.data;
         if let Some(file) = &mut reply.file {
             file.read_to_end(&mut text).unwrap();
@@ -426,7 +426,7 @@ mod tests {
 
         fs::create_dir(dir.path().join("a b")).unwrap();
         fs::write(dir.path().join("a b/c.css"), "c").unwrap();
-        for (path, found) in [
+        for (path, expected) in [
             ("/a%20b?x=1", "301 Moved Permanently"),
             ("/a%20b?x=1", "Location: /a%20b/?x=1\r\n"),
             ("/a%20b/c.css", "Content-Type: text/css\r\n"),
@@ -436,7 +436,7 @@ mod tests {
             ("/no", "<h1>404 Not Found</h1>"),
         ] {
             let response = get(&mut site, path);
-            assert!(response.contains(found), "{path}: {response}");
+            assert!(response.contains(expected), "{path}: {response}");
         }
         assert!(
             exchange(&mut site, "POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nab")
@@ -458,14 +458,14 @@ mod tests {
         fs::write(&config, text.replace("ROOT", &dir.path().display().to_string())).unwrap();
         let mut site = Http(Site::nginx(&config).unwrap());
         assert_eq!(site.0.ports(), [80]);
-        for (path, found) in [
+        for (path, expected) in [
             ("/any/page", "\r\n\r\napp"),
             ("/who", "\r\n\r\nGET /who from 10.244.1.2"),
             ("/old/x", "Location: /new\r\n"),
             ("/api/x", "does not support `proxy_pass`"),
         ] {
             let response = get(&mut site, path);
-            assert!(response.contains(found), "{path}: {response}");
+            assert!(response.contains(expected), "{path}: {response}");
         }
     }
 }

@@ -20,8 +20,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::crypto::ring::default_provider;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use super::answers::{TextHandler, hostname};
 use super::event_loop::{Next, Peer, Protocol};
+use super::handlers::{TextHandler, hostname};
 use super::http::Http;
 
 /// The start of the client's preface (RFC 9113, section 3.4).
@@ -125,7 +125,7 @@ fn serve_tls(stream: TcpStream, mut hello: &[u8], peer: &Peer, shared: &Shared) 
     let mut chunk = [0; 8 << 10];
     while input.len() <= INPUT_MAX {
         if let Next::Reply(reply) = http.next(&input, peer) {
-            input.drain(..reply.read.min(input.len()));
+            input.drain(..reply.consumed.min(input.len()));
             stream.write_all(&reply.data)?;
             if reply.close {
                 break;

@@ -176,8 +176,8 @@ impl PodView {
     }
 
     pub(crate) fn hostname(&self) -> &str {
-        let given = self.spec.hostname_override.as_ref();
-        match given.unwrap_or(&self.spec.hostname).as_str() {
+        let hostname_override = self.spec.hostname_override.as_ref();
+        match hostname_override.unwrap_or(&self.spec.hostname).as_str() {
             // A host name has at most 63 characters.
             "" => self
                 .key
@@ -191,9 +191,12 @@ impl PodView {
 
     /// The termination grace period, in seconds.
     pub(crate) fn grace(&self) -> u64 {
-        let own = self.spec.termination_grace_period_seconds;
-        self.deletion
-            .unwrap_or_else(|| own.map_or(GRACE_DEFAULT, |own| u64::try_from(own).unwrap_or_default()))
+        let configured = self.spec.termination_grace_period_seconds;
+        self.deletion.unwrap_or_else(|| {
+            configured.map_or(GRACE_DEFAULT, |configured| {
+                u64::try_from(configured).unwrap_or_default()
+            })
+        })
     }
 }
 
@@ -236,20 +239,20 @@ impl PodSpec {
 
         for (_, container) in self.all() {
             for from in &container.env_from {
-                if let Some(of) = &from.config_map_ref {
-                    sources.insert(Source::ConfigMap(of.name.clone()));
+                if let Some(reference) = &from.config_map_ref {
+                    sources.insert(Source::ConfigMap(reference.name.clone()));
                 }
-                if let Some(of) = &from.secret_ref {
-                    sources.insert(Source::Secret(of.name.clone()));
+                if let Some(reference) = &from.secret_ref {
+                    sources.insert(Source::Secret(reference.name.clone()));
                 }
             }
 
             for from in container.env.iter().filter_map(|env| env.value_from.as_ref()) {
-                if let Some(of) = &from.config_map_key_ref {
-                    sources.insert(Source::ConfigMap(of.name.clone()));
+                if let Some(reference) = &from.config_map_key_ref {
+                    sources.insert(Source::ConfigMap(reference.name.clone()));
                 }
-                if let Some(of) = &from.secret_key_ref {
-                    sources.insert(Source::Secret(of.name.clone()));
+                if let Some(reference) = &from.secret_key_ref {
+                    sources.insert(Source::Secret(reference.name.clone()));
                 }
             }
         }
@@ -308,16 +311,19 @@ pub(super) mod tests {
             "initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}],
             "volumes": [{"name": "v", "projected": {"sources": [{"configMap": {"name": "conf"}}]}}, {"name": "s", "secret": {"secretName": "tls"}}],
         }));
+
         let kinds: Vec<ContainerKind> = view.spec.all().map(|(kind, _)| kind).collect();
         assert_eq!(
             kinds,
             [ContainerKind::Init, ContainerKind::Sidecar, ContainerKind::Main]
         );
+
         let container = &view.spec.containers[0];
         let probe = container.readiness_probe.as_ref().unwrap();
         assert_eq!((probe.period_seconds, probe.failure_threshold), (5, 3));
         let port = &probe.handler.http_get.as_ref().unwrap().port;
         assert_eq!(container.port(port), Some(80));
+
         let sources = [
             Source::ConfigMap("conf".to_string()),
             Source::Secret("keys".to_string()),

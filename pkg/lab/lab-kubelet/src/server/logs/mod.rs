@@ -30,9 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub type LogStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 /// Streams the requested lines of a log file and its rotated predecessor. With `follow`, continues until
-/// `ended` completes and everything is read. A missing file counts as empty.
-pub fn read(log: PathBuf, options: LogOptions, ended: BoxFuture<'static, ()>) -> LogStream {
-    let chunks = once(async move { Reader::open(log, &options, ended).await })
+/// `finished` completes and everything is read. A missing file counts as empty.
+pub fn read(log: PathBuf, options: LogOptions, finished: BoxFuture<'static, ()>) -> LogStream {
+    let chunks = once(async move { Reader::open(log, &options, finished).await })
         .map_ok(Reader::into_chunks)
         .try_flatten();
     Box::pin(chunks)
@@ -72,19 +72,19 @@ struct Reader {
     entries: Entries,
     selection: Selection,
     /// Completes when no more output will be written.
-    ended: Option<BoxFuture<'static, ()>>,
+    finished: Option<BoxFuture<'static, ()>>,
 }
 
 impl Reader {
-    async fn open(log: PathBuf, options: &LogOptions, ended: BoxFuture<'static, ()>) -> io::Result<Self> {
+    async fn open(log: PathBuf, options: &LogOptions, finished: BoxFuture<'static, ()>) -> io::Result<Self> {
         // Open the current file first, so that a concurrent rotation cannot hide a file. At worst, the same
         // file is opened twice.
-        let newer = open(&log).await?;
+        let current = open(&log).await?;
         let mut files = VecDeque::from_iter(open(&rotated(&log)).await?);
-        if let Some(newer) = newer
-            && !is_same_file(files.back(), &newer).await?
+        if let Some(current) = current
+            && !is_same_file(files.back(), &current).await?
         {
-            files.push_back(newer);
+            files.push_back(current);
         }
 
         let mut lines = 0;
@@ -100,7 +100,7 @@ impl Reader {
             files,
             entries: Entries::default(),
             selection: Selection::new(options, lines),
-            ended: if options.follow { Some(ended) } else { None },
+            finished: if options.follow { Some(finished) } else { None },
         })
     }
 
@@ -138,19 +138,19 @@ impl Reader {
     /// Waits for more output, or for the container to exit. After the exit, some output may still be unread.
     async fn has_more(&mut self) -> io::Result<bool> {
         // The rotated file is read to its end before its successor.
-        if let Some(newer) = open(&self.log).await?
-            && !is_same_file(self.files.back(), &newer).await?
+        if let Some(current) = open(&self.log).await?
+            && !is_same_file(self.files.back(), &current).await?
         {
-            self.files.push_back(newer);
+            self.files.push_back(current);
             return Ok(true);
         }
 
-        let Some(ended) = &mut self.ended else {
+        let Some(finished) = &mut self.finished else {
             return Ok(false);
         };
 
         tokio::select! {
-            () = ended => self.ended = None,
+            () = finished => self.finished = None,
             () = sleep(POLL_INTERVAL) => {}
         }
 
@@ -166,9 +166,11 @@ async fn open(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-async fn is_same_file(known: Option<&File>, other: &File) -> io::Result<bool> {
-    let Some(known) = known else { return Ok(false) };
-    Ok(known.metadata().await?.ino() == other.metadata().await?.ino())
+async fn is_same_file(previous: Option<&File>, other: &File) -> io::Result<bool> {
+    let Some(previous) = previous else {
+        return Ok(false);
+    };
+    Ok(previous.metadata().await?.ino() == other.metadata().await?.ino())
 }
 
 async fn read_some(file: &mut File) -> io::Result<Vec<u8>> {
@@ -201,13 +203,13 @@ struct Entries {
 }
 
 impl Entries {
-    fn add(&mut self, bytes: &[u8], mut take: impl FnMut(&Entry<'_>)) {
+    fn add(&mut self, bytes: &[u8], mut on_entry: impl FnMut(&Entry<'_>)) {
         let mut parts = bytes.split(|byte| *byte == b'\n');
         let last = parts.next_back().unwrap_or_default();
         for part in parts {
             self.rest.extend(part);
             if let Some(entry) = Entry::parse(&self.rest) {
-                take(&entry);
+                on_entry(&entry);
             }
             self.rest.clear();
         }
@@ -273,8 +275,8 @@ mod tests {
             follow: true,
             ..LogOptions::default()
         };
-        let (end, ended) = oneshot::channel::<()>();
-        let mut stream = read(log.clone(), follow.clone(), ended.map(|_| ()).boxed());
+        let (end, finished) = oneshot::channel::<()>();
+        let mut stream = read(log.clone(), follow.clone(), finished.map(|_| ()).boxed());
         assert_eq!(next(&mut stream).now_or_never(), None);
 
         append(&log, &["a"]);

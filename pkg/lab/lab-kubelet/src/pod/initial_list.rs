@@ -1,4 +1,4 @@
-//! Checks the first list of this node's pods against the API server.
+//! Checks the initial list of this node's pods against the API server.
 //!
 //! That list comes from the informer's journal if there is one, and may be stale in both directions: it may
 //! contain pods that were deleted while the node was off, and lack pods that are running.
