@@ -63,7 +63,6 @@ pub fn start(lab: &LabName) -> anyhow::Result<PathBuf> {
     let mut child = launch.start()?;
 
     let deadline = Instant::now() + START_TIMEOUT;
-
     while UnixStream::connect(&socket).is_err() {
         if child.try_wait()?.is_some() || Instant::now() > deadline {
             bail!(

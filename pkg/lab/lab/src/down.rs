@@ -91,20 +91,20 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
         .filter_map(|name| NetNs::open(name).ok()?.id().ok())
         .collect();
 
-    let mut found = recorded_processes(dir);
+    let mut remaining = recorded_processes(dir);
     let mut count = 0;
     for _ in 0..SWEEPS_MAX {
-        found.extend(process::inside(&ids));
-        found.compact_sort();
-        found.dedup();
-        found.retain(|process| process.is_alive());
-        if found.is_empty() {
+        remaining.extend(process::inside(&ids));
+        remaining.compact_sort();
+        remaining.dedup();
+        remaining.retain(|process| process.is_alive());
+        if remaining.is_empty() {
             break;
         }
 
-        count += found.len();
-        process::stop(&found, Signal::SIGKILL, std::time::Duration::ZERO)?;
-        found.clear();
+        count += remaining.len();
+        process::stop(&remaining, Signal::SIGKILL, std::time::Duration::ZERO)?;
+        remaining.clear();
     }
 
     Ok(count)

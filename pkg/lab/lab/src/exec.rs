@@ -44,11 +44,11 @@ impl Sandbox {
         let program = command.get_program().to_os_string();
         // A child inherits the namespaces of the thread that starts it. This thread exits afterwards.
         let spawned = thread::scope(|scope| {
-            let body = scope.spawn(|| {
+            let spawner = scope.spawn(|| {
                 self.enter_this_thread()?;
                 command.spawn().with_context(|| format!("run {program:?}"))
             });
-            body.join()
+            spawner.join()
         });
         spawned.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -93,12 +93,12 @@ fn cluster_pod(dir: &LabDir, pod: &ClusterPod) -> anyhow::Result<Sandbox> {
 
     // Skip the container's supervisor, which is in the host's mount namespace.
     let host = mount_namespace("self");
-    let contained = pod
+    let container_pid = pod
         .processes()
         .into_iter()
         .map(|process| process.pid.to_string())
         .find(|pid| mount_namespace(pid) != host);
-    if let Some(pid) = contained
+    if let Some(pid) = container_pid
         && let Ok(text) = std::fs::read(format!("/proc/{pid}/root{RESOLV_CONF}"))
     {
         // Copy the file, because files of other mount namespaces cannot be bind-mounted.
@@ -117,11 +117,11 @@ fn mount_namespace(pid: &str) -> Option<PathBuf> {
 /// The error for a member without a network namespace.
 fn missing_member_error(dir: &LabDir, member: &Member) -> anyhow::Error {
     let lab = dir.name();
-    let known = match member {
+    let exists = match member {
         Member::Node(node) => dir.expect_node(*node),
         _ => dir.record().map(drop),
     };
-    if let Err(error) = known {
+    if let Err(error) = exists {
         return error.into();
     }
 

@@ -42,7 +42,7 @@ pub struct MemberView {
     pub pid: Option<i32>,
     /// All processes in the member's network namespace.
     pub pids: Vec<i32>,
-    /// Site of a node that is behind a router.
+    /// Site of a node that is behind NAT.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<SiteName>,
     /// Node of a pod.
@@ -109,28 +109,37 @@ pub fn list() -> Vec<LabView> {
 pub fn view(name: &LabName) -> LabView {
     let dir = LabDir::of(name);
     let record = dir.record().ok();
-    let cut = segment::cut_cables(name);
+    let cut_members = segment::cut_cables(name);
 
     let mut members = Vec::new();
     if let Some(record) = &record {
         let nodes = NodeId::first(record.nodes).unwrap_or_default();
-        members.extend(nodes.into_iter().map(|id| node(&dir, record, id, &cut)));
+        members.extend(
+            nodes
+                .into_iter()
+                .map(|id| node_view(&dir, record, id, &cut_members)),
+        );
     }
-    members.push(host(&dir, Member::Client, Kind::Client, &cut));
+    members.push(host_view(&dir, Member::Client, Kind::Client, &cut_members));
     let sites = record.iter().flat_map(|record| record.sites.iter());
     members.extend(sites.map(|site| MemberView {
         address: router::address(name, &site.name).ok().map(|ip| ip.to_string()),
-        ..host(&dir, Member::Router(site.name.clone()), Kind::Router, &cut)
+        ..host_view(
+            &dir,
+            Member::Router(site.name.clone()),
+            Kind::Router,
+            &cut_members,
+        )
     }));
     members.extend(dir.pods().into_iter().filter_map(|name| {
         let record = dir.pod(&name).record().ok()??;
-        pod(&dir, Member::Pod(name), &record)
+        pod_view(&dir, Member::Pod(name), &record)
     }));
-    members.extend(cluster_pods::list(name).iter().map(cluster_pod));
+    members.extend(cluster_pods::list(name).iter().map(cluster_pod_view));
 
     LabView {
         name: name.clone(),
-        starting: dir.maker().map(|maker| maker.pid),
+        starting: dir.maker().map(|creator| creator.pid),
         complete: dir.is_complete(),
         server: server_url(),
         kubeconfig: dir.kubeconfig().display().to_string(),
@@ -138,9 +147,9 @@ pub fn view(name: &LabName) -> LabView {
     }
 }
 
-fn member(dir: &LabDir, member: Member, kind: Kind) -> MemberView {
+fn base_view(dir: &LabDir, member: Member, kind: Kind) -> MemberView {
     let netns = dir.name().netns(&member);
-    let inside = process::in_netns(&netns);
+    let processes = process::in_netns(&netns);
 
     MemberView {
         kind,
@@ -148,7 +157,7 @@ fn member(dir: &LabDir, member: Member, kind: Kind) -> MemberView {
         netns,
         state: State::Stopped,
         pid: None,
-        pids: inside.into_iter().map(|process| process.pid).collect(),
+        pids: processes.into_iter().map(|process| process.pid).collect(),
         site: None,
         node: None,
         namespace: None,
@@ -160,21 +169,21 @@ fn member(dir: &LabDir, member: Member, kind: Kind) -> MemberView {
 }
 
 /// A member without a process of its own.
-fn host(dir: &LabDir, name: Member, kind: Kind, cut: &[String]) -> MemberView {
-    let is_cut = cut.contains(&name.to_string());
+fn host_view(dir: &LabDir, name: Member, kind: Kind, cut_members: &[String]) -> MemberView {
+    let is_cut = cut_members.contains(&name.to_string());
     MemberView {
         state: if is_cut { State::Cut } else { State::Running },
-        ..member(dir, name, kind)
+        ..base_view(dir, name, kind)
     }
 }
 
-fn node(dir: &LabDir, lab: &LabRecord, id: NodeId, cut: &[String]) -> MemberView {
+fn node_view(dir: &LabDir, lab: &LabRecord, id: NodeId, cut_members: &[String]) -> MemberView {
     let kind = if id == NodeId::SERVER {
         Kind::Server
     } else {
         Kind::Agent
     };
-    let alive = dir
+    let running_process = dir
         .node(id)
         .record()
         .ok()
@@ -183,26 +192,26 @@ fn node(dir: &LabDir, lab: &LabRecord, id: NodeId, cut: &[String]) -> MemberView
         .filter(|process| process.is_alive());
 
     MemberView {
-        pid: alive.map(|process| process.pid),
-        state: match alive {
+        pid: running_process.map(|process| process.pid),
+        state: match running_process {
             None => State::Stopped,
-            Some(_) if cut.contains(&id.to_string()) => State::Cut,
+            Some(_) if cut_members.contains(&id.to_string()) => State::Cut,
             Some(_) => State::Running,
         },
         address: lab.addresses(id).first().map(|net| net.addr().to_string()),
         site: lab.site_of(id).map(|site| site.name.clone()),
         data_dir: Some(dir.node(id).data()),
         run_dir: Some(dir.node(id).run()),
-        ..member(dir, Member::Node(id), kind)
+        ..base_view(dir, Member::Node(id), kind)
     }
 }
 
 /// Returns `None` if the pod exited and left nothing behind, for example because its Pod object was deleted.
-fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
-    let alive = record.process.filter(|process: &ProcessId| process.is_alive());
+fn pod_view(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
+    let running_process = record.process.filter(|process: &ProcessId| process.is_alive());
     let netns = dir.name().netns(&name);
     let has_netns = netns::path_of(&netns).is_ok_and(|path| path.exists());
-    if alive.is_none() && !has_netns && !record.resume {
+    if running_process.is_none() && !has_netns && !record.resume {
         return None;
     }
 
@@ -211,12 +220,12 @@ fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
         .flatten();
 
     Some(MemberView {
-        pid: alive.map(|process| process.pid),
+        pid: running_process.map(|process| process.pid),
         address: current
             .as_ref()
             .and_then(|current| current.address)
             .map(|address| address.to_string()),
-        state: match (alive, current.map(|current| current.stage)) {
+        state: match (running_process, current.map(|current| current.stage)) {
             (None, _) => State::Stopped,
             (Some(_), Some(Stage::Ready)) => State::Ready,
             (Some(_), Some(Stage::NotReady | Stage::Waiting)) => State::NotReady,
@@ -224,12 +233,12 @@ fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
         },
         node: Some(record.node),
         namespace: Some(record.namespace.clone()),
-        ..member(dir, name, Kind::Pod)
+        ..base_view(dir, name, Kind::Pod)
     })
 }
 
 /// The view of a pod that an agent runs. It lacks readiness, which only the API server knows.
-fn cluster_pod(pod: &ClusterPod) -> MemberView {
+fn cluster_pod_view(pod: &ClusterPod) -> MemberView {
     let pids: Vec<i32> = pod.processes().into_iter().map(|process| process.pid).collect();
     MemberView {
         name: pod.of.pod.clone(),

@@ -253,9 +253,9 @@ impl FromStr for SiteName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_free = matches!(text.parse(), Ok(Member::Pod(_)))
+        let is_unreserved = matches!(text.parse(), Ok(Member::Pod(_)))
             && !["lo", MEMBER_LINK, "all", "default"].contains(&text);
-        if is_free && text.len() <= SITE_NAME_LENGTH_MAX {
+        if is_unreserved && text.len() <= SITE_NAME_LENGTH_MAX {
             return Ok(Self(text.to_string()));
         }
 
@@ -319,10 +319,10 @@ impl FromStr for Member {
         }
 
         // n0 or n999 is more likely a mistyped node than a pod.
-        let like_a_node = text
+        let resembles_node = text
             .strip_prefix('n')
             .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_digit()));
-        if like_a_node {
+        if resembles_node {
             return Err(NameError::Node(text.to_string()));
         }
 
@@ -387,6 +387,7 @@ mod tests {
             Member::Client.segment_address(),
             Some(Ipv4Addr::new(172, 30, 0, 100))
         );
+
         let lab: LabName = "lab".parse().unwrap();
         assert_eq!(lab.netns(&"n2".parse().unwrap()), "lab-n2");
         assert_eq!(lab.netns(&"web1".parse().unwrap()), "lab-web1");
@@ -400,6 +401,7 @@ mod tests {
             .map(ToString::to_string)
             .collect();
         assert_eq!(client, ["172.30.0.100/24", "fd00:172:30::100/64"]);
+
         let n80: NodeId = "n80".parse().unwrap();
         assert_eq!(Stack::Dual.node_ips(n80), "172.30.0.90,fd00:172:30::90");
         assert_eq!(Stack::Single.node_ips(NodeId::SERVER), "172.30.0.11");
@@ -414,12 +416,14 @@ mod tests {
         for bad in ["", "n0", "n01", "n81", "n999", "Web", "a_b", &"a".repeat(64)] {
             assert!(bad.parse::<Member>().is_err(), "{bad:?}");
         }
+
         assert_eq!(
             "client".parse::<PodName>(),
             Err(NameError::Taken("client".to_string()))
         );
         assert_eq!("n3".parse::<PodName>(), Err(NameError::Taken("n3".to_string())));
         assert_eq!("nginx".parse::<PodName>().unwrap().as_str(), "nginx");
+
         for count in [0, 81, 300] {
             assert!(NodeId::first(count).is_err(), "{count}");
         }

@@ -115,8 +115,8 @@ impl Cable {
 }
 
 impl NodePlan {
-    /// Plans a node. The arguments in `more` follow those that the lab was created with.
-    pub fn of(record: &LabRecord, node: NodeId, more: Option<&[String]>) -> Self {
+    /// Plans a node. The arguments in `extra_args` follow those that the lab was created with.
+    pub fn of(record: &LabRecord, node: NodeId, extra_args: Option<&[String]>) -> Self {
         let dir = LabDir::of(&record.name);
         let config_path = dir.node(node).etc().join("config.yaml");
         let (role, common) = if node == NodeId::SERVER {
@@ -131,7 +131,7 @@ impl NodePlan {
             config_path.display().to_string(),
         ];
         args.extend(common.iter().cloned());
-        args.extend_from_slice(more.unwrap_or_default());
+        args.extend_from_slice(extra_args.unwrap_or_default());
 
         Self {
             node,
@@ -149,12 +149,12 @@ fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
     let mut settings = vec![
         ("node-name", node.to_string()),
         ("node-ip", format!("\"{}\"", record.node_ips(node))),
-        ("data-dir", quoted(&node_dir.data())),
-        ("run-dir", quoted(&node_dir.run())),
+        ("data-dir", quote_path(&node_dir.data())),
+        ("run-dir", quote_path(&node_dir.run())),
         // For a container runtime inside the node.
-        ("cni-conf-dir", quoted(&node_dir.etc().join("cni/net.d"))),
-        ("cni-bin-dir", quoted(&node_dir.etc().join("cni/bin"))),
-        ("cri-socket", quoted(&node_dir.run().join("containerd.sock"))),
+        ("cni-conf-dir", quote_path(&node_dir.etc().join("cni/net.d"))),
+        ("cni-bin-dir", quote_path(&node_dir.etc().join("cni/bin"))),
+        ("cri-socket", quote_path(&node_dir.run().join("containerd.sock"))),
         ("lab-pods", dir.name().to_string()),
     ];
     if !record.sites.is_empty() {
@@ -163,7 +163,7 @@ fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
     }
 
     if node == NodeId::SERVER {
-        settings.push(("kubeconfig-out", quoted(&dir.kubeconfig())));
+        settings.push(("kubeconfig-out", quote_path(&dir.kubeconfig())));
         if record.stack == Stack::Dual {
             settings.push((
                 "cluster-cidr",
@@ -176,7 +176,7 @@ fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
         }
     } else {
         settings.push(("server", format!("\"{}\"", server_url())));
-        settings.push(("token-file", quoted(&node_dir.token())));
+        settings.push(("token-file", quote_path(&node_dir.token())));
     }
 
     let mut text = format!(
@@ -190,7 +190,7 @@ fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
     text
 }
 
-fn quoted(path: &Path) -> String {
+fn quote_path(path: &Path) -> String {
     format!("\"{}\"", path.display())
 }
 
@@ -200,14 +200,14 @@ pub fn server_url() -> String {
 }
 
 /// The network namespaces of a lab with these additional members.
-pub fn namespaces(lab: &LabName, nodes: u32, more: impl IntoIterator<Item = Member>) -> Vec<String> {
+pub fn namespaces(lab: &LabName, nodes: u32, extra_members: impl IntoIterator<Item = Member>) -> Vec<String> {
     let nodes = NodeId::first(nodes)
         .unwrap_or_default()
         .into_iter()
         .map(Member::Node);
     nodes
         .chain([Member::Client, Member::Lan])
-        .chain(more)
+        .chain(extra_members)
         .map(|member| lab.netns(&member))
         .collect()
 }
@@ -307,6 +307,7 @@ n2: svcnet agent --config /run/svcnet/labs/lab/nodes/n2/etc/config.yaml --disabl
                 .contains("netns lab-n2: eth0 172.30.0.12/24 fd00:172:30::12/64, cable to lab-lan:n2\n"),
             "{plan}"
         );
+
         let server = &plan.nodes[0].config;
         for line in [
             "node-ip: \"172.30.0.11,fd00:172:30::11\"\n",
@@ -315,6 +316,7 @@ n2: svcnet agent --config /run/svcnet/labs/lab/nodes/n2/etc/config.yaml --disabl
         ] {
             assert!(server.contains(line), "{line} in {server}");
         }
+
         // Agents learn the cluster's networks when they join.
         assert!(!plan.nodes[1].config.contains("cluster-cidr"));
     }
@@ -345,14 +347,15 @@ netns lab-shop: bridge lan 192.168.1.1/24, masquerading with random ports
                 .iter()
                 .all(|node| node.config.contains("overlay: wireguard\n"))
         );
+
         record.nodes = 2;
         assert_eq!(LabPlan::of(&record), Err(NameError::NoServer));
     }
 
     #[test]
     fn arguments_of_a_restart_come_last() {
-        let more = ["--service-node-port-range=30000-32000".to_string()];
-        let plan = NodePlan::of(&record(1), NodeId::SERVER, Some(&more));
-        assert_eq!(plan.args.last(), Some(&more[0]));
+        let extra_args = ["--service-node-port-range=30000-32000".to_string()];
+        let plan = NodePlan::of(&record(1), NodeId::SERVER, Some(&extra_args));
+        assert_eq!(plan.args.last(), Some(&extra_args[0]));
     }
 }

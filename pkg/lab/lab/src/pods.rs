@@ -65,7 +65,7 @@ pub fn run(lab: &LabName, options: &PodOptions) -> anyhow::Result<Option<IpAddr>
         resume: false,
     };
     start(&dir, &options.name, record)?;
-    wait(&dir, &options.name, options.wait)
+    wait_for_pod(&dir, &options.name, options.wait)
 }
 
 fn node_netns(dir: &LabDir, node: NodeId) -> anyhow::Result<NetNs> {
@@ -107,9 +107,9 @@ fn supervisor_args(dir: &LabDir, lab_record: &LabRecord, options: &PodOptions) -
 
 fn start(dir: &LabDir, name: &PodName, mut record: PodRecord) -> anyhow::Result<()> {
     let lab_record = dir.record()?;
-    let node = dir.node(record.node).record()?.and_then(|node| node.process);
+    let agent = dir.node(record.node).record()?.and_then(|node| node.process);
     let netns = node_netns(dir, record.node)?;
-    if !node.is_some_and(ProcessId::is_alive) {
+    if !agent.is_some_and(ProcessId::is_alive) {
         let node = record.node;
         let option = dir.name().option();
         bail!("{node} is stopped: `svcnet lab node start{option} {node}` starts it");
@@ -131,7 +131,7 @@ fn start(dir: &LabDir, name: &PodName, mut record: PodRecord) -> anyhow::Result<
 }
 
 /// Waits until a pod is ready, or only until it has an address.
-fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Option<IpAddr>> {
+fn wait_for_pod(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Option<IpAddr>> {
     let pod = dir.pod(name);
     let Some(record) = pod.record()? else {
         return Ok(None);
@@ -148,7 +148,9 @@ fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Optio
             match current.stage {
                 Stage::Ready => return Ok(current.address),
                 _ if !until_ready && current.address.is_some() => return Ok(current.address),
-                Stage::Waiting => return Err(not_ready(dir, name, "exited and restarts with back-off")),
+                Stage::Waiting => {
+                    return Err(not_ready_error(dir, name, "exited and restarts with back-off"));
+                }
                 Stage::Starting | Stage::NotReady => {}
             }
         }
@@ -159,7 +161,7 @@ fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Optio
             bail!("pod {name} did not start:\n{log}");
         }
         if Instant::now() > deadline {
-            return Err(not_ready(
+            return Err(not_ready_error(
                 dir,
                 name,
                 "is not listening on all its ports after one minute",
@@ -170,7 +172,7 @@ fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Optio
 }
 
 /// The error for a pod that is running, but does not become ready.
-fn not_ready(dir: &LabDir, name: &PodName, reason: &str) -> anyhow::Error {
+fn not_ready_error(dir: &LabDir, name: &PodName, reason: &str) -> anyhow::Error {
     let option = dir.name().option();
     let log = last_lines(&dir.pod(name).log(), LOG_LINES);
     anyhow!(
@@ -264,7 +266,7 @@ pub fn resume(dir: &LabDir, node: NodeId, until_ready: bool) -> anyhow::Result<(
 
     if until_ready {
         for (name, _) in &pods {
-            wait(dir, name, true)?;
+            wait_for_pod(dir, name, true)?;
         }
     }
 

@@ -210,14 +210,16 @@ mod tests {
     fn a_reused_pid_is_another_process() {
         let this = ProcessId::this().unwrap();
         assert!(this.is_alive());
-        let before = ProcessId {
+
+        let predecessor = ProcessId {
             started: this.started - 1,
             ..this
         };
-        assert!(!before.is_alive());
+        assert!(!predecessor.is_alive());
+
         // If these signals were sent, they would kill this test.
-        before.signal(Signal::SIGKILL);
-        stop(&[before], Signal::SIGTERM, Duration::ZERO).unwrap();
+        predecessor.signal(Signal::SIGKILL);
+        stop(&[predecessor], Signal::SIGTERM, Duration::ZERO).unwrap();
     }
 
     #[test]
@@ -227,10 +229,12 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         // It prints once the trap is set.
         let mut up = [0; 2];
         std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut up).unwrap();
         let id = ProcessId::of(i32::try_from(child.id()).unwrap()).unwrap();
+
         stop(&[id], Signal::SIGTERM, Duration::from_millis(50)).unwrap();
         assert!(!id.is_alive());
         child.wait().unwrap();

@@ -109,7 +109,8 @@ impl Relay {
     fn read_kubeconfig(&self, port: u16) -> anyhow::Result<RelayedKubeconfig> {
         let path = self.lab.kubeconfig();
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        relayed(&text, self.lab.name(), port).with_context(|| format!("{} names no server", path.display()))
+        rewrite_kubeconfig(&text, self.lab.name(), port)
+            .with_context(|| format!("{} names no server", path.display()))
     }
 
     /// Listens for connections to the API. Reuses the port of the previous relay if it is free, because
@@ -198,7 +199,7 @@ struct RelayedKubeconfig {
 
 /// Points a kubeconfig that svcnet wrote to a port on loopback. Cluster, user and context get the lab's name,
 /// so that they can be merged with those of other clusters.
-fn relayed(kubeconfig: &str, lab: &LabName, port: u16) -> Option<RelayedKubeconfig> {
+fn rewrite_kubeconfig(kubeconfig: &str, lab: &LabName, port: u16) -> Option<RelayedKubeconfig> {
     let (_, rest) = kubeconfig.split_once("server: https://")?;
     let server = rest.lines().next()?;
     let text = kubeconfig

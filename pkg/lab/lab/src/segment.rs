@@ -44,29 +44,30 @@ fn build_bridge(
     name: &str,
     addresses: &[IpNet],
 ) -> anyhow::Result<()> {
-    let mut rtnl = open(name, &namespaces[name])?;
+    let mut rtnl = open_rtnl(name, &namespaces[name])?;
     rtnl.add_bridge(BRIDGE, None, None)
         .with_context(netns_context(name))?;
-    let bridge = find(&mut rtnl, name, BRIDGE)?;
+    let bridge = link_index(&mut rtnl, name, BRIDGE)?;
     add_addresses(&mut rtnl, bridge, addresses).with_context(netns_context(name))?;
 
     for cable in plan.cables.iter().filter(|cable| cable.bridge == name) {
         let netns = &namespaces[cable.netns.as_str()];
         let port = cable.member.to_string();
-        let near = VethEnd {
+        let bridge_end = VethEnd {
             name: &port,
             mac: None,
             master: Some(bridge),
             netns: None,
         };
-        let far = VethEnd {
+        let member_end = VethEnd {
             name: MEMBER_LINK,
             mac: None,
             master: None,
             netns: Some(netns),
         };
 
-        rtnl.add_veth(near, far, None).with_context(netns_context(name))?;
+        rtnl.add_veth(bridge_end, member_end, None)
+            .with_context(netns_context(name))?;
         connect(cable, netns).with_context(netns_context(&cable.netns))?;
     }
 
@@ -99,7 +100,7 @@ fn create_namespaces(plan: &LabPlan) -> Result<BTreeMap<&str, NetNs>, netns::Err
 fn connect(cable: &Cable, netns: &NetNs) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open_in(netns)?;
     rtnl.set_loopback_up()?;
-    let link = find(&mut rtnl, &cable.netns, MEMBER_LINK)?;
+    let link = link_index(&mut rtnl, &cable.netns, MEMBER_LINK)?;
     rtnl.change_link(link, &Change::up())?;
     add_addresses(&mut rtnl, link, &cable.addresses)?;
 
@@ -125,8 +126,8 @@ fn add_addresses(rtnl: &mut Rtnl, link: u32, addresses: &[IpNet]) -> anyhow::Res
 /// Cuts or reconnects a cable at the bridge's end, so that the member loses its carrier.
 pub fn set_cable(lab: &LabName, member: &Member, up: bool) -> anyhow::Result<()> {
     let netns = Cable::of(&LabDir::of(lab).record()?, member.clone()).bridge;
-    let mut rtnl = open(&netns, &NetNs::open(&netns)?)?;
-    let port = find(&mut rtnl, &netns, &member.to_string())?;
+    let mut rtnl = open_rtnl(&netns, &NetNs::open(&netns)?)?;
+    let port = link_index(&mut rtnl, &netns, &member.to_string())?;
     let change = if up { Change::up() } else { Change::down() };
     rtnl.change_link(port, &change)
         .with_context(netns_context(&netns))
@@ -154,11 +155,11 @@ fn netns_context(netns: &str) -> impl FnOnce() -> String {
     move || format!("in network namespace {netns}")
 }
 
-fn open(name: &str, netns: &NetNs) -> anyhow::Result<Rtnl> {
+fn open_rtnl(name: &str, netns: &NetNs) -> anyhow::Result<Rtnl> {
     Rtnl::open_in(netns).with_context(netns_context(name))
 }
 
-fn find(rtnl: &mut Rtnl, netns: &str, link: &str) -> anyhow::Result<u32> {
+fn link_index(rtnl: &mut Rtnl, netns: &str, link: &str) -> anyhow::Result<u32> {
     let found = rtnl
         .link(link)
         .with_context(netns_context(netns))?

@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn bad_sites_are_refused_with_the_remedy() {
-        for (texts, wanted) in [
+        for (texts, expected) in [
             (&["home"][..], "as in home=2"),
             (&["home=0"], "1 to 79 nodes"),
             (&["home=300"], "1 to 79 nodes"),
@@ -183,7 +183,7 @@ mod tests {
             (&["home=1", "home=2"], "duplicate site name home"),
         ] {
             let error = sites(texts).unwrap_err();
-            assert!(error.contains(wanted), "{texts:?}: {error}");
+            assert!(error.contains(expected), "{texts:?}: {error}");
         }
     }
 

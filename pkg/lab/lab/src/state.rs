@@ -136,11 +136,11 @@ impl LabDir {
 
     /// Reserves the name for this process; fails with [`StateError::Exists`] if it is taken.
     pub fn claim(&self) -> Result<(), StateError> {
-        let draft = self.temporary("new");
-        fs::create_dir_all(&draft).map_err(failed("create", &draft))?;
-        let claimed = write(&draft.join("maker.json"), &ProcessId::this())
+        let temporary = self.temporary("new");
+        fs::create_dir_all(&temporary).map_err(failed("create", &temporary))?;
+        let claimed = write(&temporary.join("maker.json"), &ProcessId::this())
             // The rename only replaces an empty directory.
-            .and_then(|()| match fs::rename(&draft, &self.path) {
+            .and_then(|()| match fs::rename(&temporary, &self.path) {
                 Err(e)
                     if matches!(
                         e.kind(),
@@ -153,7 +153,7 @@ impl LabDir {
             });
 
         if claimed.is_err() {
-            _ = fs::remove_dir_all(&draft);
+            _ = fs::remove_dir_all(&temporary);
         }
 
         claimed
@@ -294,8 +294,8 @@ impl LabDir {
 
     /// Removes all files of the lab, and parent directories that become empty.
     pub fn remove(&self) -> Result<(), StateError> {
-        let draft = self.temporary("old");
-        match fs::rename(&self.path, &draft).and_then(|()| fs::remove_dir_all(&draft)) {
+        let temporary = self.temporary("old");
+        match fs::rename(&self.path, &temporary).and_then(|()| fs::remove_dir_all(&temporary)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &self.path)(e)),
             _ => {}
         }

@@ -105,7 +105,7 @@ pub fn up(options: UpOptions, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::R
         wait_for_creator(&dir, progress)?;
         // The other `lab up` may have failed and removed the lab.
         if dir.exists() {
-            return existing(&dir, &options);
+            return check_existing(&dir, &options);
         }
     }
 
@@ -163,8 +163,8 @@ fn check_interrupt() -> anyhow::Result<()> {
     }
 }
 
-fn existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
-    ensure!(dir.is_complete(), incomplete(dir.name()));
+fn check_existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
+    ensure!(dir.is_complete(), incomplete_message(dir.name()));
 
     let record = dir.record()?;
     if !options.sites.is_empty() && options.sites != record.sites {
@@ -209,12 +209,12 @@ fn existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
     // If /run is on a disk, the files survive a reboot, but nothing else does.
     ensure!(
         NetNs::open(&record.name.netns(&Member::Lan)).is_ok(),
-        incomplete(dir.name())
+        incomplete_message(dir.name())
     );
     Ok(Outcome::WasUp)
 }
 
-fn incomplete(lab: &LabName) -> String {
+fn incomplete_message(lab: &LabName) -> String {
     let option = lab.option();
     format!(
         "lab {lab} is incomplete, because its `lab up` was killed or ran with --keep: `svcnet lab down{option}` removes it, \
@@ -276,7 +276,7 @@ pub fn start_node(dir: &LabDir, record: &LabRecord, plan: &NodePlan) -> anyhow::
 }
 
 /// Polls until the check succeeds. Its error says why the node is not ready yet.
-fn wait<T>(
+fn poll_node<T>(
     dir: &LabDir,
     node: NodeId,
     deadline: Instant,
@@ -311,7 +311,7 @@ fn wait<T>(
 /// Creates a join token for each agent, valid for its node only.
 fn create_tokens(dir: &LabDir, nodes: &[NodePlan], deadline: Instant) -> anyhow::Result<()> {
     // The server writes its own token once it listens.
-    wait(dir, NodeId::SERVER, deadline, || {
+    poll_node(dir, NodeId::SERVER, deadline, || {
         let written = fs::metadata(dir.token()).is_ok_and(|meta| meta.len() > 0);
         ensure!(written, "it has not written its token yet");
         Ok(())
@@ -321,7 +321,7 @@ fn create_tokens(dir: &LabDir, nodes: &[NodePlan], deadline: Instant) -> anyhow:
     for node in nodes {
         dir.node(node.node).create()?;
         let token = netns.run(|| {
-            wait(dir, NodeId::SERVER, deadline, || {
+            poll_node(dir, NodeId::SERVER, deadline, || {
                 create_token(dir, node.node).map_err(|error| anyhow!("it cannot create a token: {error}"))
             })
         })??;
@@ -404,7 +404,7 @@ pub fn wait_for_nodes(
 fn wait_for_node(dir: &LabDir, node: NodeId, deadline: Instant) -> anyhow::Result<()> {
     let netns = NetNs::open(&dir.name().netns(&Member::Node(node)))?;
     netns.run(|| {
-        wait(dir, node, deadline, || match ready(OPS_ADDRESS) {
+        poll_node(dir, node, deadline, || match ready(OPS_ADDRESS) {
             Ok((true, _)) => Ok(()),
             Ok((false, reason)) => Err(anyhow!(reason)),
             Err(error) => Err(anyhow!("{OPS_ADDRESS}/readyz does not respond: {error}")),
@@ -430,7 +430,7 @@ pub fn ready(address: SocketAddr) -> io::Result<(bool, String)> {
 pub fn wait_for_api(dir: &LabDir, nodes: &[NodeId], deadline: Instant) -> anyhow::Result<()> {
     let netns = NetNs::open(&dir.name().netns(&Member::Node(NodeId::SERVER)))?;
     netns.run(|| {
-        wait(dir, NodeId::SERVER, deadline, || {
+        poll_node(dir, NodeId::SERVER, deadline, || {
             match unready_nodes(dir, nodes)?.first() {
                 None => Ok(()),
                 Some(node) => Err(anyhow!("its API does not show {node} as Ready with a podCIDR")),
@@ -440,13 +440,13 @@ pub fn wait_for_api(dir: &LabDir, nodes: &[NodeId], deadline: Instant) -> anyhow
 }
 
 fn unready_nodes(dir: &LabDir, nodes: &[NodeId]) -> anyhow::Result<Vec<NodeId>> {
-    let known = request(dir, async |client| {
+    let listed = request(dir, async |client| {
         Api::<Node>::all(client)
             .list_leniently(&ListParams::default())
             .await
     })?;
 
-    let ready: Vec<&str> = known
+    let ready: Vec<&str> = listed
         .iter()
         .filter(|node| node::is_ready(node) && !node::pod_cidrs(node).is_empty())
         .filter_map(|node| node.metadata.name.as_deref())

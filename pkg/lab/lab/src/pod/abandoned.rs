@@ -90,7 +90,7 @@ impl AbandonedPods {
     pub async fn run(mut self) -> Result<(), Infallible> {
         let context = &self.context;
         let (sender, candidates) = watch::channel(Vec::new());
-        let follow = async {
+        let watch_pods = async {
             let mut index = Index::default();
             while let Some(change) = self.pods.recv().await {
                 let changed = index.take(change, |pod| candidate(pod, &context.node_name));
@@ -100,7 +100,7 @@ impl AbandonedPods {
             }
         };
 
-        let work = async { tokio::join!(follow, check_periodically(context, candidates)) };
+        let work = async { tokio::join!(watch_pods, check_periodically(context, candidates)) };
         context.shutdown.run_until_cancelled(work).await;
         Ok(())
     }
@@ -141,9 +141,9 @@ async fn check_periodically(context: &Context, mut candidates: watch::Receiver<V
         }
 
         let run_dir = context.run_dir.clone();
-        let abandoned = svcnet_runtime::task::spawn_blocking(move || abandoned(pending, &run_dir)).await;
+        let abandoned = svcnet_runtime::task::spawn_blocking(move || find_abandoned(pending, &run_dir)).await;
         for pod in abandoned.unwrap_or_default() {
-            match handle(&context.client, &pod, states.get(&pod.uid).copied()).await {
+            match reconcile(&context.client, &pod, states.get(&pod.uid).copied()).await {
                 Ok(state) => {
                     backoff.reset();
                     states.insert(pod.uid, state);
@@ -160,7 +160,7 @@ async fn check_periodically(context: &Context, mut candidates: watch::Receiver<V
 
 /// Returns the candidates that have neither a supervisor nor a serving program. The records are complete: a
 /// supervisor writes its record before it creates the Pod, and removes it after it has deleted the Pod.
-fn abandoned(mut candidates: Vec<Candidate>, run_dir: &Path) -> Vec<Candidate> {
+fn find_abandoned(mut candidates: Vec<Candidate>, run_dir: &Path) -> Vec<Candidate> {
     let records = CleanupRecord::all(run_dir);
     candidates.retain(|pod| {
         !records
@@ -178,15 +178,15 @@ fn is_serving(record: &CleanupRecord, ports: &[ContainerPort]) -> bool {
     pid.is_some_and(|pid| matches!(readiness::first_silent(pid, ports), Ok(None)))
 }
 
-async fn handle(
+async fn reconcile(
     client: &kube::Client,
     pod: &Candidate,
     state: Option<CandidateState>,
 ) -> Result<CandidateState, kube::Error> {
-    if let Some(CandidateState::MarkedAt(at)) = state
-        && at.elapsed() < DELETION_DELAY
+    if let Some(CandidateState::MarkedAt(marked_at)) = state
+        && marked_at.elapsed() < DELETION_DELAY
     {
-        return Ok(CandidateState::MarkedAt(at));
+        return Ok(CandidateState::MarkedAt(marked_at));
     }
 
     // Watched Pods have no images, and may be outdated.
@@ -198,12 +198,12 @@ async fn handle(
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(CandidateState::Ignored),
         result => result?,
     };
-    if object.metadata.uid.as_ref() != Some(&pod.uid) || !is_process(&object) {
+    if object.metadata.uid.as_ref() != Some(&pod.uid) || !is_process_pod(&object) {
         return Ok(CandidateState::Ignored);
     }
 
     if state.is_none() {
-        mark(client, pod).await?;
+        mark_not_ready(client, pod).await?;
         return Ok(CandidateState::MarkedAt(Instant::now()));
     }
     if is_marked(&object) {
@@ -215,7 +215,7 @@ async fn handle(
 
 /// Whether the Pod belongs to `svcnet pod run`. The other candidates are containers of a runtime, which the CNI
 /// daemon removes, and the Pods of the ingress.
-fn is_process(object: &WholeObject) -> bool {
+fn is_process_pod(object: &WholeObject) -> bool {
     let Some(Ok(spec)) = object.fields.get("spec").map(Spec::deserialize) else {
         return false;
     };
@@ -238,7 +238,7 @@ fn is_marked(object: &WholeObject) -> bool {
     })
 }
 
-async fn mark(client: &kube::Client, pod: &Candidate) -> Result<(), kube::Error> {
+async fn mark_not_ready(client: &kube::Client, pod: &Candidate) -> Result<(), kube::Error> {
     let condition = json!({
         "type": "Ready",
         "status": "False",

@@ -78,6 +78,7 @@ mod tests {
             value["spec"]["containers"][0]["ports"],
             json!([{"containerPort": 80, "protocol": "TCP", "name": "http"}, {"containerPort": 53, "protocol": "UDP"}])
         );
+
         let typed: Result<k8s_openapi::api::core::v1::Pod, _> = serde_json::from_value(value);
         assert!(typed.is_ok(), "{typed:?}");
     }
@@ -93,6 +94,7 @@ mod tests {
             restarts: 2,
             begun: at,
         };
+
         let patch = status_patch(&spec(&[]), &status);
         let ready = &patch["status"]["conditions"][1];
         assert_eq!(ready["status"], "False");

@@ -51,7 +51,7 @@ impl PodLogs {
     pub(super) fn capture(&self, child: &mut Child) {
         // Without a log, the pipes must still be read.
         let log = self
-            .begin()
+            .open_next_attempt()
             .inspect_err(|error| tracing::warn!(%error, "cannot keep the pod's output for kubectl logs"));
         let log = Arc::new(Mutex::new(log.ok()));
 
@@ -64,7 +64,7 @@ impl PodLogs {
         }
     }
 
-    fn begin(&self) -> io::Result<Log> {
+    fn open_next_attempt(&self) -> io::Result<Log> {
         svcnet_files::private_directory(&self.0)?;
         let previous = self.latest();
         for (_, path) in self.files().filter(|(attempt, _)| Some(*attempt) != previous) {
@@ -87,13 +87,17 @@ impl PodLogs {
             latest
         };
 
-        let this = self.clone();
-        let ended = async move {
-            while this.latest() == Some(attempt) {
+        let pod_logs = self.clone();
+        let attempt_finished = async move {
+            while pod_logs.latest() == Some(attempt) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        Ok(logs::read(self.file(attempt), options, Box::pin(ended)))
+        Ok(logs::read(
+            self.file(attempt),
+            options,
+            Box::pin(attempt_finished),
+        ))
     }
 
     pub(super) fn remove(&self) {
@@ -141,7 +145,7 @@ mod tests {
         let logs = PodLogs::new(dir.path(), "u-1").unwrap();
         let stream = |query: &str| logs.read(logs::options(query).unwrap());
         let run_attempt = |output: &str| {
-            let log = Mutex::new(logs.begin().ok());
+            let log = Mutex::new(logs.open_next_attempt().ok());
             let mut copied = Vec::new();
             copy(output.as_bytes(), &mut copied, Entries::of("stdout"), &log);
             assert_eq!(copied, output.as_bytes());

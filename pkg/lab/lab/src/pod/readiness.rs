@@ -18,7 +18,7 @@ const TCP_LISTEN: &str = "0A";
 /// The first of the ports without a listener, in the network namespace of a process.
 pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
     let netns = NetNs::open_path(format!("/proc/{pid}/ns/net"));
-    let Ok(Ok(open)) = netns.and_then(|netns| netns.run(listeners::list)) else {
+    let Ok(Ok(sockets)) = netns.and_then(|netns| netns.run(listeners::list)) else {
         return first_closed_port_in_proc(pid, ports);
     };
 
@@ -27,9 +27,9 @@ pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&Con
             Protocol::Udp => listeners::Protocol::Udp,
             _ => listeners::Protocol::Tcp,
         };
-        if !open
+        if !sockets
             .iter()
-            .any(|open| open.protocol == protocol && open.port == port.number)
+            .any(|socket| socket.protocol == protocol && socket.port == port.number)
         {
             return Ok(Some(port));
         }

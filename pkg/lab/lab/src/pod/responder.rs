@@ -160,8 +160,8 @@ fn respond(path: &str, names: &Names, client: SocketAddr) -> Response<Full<Bytes
     response
 }
 
-/// Answers one word per line until the client closes the connection. Complete words without a newline are
-/// answered too, because `printf hostname | nc` sends none.
+/// Responds to one word per line until the client closes the connection. Complete words without a newline are
+/// accepted too, because `printf hostname | nc` sends none.
 async fn serve_plain(stream: TcpStream, client: SocketAddr, names: &Names) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
@@ -243,11 +243,11 @@ mod tests {
     #[tokio::test]
     async fn http_returns_name_and_caller_on_one_connection() {
         let mut stream = TcpStream::connect(start().await).await.unwrap();
-        let names = stream.local_addr().unwrap().to_string();
+        let client_address = stream.local_addr().unwrap().to_string();
         for (path, status, body) in [
             ("/", "200", "\r\n\r\nv1 web1\n"),
             ("/hostname", "200", "\r\n\r\nweb1\n"),
-            ("/clientip", "200", names.as_str()),
+            ("/clientip", "200", client_address.as_str()),
             ("/else", "404", "/clientip"),
         ] {
             let response = exchange(&mut stream, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")).await;
@@ -262,13 +262,15 @@ mod tests {
     #[tokio::test]
     async fn plain_words_are_answered_with_and_without_a_line_end() {
         let mut stream = TcpStream::connect(start().await).await.unwrap();
-        let names = format!("{}\n", stream.local_addr().unwrap());
+        let client_address = format!("{}\n", stream.local_addr().unwrap());
+
         assert_eq!(exchange(&mut stream, "hostname\n").await, "web1\n");
-        assert_eq!(exchange(&mut stream, "clientip\r\n").await, names);
+        assert_eq!(exchange(&mut stream, "clientip\r\n").await, client_address);
         assert_eq!(exchange(&mut stream, "hostname").await, "web1\n");
+
         stream.write_all(b"clie").await.unwrap();
         tokio::task::yield_now().await;
-        assert_eq!(exchange(&mut stream, "ntip\n").await, names);
+        assert_eq!(exchange(&mut stream, "ntip\n").await, client_address);
         assert_eq!(
             exchange(&mut stream, "what\n").await,
             "web1 answers hostname and clientip\n"
@@ -280,9 +282,10 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(serve_udp(socket, names()));
+
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let names = format!("{}\n", client.local_addr().unwrap());
-        for (word, expected) in [("hostname", "web1\n"), ("clientip\n", names.as_str())] {
+        let client_address = format!("{}\n", client.local_addr().unwrap());
+        for (word, expected) in [("hostname", "web1\n"), ("clientip\n", client_address.as_str())] {
             client.send_to(word.as_bytes(), address).await.unwrap();
             let mut response = [0; 100];
             let length = client.recv(&mut response).await.unwrap();

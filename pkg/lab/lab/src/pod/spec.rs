@@ -111,6 +111,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<ContainerPort>().unwrap().to_string(), printed);
         }
+
         for bad in [
             "", "0", "70000", "80/sctp", "http", "80=", "80=HTTP", "80=8080", "80=a--b",
         ] {

@@ -23,7 +23,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 const WITHDRAWAL_POLL: Duration = Duration::from_millis(20);
 /// Time for all nodes to program the withdrawal, and for requests in flight to finish.
-const DRAIN: Duration = Duration::from_millis(200);
+const DRAIN_DELAY: Duration = Duration::from_millis(200);
 
 /// Removes a pod that has no worker, because its supervisor was killed or failed early. Idempotent.
 pub(super) async fn remove(
@@ -108,7 +108,7 @@ async fn drain(client: &kube::Client, record: &CleanupRecord) {
         sleep(WITHDRAWAL_POLL).await;
     }
 
-    sleep(DRAIN).await;
+    sleep(DRAIN_DELAY).await;
 }
 
 /// The processes in a pod's network namespace.
