@@ -1,6 +1,6 @@
 //! Access control, and which pods the ingress may reach.
 
-use crate::world::{A, AUTH, B, World, pod, signed, world};
+use crate::world::{A, AUTH, B, World, issue_certificate, pod, world};
 
 const PASSWORD: &str = "Authorization: Basic dTpw\r\n";
 
@@ -13,10 +13,11 @@ fn denied_endpoints_are_skipped() {
             &[("10.244.0.1", true, true), ("10.244.0.2", true, true)],
         );
         w.serve(&[]);
-        w.gate.deny(A);
+        w.policy.deny(A);
         let bodies: Vec<String> = (0..4).map(|_| w.get("/").body).collect();
         assert!(bodies.iter().all(|body| body.starts_with("b\n")), "{bodies:?}");
-        w.gate.deny(B);
+
+        w.policy.deny(B);
         assert_eq!(w.get("/").status, 503);
     });
 }
@@ -34,11 +35,17 @@ fn one_of_several_checks_can_be_enough() {
             ]);
             [w.get("/").status, w.send("GET /", PASSWORD).status]
         };
+
         assert_eq!(statuses("all", "127.0.0.0/8"), [401, 200]);
         assert_eq!(statuses("all", "192.0.2.0/24"), [403, 403]);
         assert_eq!(statuses("any", "127.0.0.0/8"), [200, 200]);
         assert_eq!(statuses("any", "192.0.2.0/24"), [401, 200]);
     });
+}
+
+fn set_global_auth_url(w: &mut World, url: &str) {
+    let data = [("global-auth-url".to_string(), url.to_string())];
+    w.cluster.view.defaults = svcnet_ingress::routing::defaults::Defaults::parse(&data.into());
 }
 
 #[test]
@@ -52,21 +59,21 @@ fn the_config_map_can_ask_a_service_for_all_ingresses() {
             };
             format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n")
         });
-        let configure = |w: &mut World, url: &str| {
-            let data = [("global-auth-url".to_string(), url.to_string())];
-            w.cluster.view.defaults = svcnet_ingress::routing::defaults::Defaults::parse(&data.into());
-        };
-        configure(w, &format!("http://{AUTH}/"));
+
+        set_global_auth_url(w, &format!("http://{AUTH}/"));
         w.serve(&[]);
         assert_eq!(
             [w.get("/").status, w.send("GET /", "Cookie: in\r\n").status],
             [401, 200]
         );
+
         w.serve(&[("enable-global-auth", "false")]);
         assert_eq!(w.get("/").status, 200);
-        configure(w, "ftp://x/");
+
+        set_global_auth_url(w, "ftp://x/");
         w.serve(&[]);
         assert_eq!(w.get("/").status, 503, "nothing decides who may pass");
+
         w.serve(&[("enable-global-auth", "false")]);
         assert_eq!(w.get("/").status, 200);
     });
@@ -80,76 +87,102 @@ fn an_authentication_service_in_the_cluster_is_asked_at_its_pods() {
             .service("auth", serde_json::json!({"ports": [{"port": 80}]}));
         w.cluster.endpoints("auth", "", &[("10.244.0.9", true, true)]);
         w.cluster.view.domain = "cluster.local".to_string();
+
         for host in ["auth.default.svc", "Auth.default.svc.cluster.local"] {
             w.serve(&[("auth-url", &format!("http://{host}/"))]);
             assert_eq!(w.get("/").status, 200, "{host}");
         }
-        w.gate.deny(AUTH);
+
+        w.policy.deny(AUTH);
         assert_eq!(w.get("/").status, 500, "a NetworkPolicy applies");
     });
+}
+
+fn serve_with_client_auth(w: &mut World, extra: &[(&str, &str)]) {
+    let annotations = [
+        ("auth-tls-secret", "default/ca"),
+        ("auth-tls-pass-certificate-to-upstream", "true"),
+    ];
+    w.serve(&[&annotations, extra].concat());
+}
+
+/// Requests `w.test` with a forged header, and with these files of a certificate and its key.
+fn get_with_certificate(w: &World, pair: Option<&[String; 2]>) -> String {
+    let mut arguments = vec!["-i", "--http1.1", "-H", "ssl-client-verify: SUCCESS"];
+    if let Some([certificate, key]) = pair {
+        arguments.extend(["--cert", certificate, "--key", key]);
+    }
+    arguments.push("https://w.test/");
+    w.curl(&arguments)
 }
 
 #[test]
 fn clients_prove_who_they_are_by_a_certificate() {
     world(|w| {
         let dir = tempfile::tempdir().unwrap();
-        let file = |name: &str, text: &str| {
+        let write_file = |name: &str, text: &str| {
             let path = dir.path().join(name).to_string_lossy().into_owned();
             std::fs::write(&path, text).unwrap();
             path
         };
-        let (authority, certificate, key) = signed("ann");
-        let known = [file("known", &certificate), file("known-key", &key)];
-        let (_, certificate, key) = signed("ann");
-        let foreign = [file("foreign", &certificate), file("foreign-key", &key)];
-        w.cluster.secret("ca", &[("ca.crt", &authority)]);
+
+        let ann = issue_certificate("ann");
+        let trusted = [
+            write_file("known", &ann.certificate),
+            write_file("known-key", &ann.key),
+        ];
+        let impostor = issue_certificate("ann");
+        let untrusted = [
+            write_file("foreign", &impostor.certificate),
+            write_file("foreign-key", &impostor.key),
+        ];
+
+        w.cluster.secret("ca", &[("ca.crt", &ann.authority)]);
         w.cluster.ingress("open", &[], &["v.test Prefix / a"]);
-        let serve = |w: &mut World, more: &[(&str, &str)]| {
-            let annotations = [
-                ("auth-tls-secret", "default/ca"),
-                ("auth-tls-pass-certificate-to-upstream", "true"),
-            ];
-            w.serve(&[&annotations, more].concat());
-        };
-        let get = |w: &World, pair: Option<&[String; 2]>| {
-            let pair = pair.map(|[certificate, key]| ["--cert", certificate, "--key", key]);
-            let pair = pair.as_ref().map_or(&[][..], |pair| &pair[..]);
-            let forged = "ssl-client-verify: SUCCESS";
-            w.curl(&[&["-i", "--http1.1", "-H", forged], pair, &["https://w.test/"]].concat())
-        };
-        serve(w, &[]);
-        assert!(get(w, None).starts_with("HTTP/1.1 400 "));
-        assert!(get(w, Some(&foreign)).starts_with("HTTP/1.1 400 "));
-        let passed = get(w, Some(&known));
+        serve_with_client_auth(w, &[]);
+        assert!(get_with_certificate(w, None).starts_with("HTTP/1.1 400 "));
+        assert!(get_with_certificate(w, Some(&untrusted)).starts_with("HTTP/1.1 400 "));
+
+        let allowed = get_with_certificate(w, Some(&trusted));
         for line in [
             "ssl-client-verify: SUCCESS",
             "ssl-client-subject-dn: CN=ann",
             "ssl-client-cert: -----BEGIN%20CERTIFICATE-----%0A",
         ] {
-            assert!(passed.contains(line), "{line}: {passed}");
+            assert!(allowed.contains(line), "{line}: {allowed}");
         }
+
         assert_eq!(w.get("/").status, 400, "without TLS");
+
         let other = w.curl(&["-i", "--http1.1", "-H", "Host: w.test", "https://v.test/"]);
         assert!(other.starts_with("HTTP/1.1 421 "), "{other}");
 
         let snippet = "proxy_set_header X-Certificate $ssl_client_escaped_cert;";
-        serve(
+        serve_with_client_auth(
             w,
             &[
                 ("configuration-snippet", snippet),
                 ("auth-tls-match-cn", "CN=(ann|bob)"),
             ],
         );
-        assert!(get(w, Some(&known)).contains("\nx-certificate: -----BEGIN%20CERTIFICATE-----%0A"));
-        serve(w, &[("auth-tls-match-cn", "CN=(bob|eve)")]);
-        assert!(get(w, Some(&known)).starts_with("HTTP/1.1 403 "));
-        serve(w, &[("auth-tls-error-page", "https://help.test/")]);
-        assert!(get(w, None).contains("location: https://help.test/"));
-        serve(w, &[("auth-tls-verify-client", "optional")]);
-        assert!(get(w, None).contains("ssl-client-verify: NONE"));
-        assert!(get(w, Some(&foreign)).starts_with("HTTP/1.1 400 "));
-        serve(w, &[("auth-tls-verify-client", "optional_no_ca")]);
-        assert!(get(w, Some(&foreign)).contains("ssl-client-verify: FAILED"));
+        assert!(
+            get_with_certificate(w, Some(&trusted))
+                .contains("\nx-certificate: -----BEGIN%20CERTIFICATE-----%0A")
+        );
+
+        serve_with_client_auth(w, &[("auth-tls-match-cn", "CN=(bob|eve)")]);
+        assert!(get_with_certificate(w, Some(&trusted)).starts_with("HTTP/1.1 403 "));
+
+        serve_with_client_auth(w, &[("auth-tls-error-page", "https://help.test/")]);
+        assert!(get_with_certificate(w, None).contains("location: https://help.test/"));
+
+        serve_with_client_auth(w, &[("auth-tls-verify-client", "optional")]);
+        assert!(get_with_certificate(w, None).contains("ssl-client-verify: NONE"));
+        assert!(get_with_certificate(w, Some(&untrusted)).starts_with("HTTP/1.1 400 "));
+
+        serve_with_client_auth(w, &[("auth-tls-verify-client", "optional_no_ca")]);
+        assert!(get_with_certificate(w, Some(&untrusted)).contains("ssl-client-verify: FAILED"));
+
         w.serve(&[("auth-tls-secret", "absent")]);
         assert_eq!(w.get("/").status, 503);
     });

@@ -4,30 +4,38 @@ use svcnet_ingress::inspect::report::Objects;
 
 const CHARTS: &str = include_str!("charts.yaml");
 
+fn is_routine_line(line: &str) -> bool {
+    line.starts_with("served: ") || line.contains(": no effect: ")
+}
+
 #[test]
 fn charts_are_served_in_full_or_with_the_line_that_differs() {
-    let (mut counts, mut wrong) = ([0, 0], Vec::new());
+    let mut counts = [0, 0];
+    let mut failures = Vec::new();
     for chart in CHARTS.split("\n#= ").skip(1) {
         let (title, manifest) = chart.split_once('\n').unwrap();
         let mut objects = Objects::default();
         objects.add_manifest(manifest).unwrap();
         let report = objects.report();
         let text = report.to_string();
-        let is_usual = |line: &&str| line.starts_with("served: ") || line.contains(": no effect: ");
+
         let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
-        let found: Vec<&str> = lines.filter(|line| !is_usual(line)).collect();
-        let wanted: Vec<&str> = manifest
+        let actual: Vec<&str> = lines.filter(|line| !is_routine_line(line)).collect();
+        let expected: Vec<&str> = manifest
             .lines()
             .filter_map(|line| line.strip_prefix("#> "))
             .collect();
-        let is_read = !report.ingresses.is_empty() && report.others == 0 && report.unread.is_empty();
-        let is_summed_up = !wanted.is_empty() || text.ends_with("Ingresses are served in full\n");
-        if found != wanted || !is_read || !is_summed_up {
-            wrong.push(format!("{title}:\n{text}"));
+
+        let is_parsed = !report.ingresses.is_empty() && report.others == 0 && report.unread.is_empty();
+        let has_summary = !expected.is_empty() || text.ends_with("Ingresses are served in full\n");
+        if actual != expected || !is_parsed || !has_summary {
+            failures.push(format!("{title}:\n{text}"));
         }
-        counts[wanted.len()] += 1;
+        counts[expected.len()] += 1;
     }
-    assert!(wrong.is_empty(), "{}", wrong.concat());
+
+    assert!(failures.is_empty(), "{}", failures.concat());
+
     let [full, differing] = counts;
     let sentence = format!(
         "Of {} charts, {full} are served in full, and {differing} with one line that differs",

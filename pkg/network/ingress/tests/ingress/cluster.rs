@@ -33,8 +33,22 @@ pub(crate) struct Get<'c> {
     host: String,
     uri: String,
     headers: HeaderMap,
-    dice: f64,
-    entrance: EntryPoint,
+    random: f64,
+    entry_point: EntryPoint,
+}
+
+fn endpoint(address: &str, ready: bool, serving: bool) -> Value {
+    json!({"addresses": [address], "conditions": {"ready": ready, "serving": serving, "terminating": !ready}})
+}
+
+/// Parses `HOST KIND PATH SERVICE[:PORT]`.
+fn parse_rule(rule: &str) -> Value {
+    let words: Vec<&str> = rule.split(' ').collect();
+    let [host, kind, path, backend] = words[..] else {
+        panic!("{rule}")
+    };
+    let backend = backend_of(backend);
+    json!({"host": host.trim_matches('-'), "http": {"paths": [{"path": path, "pathType": kind, "backend": backend}]}})
 }
 
 impl Cluster {
@@ -54,6 +68,7 @@ impl Cluster {
             let class = Class::of(&serde_json::from_value(class).unwrap());
             cluster.view.classes.set(ObjectKey::new("", name), Some(class));
         }
+
         cluster.service(
             "a",
             json!({"ports": [{"name": "http", "port": 80, "targetPort": 8080}]}),
@@ -83,11 +98,14 @@ impl Cluster {
         number: u16,
         pods: &[(&str, bool, bool)],
     ) {
-        let endpoint = |(address, ready, serving): &(&str, bool, bool)| json!({"addresses": [address], "conditions": {"ready": ready, "serving": serving, "terminating": !ready}});
+        let endpoints: Vec<Value> = pods
+            .iter()
+            .map(|&(address, ready, serving)| endpoint(address, ready, serving))
+            .collect();
         let slice = json!({
             "metadata": {"name": service, "namespace": "default", "labels": {"kubernetes.io/service-name": service}},
             "addressType": "IPv4",
-            "endpoints": pods.iter().map(endpoint).collect::<Vec<_>>(),
+            "endpoints": endpoints,
             "ports": [{"name": port, "port": number}],
         });
         let slice = Slice::of(&serde_json::from_value(slice).unwrap());
@@ -140,30 +158,22 @@ impl Cluster {
         rules: &[&str],
         mut spec: Value,
     ) {
-        let rule = |rule: &&str| {
-            let words: Vec<&str> = rule.split(' ').collect();
-            let [host, kind, path, backend] = words[..] else {
-                panic!("{rule}")
-            };
-            let backend = backend_of(backend);
-            json!({"host": host.trim_matches('-'), "http": {"paths": [{"path": path, "pathType": kind, "backend": backend}]}})
-        };
-        spec["rules"] = rules.iter().map(rule).collect();
+        spec["rules"] = rules.iter().map(|rule| parse_rule(rule)).collect();
+
         let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
         self.created += 1;
         let annotations: serde_json::Map<String, Value> = annotations
             .iter()
             .map(|(name, value)| {
-                (
-                    if name.contains('/') {
-                        name.to_string()
-                    } else {
-                        format!("{PREFIX}{name}")
-                    },
-                    json!(value),
-                )
+                let name = if name.contains('/') {
+                    name.to_string()
+                } else {
+                    format!("{PREFIX}{name}")
+                };
+                (name, json!(value))
             })
             .collect();
+
         let object = json!({
             "metadata": {
                 "name": name, "namespace": namespace, "annotations": annotations,
@@ -230,13 +240,13 @@ impl<'c> Get<'c> {
                 path.to_string()
             },
             headers: HeaderMap::new(),
-            dice: 0.5,
-            entrance: EntryPoint::Ingress,
+            random: 0.5,
+            entry_point: EntryPoint::Ingress,
         }
     }
 
-    pub(crate) fn at(mut self, entrance: EntryPoint) -> Self {
-        self.entrance = entrance;
+    pub(crate) fn at(mut self, entry_point: EntryPoint) -> Self {
+        self.entry_point = entry_point;
         self
     }
 
@@ -250,8 +260,8 @@ impl<'c> Get<'c> {
         self
     }
 
-    pub(crate) fn dice(mut self, dice: f64) -> Self {
-        self.dice = dice;
+    pub(crate) fn random(mut self, random: f64) -> Self {
+        self.random = random;
         self
     }
 
@@ -266,39 +276,39 @@ impl<'c> Get<'c> {
             trusted: false,
             handshake: None,
             id: "id",
-            entrance: self.entrance,
+            entrance: self.entry_point,
         }
     }
 
-    fn found(&self) -> Result<(RouteMatch<'c>, String), Answer> {
+    fn route(&self) -> Result<(RouteMatch<'c>, String), Answer> {
         let request = self.request();
         let found = self.desired.table.find(&request)?;
-        if let Some(answer) = found.answer(&self.desired.table, &request) {
-            return Err(answer);
+        if let Some(response) = found.answer(&self.desired.table, &request) {
+            return Err(response);
         }
-        if let Some(answer) = found.refuse_source(request.client) {
-            return Err(answer);
+        if let Some(response) = found.refuse_source(request.client) {
+            return Err(response);
         }
-        let chosen = found.backend(&request, self.dice)?;
+        let chosen = found.backend(&request, self.random)?;
         Ok((found, chosen.backend.service.name.clone()))
     }
 
     /// The name of the Service, or status and location.
     pub(crate) fn result(&self) -> String {
-        match self.found() {
+        match self.route() {
             Ok((_, service)) => service,
             Err(Answer {
                 status,
                 location: Some(location),
                 ..
             }) => format!("{}:{location}", status.as_u16()),
-            Err(answer) => answer.status.as_u16().to_string(),
+            Err(response) => response.status.as_u16().to_string(),
         }
     }
 
     /// Path and headers as the backend gets them.
     pub(crate) fn forwarded(&self) -> (String, HeaderMap) {
-        let (found, _) = self.found().unwrap();
+        let (found, _) = self.route().unwrap();
         let request = self.request();
         let headers = headers::to_backend(&found, &request, &self.desired.table.defaults);
         (found.uri(&request), headers)
@@ -306,7 +316,8 @@ impl<'c> Get<'c> {
 
     /// The headers that a response with this status gets.
     pub(crate) fn response_headers(&self, status: u16) -> HeaderMap {
-        let (request, table) = (self.request(), &self.desired.table);
+        let request = self.request();
+        let table = &self.desired.table;
         let found = table.find(&request).unwrap();
         let mut headers = HeaderMap::new();
         headers::to_client(&mut headers, &found, &request, table, status.try_into().unwrap());
@@ -318,7 +329,7 @@ impl<'c> Get<'c> {
         let request = self.request();
         let found = self.desired.table.find(&request).unwrap();
         found
-            .backend(&request, self.dice)
+            .backend(&request, self.random)
             .unwrap()
             .backend
             .endpoints

@@ -6,11 +6,12 @@ use svcnet_model::types::ObjectKey;
 use crate::world::{C, World, pod, world};
 
 /// Service `pages` responds with status 418 and the headers that it got.
-fn pages(w: &mut World) {
+fn add_error_pages(w: &mut World) {
     pod(C, |request| {
         let body = &request.head;
         format!("HTTP/1.1 418 X\r\nContent-Length: {}\r\n\r\n{body}", body.len())
     });
+
     w.cluster.service("pages", json!({"ports": [{"port": 8080}]}));
     w.cluster.endpoints("pages", "", &[("10.244.0.3", true, true)]);
 }
@@ -18,15 +19,17 @@ fn pages(w: &mut World) {
 #[test]
 fn errors_are_replaced_by_the_default_backend() {
     world(|w| {
-        pages(w);
+        add_error_pages(w);
         pod("10.244.0.9:8080", |_| {
             "HTTP/1.1 404 X\r\nContent-Length: 0\r\n\r\n".to_string()
         });
+
         w.cluster.endpoints("a", "http", &[("10.244.0.9", true, true)]);
         let annotations = [("custom-http-errors", "404,503"), ("default-backend", "pages")];
         w.serve(&annotations);
         let page = w.send("POST /x?y=1", "Accept: text/html\r\nContent-Length: 2\r\n\r\nhi");
         assert_eq!(page.status, 418);
+
         for line in [
             "POST / HTTP/1.1",
             "x-code: 404",
@@ -43,8 +46,10 @@ fn errors_are_replaced_by_the_default_backend() {
                 page.body
             );
         }
+
         w.serve(&[&annotations[..], &[("disable-proxy-intercept-errors", "true")]].concat());
         assert_eq!(w.get("/").status, 404);
+
         w.serve(&[("custom-http-errors", "404")]);
         assert_eq!(w.get("/").status, 404, "nothing to replace it with");
     });
@@ -53,7 +58,7 @@ fn errors_are_replaced_by_the_default_backend() {
 #[test]
 fn a_default_backend_serves_requests_without_an_endpoint() {
     world(|w| {
-        pages(w);
+        add_error_pages(w);
         w.cluster.endpoints("a", "http", &[]);
         w.serve(&[("default-backend", "pages")]);
         let served = w.get("/x");
@@ -61,12 +66,14 @@ fn a_default_backend_serves_requests_without_an_endpoint() {
             served.status == 418 && served.body.starts_with("GET /x "),
             "{served:?}"
         );
-        // That of all Ingresses also serves unknown hosts.
+
+        // The global default backend also serves unknown hosts.
         w.cluster.view.default_service = Some(ObjectKey::new("default", "pages"));
         w.cluster.view.defaults.custom_errors = vec![http::StatusCode::SERVICE_UNAVAILABLE];
         w.serve(&[]);
         let replaced = w.get("/x");
         assert!(replaced.body.contains("\nx-code: 503\n"), "{replaced:?}");
+
         let unknown = w.raw("GET /x HTTP/1.1\r\nHost: u.test\r\nConnection: close\r\n\r\n");
         assert!(
             unknown.status == 418 && unknown.body.starts_with("GET /x "),

@@ -4,7 +4,7 @@ use svcnet_ingress::inspect::explain::explain;
 
 use crate::cluster::Cluster;
 
-fn shown(cluster: &Cluster, url: &str, client: Option<&str>) -> String {
+fn explain_request(cluster: &Cluster, url: &str, client: Option<&str>) -> String {
     let client = client.map(|client| client.parse().unwrap());
     let explanation = explain(&cluster.view, url, client, &|_| None).unwrap();
     format!("{explanation}arrives: {}", explanation.arrives)
@@ -25,7 +25,7 @@ fn each_step_of_a_request_is_shown() {
         &["old.test Prefix / a"],
     );
     assert_eq!(
-        shown(&cluster, "https://w.test/api/x?y", None),
+        explain_request(&cluster, "https://w.test/api/x?y", None),
         "\
 the default certificate: no tls entry has a certificate for this host
 Ingress default/w: w.test/api/(.*)
@@ -35,11 +35,13 @@ Service default/a:80: 10.244.0.1:8080
 forwarded as /x?y
 arrives: true"
     );
-    let refused = shown(&cluster, "http://w.test/api/", Some("192.0.2.1"));
+
+    let refused = explain_request(&cluster, "http://w.test/api/", Some("192.0.2.1"));
     assert!(
         refused.ends_with("responds 403 Forbidden: 192.0.2.1 is outside the source ranges\narrives: false"),
         "{refused}"
     );
+
     for (url, step) in [
         (
             "http://wa.test/",
@@ -52,13 +54,14 @@ arrives: true"
             "Ingress default/old matches the host, but its class traefik belongs to another controller",
         ),
     ] {
-        let shown = shown(&cluster, url, None);
-        assert_eq!(shown.lines().next(), Some(step));
+        let output = explain_request(&cluster, url, None);
+        assert_eq!(output.lines().next(), Some(step));
         assert!(
-            shown.contains("\nresponds 404 Not Found: ") && shown.ends_with("arrives: false"),
-            "{shown}"
+            output.contains("\nresponds 404 Not Found: ") && output.ends_with("arrives: false"),
+            "{output}"
         );
     }
+
     assert!(explain(&cluster.view, "w.test:80", None, &|_| None).is_err());
 
     let class = svcnet_model::types::ObjectKey::new("", "nginx");
@@ -67,16 +70,19 @@ arrives: true"
     ingress.class = svcnet_ingress::view::ClassName::Spec("nginx".to_string());
     cluster.view.ingresses.set(key, Some(ingress));
     cluster.view.classes.set(class, None);
-    let shown = shown(&cluster, "http://w.test/", None);
-    assert!(shown.contains("its class nginx does not exist"), "{shown}");
+    let output = explain_request(&cluster, "http://w.test/", None);
+    assert!(output.contains("its class nginx does not exist"), "{output}");
+}
+
+fn deny_all(_: std::net::SocketAddr) -> Option<String> {
+    Some("denied by NetworkPolicy default/p".to_string())
 }
 
 #[test]
 fn denied_endpoints_are_named() {
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[], &["w.test Prefix / a"]);
-    let denied = |_| Some("denied by NetworkPolicy default/p".to_string());
-    let explanation = explain(&cluster.view, "http://w.test/", None, &denied).unwrap();
+    let explanation = explain(&cluster.view, "http://w.test/", None, &deny_all).unwrap();
     assert_eq!(
         explanation.steps[2..],
         [

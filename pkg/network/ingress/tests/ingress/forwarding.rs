@@ -9,6 +9,7 @@ use crate::world::{AUTH, C, Response, World, echo, ok, pod, world};
 fn a_request_reaches_the_pod_and_a_change_the_next_request() {
     world(|w| {
         assert_eq!(w.get("/").status, 404);
+
         w.serve(&[]);
         let response = w.get("/x?y=1");
         assert_eq!(response.status, 200);
@@ -21,9 +22,10 @@ fn a_request_reaches_the_pod_and_a_change_the_next_request() {
             response.body.contains("\nx-forwarded-for: 127.0.0.1\n")
                 && response.body.contains("\nhost: w.test\n")
         );
+
         // On an open connection too.
         let mut stream = w.connect();
-        let mut ask = || {
+        let mut request = || {
             stream
                 .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\n\r\n")
                 .unwrap();
@@ -31,10 +33,12 @@ fn a_request_reaches_the_pod_and_a_change_the_next_request() {
             let length = stream.read(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).into_owned()
         };
-        assert!(ask().contains("\r\n\r\na\n"));
+
+        assert!(request().contains("\r\n\r\na\n"));
+
         w.cluster.ingress("w", &[], &["w.test Prefix / b"]);
         w.apply();
-        assert!(ask().contains("\r\n\r\nb\n"));
+        assert!(request().contains("\r\n\r\nb\n"));
     });
 }
 
@@ -64,12 +68,26 @@ fn passwords_are_asked_for_and_not_forwarded() {
             );
             assert_eq!(refused.header("access-control-allow-origin"), Some("*"));
             assert_eq!(w.send("OPTIONS /", "").status, 204);
-            let admitted = w.send("GET /", "Authorization: Basic dTpw\r\n");
-            assert_eq!(admitted.status, 200);
-            assert!(!admitted.body.contains("authorization"), "{}", admitted.body);
+            let allowed = w.send("GET /", "Authorization: Basic dTpw\r\n");
+            assert_eq!(allowed.status, 200);
+            assert!(!allowed.body.contains("authorization"), "{}", allowed.body);
             assert_eq!(w.send("GET /", "Authorization: Basic dTpx\r\n").status, 401);
         }
     });
+}
+
+/// Sends a request for which the authentication service responds with `status`.
+fn post_with_auth_status(w: &mut World, status: &str, extra: &[(&str, &str)]) -> Response {
+    let url = format!("http://{AUTH}/{status}");
+    let annotations = [
+        ("auth-url", url.as_str()),
+        ("auth-response-headers", "X-User, X-Role"),
+    ];
+    w.serve(&[&annotations, extra].concat());
+    w.send(
+        "POST /x?a=b",
+        "X-User: me\r\nX-Role: admin\r\nContent-Length: 2\r\n\r\nhi",
+    )
 }
 
 #[test]
@@ -85,39 +103,28 @@ fn another_service_decides_who_passes() {
             assert!(request.head.contains("\nx-original-method: POST\n") && request.body.is_empty());
             format!("HTTP/1.1 {status} X\r\nX-User: u\r\nSet-Cookie: s=1\r\nContent-Length: 0\r\n\r\n")
         });
-        let headers = "X-User: me\r\nX-Role: admin\r\nContent-Length: 2\r\n\r\nhi";
-        let auth = |w: &mut World, status: &str, more: &[(&str, &str)]| {
-            let url = format!("http://{AUTH}/{status}");
-            w.serve(
-                &[
-                    &[
-                        ("auth-url", url.as_str()),
-                        ("auth-response-headers", "X-User, X-Role"),
-                    ],
-                    more,
-                ]
-                .concat(),
-            );
-            w.send("POST /x?a=b", headers)
-        };
-        let passed = auth(w, "200", &[]);
-        assert_eq!((passed.status, passed.header("set-cookie")), (200, Some("s=1")));
+
+        let allowed = post_with_auth_status(w, "200", &[]);
+        assert_eq!((allowed.status, allowed.header("set-cookie")), (200, Some("s=1")));
         assert!(
-            passed.body.contains("\nx-user: u\n") && !passed.body.contains("x-role"),
+            allowed.body.contains("\nx-user: u\n") && !allowed.body.contains("x-role"),
             "{}",
-            passed.body
+            allowed.body
         );
-        assert!(passed.body.ends_with("\nhi"));
-        for (given, status) in [("401", 401), ("403", 403), ("500", 500), ("404", 500)] {
-            assert_eq!(auth(w, given, &[]).status, status);
+        assert!(allowed.body.ends_with("\nhi"));
+
+        for (auth_status, status) in [("401", 401), ("403", 403), ("500", 500), ("404", 500)] {
+            assert_eq!(post_with_auth_status(w, auth_status, &[]).status, status);
         }
-        let signin = auth(w, "401", &[("auth-signin", "http://s.test/in")]);
+
+        let signin = post_with_auth_status(w, "401", &[("auth-signin", "http://s.test/in")]);
         assert_eq!(signin.status, 302);
         assert_eq!(
             signin.header("location"),
             Some("http://s.test/in?rd=http://w.test%2fx%3fa%3db")
         );
-        let signin = auth(
+
+        let signin = post_with_auth_status(
             w,
             "401",
             &[("auth-signin", "http://s.test/in?x=1&rd=$scheme://$host")],
@@ -126,6 +133,7 @@ fn another_service_decides_who_passes() {
             signin.header("location"),
             Some("http://s.test/in?x=1&rd=http://w.test")
         );
+
         w.serve(&[("auth-url", "http://10.244.0.9:1/")]);
         assert_eq!(w.get("/").status, 500, "the service is unreachable");
     });
@@ -153,8 +161,10 @@ fn bodies_over_the_limit_are_refused() {
                 .status,
             413
         );
+
         let chunked = format!("Transfer-Encoding: chunked\r\n\r\n800\r\n{body}\r\n0\r\n");
         assert_eq!(w.send("POST /", &chunked).status, 413);
+
         let small = w.send("POST /", "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n");
         assert!(small.status == 200 && small.body.ends_with("\nhi"), "{small:?}");
     });
@@ -167,9 +177,11 @@ fn a_slow_backend_is_a_timeout() {
             std::thread::sleep(Duration::from_secs(3));
             ok("late")
         });
+
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.serve(&[("proxy-read-timeout", "1")]);
         assert_eq!(w.get("/").status, 504);
+
         w.serve(&[]);
         assert_eq!(w.get("/").body, "late");
     });
@@ -188,7 +200,9 @@ fn other_endpoints_are_tried() {
         for _ in 0..20 {
             assert_eq!(w.get("/").status, 200);
         }
+
         assert_eq!(w.send("POST /", "Content-Length: 2\r\n\r\nhi").status, 200);
+
         w.cluster.endpoints(
             "a",
             "http",
@@ -196,6 +210,7 @@ fn other_endpoints_are_tried() {
         );
         w.apply();
         assert_eq!(w.get("/").status, 502);
+
         // It accepts requests and closes the connection: a POST may have had an effect.
         pod(C, |_| String::new());
         w.cluster.endpoints(
@@ -205,6 +220,7 @@ fn other_endpoints_are_tried() {
         );
         w.apply();
         assert!((0..4).all(|_| w.get("/").status == 200));
+
         let posts: Vec<u16> = (0..4)
             .map(|_| w.send("POST /", "Content-Length: 0\r\n\r\n").status)
             .collect();
@@ -222,12 +238,24 @@ fn connections_that_the_backend_has_closed_do_not_count() {
         pod(C, |_| {
             ok("c").replace("\r\n\r\n", "\r\nConnection: keep-alive\r\n\r\n")
         });
+
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.serve(&[("proxy-next-upstream", "off")]);
         for _ in 0..50 {
             assert_eq!(w.get("/").body, "c");
         }
     });
+}
+
+/// The request header that returns the response's affinity cookie.
+fn affinity_cookie(response: &Response) -> String {
+    let cookie = response.header("set-cookie").unwrap();
+    assert!(
+        cookie.starts_with("route=") && cookie.ends_with("; path=/; httponly"),
+        "{cookie}"
+    );
+
+    format!("Cookie: {}\r\n", cookie.split(';').next().unwrap())
 }
 
 #[test]
@@ -241,17 +269,11 @@ fn a_cookie_keeps_a_client_at_its_pod() {
         ];
         w.cluster.endpoints("a", "http", &pods);
         w.serve(&[("affinity", "cookie"), ("session-cookie-name", "route")]);
+
         let first = w.get("/");
-        let cookie = |response: &Response| {
-            let cookie = response.header("set-cookie").unwrap();
-            assert!(
-                cookie.starts_with("route=") && cookie.ends_with("; path=/; httponly"),
-                "{cookie}"
-            );
-            format!("Cookie: {}\r\n", cookie.split(';').next().unwrap())
-        };
         let name = first.body[..1].to_string();
-        let pinned = cookie(&first);
+        let pinned = affinity_cookie(&first);
+
         for _ in 0..50 {
             let next = w.send("GET /", &pinned);
             assert_eq!(
@@ -259,17 +281,19 @@ fn a_cookie_keeps_a_client_at_its_pod() {
                 (name.as_str(), None)
             );
         }
-        let left: Vec<_> = pods
+
+        let remaining: Vec<_> = pods
             .into_iter()
             .zip(["a", "b", "c"])
             .filter(|(_, pod)| *pod != name)
             .map(|(pod, _)| pod)
             .collect();
-        w.cluster.endpoints("a", "http", &left);
+        w.cluster.endpoints("a", "http", &remaining);
         w.apply();
         let moved = w.send("GET /", &pinned);
         assert_eq!(moved.status, 200);
-        assert_ne!(cookie(&moved), pinned);
+        assert_ne!(affinity_cookie(&moved), pinned);
+
         w.serve(&[("upstream-hash-by", "$request_uri")]);
         let pods: std::collections::HashSet<String> =
             (0..20).map(|_| w.get("/1").body[..1].to_string()).collect();

@@ -13,14 +13,17 @@ fn a_config_map_has_headers_for_responses() {
         let custom = ("custom-headers", "team/headers");
         w.serve(&[custom]);
         assert_eq!(w.get("/").status, 200, "the ConfigMap may exist");
+
         let key = ObjectKey::new("team", "headers");
         w.cluster.view.config_maps.set(key, Some(None));
         w.apply();
         assert_eq!(w.get("/").status, 503, "there is no such ConfigMap");
+
         w.cluster
             .config_map("team/headers", &[("X-Frame-Options", "DENY"), ("X-Price", "$1")]);
         w.apply();
         assert_eq!(w.get("/").status, 503, "no header is allowed");
+
         let allowed = "x-frame-options, X-Price";
         w.cluster
             .config_map(CONTROLLER, &[("global-allowed-response-headers", allowed)]);
@@ -28,11 +31,13 @@ fn a_config_map_has_headers_for_responses() {
         let response = w.get("/");
         assert_eq!((response.status, response.header("x-price")), (200, Some("$1")));
         assert_eq!(response.header("x-frame-options"), Some("deny"));
+
         w.cluster.config_map("team/headers", &[("X-Price", "2")]);
         w.apply();
         let response = w.get("/");
         assert_eq!(response.header("x-price"), Some("2"));
         assert_eq!(response.header("x-frame-options"), None);
+
         w.cluster.config_map("team/headers", &[("X-Price", "a\nb: c")]);
         w.apply();
         assert_eq!(w.get("/").status, 503);
@@ -47,11 +52,13 @@ fn a_config_map_has_headers_for_the_authentication_service() {
             let status = if passes { 200 } else { 403 };
             format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n")
         });
+
         let url = format!("http://{AUTH}/");
         let status = |w: &mut crate::world::World, map: &str| {
             w.serve(&[("auth-url", url.as_str()), ("auth-proxy-set-headers", map)]);
             w.send("GET /", "X-Key: made up\r\n").status
         };
+
         w.cluster.config_map("default/key", &[("X-Key", "k-$host")]);
         w.cluster.config_map("team/key", &[("X-Key", "k-$host")]);
         w.cluster.config_map("default/other", &[("X-Key", "$unknown")]);
@@ -66,17 +73,17 @@ fn a_config_map_has_headers_for_the_authentication_service() {
 #[test]
 fn paths_inherit_the_response_headers_of_snippets() {
     let mut cluster = Cluster::new();
-    let own = [
+    let annotations = [
         (
             "server-snippet",
             "add_header X-Host 1; more_set_headers 'X-Level: server';",
         ),
         ("configuration-snippet", "more_set_headers 'X-Level: path';"),
     ];
-    cluster.ingress("w", &own, &["w.test Prefix / a", "w.test Prefix /more a"]);
+    cluster.ingress("w", &annotations, &["w.test Prefix / a", "w.test Prefix /more a"]);
     cluster.ingress("same", &[], &["w.test Prefix /same a", "v.test Prefix / a"]);
     cluster.ingress("other/w", &[], &["w.test Prefix /foreign a"]);
-    let mut shown = |snippets: &str, url: &str| {
+    let mut summary = |snippets: &str, url: &str| {
         let options = [
             ("server-snippet", "more_set_headers 'X-Level: all';"),
             ("location-snippet", "add_header X-Path 1;"),
@@ -84,16 +91,18 @@ fn paths_inherit_the_response_headers_of_snippets() {
         ];
         cluster.config_map(CONTROLLER, &options);
         assert!(cluster.view.defaults.findings.is_empty());
+
         let headers = Get::new(&cluster.desired(), url).response_headers(200);
         let count = |name| headers.get_all(name).iter().count();
         let level = headers["x-level"].to_str().unwrap();
         format!("{level} {} {}", count("x-host"), count("x-path"))
     };
-    assert_eq!(shown("true", "http://w.test/"), "path 1 1");
-    assert_eq!(shown("true", "http://w.test/same"), "server 1 1");
-    assert_eq!(shown("true", "http://w.test/foreign"), "all 0 1");
-    assert_eq!(shown("true", "http://v.test/"), "all 0 1");
-    assert_eq!(shown("false", "http://w.test/"), "all 0 1");
+
+    assert_eq!(summary("true", "http://w.test/"), "path 1 1");
+    assert_eq!(summary("true", "http://w.test/same"), "server 1 1");
+    assert_eq!(summary("true", "http://w.test/foreign"), "all 0 1");
+    assert_eq!(summary("true", "http://v.test/"), "all 0 1");
+    assert_eq!(summary("false", "http://w.test/"), "all 0 1");
 
     cluster.config_map(CONTROLLER, &[]);
     let snippet = ("server-snippet", "location /x { add_header A b; return 403; }");

@@ -29,6 +29,7 @@ fn read_until(stream: &mut impl Read, end: &str) -> String {
         stream.read_exact(&mut byte).unwrap();
         read.push(byte[0]);
     }
+
     String::from_utf8(read).unwrap()
 }
 
@@ -45,18 +46,21 @@ fn requests_share_a_connection_and_are_answered_in_order() {
             "GET /6 HTTP/1.0\r\nHost: w.test\r\n\r\n",
             "GET /7 HTTP/1.1\r\nHost: w.test\r\n\r\n",
         ];
+
         let mut stream = w.connect();
         stream.write_all(requests.concat().as_bytes()).unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();
+
         let paths: Vec<&str> = text
             .lines()
             .filter(|line| line.starts_with("GET /") || line.starts_with("POST /"))
             .collect();
-        let wanted =
+        let expected =
             ["POST /1", "POST /2", "GET /3", "GET /5", "GET /6"].map(|line| format!("{line} HTTP/1.1"));
-        assert_eq!(paths, wanted, "{text}");
+        assert_eq!(paths, expected, "{text}");
         assert_eq!(text.matches("HTTP/1.1 200 OK\r\n").count(), 6, "{text}");
+
         let options = ["connection: keep-alive\r\n", "connection: close\r\n"];
         assert_eq!(
             options.map(|option| text.matches(option).count()),
@@ -76,12 +80,13 @@ fn a_client_may_pause_within_a_head() {
                 stream.write_all(ok("a").as_bytes()).unwrap();
             }
         });
+
         let (start, rest) = REQUEST.split_at(20);
         let mut stream = w.connect();
         for sent in [REQUEST, &[REQUEST, start].concat(), rest] {
             stream.write_all(sent.as_bytes()).unwrap();
             read_until(&mut stream, "\r\n\r\na");
-            // Longer than the connection keeps its memory.
+            // Longer than the connection keeps its buffers.
             std::thread::sleep(Duration::from_millis(1200));
         }
     });
@@ -98,15 +103,21 @@ fn a_body_without_length_arrives_whole() {
                 stream.write_all(b"part").unwrap();
             }
         });
+
         let body = w.get("/").body;
         let parts: String = body.lines().filter(|line| line.starts_with("part")).collect();
         assert!(
             parts == "partpartpart" && body.ends_with("\r\n0\r\n\r\n"),
             "{body:?}"
         );
-        let old = w.raw("GET / HTTP/1.0\r\nHost: w.test\r\n\r\n");
-        assert_eq!((old.status, old.body.as_str()), (200, "partpartpart"));
-        assert!(old.head.starts_with("http/1.1 200 fine\r\n"), "{}", old.head);
+
+        let http_1_0 = w.raw("GET / HTTP/1.0\r\nHost: w.test\r\n\r\n");
+        assert_eq!((http_1_0.status, http_1_0.body.as_str()), (200, "partpartpart"));
+        assert!(
+            http_1_0.head.starts_with("http/1.1 200 fine\r\n"),
+            "{}",
+            http_1_0.head
+        );
     });
 }
 
@@ -122,6 +133,7 @@ fn large_bodies_pass_both_ways_at_once() {
                 .unwrap();
             std::io::copy(&mut stream.try_clone().unwrap(), &mut stream).unwrap();
         });
+
         let mut stream = w.connect();
         let head = format!(
             "POST / HTTP/1.1\r\nHost: w.test\r\nContent-Length: {}\r\n\r\n",
@@ -130,6 +142,7 @@ fn large_bodies_pass_both_ways_at_once() {
         stream.write_all(head.as_bytes()).unwrap();
         read_until(&mut stream, "\r\n\r\n");
         let mut echoed = vec![0; CHUNK];
+
         for number in 0..100 {
             let sent = vec![number; CHUNK];
             stream.write_all(&sent).unwrap();
@@ -150,8 +163,10 @@ fn clients_that_wait_for_100_get_it_when_the_body_is_wanted() {
             read_until(&mut stream, "\r\n\r\n"),
             "HTTP/1.1 100 Continue\r\n\r\n"
         );
+
         stream.write_all(b"hi").unwrap();
         assert!(read_until(&mut stream, "\nhi").starts_with("HTTP/1.1 200 OK\r\n"));
+
         // No route, so the request must have no body: it could not be told from the next request.
         let refused = w.raw(&format!(
             "POST / HTTP/1.1\r\n{}",
@@ -179,6 +194,7 @@ fn what_a_backend_sends_beyond_its_response_reaches_no_client() {
                 .unwrap();
             _ = stream.read(&mut [0]);
         });
+
         let mut stream = w.connect();
         for _ in 0..5 {
             stream
@@ -187,6 +203,7 @@ fn what_a_backend_sends_beyond_its_response_reaches_no_client() {
             let response = read_until(&mut stream, "\r\n\r\na");
             assert!(!response.contains("poison"), "{response}");
         }
+
         assert_eq!(connections.load(Ordering::Relaxed), 5);
     });
 }
@@ -195,7 +212,7 @@ fn what_a_backend_sends_beyond_its_response_reaches_no_client() {
 fn connections_to_backends_are_used_again_and_end_with_the_client() {
     world(|w| {
         let connections = Arc::new(AtomicUsize::new(0));
-        let (closed, wait) = mpsc::channel();
+        let (closed, on_close) = mpsc::channel();
         let count = connections.clone();
         backend(w, move |mut stream| {
             count.fetch_add(1, Ordering::Relaxed);
@@ -210,6 +227,7 @@ fn connections_to_backends_are_used_again_and_end_with_the_client() {
                 stream.write_all(ok("a").as_bytes()).unwrap();
             }
         });
+
         let mut stream = w.connect();
         for _ in 0..5 {
             stream
@@ -217,12 +235,14 @@ fn connections_to_backends_are_used_again_and_end_with_the_client() {
                 .unwrap();
             read_until(&mut stream, "\r\n\r\na");
         }
+
         assert_eq!(connections.load(Ordering::Relaxed), 1);
+
         stream
             .write_all(b"GET /slow HTTP/1.1\r\nHost: w.test\r\n\r\n")
             .unwrap();
         std::thread::sleep(Duration::from_millis(50));
         drop(stream);
-        wait.recv_timeout(Duration::from_secs(60)).unwrap();
+        on_close.recv_timeout(Duration::from_secs(60)).unwrap();
     });
 }

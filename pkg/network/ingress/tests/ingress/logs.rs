@@ -11,11 +11,12 @@ use crate::world::{World, world};
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
 
 /// The first entry of the log after requests with curl.
-fn logged(w: &World, requests: &[&[&str]]) -> Arc<Entry> {
+fn first_log_entry(w: &World, requests: &[&[&str]]) -> Arc<Entry> {
     let mut log = w.server.access_log().subscribe();
     for request in requests {
         w.curl(request);
     }
+
     log.blocking_recv().unwrap()
 }
 
@@ -23,11 +24,12 @@ fn logged(w: &World, requests: &[&[&str]]) -> Arc<Entry> {
 fn lines_have_the_protocol_the_user_and_the_format_of_the_config_map() {
     world(|w| {
         w.serve(&[]);
-        let entry = logged(w, &[&["--http2", "-u", "ann:secret", "https://w.test/x"]]);
+        let entry = first_log_entry(w, &[&["--http2", "-u", "ann:secret", "https://w.test/x"]]);
         assert_eq!(
             (entry.user.as_str(), entry.protocol.as_str(), entry.status),
             ("ann", "HTTP/2.0", 200)
         );
+
         let format = (
             "log-format-upstream",
             r#"{"agent": "$http_user_agent", "status": $status, "by": "$proxy_upstream_name"}"#,
@@ -39,9 +41,9 @@ fn lines_have_the_protocol_the_user_and_the_format_of_the_config_map() {
         ] {
             w.cluster.config_map(CONTROLLER, &[format, (escaping, "true")]);
             w.apply();
-            let entry = logged(w, &[&["-A", "a\"b", "http://w.test/"]]);
-            let wanted = format!(r#"{{"agent": "{agent}", "status": 200, "by": "default-a-80"}}"#);
-            assert_eq!(entry.formatted, Some(wanted));
+            let entry = first_log_entry(w, &[&["-A", "a\"b", "http://w.test/"]]);
+            let expected = format!(r#"{{"agent": "{agent}", "status": 200, "by": "default-a-80"}}"#);
+            assert_eq!(entry.formatted, Some(expected));
         }
     });
 }
@@ -54,7 +56,7 @@ fn ingresses_urls_and_everything_can_be_left_out() {
         w.cluster
             .config_map(CONTROLLER, &[("skip-access-log-urls", "/ping")]);
         w.serve(&[]);
-        let entry = logged(
+        let entry = first_log_entry(
             w,
             &[
                 &["http://v.test/"],
@@ -63,6 +65,7 @@ fn ingresses_urls_and_everything_can_be_left_out() {
             ],
         );
         assert_eq!(entry.uri, "/last");
+
         let mut log = w.server.access_log().subscribe();
         for (all, http, uri) in [
             ("true", "false", "/off"),
@@ -74,6 +77,7 @@ fn ingresses_urls_and_everything_can_be_left_out() {
             w.apply();
             w.get(uri);
         }
+
         assert_eq!(log.blocking_recv().unwrap().uri, "/on");
     });
 }
@@ -91,6 +95,7 @@ fn recent_lines_are_kept_without_a_subscriber() {
             let next = async { tokio::time::timeout(Duration::from_secs(60), lines.next()).await };
             runtime.block_on(next).unwrap().unwrap().remove(0).1
         };
+
         w.serve(&[]);
         let request = [
             "-u",
@@ -102,6 +107,7 @@ fn recent_lines_are_kept_without_a_subscriber() {
             "http://w.test/p?q=1",
         ];
         let line = next_line(w, &request);
+
         for part in [
             r" - a\x0Ab [",
             "] \"GET /p?q=1 HTTP/1.1\" 200 ",

@@ -20,10 +20,12 @@ fn add_services(w: &mut World, manifest: &str) {
         let paths = rules.into_iter().flat_map(|rule| rule.http.unwrap().paths);
         backends.extend(paths.map(|path| path.backend));
     }
+
     w.cluster.service("other", json!({"ports": [{"port": 80}]}));
     for service in backends.into_iter().filter_map(|backend| backend.service) {
         let port = service.port.unwrap();
-        let (name, number) = (port.name.unwrap_or_default(), port.number.unwrap_or(80));
+        let name = port.name.unwrap_or_default();
+        let number = port.number.unwrap_or(80);
         if service.name != "absent" {
             w.cluster
                 .service(&service.name, json!({"ports": [{"name": name, "port": number}]}));
@@ -36,6 +38,7 @@ fn add_services(w: &mut World, manifest: &str) {
                 .endpoints(&service.name, &name, &[(address, true, true)]);
         }
     }
+
     if !w.cluster.view.slices.iter().any(|(key, _)| key.name == "other") {
         w.cluster.endpoints("other", "", &[("10.244.0.2", true, true)]);
     }
@@ -51,6 +54,7 @@ fn add_auth_service(w: &mut World) {
         };
         format!("HTTP/1.1 {status} X\r\nX-Auth-Request-User: ann\r\nContent-Length: 0\r\n\r\n")
     });
+
     let key = ObjectKey::new("auth", "oauth2-proxy");
     let service = json!({"metadata": {"name": key.name}, "spec": {"ports": [{"port": 80}]}});
     let slice = json!({
@@ -58,6 +62,7 @@ fn add_auth_service(w: &mut World) {
         "addressType": "IPv4", "ports": [{"name": "", "port": 8080}],
         "endpoints": [{"addresses": ["10.244.0.9"]}],
     });
+
     let service = Service::of(&serde_json::from_value(service).unwrap());
     let slice = Slice::of(&serde_json::from_value(slice).unwrap());
     w.cluster.view.services.set(key.clone(), Some(service));
@@ -75,6 +80,7 @@ fn words(line: &str) -> Vec<String> {
             words.extend(part.split_whitespace().map(str::to_string));
         }
     }
+
     words
 }
 
@@ -83,14 +89,17 @@ fn public_manifests_get_the_responses_of_ingress_nginx() {
     world(|w| {
         add_auth_service(w);
         w.cluster.secret("passwords", &[("auth", "ann:{PLAIN}secret\n")]);
-        let clean = w.cluster.view.clone();
-        let (mut count, mut wrong) = (0, Vec::new());
+        let initial = w.cluster.view.clone();
+        let mut count = 0;
+        let mut failures = Vec::new();
+
         for case in MANIFESTS.split("\n#= ").skip(1) {
             count += 1;
-            w.cluster.view = clean.clone();
+            w.cluster.view = initial.clone();
             let title = case.lines().next().unwrap();
             let (_, manifest) = case.split_once("\napiVersion").unwrap();
             let manifest = format!("apiVersion{manifest}");
+
             add_services(w, &manifest);
             let mut objects = Objects::default();
             objects.add_manifest(&manifest).unwrap();
@@ -98,20 +107,26 @@ fn public_manifests_get_the_responses_of_ingress_nginx() {
                 w.cluster.view.ingresses.set(key.clone(), Some(ingress.clone()));
             }
             w.apply();
+
             let mut response = String::new();
             for line in case.lines() {
                 if let Some(request) = line.strip_prefix("#$ ") {
                     let words = words(request);
                     let words: Vec<&str> = words.iter().map(String::as_str).collect();
                     response = w.curl(&[&["-i"], &words[..]].concat());
-                } else if let Some(wanted) = line.strip_prefix("#> ")
-                    && !response.contains(if wanted == "from other" { "\nb\n" } else { wanted })
+                } else if let Some(expected) = line.strip_prefix("#> ")
+                    && !response.contains(if expected == "from other" {
+                        "\nb\n"
+                    } else {
+                        expected
+                    })
                 {
-                    wrong.push(format!("{title}: no {wanted:?} in\n{response}"));
+                    failures.push(format!("{title}: no {expected:?} in\n{response}"));
                 }
             }
         }
-        assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+
+        assert!(failures.is_empty(), "{}", failures.join("\n\n"));
         assert_eq!(count, 24);
     });
 }

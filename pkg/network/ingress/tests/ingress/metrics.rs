@@ -15,10 +15,11 @@ fn get(w: &World, host: &str, path: &str) {
 
 /// A request is recorded after its response has been sent.
 #[track_caller]
-fn until(is_so: impl Fn() -> bool) {
+fn wait_until(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
-    while !is_so() {
+    while !condition() {
         assert!(Instant::now() < deadline, "{}", render());
+
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -45,6 +46,7 @@ fn requests(ingress: &str) -> Vec<String> {
             ));
         }
     }
+
     counters.sort();
     counters
 }
@@ -67,11 +69,12 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
             &["idle.test Prefix /kept a", "idle.test Prefix /removed a"],
         );
         w.apply();
+
         get(w, "preview.test", "/");
         get(w, "idle.test", "/kept");
         get(w, "idle.test", "/removed");
-        until(|| requests("idle") == ["/kept 200 1", "/removed 200 1"]);
-        until(|| {
+        wait_until(|| requests("idle") == ["/kept 200 1", "/removed 200 1"]);
+        wait_until(|| {
             series("preview")
                 .iter()
                 .any(|line| line.contains("mirror_failures"))
@@ -83,8 +86,8 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
             .set(ObjectKey::new("default", "preview"), None);
         w.cluster.ingress("idle", &[], &["idle.test Prefix /kept a"]);
         w.apply();
-        until(|| series("preview").is_empty());
-        until(|| requests("idle") == ["/kept 200 1"]);
+        wait_until(|| series("preview").is_empty());
+        wait_until(|| requests("idle") == ["/kept 200 1"]);
     });
 }
 
@@ -101,7 +104,10 @@ fn arbitrary_status_codes_share_a_series() {
             format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n")
         });
 
-        (0..4).for_each(|_| get(w, "codes.test", "/"));
-        until(|| requests("codes") == ["/ 460 1", "/ 561 1", "/ 700 2"]);
+        for _ in 0..4 {
+            get(w, "codes.test", "/");
+        }
+
+        wait_until(|| requests("codes") == ["/ 460 1", "/ 561 1", "/ 700 2"]);
     });
 }

@@ -12,7 +12,7 @@ use crate::world::{AUTH, C, ok, pod, world};
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
 const ROOT: &[&str] = &["w.test Prefix / a"];
 
-fn with(options: &[(&str, &str)], annotations: &[(&str, &str)]) -> Cluster {
+fn cluster_with(options: &[(&str, &str)], annotations: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.config_map(CONTROLLER, options);
     cluster.ingress("w", annotations, ROOT);
@@ -34,35 +34,44 @@ fn config_maps_have_headers_for_all_ingresses() {
         ("proxy-add-original-uri-header", "true"),
         ("compute-full-forwarded-for", "true"),
     ];
-    let mut cluster = with(&options, &[]);
+    let mut cluster = cluster_with(&options, &[]);
     cluster.config_map("ingress-nginx/out", &[("X-Out", "1")]);
     cluster.config_map("ingress-nginx/in", &[("X-In", "$host")]);
+
     let desired = cluster.desired();
     let get = Get::new(&desired, "http://w.test/x?y").header("x-forwarded-for", "1.1.1.1");
     assert_eq!(get.response_headers(404)["x-out"], "1");
+
     let (_, headers) = get.forwarded();
-    for (name, wanted) in [
+    for (name, expected) in [
         ("x-in", "w.test"),
         ("x-original-uri", "/x?y"),
         // Without use-forwarded-headers, compute-full-forwarded-for has no effect.
         ("x-forwarded-for", "192.0.2.7"),
         ("x-original-forwarded-for", "1.1.1.1"),
     ] {
-        assert_eq!(headers[name], wanted, "{name}");
+        assert_eq!(headers[name], expected, "{name}");
     }
+}
+
+fn get_with_annotations(annotations: &[(&str, &str)]) -> String {
+    cluster_with(&[], annotations).get(&["http://w.test/"])
 }
 
 #[test]
 fn redirects_have_the_status_and_the_exceptions_of_the_options() {
     let forced = ("force-ssl-redirect", "true");
-    let get = |option, value| with(&[forced, (option, value)], &[]).get(&["http://w.test/"]);
+    let get = |option, value| cluster_with(&[forced, (option, value)], &[]).get(&["http://w.test/"]);
     assert_eq!(get("http-redirect-code", "301"), "301:https://w.test/");
     assert_eq!(get("http-redirect-code", "200"), "308:https://w.test/");
     assert_eq!(get("no-tls-redirect-locations", "/"), "a");
+
     let moved = ("permanent-redirect", "/new");
-    let get = |annotations: &[(&str, &str)]| with(&[], annotations).get(&["http://w.test/"]);
-    assert_eq!(get(&[moved]), "301:http://w.test/new");
-    assert_eq!(get(&[moved, ("relative-redirects", "true")]), "301:/new");
+    assert_eq!(get_with_annotations(&[moved]), "301:http://w.test/new");
+    assert_eq!(
+        get_with_annotations(&[moved, ("relative-redirects", "true")]),
+        "301:/new"
+    );
 }
 
 #[test]
@@ -71,9 +80,11 @@ fn snippets_have_no_effect_where_they_are_not_allowed() {
         ("configuration-snippet", "deny all;"),
         ("server-snippet", "auth_basic x;"),
     ];
-    assert_eq!(with(&[], &snippet).get(&["http://w.test/"]), "503");
-    let cluster = with(&[("allow-snippet-annotations", "false")], &snippet);
+    assert_eq!(cluster_with(&[], &snippet).get(&["http://w.test/"]), "503");
+
+    let cluster = cluster_with(&[("allow-snippet-annotations", "false")], &snippet);
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
+
     let problems = cluster.problems("w");
     assert!(
         problems.starts_with("configuration-snippet: refused: allow-snippet-annotations"),
@@ -92,6 +103,7 @@ fn a_canary_is_chosen_as_in_ingress_nginx() {
         ("canary-by-cookie", "c"),
     ];
     cluster.ingress("c", &canary, &["w.test Prefix / b"]);
+
     let desired = cluster.desired();
     let get = || Get::new(&desired, "http://w.test/").header("cookie", "c=always");
     assert_eq!(
@@ -110,6 +122,7 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
         w.serve(&[("force-ssl-redirect", "true")]);
         let response = w.send("GET /", "X-Forwarded-Host: a.test, proxy.test\r\n");
         assert_eq!(response.header("location"), Some("https://a.test/"));
+
         let claims =
             "X-Forwarded-Host: a.test, proxy.test\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Port: 8443\r\n";
         assert_lines(
@@ -120,6 +133,7 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
                 "x-forwarded-port: 8443",
             ],
         );
+
         w.cluster
             .config_map(CONTROLLER, &[("use-proxy-protocol", "true")]);
         w.serve(&[("force-ssl-redirect", "true")]);
@@ -128,6 +142,7 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
                 "PROXY TCP4 192.0.2.7 192.0.2.8 5 {port}\r\nGET / HTTP/1.1\r\nHost: w.test\r\nConnection: close\r\n\r\n"
             ))
         };
+
         assert_eq!(get(80).status, 308);
         assert_lines(
             &get(443).body,
@@ -187,17 +202,19 @@ fn responses_are_compressed_and_paced() {
         w.cluster
             .config_map(CONTROLLER, &[("use-gzip", "true"), ("hide-headers", "X-Hidden")]);
         w.serve(&[]);
-        let shown = w
+
+        let output = w
             .curl(&["-i", "--compressed", "http://w.test/"])
             .to_ascii_lowercase();
         assert!(
-            shown.contains("content-encoding: gzip") && shown.ends_with(&page),
-            "{shown}"
+            output.contains("content-encoding: gzip") && output.ends_with(&page),
+            "{output}"
         );
         assert!(
-            !shown.contains("x-hidden") && !shown.contains("server:"),
-            "{shown}"
+            !output.contains("x-hidden") && !output.contains("server:"),
+            "{output}"
         );
+
         w.serve(&[("limit-rate", "2"), ("limit-rate-after", "1")]);
         let started = std::time::Instant::now();
         assert_eq!(w.get("/").body, page);
@@ -229,7 +246,8 @@ fn brotli_is_preferred_by_clients_that_read_it() {
         let body = ok(&page).replacen("\r\n\r\n", "\r\nContent-Type: application/json\r\n\r\n", 1);
         pod(AUTH, move |_| body.clone());
         w.cluster.endpoints("a", "http", &[("10.244.0.9", true, true)]);
-        for (option, accepted, wanted) in [
+
+        for (option, accepted, expected) in [
             (("use-gzip", "true"), "gzip, br", "br"),
             (("use-gzip", "true"), "gzip, br;q=0", "gzip"),
             (("use-gzip", "false"), "gzip", ""),
@@ -240,7 +258,7 @@ fn brotli_is_preferred_by_clients_that_read_it() {
                 .config_map(CONTROLLER, &[("enable-brotli", "true"), option]);
             w.serve(&[]);
             let accepted = format!("Accept-Encoding: {accepted}");
-            let shown = w.curl(&[
+            let output = w.curl(&[
                 "--compressed",
                 "-H",
                 &accepted,
@@ -248,7 +266,11 @@ fn brotli_is_preferred_by_clients_that_read_it() {
                 "%header{content-encoding}",
                 "http://w.test/",
             ]);
-            assert_eq!(shown.strip_prefix(&page), Some(wanted), "{option:?} {accepted}");
+            assert_eq!(
+                output.strip_prefix(&page),
+                Some(expected),
+                "{option:?} {accepted}"
+            );
         }
     });
 }
@@ -256,19 +278,21 @@ fn brotli_is_preferred_by_clients_that_read_it() {
 #[test]
 fn the_options_choose_versions_of_tls_and_http() {
     world(|w| {
-        let mut shown = |option: (&str, &str), arguments: &[&str]| {
+        let mut curl_with = |option: (&str, &str), arguments: &[&str]| {
             w.cluster.config_map(CONTROLLER, &[option]);
             w.cluster
                 .ingress_with("w", &[], ROOT, json!({"tls": [{"hosts": ["w.test"]}]}));
             w.apply();
             w.curl(&[&["-i"], arguments].concat())
         };
-        let old = ["--tls-max", "1.2", "https://w.test/"];
-        assert!(shown(("ssl-protocols", "TLSv1.2 TLSv1.3"), &old).starts_with("HTTP/2 200"));
-        assert!(shown(("ssl-protocols", "TLSv1.3"), &old).starts_with("curl: (35)"));
-        assert!(shown(("use-http2", "false"), &["https://w.test/"]).starts_with("HTTP/1.1 200"));
-        assert!(shown(("ssl-reject-handshake", "false"), &["https://v.test/"]).starts_with("HTTP/2 404"));
-        assert!(shown(("ssl-reject-handshake", "true"), &["https://v.test/"]).starts_with("curl: (35)"));
+
+        let tls_1_2 = ["--tls-max", "1.2", "https://w.test/"];
+        assert!(curl_with(("ssl-protocols", "TLSv1.2 TLSv1.3"), &tls_1_2).starts_with("HTTP/2 200"));
+        assert!(curl_with(("ssl-protocols", "TLSv1.3"), &tls_1_2).starts_with("curl: (35)"));
+        assert!(curl_with(("use-http2", "false"), &["https://w.test/"]).starts_with("HTTP/1.1 200"));
+        assert!(curl_with(("ssl-reject-handshake", "false"), &["https://v.test/"]).starts_with("HTTP/2 404"));
+        assert!(curl_with(("ssl-reject-handshake", "true"), &["https://v.test/"]).starts_with("curl: (35)"));
+
         for (option, header) in [
             (("hsts-max-age", "60"), "max-age=60; includeSubDomains\r"),
             (("hsts-include-subdomains", "false"), "max-age=31536000\r"),
@@ -277,10 +301,16 @@ fn the_options_choose_versions_of_tls_and_http() {
                 "max-age=31536000; includeSubDomains; preload\r",
             ),
         ] {
-            assert!(shown(option, &["https://w.test/"]).contains(header), "{option:?}");
+            assert!(
+                curl_with(option, &["https://w.test/"]).contains(header),
+                "{option:?}"
+            );
         }
-        assert!(shown(("keep-alive", "0"), &["--http1.1", "https://w.test/"]).contains("connection: close"));
-        assert!(!shown(("generate-request-id", "false"), &["https://w.test/"]).contains("x-request-id"));
+
+        assert!(
+            curl_with(("keep-alive", "0"), &["--http1.1", "https://w.test/"]).contains("connection: close")
+        );
+        assert!(!curl_with(("generate-request-id", "false"), &["https://w.test/"]).contains("x-request-id"));
     });
 }
 
@@ -295,6 +325,7 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
             }
             "HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n".to_string()
         });
+
         w.cluster.endpoints(
             "a",
             "http",
@@ -303,31 +334,36 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
         for (next, failures) in [("error timeout", 2), ("error http_500", 0)] {
             w.cluster.config_map(CONTROLLER, &[("proxy-next-upstream", next)]);
             w.serve(&[]);
+            let statuses: Vec<u16> = (0..4).map(|_| w.get("/").status).collect();
             assert_eq!(
-                (0..4).filter(|_| w.get("/").status == 500).count(),
+                statuses.iter().filter(|status| **status == 500).count(),
                 failures,
                 "{next}"
             );
         }
+
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.cluster
             .config_map(CONTROLLER, &[("limit-conn-status-code", "429")]);
         w.serve(&[("limit-connections", "1")]);
+
         let mut open = w.connect();
         open.write_all(b"GET /hang HTTP/1.1\r\nHost: w.test\r\n\r\n")
             .unwrap();
         arrivals.recv().unwrap();
         assert_eq!(w.get("/").status, 429);
+
         w.cluster.config_map(CONTROLLER, &[("proxy-read-timeout", "1")]);
         w.serve(&[]);
         assert_eq!(w.get("/hang").status, 504);
     });
+
     let options = [
         ("proxy-connect-timeout", "7"),
         ("proxy-send-timeout", "soon"),
         ("limit-rate", "8"),
     ];
-    let defaults = with(&options, &[]).view.defaults;
+    let defaults = cluster_with(&options, &[]).view.defaults;
     let found = (
         defaults.connect_timeout.as_secs(),
         defaults.send_timeout.as_secs(),
@@ -335,7 +371,7 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
     );
     assert_eq!(found, (7, 60, Some(8)));
     assert_eq!(
-        with(&[("proxy-send-timeout", "9")], &[])
+        cluster_with(&[("proxy-send-timeout", "9")], &[])
             .view
             .defaults
             .send_timeout
@@ -361,14 +397,15 @@ fn some_paths_need_no_password() {
     });
 }
 
+fn helm_release(name: &str, namespace: &str) -> serde_json::Value {
+    json!({
+        "labels": {"app.kubernetes.io/name": "ingress-nginx", "app.kubernetes.io/instance": name},
+        "annotations": {"meta.helm.sh/release-namespace": namespace},
+    })
+}
+
 #[test]
 fn the_class_of_a_second_installation_is_served_only_on_request() {
-    let release = |name: &str, namespace: &str| {
-        json!({
-            "labels": {"app.kubernetes.io/name": "ingress-nginx", "app.kubernetes.io/instance": name},
-            "annotations": {"meta.helm.sh/release-namespace": namespace},
-        })
-    };
     let requested = json!({"annotations": {"svcnet.io/serve": "true"}});
     for (name, controller, mut metadata, is_served) in [
         ("private", "k8s.io/internal-ingress-nginx", json!({}), false),
@@ -376,18 +413,23 @@ fn the_class_of_a_second_installation_is_served_only_on_request() {
         (
             "public",
             "k8s.io/ingress-nginx",
-            release("nginx", "ingress"),
+            helm_release("nginx", "ingress"),
             true,
         ),
         ("private", "k8s.io/internal-ingress-nginx", requested, true),
         (
             "alias",
             "k8s.io/ingress-nginx",
-            release("ingress-nginx", "ingress-nginx"),
+            helm_release("ingress-nginx", "ingress-nginx"),
             true,
         ),
         ("alias", "k8s.io/ingress-nginx", json!({}), true),
-        ("nginx", "k8s.io/ingress-nginx", release("other", "other"), true),
+        (
+            "nginx",
+            "k8s.io/ingress-nginx",
+            helm_release("other", "other"),
+            true,
+        ),
     ] {
         metadata["name"] = name.into();
         let object = json!({"metadata": metadata, "spec": {"controller": controller}});
@@ -401,10 +443,11 @@ fn the_class_of_a_second_installation_is_served_only_on_request() {
             if is_served { "a" } else { "404" },
             "{object}"
         );
-        let why = cluster
+
+        let reason = cluster
             .view
             .withheld(&svcnet_ingress::view::ClassName::Spec(name.to_string()));
-        assert_eq!(why.is_none(), is_served, "{object}");
+        assert_eq!(reason.is_none(), is_served, "{object}");
     }
 }
 
@@ -415,14 +458,14 @@ fn redirects_to_https_keep_a_trailing_slash() {
         ("preserve-trailing-slash", "true"),
     ];
     assert_eq!(
-        with(&[], &annotations).get(&["http://w.test/x/"]),
+        cluster_with(&[], &annotations).get(&["http://w.test/x/"]),
         "308:https://w.test/x/"
     );
 }
 
 #[test]
 fn backends_that_are_no_services_are_skipped() {
-    let mut cluster = with(&[], &[]);
+    let mut cluster = cluster_with(&[], &[]);
     let bucket = json!({"resource": {"apiGroup": "a.test", "kind": "Bucket", "name": "b"}});
     cluster.ingress_with("bucket", &[], &[], json!({"defaultBackend": bucket}));
     assert_eq!(cluster.get(&["http://w.test/", "http://v.test/"]), "a 404");
@@ -431,13 +474,14 @@ fn backends_that_are_no_services_are_skipped() {
 #[test]
 fn ssl_passthrough_needs_its_option() {
     for (enabled, passes) in [("false", false), ("true", true)] {
-        let cluster = with(
+        let cluster = cluster_with(
             &[("enable-ssl-passthrough", enabled)],
             &[("ssl-passthrough", "true")],
         );
         assert_eq!(cluster.desired().table.passthrough.is_empty(), !passes);
     }
-    let cluster = with(&[], &[("ssl-passthrough", "true")]);
+
+    let cluster = cluster_with(&[], &[("ssl-passthrough", "true")]);
     assert!(cluster.desired().table.passthrough.is_empty());
     assert_eq!(cluster.get(&["https://w.test/"]), "a");
 }
@@ -457,7 +501,7 @@ fn options_that_are_served_in_part_are_named() {
             "refused: request headers, timeouts",
         ),
     ] {
-        let cluster = with(&[(option, value)], &[]);
+        let cluster = cluster_with(&[(option, value)], &[]);
         let finding = cluster.view.defaults.findings[0].to_string();
         assert!(finding.starts_with(&format!("{option}: {effect}")), "{finding}");
         assert!(

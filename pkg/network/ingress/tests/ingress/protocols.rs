@@ -12,15 +12,20 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 
-use crate::world::{C, World, ok, pod, signed, world};
+use crate::world::{C, World, issue_certificate, ok, pod, world};
+
+fn padded(name: &str, length: usize) -> String {
+    format!("{name}{}", "a".repeat(length))
+}
 
 #[test]
 fn requests_that_two_servers_could_read_differently_are_refused() {
     world(|w| {
         w.serve(&[]);
-        let long = |name: &str, length| format!("{name}{}", "a".repeat(length));
         let many = "X: a\r\n".repeat(130);
-        let results = [
+        let mut failures = Vec::new();
+
+        for (line, header, expected) in [
             ("GET / HTTP/1.1", "Content-Length: 1\r\nContent-Length: 2", 400),
             ("GET / HTTP/1.1", "Content-Length: +1", 400),
             ("GET / HTTP/1.1", "Transfer-Encoding: gzip", 501),
@@ -30,58 +35,69 @@ fn requests_that_two_servers_could_read_differently_are_refused() {
             ("GET / HTTP/1.1", "X : a", 400),
             ("GET / HTTP/1.1", "X: a\r\n b", 400),
             ("GET / HTTP/1.1", "X: a\0b", 400),
-            ("GET / HTTP/1.1", &long("X: ", 70_000), 431),
+            ("GET / HTTP/1.1", &padded("X: ", 70_000), 431),
             ("GET / HTTP/1.1", many.trim_end(), 431),
-            (&format!("{} HTTP/1.1", long("GET /", 9000)), "X: a", 414),
+            (&format!("{} HTTP/1.1", padded("GET /", 9000)), "X: a", 414),
             ("CONNECT w.test:80 HTTP/1.1", "X: a", 405),
-        ]
-        .map(|(line, header, wanted)| {
+        ] {
             let response = w.raw(&format!("{line}\r\nHost: w.test\r\n{header}\r\n\r\n"));
-            (response.status != wanted)
-                .then(|| format!("{line:.30} {header:.50}: {}, not {wanted}", response.status))
-        });
-        let wrong: Vec<String> = results.into_iter().flatten().collect();
-        assert!(wrong.is_empty(), "{wrong:#?}");
+            if response.status != expected {
+                failures.push(format!(
+                    "{line:.30} {header:.50}: {}, not {expected}",
+                    response.status
+                ));
+            }
+        }
+
+        assert!(failures.is_empty(), "{failures:#?}");
         assert_eq!(w.raw("GET / HTTP/1.1\r\n\r\n").status, 400, "no host");
+
         let both = "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n";
         assert_eq!(w.send("POST /", both).status, 400);
+
         let invalid = "Transfer-Encoding: chunked\r\n\r\n2\nhi\r\n0\r\n";
         assert_eq!(w.send("POST /", invalid).status, 400);
     });
 }
 
+fn certificate_subject(w: &World) -> String {
+    let output = w.curl(&["-v", "https://w.test/", "-o", "/dev/null"]);
+    output
+        .lines()
+        .find_map(|line| Some(line.split_once("subject: ")?.1.to_string()))
+        .unwrap_or(output)
+}
+
+fn serve_with_certificate(w: &mut World, name: &str) {
+    let mut params = rcgen::CertificateParams::new(["w.test".to_string()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let pem = params.self_signed(&key).unwrap().pem();
+    w.cluster
+        .secret(name, &[("tls.crt", &pem), ("tls.key", &key.serialize_pem())]);
+    let tls = json!({"tls": [{"hosts": ["w.test"], "secretName": name}]});
+    w.cluster.ingress_with("w", &[], &["w.test Prefix / a"], tls);
+    w.apply();
+}
+
 #[test]
 fn certificates_are_chosen_by_name_and_renewed_at_once() {
     world(|w| {
-        let names = |w: &World| {
-            let shown = w.curl(&["-v", "https://w.test/", "-o", "/dev/null"]);
-            shown
-                .lines()
-                .find_map(|line| Some(line.split_once("subject: ")?.1.to_string()))
-                .unwrap_or(shown)
-        };
-        let certificate = |w: &mut World, name: &str| {
-            let mut params = rcgen::CertificateParams::new(["w.test".to_string()]).unwrap();
-            params.distinguished_name.push(rcgen::DnType::CommonName, name);
-            let key = rcgen::KeyPair::generate().unwrap();
-            let pem = params.self_signed(&key).unwrap().pem();
-            w.cluster
-                .secret(name, &[("tls.crt", &pem), ("tls.key", &key.serialize_pem())]);
-            let tls = json!({"tls": [{"hosts": ["w.test"], "secretName": name}]});
-            w.cluster.ingress_with("w", &[], &["w.test Prefix / a"], tls);
-            w.apply();
-        };
         w.serve(&[]);
-        assert_eq!(names(w), "CN=svcnet ingress default certificate");
-        certificate(w, "one");
-        assert_eq!(names(w), "CN=one");
-        certificate(w, "two");
-        assert_eq!(names(w), "CN=two");
+        assert_eq!(certificate_subject(w), "CN=svcnet ingress default certificate");
+
+        serve_with_certificate(w, "one");
+        assert_eq!(certificate_subject(w), "CN=one");
+
+        serve_with_certificate(w, "two");
+        assert_eq!(certificate_subject(w), "CN=two");
+
         let redirected = w.get("/x?y=1");
         assert_eq!(
             (redirected.status, redirected.header("location")),
             (308, Some("https://w.test/x?y=1"))
         );
+
         let body = w.curl(&["--http2", "-i", "https://w.test/x"]);
         assert!(
             body.starts_with("HTTP/2 200") && body.contains("max-age=31536000; includeSubDomains"),
@@ -101,9 +117,11 @@ fn certificates_are_chosen_by_name_and_renewed_at_once() {
 #[test]
 fn a_wildcard_ingress_gives_tls_to_the_hosts_of_other_ingresses() {
     world(|w| {
-        let (_, certificate, key) = crate::world::signed("*.shops.test");
-        w.cluster
-            .secret("shops", &[("tls.crt", &certificate), ("tls.key", &key)]);
+        let issued = issue_certificate("*.shops.test");
+        w.cluster.secret(
+            "shops",
+            &[("tls.crt", &issued.certificate), ("tls.key", &issued.key)],
+        );
         let tls = json!({"tls": [{"hosts": ["*.shops.test"], "secretName": "shops"}]});
         w.cluster
             .ingress_with("all", &[], &["*.shops.test Prefix / a"], tls);
@@ -131,7 +149,7 @@ fn a_wildcard_ingress_gives_tls_to_the_hosts_of_other_ingresses() {
         );
 
         // curl and rustls remove a trailing dot from the server name.
-        let shown = std::process::Command::new("openssl")
+        let output = std::process::Command::new("openssl")
             .args([
                 "s_client",
                 "-servername",
@@ -141,8 +159,8 @@ fn a_wildcard_ingress_gives_tls_to_the_hosts_of_other_ingresses() {
             ])
             .stdin(std::process::Stdio::null())
             .output();
-        let shown = String::from_utf8(shown.unwrap().stdout).unwrap();
-        assert!(shown.contains(&certificate), "{shown}");
+        let output = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(output.contains(&issued.certificate), "{output}");
     });
 }
 
@@ -158,6 +176,21 @@ fn http_2_needs_no_tls() {
     });
 }
 
+fn open_websocket(w: &World) -> TcpStream {
+    let mut stream = w.connect();
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n").unwrap();
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).unwrap();
+        head.push(byte[0]);
+    }
+
+    assert!(head.starts_with(b"HTTP/1.1 101 "));
+
+    stream
+}
+
 #[test]
 fn upgraded_connections_are_relayed_and_outlive_their_ingress() {
     world(|w| {
@@ -169,35 +202,26 @@ fn upgraded_connections_are_relayed_and_outlive_their_ingress() {
         });
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.serve(&[]);
-        let open = |w: &World| {
-            let mut stream = w.connect();
-            stream.write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n").unwrap();
-            let mut head = Vec::new();
-            while !head.ends_with(b"\r\n\r\n") {
-                let mut byte = [0];
-                stream.read_exact(&mut byte).unwrap();
-                head.push(byte[0]);
-            }
-            assert!(head.starts_with(b"HTTP/1.1 101 "));
-            stream
-        };
-        let mut stream = open(w);
+        let mut stream = open_websocket(w);
         w.cluster
             .ingress("w", &[("proxy-read-timeout", "1")], &["v.test Prefix / a"]);
         w.apply();
+
         let mut echoed = [0; 5];
         stream.write_all(b"hello").unwrap();
         stream.read_exact(&mut echoed).unwrap();
         assert_eq!(&echoed, b"hello");
+
         w.serve(&[("proxy-read-timeout", "1")]);
         assert_eq!(
-            open(w).read(&mut echoed).unwrap(),
+            open_websocket(w).read(&mut echoed).unwrap(),
             0,
             "closed after a second of silence"
         );
+
         stream.write_all(b"still").unwrap();
         stream.read_exact(&mut echoed).unwrap();
-        w.gate.deny(C);
+        w.policy.deny(C);
         assert_eq!(stream.read(&mut echoed).unwrap(), 0, "closed by a NetworkPolicy");
     });
 }
@@ -210,27 +234,29 @@ fn grpc_streams_arrive_with_their_trailers() {
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.serve(&[("backend-protocol", "GRPC")]);
         let arguments = ["-v", "-H", "TE: trailers", "-d", "message"];
+
         for url in [
             &["--http2-prior-knowledge", "http://w.test/s/m"][..],
             &["https://w.test/s/m"],
         ] {
-            let shown = w.curl(&[&arguments, url].concat());
+            let output = w.curl(&[&arguments, url].concat());
             assert_eq!(
-                shown.matches("POST /s/m trailers message;").count(),
+                output.matches("POST /s/m trailers message;").count(),
                 100,
-                "{shown}"
+                "{output}"
             );
-            assert!(shown.contains("< grpc-status: 0"), "{shown}");
+            assert!(output.contains("< grpc-status: 0"), "{output}");
         }
     });
 }
 
-/// Answers each request with 100 messages and trailers.
+/// Responds to each request with 100 messages and trailers.
 pub(crate) fn serve_grpc(listener: std::net::TcpListener) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
+
     let service = service_fn(async |request: http::Request<Incoming>| {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
@@ -241,6 +267,7 @@ pub(crate) fn serve_grpc(listener: std::net::TcpListener) {
             head.uri.path(),
             String::from_utf8_lossy(&body)
         );
+
         let trailers = [("grpc-status".parse().unwrap(), "0".parse().unwrap())]
             .into_iter()
             .collect();
@@ -252,6 +279,7 @@ pub(crate) fn serve_grpc(listener: std::net::TcpListener) {
             frames,
         ))))
     });
+
     runtime.block_on(async {
         listener.set_nonblocking(true).unwrap();
         let listener = tokio::net::TcpListener::from_std(listener).unwrap();
@@ -293,6 +321,7 @@ fn backends_may_use_tls_with_any_certificate() {
         w.cluster.ingress("w", &annotations, &[&rule]);
         w.cluster.ingress("inner", &[], &["inner.test Prefix / a"]);
         w.apply();
+
         let response = w.get("/");
         assert!(
             response.body.starts_with("a\n") && response.body.contains("\nx-forwarded-proto: https\n"),
@@ -306,19 +335,23 @@ fn certificates_of_backends_are_verified_if_asked_for() {
     world(|w| {
         // The ingress itself is the backend, as inner.test.
         let port = w.https.port();
-        let (authority, certificate, key) = signed("inner.test");
-        let (other, ..) = signed("other.test");
-        w.cluster
-            .secret("inner", &[("tls.crt", &certificate), ("tls.key", &key)]);
-        w.cluster.secret("good", &[("ca.crt", &authority)]);
-        w.cluster.secret("bad", &[("ca.crt", &other)]);
+        let inner = issue_certificate("inner.test");
+        let other = issue_certificate("other.test");
+        w.cluster.secret(
+            "inner",
+            &[("tls.crt", &inner.certificate), ("tls.key", &inner.key)],
+        );
+        w.cluster.secret("good", &[("ca.crt", &inner.authority)]);
+        w.cluster.secret("bad", &[("ca.crt", &other.authority)]);
         w.cluster.secret("empty", &[]);
+
         w.cluster.service("tls", json!({"ports": [{"port": port}]}));
         w.cluster
             .endpoints_at("tls", "", port, &[("127.0.0.1", true, true)]);
         let tls = json!({"tls": [{"hosts": ["inner.test"], "secretName": "inner"}]});
         w.cluster
             .ingress_with("inner", &[], &["inner.test Prefix / a"], tls);
+
         let rule = format!("w.test Prefix / tls:{port}");
         let mut status = |secret: &str| {
             let annotations = [
@@ -332,6 +365,7 @@ fn certificates_of_backends_are_verified_if_asked_for() {
             w.apply();
             w.get("/").status
         };
+
         assert_eq!(["good", "default/good", "bad"].map(&mut status), [200, 200, 502]);
         assert_eq!(
             ["empty", "absent", "other/good"].map(&mut status),
@@ -347,13 +381,16 @@ fn requests_complete_after_shutdown() {
             std::thread::sleep(Duration::from_secs(1));
             ok("done")
         });
+
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.serve(&[]);
+
         let mut stream = w.connect();
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\n\r\n")
             .unwrap();
         std::thread::sleep(Duration::from_millis(300));
+
         w.server.shutdown();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
@@ -373,6 +410,7 @@ pub(crate) fn switch_and_echo(mut stream: TcpStream) {
         head.contains("\r\nconnection: upgrade\r\n") && head.contains("\r\nupgrade: websocket\r\n"),
         "{head}"
     );
+
     stream
         .write_all(b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
         .unwrap();
@@ -406,6 +444,7 @@ fn tls_connections_pass_through_to_their_backend() {
                 std::thread::spawn(move || std::io::copy(&mut &stream, &mut &stream));
             }
         });
+
         w.cluster.service("tls", json!({"ports": [{"port": 443}]}));
         w.cluster.endpoints("tls", "", &[("10.244.0.3", true, true)]);
         w.cluster.view.defaults.ssl_passthrough = true;
@@ -414,6 +453,7 @@ fn tls_connections_pass_through_to_their_backend() {
             .ingress("passing", &passthrough, &["w.test Prefix / tls:443"]);
         w.cluster.ingress("other", &[], &["v.test Prefix / a"]);
         w.apply();
+
         let hello = client_hello("W.test");
         let mut stream = TcpStream::connect(w.https).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -421,6 +461,7 @@ fn tls_connections_pass_through_to_their_backend() {
         stream.write_all(first).unwrap();
         std::thread::sleep(Duration::from_millis(20));
         stream.write_all(rest).unwrap();
+
         let mut echoed = vec![0; hello.len()];
         stream.read_exact(&mut echoed).unwrap();
         assert_eq!(echoed, hello, "the backend got what the client sent");
@@ -428,7 +469,8 @@ fn tls_connections_pass_through_to_their_backend() {
             w.curl(&["https://v.test/"]).starts_with("a\n"),
             "others are terminated"
         );
-        w.gate.deny(C);
+
+        w.policy.deny(C);
         assert_eq!(stream.read(&mut echoed).unwrap(), 0, "closed by a NetworkPolicy");
     });
 }

@@ -11,6 +11,7 @@ pub(crate) fn outcomes(w: &World) -> Vec<String> {
         let route = &row.route;
         let service = route.service.as_deref().unwrap_or("-");
         assert_eq!(row.latency.0.iter().sum::<u64>(), row.count());
+
         for outcome in &row.outcomes {
             lines.push(format!(
                 "{} {} {}{} {service}: {} x {} {:?}",
@@ -18,6 +19,7 @@ pub(crate) fn outcomes(w: &World) -> Vec<String> {
             ));
         }
     }
+
     lines.sort();
     lines
 }
@@ -29,7 +31,7 @@ fn errors_of_the_ingress_differ_from_those_of_the_backend() {
         w.get("/");
         w.send("HEAD /", "");
         w.raw("GET / HTTP/1.1\r\nHost: unknown.test\r\nConnection: close\r\n\r\n");
-        w.gate.deny(A);
+        w.policy.deny(A);
         w.get("/");
 
         w.cluster.endpoints("a", "http", &[]);
@@ -43,7 +45,7 @@ fn errors_of_the_ingress_differ_from_those_of_the_backend() {
         pod(C, |_| "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n".to_string());
         w.get("/");
 
-        let wanted = [
+        let expected = [
             "1 x 502 UpstreamFailed",
             "1 x 503 Backend",
             "1 x 503 NoEndpoint",
@@ -52,7 +54,7 @@ fn errors_of_the_ingress_differ_from_those_of_the_backend() {
         ];
         assert_eq!(
             outcomes(w),
-            wanted.map(|outcome| format!("Ingress w w.test/ default/a: {outcome}"))
+            expected.map(|outcome| format!("Ingress w w.test/ default/a: {outcome}"))
         );
 
         let recent = w.server.responses().read();
@@ -61,6 +63,7 @@ fn errors_of_the_ingress_differ_from_those_of_the_backend() {
             (recent.unmatched, route.server_errors(), route.failures()),
             (1, 4, 3)
         );
+
         let refused = route
             .outcomes
             .iter()
@@ -76,11 +79,12 @@ fn an_error_page_does_not_hide_the_cause() {
         pod(C, |_| {
             "HTTP/1.1 503 X\r\nContent-Length: 4\r\n\r\npage".to_string()
         });
+
         w.cluster
             .service("pages", serde_json::json!({"ports": [{"port": 8080}]}));
         w.cluster.endpoints("pages", "", &[("10.244.0.3", true, true)]);
         w.serve(&[("custom-http-errors", "503"), ("default-backend", "pages")]);
-        w.gate.deny(A);
+        w.policy.deny(A);
 
         assert_eq!(w.get("/").body, "page");
         assert_eq!(outcomes(w), ["Ingress w w.test/ default/a: 1 x 503 PolicyDenied"]);

@@ -6,7 +6,7 @@ const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
 const ROOT: &[&str] = &["w.test Prefix / a"];
 
 /// The outcome for paths of `w.test` with one annotation.
-fn with(annotation: &str, value: &str, paths: &[&str]) -> String {
+fn get_with(annotation: &str, value: &str, paths: &[&str]) -> String {
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[(annotation, value)], ROOT);
     get(&cluster, paths)
@@ -17,32 +17,35 @@ fn get(cluster: &Cluster, paths: &[&str]) -> String {
     cluster.get(&urls.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
+fn get_with_server_snippet(snippet: &str, paths: &[&str]) -> String {
+    get_with("server-snippet", snippet, paths)
+}
+
 #[test]
 fn locations_of_server_snippets_restrict_their_paths() {
-    let served = |snippet, paths: &[&str]| with("server-snippet", snippet, paths);
     assert_eq!(
-        served(
+        get_with_server_snippet(
             "location /metrics { deny all; }",
             &["/metrics", "/metrics/x", "/metric", "/%6detrics"]
         ),
         "403 403 a 403"
     );
     assert_eq!(
-        served(
+        get_with_server_snippet(
             "location ~* ^/(config|data)/ { return 404; }",
             &["/Data/x", "/x/data/"]
         ),
         "404 a"
     );
     assert_eq!(
-        served(
+        get_with_server_snippet(
             "location = /old { return 301 /new; } location /x { return 302 https://$host/y; }",
             &["/old", "/old/", "/x"]
         ),
         "301:http://w.test/new a 302:https://w.test/y"
     );
     assert_eq!(
-        served(
+        get_with_server_snippet(
             "location /in { allow 192.0.2.0/24; deny all; } location /out { allow 10.0.0.0/8; deny all; } location /i { internal; }",
             &["/in", "/out", "/i"]
         ),
@@ -50,7 +53,7 @@ fn locations_of_server_snippets_restrict_their_paths() {
         "no file is there"
     );
     assert_eq!(
-        served(
+        get_with_server_snippet(
             "location /a { auth_basic x; proxy_pass http://y; }",
             &["/a", "/b"]
         ),
@@ -73,6 +76,7 @@ fn longer_paths_of_the_ingress_take_precedence() {
         get(&cluster, &["/api/x", "/api/open/x", "/api/v2", "/api/e"]),
         "403 b b b"
     );
+
     let mut cluster = Cluster::new();
     let regex = ("use-regex", "true");
     cluster.ingress("w", &[snippet, regex], &["w.test ImplementationSpecific /(.*) a"]);
@@ -95,8 +99,7 @@ fn a_server_snippet_concerns_the_paths_of_its_namespace() {
 #[test]
 fn snippets_deny_and_reply_as_in_nginx() {
     for annotation in ["server-snippet", "configuration-snippet"] {
-        let served = |snippet| with(annotation, snippet, &["/x"]);
-        for (snippet, wanted) in [
+        for (snippet, expected) in [
             ("deny all;", "403"),
             ("deny 192.0.2.7;", "403"),
             ("deny 192.0.2.8;", "a"),
@@ -119,7 +122,11 @@ fn snippets_deny_and_reply_as_in_nginx() {
             ),
             ("proxy_read_timeout 5s;", "a"),
         ] {
-            assert_eq!(served(snippet), wanted, "{annotation}: {snippet}");
+            assert_eq!(
+                get_with(annotation, snippet, &["/x"]),
+                expected,
+                "{annotation}: {snippet}"
+            );
         }
     }
 }
@@ -134,8 +141,10 @@ fn source_ranges_of_annotations_precede_those_of_snippets() {
     ];
     cluster.ingress("w", &annotations, ROOT);
     assert_eq!(get(&cluster, &["/"]), "a");
+
     cluster.ingress("w", &annotations[1..], ROOT);
     assert_eq!(get(&cluster, &["/"]), "403");
+
     let both = [
         ("whitelist-source-range", "0.0.0.0/0"),
         ("allowlist-source-range", "10.0.0.0/8"),
@@ -154,30 +163,40 @@ fn empty_values_are_absent_but_for_source_ranges() {
         "proxy-ssl-secret",
         "server-snippet",
     ] {
-        assert_eq!(with(name, "", &["/"]), "a", "{name}");
+        assert_eq!(get_with(name, "", &["/"]), "a", "{name}");
     }
+
     for name in [
         "whitelist-source-range",
         "allowlist-source-range",
         "denylist-source-range",
     ] {
-        assert_eq!(with(name, "", &["/"]), "503", "{name}");
-        assert_eq!(with(name, " , ", &["/"]), "503", "{name}");
+        assert_eq!(get_with(name, "", &["/"]), "503", "{name}");
+        assert_eq!(get_with(name, " , ", &["/"]), "503", "{name}");
     }
-    assert_eq!(with("limit-rate", "100", &["/"]), "a", "it restricts no access");
+
+    assert_eq!(
+        get_with("limit-rate", "100", &["/"]),
+        "a",
+        "it restricts no access"
+    );
+}
+
+fn get_with_modsecurity(enabled: &str, rules: &str) -> String {
+    let mut cluster = Cluster::new();
+    let annotations = [("enable-modsecurity", enabled), ("modsecurity-snippet", rules)];
+    cluster.ingress("w", &annotations, ROOT);
+    get(&cluster, &["/"])
 }
 
 #[test]
 fn rules_of_a_firewall_close_paths_if_they_block() {
-    let served = |enabled, rules| {
-        let mut cluster = Cluster::new();
-        let annotations = [("enable-modsecurity", enabled), ("modsecurity-snippet", rules)];
-        cluster.ingress("w", &annotations, ROOT);
-        get(&cluster, &["/"])
-    };
-    assert_eq!(served("true", "SecRuleEngine On\nSecRule X Y"), "503");
-    assert_eq!(served("true", "SecRuleEngine DetectionOnly"), "a");
-    assert_eq!(served("false", "SecRuleEngine On"), "a");
+    assert_eq!(
+        get_with_modsecurity("true", "SecRuleEngine On\nSecRule X Y"),
+        "503"
+    );
+    assert_eq!(get_with_modsecurity("true", "SecRuleEngine DetectionOnly"), "a");
+    assert_eq!(get_with_modsecurity("false", "SecRuleEngine On"), "a");
 }
 
 #[test]
@@ -189,7 +208,8 @@ fn the_config_map_restricts_all_ingresses() {
         &[("whitelist-source-range", "192.0.2.7")],
         &["w.test Prefix /o b"],
     );
-    for (option, value, wanted) in [
+
+    for (option, value, expected) in [
         ("whitelist-source-range", "10.0.0.0/8", "403 b"),
         ("whitelist-source-range", "10.0.0.0/8, 192.0.2.0/24", "a b"),
         ("whitelist-source-range", "", "a b"),
@@ -215,9 +235,11 @@ fn the_config_map_restricts_all_ingresses() {
             let request = Get::new(&desired, url).header("user-agent", "Bot/1");
             request.header("referer", "http://EVIL.test/").result()
         };
+
         let found = [status("http://w.test/"), status("http://w.test/o")].join(" ");
-        assert_eq!(found, wanted, "{option}: {value}");
+        assert_eq!(found, expected, "{option}: {value}");
     }
+
     cluster.config_map(
         CONTROLLER,
         &[("annotation-value-word-blocklist", "load_module,2.7")],
@@ -230,61 +252,66 @@ fn the_config_map_restricts_all_ingresses() {
     );
 }
 
+fn refusals(option: &str, value: &str) -> String {
+    let mut cluster = Cluster::new();
+    cluster.config_map(CONTROLLER, &[(option, value)]);
+    let refused = &cluster.view.defaults.restrictions.refused;
+    refused
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
 #[test]
 fn options_that_restrict_access_in_vain_are_named() {
-    let refused = |option: &str, value: &str| {
-        let mut cluster = Cluster::new();
-        cluster.config_map(CONTROLLER, &[(option, value)]);
-        let refused = &cluster.view.defaults.restrictions.refused;
-        refused
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("\n")
-    };
     assert_eq!(
-        refused("enable-modsecurity", "true"),
+        refusals("enable-modsecurity", "true"),
         "enable-modsecurity: refused: svcnet has no web application firewall"
     );
     assert_eq!(
-        refused("block-cidrs", "x"),
+        refusals("block-cidrs", "x"),
         "block-cidrs: refused, so the paths return 503: \"x\" is not a network like 10.0.0.0/8"
     );
     assert_eq!(
-        refused("server-snippet", "location /x { auth_basic y; }"),
+        refusals("server-snippet", "location /x { auth_basic y; }"),
         "server-snippet: refused: requests to /x get 503: `auth_basic` is not supported here"
     );
     assert_eq!(
-        refused("global-auth-url", "ftp://x"),
+        refusals("global-auth-url", "ftp://x"),
         "global-auth-url: refused: it must start with http:// or https://; paths that need it get 503"
     );
+
     for (option, value) in [
         ("worker-processes", "4"),
         ("enable-modsecurity", "false"),
         ("location-snippet", "x y;"),
     ] {
-        assert_eq!(refused(option, value), "");
+        assert_eq!(refusals(option, value), "");
     }
+}
+
+fn allowed_origin(origins: &str, origin: &str) -> String {
+    let mut cluster = Cluster::new();
+    cluster.ingress(
+        "w",
+        &[("enable-cors", "true"), ("cors-allow-origin", origins)],
+        ROOT,
+    );
+    let desired = cluster.desired();
+    let headers = Get::new(&desired, "http://w.test/")
+        .header("origin", origin)
+        .response_headers(200);
+    let allowed = headers.get("access-control-allow-origin");
+    allowed.map_or("none".to_string(), |value| value.to_str().unwrap().to_string())
 }
 
 #[test]
 fn invalid_origins_open_responses_to_nobody() {
-    let allowed = |origins: &str, origin: &str| {
-        let mut cluster = Cluster::new();
-        cluster.ingress(
-            "w",
-            &[("enable-cors", "true"), ("cors-allow-origin", origins)],
-            ROOT,
-        );
-        let desired = cluster.desired();
-        let headers = Get::new(&desired, "http://w.test/")
-            .header("origin", origin)
-            .response_headers(200);
-        let allowed = headers.get("access-control-allow-origin");
-        allowed.map_or("none".to_string(), |value| value.to_str().unwrap().to_string())
-    };
-    let (a, evil) = ("https://a.test", "https://evil.test");
-    assert_eq!(allowed("https://a.test, b.test", a), a);
+    let valid = "https://a.test";
+    let evil = "https://evil.test";
+    assert_eq!(allowed_origin("https://a.test, b.test", valid), valid);
+
     for origins in [
         "https://a.test, b.test",
         "b.test",
@@ -293,9 +320,10 @@ fn invalid_origins_open_responses_to_nobody() {
         "https://*.",
         "https://*",
     ] {
-        assert_eq!(allowed(origins, evil), "none", "{origins}");
+        assert_eq!(allowed_origin(origins, evil), "none", "{origins}");
     }
-    assert_eq!(allowed("*, b.test", evil), "*");
+
+    assert_eq!(allowed_origin("*, b.test", evil), "*");
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Routing, rule by rule and annotation by annotation.
 
 use http::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Get, backend_of};
 
 /// The outcome for URLs with one Ingress `w`.
-fn with(annotations: &[(&str, &str)], rules: &[&str], urls: &[&str]) -> String {
+fn get_with(annotations: &[(&str, &str)], rules: &[&str], urls: &[&str]) -> String {
     let mut cluster = Cluster::new();
     cluster.ingress("w", annotations, rules);
     cluster.get(urls)
@@ -25,7 +25,7 @@ fn nothing_is_served_without_an_ingress() {
 #[test]
 fn exact_paths_match_as_they_are() {
     let urls = ["http://w.test/e", "http://w.test/e/", "http://w.test/E"];
-    assert_eq!(with(&[], &["w.test Exact /e a"], &urls), "a 404 404");
+    assert_eq!(get_with(&[], &["w.test Exact /e a"], &urls), "a 404 404");
 }
 
 #[test]
@@ -36,36 +36,38 @@ fn prefixes_match_whole_elements() {
         "http://w.test/p/q",
         "http://w.test/pq",
     ];
-    assert_eq!(with(&[], &["w.test Prefix /p a"], &urls), "a a a 404");
-    assert_eq!(with(&[], &["w.test Prefix /p/ a"], &urls), "a a a 404");
+    assert_eq!(get_with(&[], &["w.test Prefix /p a"], &urls), "a a a 404");
+    assert_eq!(get_with(&[], &["w.test Prefix /p/ a"], &urls), "a a a 404");
     assert_eq!(
-        with(&[], &["w.test ImplementationSpecific /p a"], &urls),
+        get_with(&[], &["w.test ImplementationSpecific /p a"], &urls),
         "a a a a"
     );
     assert_eq!(
-        with(&[], &["w.test ImplementationSpecific  a"], &urls),
+        get_with(&[], &["w.test ImplementationSpecific  a"], &urls),
         "a a a a",
         "no path"
     );
+
     let regex = [("use-regex", "true")];
     assert_eq!(
-        with(&regex, &["w.test Prefix /p/?[q-z]{1}$ a"], &urls),
+        get_with(&regex, &["w.test Prefix /p/?[q-z]{1}$ a"], &urls),
         "404 404 a a"
     );
+
     let urls = [
         "http://w.test/p/%2e%2e/x",
         "http://w.test/x/..//p",
         "http://w.test/..",
         "http://w.test/%70",
     ];
-    assert_eq!(with(&[], &["w.test Prefix /p a"], &urls), "404 a 400 a");
+    assert_eq!(get_with(&[], &["w.test Prefix /p a"], &urls), "404 a 400 a");
 }
 
 #[test]
 fn exact_and_long_paths_take_precedence() {
     let rules = ["w.test Prefix /p a", "w.test Prefix /p/q b", "w.test Exact /p b"];
     assert_eq!(
-        with(
+        get_with(
             &[],
             &rules,
             &["http://w.test/p/x", "http://w.test/p/q/r", "http://w.test/p"]
@@ -83,10 +85,11 @@ fn exact_hosts_take_precedence_over_wildcards_for_one_label() {
         "http://w.test/",
         "http://y.y.w.test/",
     ];
-    assert_eq!(with(&[], &rules, &urls), "a b 404 404");
+    assert_eq!(get_with(&[], &rules, &urls), "a b 404 404");
+
     let rules = ["x.test Prefix /x a", "- Prefix / b"];
     assert_eq!(
-        with(
+        get_with(
             &[],
             &rules,
             &["http://x.test/", "http://x.test/x", "http://y.test/"]
@@ -95,23 +98,28 @@ fn exact_hosts_take_precedence_over_wildcards_for_one_label() {
     );
 }
 
+fn default_backend(name: &str) -> Value {
+    json!({"defaultBackend": backend_of(name)})
+}
+
 #[test]
 fn default_backends_serve_what_no_rule_matches() {
     let mut cluster = Cluster::new();
-    let backend = |name| json!({"defaultBackend": backend_of(name)});
-    cluster.ingress_with("all", &[], &[], backend("a"));
+    cluster.ingress_with("all", &[], &[], default_backend("a"));
     cluster.ingress("w", &[], &["w.test Prefix /p b"]);
     assert_eq!(
         cluster.get(&["http://x.test/", "http://w.test/q", "http://w.test/p"]),
         "a a b"
     );
-    cluster.ingress_with("own", &[], &["o.test Prefix /p a"], backend("b"));
+
+    cluster.ingress_with("own", &[], &["o.test Prefix /p a"], default_backend("b"));
     assert_eq!(
         cluster.get(&["http://o.test/q", "http://o.test/p", "http://w.test/q"]),
         "b a a"
     );
+
     let moved = [("permanent-redirect", "https://n.test")];
-    cluster.ingress_with("own", &moved, &["o.test Prefix /p a"], backend("b"));
+    cluster.ingress_with("own", &moved, &["o.test Prefix /p a"], default_backend("b"));
     assert_eq!(
         cluster.get(&["http://o.test/q"]),
         "301:https://n.test",
@@ -123,33 +131,41 @@ fn default_backends_serve_what_no_rule_matches() {
 fn backends_are_found_by_every_name_of_their_port() {
     for port in ["http", "80", "8080"] {
         let rule = format!("w.test Prefix / a:{port}");
-        assert_eq!(with(&[], &[&rule], &["http://w.test/"]), "a", "{port}");
+        assert_eq!(get_with(&[], &[&rule], &["http://w.test/"]), "a", "{port}");
     }
-    assert_eq!(with(&[], &["w.test Prefix / a:81"], &["http://w.test/"]), "503");
+
     assert_eq!(
-        with(&[], &["w.test Prefix / missing"], &["http://w.test/"]),
+        get_with(&[], &["w.test Prefix / a:81"], &["http://w.test/"]),
         "503"
     );
+    assert_eq!(
+        get_with(&[], &["w.test Prefix / missing"], &["http://w.test/"]),
+        "503"
+    );
+}
+
+fn endpoints(cluster: &Cluster) -> String {
+    format!("{:?}", Get::new(&cluster.desired(), "http://w.test/").endpoints())
 }
 
 #[test]
 fn terminating_pods_serve_while_no_other_is_ready() {
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[], ROOT);
-    let endpoints =
-        |cluster: &Cluster| format!("{:?}", Get::new(&cluster.desired(), "http://w.test/").endpoints());
     cluster.endpoints(
         "a",
         "http",
         &[("10.244.0.1", true, true), ("10.244.0.3", false, true)],
     );
     assert_eq!(endpoints(&cluster), "Addresses([10.244.0.1:8080])");
+
     cluster.endpoints(
         "a",
         "http",
         &[("10.244.0.1", false, false), ("10.244.0.3", false, true)],
     );
     assert_eq!(endpoints(&cluster), "Addresses([10.244.0.3:8080])");
+
     cluster.endpoints("a", "http", &[("10.244.0.1", false, false)]);
     assert_eq!(cluster.get(&["http://w.test/"]), "503");
 }
@@ -161,6 +177,7 @@ fn external_names_are_backends_unless_they_lead_to_the_node() {
     cluster.service("a", json!({"type": "ExternalName", "externalName": "a.test"}));
     let endpoints = format!("{:?}", Get::new(&cluster.desired(), "http://w.test/").endpoints());
     assert_eq!(endpoints, "Name { host: \"a.test\", port: 80 }");
+
     let ports = json!([{"name": "web", "port": 81}]);
     cluster.service(
         "b",
@@ -169,6 +186,7 @@ fn external_names_are_backends_unless_they_lead_to_the_node() {
     cluster.ingress("v", &[], &["v.test Prefix / b:web"]);
     let endpoints = format!("{:?}", Get::new(&cluster.desired(), "http://v.test/").endpoints());
     assert_eq!(endpoints, "Name { host: \"b.test\", port: 81 }");
+
     cluster.service(
         "a",
         json!({"type": "ExternalName", "externalName": "169.254.169.254"}),
@@ -189,28 +207,32 @@ fn the_older_ingress_keeps_a_path() {
     assert_eq!(cluster.problems("z-old"), "");
 }
 
+fn get_with_class(annotations: &[(&str, &str)], spec: Value) -> String {
+    let mut cluster = Cluster::new();
+    cluster.ingress_with("w", annotations, ROOT, spec);
+    cluster.get(&["http://w.test/"])
+}
+
 #[test]
 fn ingresses_of_other_controllers_are_left_alone() {
-    let class = |annotations: &[(&str, &str)], spec| {
-        let mut cluster = Cluster::new();
-        cluster.ingress_with("w", annotations, ROOT, spec);
-        cluster.get(&["http://w.test/"])
-    };
-    assert_eq!(class(&[], json!({"ingressClassName": "other"})), "404");
-    assert_eq!(class(&[], json!({"ingressClassName": "nginx"})), "a");
-    assert_eq!(class(&[("kubernetes.io/ingress.class", "nginx")], json!({})), "a");
+    assert_eq!(get_with_class(&[], json!({"ingressClassName": "other"})), "404");
+    assert_eq!(get_with_class(&[], json!({"ingressClassName": "nginx"})), "a");
     assert_eq!(
-        class(&[("kubernetes.io/ingress.class", "traefik")], json!({})),
+        get_with_class(&[("kubernetes.io/ingress.class", "nginx")], json!({})),
+        "a"
+    );
+    assert_eq!(
+        get_with_class(&[("kubernetes.io/ingress.class", "traefik")], json!({})),
         "404"
     );
 }
 
 #[test]
 fn hosts_with_tls_are_redirected_to_https() {
-    let tls = || json!({"tls": [{"hosts": ["w.test"], "secretName": "missing"}]});
+    let tls = json!({"tls": [{"hosts": ["w.test"], "secretName": "missing"}]});
     let urls = ["http://w.test/x?y=1", "https://w.test/x"];
     let mut cluster = Cluster::new();
-    cluster.ingress_with("w", &[], ROOT, tls());
+    cluster.ingress_with("w", &[], ROOT, tls.clone());
     assert_eq!(cluster.get(&urls), "308:https://w.test/x?y=1 a");
     assert_eq!(
         cluster.problems("w"),
@@ -227,9 +249,10 @@ fn hosts_with_tls_are_redirected_to_https() {
         "b 308:https://w.test/.well-known/acme-challenge/u"
     );
 
-    cluster.ingress_with("w", &[("ssl-redirect", "false")], ROOT, tls());
+    cluster.ingress_with("w", &[("ssl-redirect", "false")], ROOT, tls);
     assert_eq!(cluster.get(&["http://w.test/x"]), "a");
-    let forced = with(
+
+    let forced = get_with(
         &[("force-ssl-redirect", "true")],
         ROOT,
         &["http://w.test:80/", "https://w.test/"],
@@ -239,7 +262,7 @@ fn hosts_with_tls_are_redirected_to_https() {
 
 #[test]
 fn redirects_go_where_the_annotations_say() {
-    let root = with(
+    let root = get_with(
         &[("app-root", "/app")],
         ROOT,
         &["http://w.test/", "http://w.test:8080", "http://w.test/x"],
@@ -248,12 +271,14 @@ fn redirects_go_where_the_annotations_say() {
 
     let permanent = ("permanent-redirect", "https://n.test");
     let url = &["http://w.test/x"];
-    assert_eq!(with(&[permanent], ROOT, url), "301:https://n.test");
+    assert_eq!(get_with(&[permanent], ROOT, url), "301:https://n.test");
+
     let code = ("permanent-redirect-code", "308");
-    assert_eq!(with(&[permanent, code], ROOT, url), "308:https://n.test");
+    assert_eq!(get_with(&[permanent, code], ROOT, url), "308:https://n.test");
+
     let temporal = ("temporal-redirect", "https://t.test$request_uri");
     assert_eq!(
-        with(&[permanent, code, temporal], ROOT, url),
+        get_with(&[permanent, code, temporal], ROOT, url),
         "302:https://t.test/x"
     );
 
@@ -264,34 +289,44 @@ fn redirects_go_where_the_annotations_say() {
         "http://w.test/x",
     ];
     assert_eq!(
-        with(&www, ROOT, &urls),
+        get_with(&www, ROOT, &urls),
         "308:http://w.test/x 308:http://w.test:8080/x?y a"
     );
+
     let urls = ["https://w.test/", "http://www.w.test/x"];
     assert_eq!(
-        with(&www, &["www.w.test Prefix / a"], &urls),
+        get_with(&www, &["www.w.test Prefix / a"], &urls),
         "308:https://www.w.test/ a"
     );
 }
 
+fn rewritten_uri(target: &str, rule: &str, url: &str) -> String {
+    let mut cluster = Cluster::new();
+    cluster.ingress("w", &[("rewrite-target", target)], &[rule]);
+    Get::new(&cluster.desired(), url).forwarded().0
+}
+
 #[test]
 fn rewriting_replaces_the_path_and_keeps_the_query() {
-    let uri = |target: &str, rule: &str, url: &str| {
-        let mut cluster = Cluster::new();
-        cluster.ingress("w", &[("rewrite-target", target)], &[rule]);
-        Get::new(&cluster.desired(), url).forwarded().0
-    };
     assert_eq!(
-        uri("/new", "w.test Prefix /old a", "http://w.test/old/x?y=1"),
+        rewritten_uri("/new", "w.test Prefix /old a", "http://w.test/old/x?y=1"),
         "/new?y=1"
     );
+
     let rule = "w.test ImplementationSpecific /old(/|$)(.*) a";
-    assert_eq!(uri("/$2", rule, "http://w.test/OLD/x%20y/z"), "/x%20y/z");
-    assert_eq!(uri("/$2$3", rule, "http://w.test/old?y"), "/?y");
-    assert_eq!(uri("/$2?a=1", rule, "http://w.test/old/b?y"), "/b?a=1&y");
+    assert_eq!(
+        rewritten_uri("/$2", rule, "http://w.test/OLD/x%20y/z"),
+        "/x%20y/z"
+    );
+    assert_eq!(rewritten_uri("/$2$3", rule, "http://w.test/old?y"), "/?y");
+    assert_eq!(
+        rewritten_uri("/$2?a=1", rule, "http://w.test/old/b?y"),
+        "/b?a=1&y"
+    );
+
     // Written before path types were checked.
     assert_eq!(
-        uri("/$1", "w.test Prefix /old/(.*) a", "http://w.test/old/x"),
+        rewritten_uri("/$1", "w.test Prefix /old/(.*) a", "http://w.test/old/x"),
         "/x"
     );
 }
@@ -312,6 +347,7 @@ fn regexes_affect_only_their_own_ingress() {
         "http://w.test/E",
     ];
     assert_eq!(cluster.get(&urls), "a 404 b 404");
+
     cluster.ingress(
         "w",
         &[("use-regex", "true")],
@@ -343,6 +379,7 @@ fn patterns_beyond_the_budget_close_their_ingress() {
 
     let urls = ["http://w.test/p0/", "http://w.test/P9/", "http://w.test/other"];
     assert_eq!(cluster.get(&urls), "503 503 b");
+
     let problems = cluster.problems("w");
     assert!(problems.contains("spec.rules.http.paths.path"), "{problems}");
     assert!(problems.contains("split the object"), "{problems}");
@@ -352,18 +389,19 @@ fn patterns_beyond_the_budget_close_their_ingress() {
 fn a_restriction_that_cannot_be_served_closes_its_paths() {
     let url = &["http://w.test/"];
     assert_eq!(
-        with(&[("auth-type", "digest"), ("auth-secret", "s")], ROOT, url),
+        get_with(&[("auth-type", "digest"), ("auth-secret", "s")], ROOT, url),
         "503"
     );
     assert_eq!(
-        with(&[("auth-type", "basic"), ("auth-secret", "other/s")], ROOT, url),
+        get_with(&[("auth-type", "basic"), ("auth-secret", "other/s")], ROOT, url),
         "503"
     );
     assert_eq!(
-        with(&[("auth-type", "basic"), ("auth-secret", "missing")], ROOT, url),
+        get_with(&[("auth-type", "basic"), ("auth-secret", "missing")], ROOT, url),
         "503"
     );
-    assert_eq!(with(&[("auth-tls-secret", "default/ca")], ROOT, url), "503");
+    assert_eq!(get_with(&[("auth-tls-secret", "default/ca")], ROOT, url), "503");
+
     for invalid in [
         "http://169.254.169.254/",
         "https://invalid..auth.url",
@@ -371,16 +409,18 @@ fn a_restriction_that_cannot_be_served_closes_its_paths() {
         "http:///$uri",
         "http://a:b/",
     ] {
-        assert_eq!(with(&[("auth-url", invalid)], ROOT, url), "503", "{invalid}");
+        assert_eq!(get_with(&[("auth-url", invalid)], ROOT, url), "503", "{invalid}");
     }
+
     assert_eq!(
-        with(&[("whitelist-source-range", "10.0.0.0/8,x")], ROOT, url),
+        get_with(&[("whitelist-source-range", "10.0.0.0/8,x")], ROOT, url),
         "503"
     );
     assert_eq!(
-        with(&[("server-snippet", "client_max_body_size 1m;")], ROOT, url),
+        get_with(&[("server-snippet", "client_max_body_size 1m;")], ROOT, url),
         "a"
     );
+
     let mut cluster = Cluster::new();
     cluster.secret("s", &[("auth", "u:$apr1$x$y")]);
     cluster.ingress("w", &[("auth-type", "basic"), ("auth-secret", "s")], ROOT);
@@ -391,44 +431,56 @@ fn a_restriction_that_cannot_be_served_closes_its_paths() {
 fn source_ranges_refuse_clients() {
     let url = &["http://w.test/"];
     assert_eq!(
-        with(&[("whitelist-source-range", "10.9.0.0/16")], ROOT, url),
+        get_with(&[("whitelist-source-range", "10.9.0.0/16")], ROOT, url),
         "403"
     );
     assert_eq!(
-        with(&[("allowlist-source-range", "10.9.0.0/16, 192.0.2.7")], ROOT, url),
+        get_with(&[("allowlist-source-range", "10.9.0.0/16, 192.0.2.7")], ROOT, url),
         "a"
     );
     assert_eq!(
-        with(&[("denylist-source-range", "192.0.2.0/24")], ROOT, url),
+        get_with(&[("denylist-source-range", "192.0.2.0/24")], ROOT, url),
         "403"
     );
+}
+
+fn canary<'a>(extra: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    [&[("canary", "true")], extra].concat()
+}
+
+fn backends_by_header(cluster: &Cluster, name: &'static str, values: &[&str]) -> String {
+    let desired = cluster.desired();
+    values
+        .iter()
+        .map(|value| Get::new(&desired, "http://w.test/").header(name, value).result())
+        .collect()
 }
 
 #[test]
 fn canaries_get_their_share() {
     let mut cluster = Cluster::new();
-    let canary = |more: &[(&'static str, &'static str)]| [&[("canary", "true")], more].concat();
     cluster.ingress("c", &canary(&[("canary-weight", "100")]), &["w.test Prefix / b"]);
     assert_eq!(cluster.get(&["http://w.test/"]), "404");
     assert_eq!(
         cluster.problems("c"),
         "this canary receives no requests: no other Ingress in its namespace serves w.test/"
     );
+
     cluster.ingress("w", &[], ROOT);
 
-    let headers = |cluster: &Cluster, name, values: &[&str]| {
-        let desired = cluster.desired();
-        let result = |value: &&str| Get::new(&desired, "http://w.test/").header(name, value).result();
-        values.iter().map(result).collect::<String>()
-    };
     cluster.ingress("c", &canary(&[("canary-by-header", "X")]), &["w.test Prefix / b"]);
-    assert_eq!(headers(&cluster, "x", &["always", "never", "maybe"]), "baa");
+    assert_eq!(
+        backends_by_header(&cluster, "x", &["always", "never", "maybe"]),
+        "baa"
+    );
+
     let pattern = [
         ("canary-by-header", "X"),
         ("canary-by-header-pattern", "^v[0-9]$"),
     ];
     cluster.ingress("c", &canary(&pattern), &["w.test Prefix / b"]);
-    assert_eq!(headers(&cluster, "x", &["v1", "V1", "always"]), "baa");
+    assert_eq!(backends_by_header(&cluster, "x", &["v1", "V1", "always"]), "baa");
+
     let value = [
         ("canary-by-header", "X"),
         ("canary-by-header-value", "v1"),
@@ -436,13 +488,14 @@ fn canaries_get_their_share() {
     ];
     cluster.ingress("c", &canary(&value), &["w.test Prefix / b"]);
     assert_eq!(
-        headers(&cluster, "x", &["v1", "never"]),
+        backends_by_header(&cluster, "x", &["v1", "never"]),
         "bb",
         "another value is ignored"
     );
+
     cluster.ingress("c", &canary(&[("canary-by-cookie", "c")]), &["w.test Prefix / b"]);
     assert_eq!(
-        headers(&cluster, "cookie", &["c=always", "c=never", "d=1"]),
+        backends_by_header(&cluster, "cookie", &["c=always", "c=never", "d=1"]),
         "baa"
     );
 
@@ -457,15 +510,17 @@ fn canaries_get_their_share() {
         let desired = cluster.desired();
         let result = |n: u32| {
             Get::new(&desired, "http://w.test/")
-                .dice(f64::from(n) / 200.0)
+                .random(f64::from(n) / 200.0)
                 .result()
         };
+
         assert_eq!(
             (0..200).filter(|n| result(*n) == "b").count(),
             share,
             "{weight} of {total}"
         );
     }
+
     cluster.endpoints("b", "", &[]);
     cluster.ingress("c", &canary(&[("canary-weight", "100")]), &["w.test Prefix / b"]);
     assert_eq!(
@@ -482,6 +537,7 @@ fn several_canaries_add_up_and_stay_at_their_host() {
     cluster.endpoints("c", "", &[("10.244.0.3", true, true)]);
     cluster.ingress("w", &[], ROOT);
     cluster.ingress("other", &[], &["o.test Prefix / a"]);
+
     cluster.ingress(
         "one",
         &[("canary", "true"), ("canary-weight", "30")],
@@ -493,14 +549,16 @@ fn several_canaries_add_up_and_stay_at_their_host() {
         &[("canary", "true"), ("canary-weight", "30"), header],
         &["w.test Prefix / c"],
     );
+
     let desired = cluster.desired();
-    let results = [0.0, 0.3, 0.6].map(|dice| Get::new(&desired, "http://w.test/").dice(dice).result());
+    let results = [0.0, 0.3, 0.6].map(|random| Get::new(&desired, "http://w.test/").random(random).result());
     assert_eq!(results, ["b", "c", "a"]);
+
     let chosen = Get::new(&desired, "http://w.test/")
-        .dice(0.0)
+        .random(0.0)
         .header("x", "always");
     assert_eq!(chosen.result(), "c");
-    assert_eq!(Get::new(&desired, "http://o.test/").dice(0.0).result(), "a");
+    assert_eq!(Get::new(&desired, "http://o.test/").random(0.0).result(), "a");
 }
 
 #[test]
@@ -533,6 +591,7 @@ fn preflight_requests_are_answered_and_responses_allow_the_origin() {
             .method(Method::OPTIONS)
             .header("origin", origin);
         assert_eq!(options.result(), result, "{origin}");
+
         let allowed = options
             .response_headers(200)
             .get("access-control-allow-origin")
@@ -574,15 +633,16 @@ fn backends_see_the_client_and_not_what_it_claims() {
         .header("x-secret", "1")
         .header("remote_user", "root")
         .header("te", "gzip, trailers");
+
     let (_, headers) = request.forwarded();
-    let shown: Vec<String> = headers
+    let lines: Vec<String> = headers
         .iter()
         .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))
         .collect();
-    let mut shown: Vec<&str> = shown.iter().map(String::as_str).collect();
-    shown.sort_unstable();
+    let mut lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+    lines.sort_unstable();
     assert_eq!(
-        shown,
+        lines,
         [
             "host=w.test:81",
             "x-forwarded-for=192.0.2.7",
@@ -598,6 +658,10 @@ fn backends_see_the_client_and_not_what_it_claims() {
     );
 }
 
+fn response_headers(cluster: &Cluster) -> http::HeaderMap {
+    Get::new(&cluster.desired(), "http://w.test/").response_headers(200)
+}
+
 #[test]
 fn snippets_change_headers_or_are_refused() {
     let mut cluster = Cluster::new();
@@ -606,14 +670,14 @@ fn snippets_change_headers_or_are_refused() {
         &[("configuration-snippet", "more_set_headers \"X-A: b\";")],
         ROOT,
     );
-    let headers = |cluster: &Cluster| Get::new(&cluster.desired(), "http://w.test/").response_headers(200);
-    assert_eq!(headers(&cluster)["x-a"], "b");
+    assert_eq!(response_headers(&cluster)["x-a"], "b");
+
     cluster.ingress(
         "w",
         &[("configuration-snippet", "content_by_lua_block { x }")],
         ROOT,
     );
-    assert!(headers(&cluster).is_empty());
+    assert!(response_headers(&cluster).is_empty());
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
     assert_eq!(
         cluster.problems("w"),
@@ -635,16 +699,19 @@ fn certificates_go_by_tls_hosts_then_by_their_names() {
             ],
         );
     }
+
     let tls = json!({"tls": [
         {"hosts": ["w.test"], "secretName": "one"}, {"hosts": ["v.test"], "secretName": "other"}, {"secretName": "two"},
     ]});
     cluster.ingress_with("w", &[], ROOT, tls);
+
     let table = cluster.desired().table;
     let names = |host| {
         table
             .certificate(host)
             .map(|certificate| certificate.names.join(","))
     };
+
     assert_eq!(names("w.test").as_deref(), Some("w.test"));
     assert_eq!(names("a.w.test").as_deref(), Some("*.w.test"));
     assert_eq!(names("a.a.w.test"), None);
@@ -653,6 +720,7 @@ fn certificates_go_by_tls_hosts_then_by_their_names() {
         cluster.problems("w"),
         "the default certificate is used: Secret other: it is for x.test, not for v.test"
     );
+
     let hsts = Get::new(&cluster.desired(), "https://w.test/").response_headers(200);
     assert_eq!(
         hsts["strict-transport-security"],
@@ -670,7 +738,7 @@ fn app_root_needs_no_rule_for_the_root() {
     ];
     let rules = ["w.test Prefix /jenkins a"];
     assert_eq!(
-        with(&[("app-root", "/jenkins")], &rules, &urls),
+        get_with(&[("app-root", "/jenkins")], &rules, &urls),
         "302:http://w.test/jenkins 404 a 404"
     );
 }
@@ -682,7 +750,7 @@ fn load_balancers_may_ask_for_the_health_of_the_ingress() {
         "http://w.test/healthz",
         "http://192.0.2.1/healthz/x",
     ];
-    assert_eq!(with(&[], ROOT, &urls), "200 a 404");
-    assert_eq!(with(&[], &["- Prefix / a"], &urls), "200 200 a");
-    assert_eq!(with(&[], &["- Prefix /healthz a"], &urls), "a a a");
+    assert_eq!(get_with(&[], ROOT, &urls), "200 a 404");
+    assert_eq!(get_with(&[], &["- Prefix / a"], &urls), "200 200 a");
+    assert_eq!(get_with(&[], &["- Prefix /healthz a"], &urls), "a a a");
 }

@@ -1,4 +1,4 @@
-//! What keeps a client at a pod, and what its sign-in passes on.
+//! Session affinity, and what external authentication forwards.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +35,7 @@ fn a_cookie_keeps_a_client_at_a_canary_unless_that_is_legacy() {
             w.apply();
             w.send("GET /", cookie)
         };
+
         let first = canary("100", "sticky", "");
         let value = first
             .header("set-cookie")
@@ -59,13 +60,14 @@ fn the_authentication_service_gets_the_id_and_may_set_cookies_with_errors() {
             };
             format!("HTTP/1.1 {status} X\r\nSet-Cookie: s=1\r\nX-Email: ann\r\nContent-Length: 0\r\n\r\n")
         });
+
         let url = format!("http://{AUTH}/");
         let snippet = "auth_request_set $email $upstream_http_x_email; proxy_set_header X-User $email; proxy_ssl_server_name on;";
         w.serve(&[("auth-url", &url), ("configuration-snippet", snippet)]);
-        let passed = w.send("GET /", "X-Request-Id: 7\r\nX-User: root\r\n");
+        let allowed = w.send("GET /", "X-Request-Id: 7\r\nX-User: root\r\n");
         assert!(
-            passed.body.contains("\nx-user: ann\n") && !passed.body.contains("root"),
-            "{passed:?}"
+            allowed.body.contains("\nx-user: ann\n") && !allowed.body.contains("root"),
+            "{allowed:?}"
         );
 
         pod(C, |_| "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n".to_string());
@@ -87,6 +89,7 @@ fn snippets_and_prefixes_tell_the_backend_about_the_request() {
     let desired = cluster.desired();
     let get = Get::new(&desired, "http://w.test/x?y").header("x-forwarded-host", "proxy.test");
     assert_eq!(get.response_headers(200)["request-id"], "id");
+
     let (_, headers) = get.forwarded();
     let found = ["x-seen", "x-forwarded-prefix", "x-original-forwarded-host"]
         .map(|name| headers[name].to_str().unwrap());
@@ -101,6 +104,7 @@ fn redirects_and_cookies_of_a_backend_get_its_public_address() {
              Set-Cookie: path=/; Domain=.Inner; Path=/x; HttpOnly\r\n\r\n"
                 .to_string()
         });
+
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         let mut headers = |values: [&str; 4]| {
             let names = [
@@ -115,10 +119,12 @@ fn redirects_and_cookies_of_a_backend_get_its_public_address() {
                 .map(|name| response.header(name).unwrap().to_string())
                 .join(" | ")
         };
+
         assert_eq!(
             headers(["http://inner/", "https://$host/app/", "inner w.test", "/ /app/"]),
             "https://w.test/app/x | 5; url=https://w.test/app/y | path=/; domain=w.test; path=/app/x; httponly"
         );
+
         for values in [
             ["default", "off", "off", "off"],
             ["http://other/", "/", "other w.test", "/y /"],
@@ -140,14 +146,15 @@ fn snippets_know_the_backend_and_the_host_in_every_version_of_http() {
         w.cluster
             .ingress("w", &annotations, &["w.test Prefix / a:http", "- Prefix / b"]);
         w.apply();
+
         for version in ["--http1.1", "--http2-prior-knowledge"] {
-            for (url, wanted) in [
+            for (url, expected) in [
                 ("http://w.test:81/", "default-a-http a w w.test:81"),
                 ("http://v.test/", "default-b-80 b w v.test"),
             ] {
                 let seen = w.curl(&[version, url]);
                 assert!(
-                    seen.contains(&format!("\nx-seen: {wanted}\n")),
+                    seen.contains(&format!("\nx-seen: {expected}\n")),
                     "{version}: {seen}"
                 );
             }
@@ -162,7 +169,9 @@ fn annotations_set_the_attributes_of_the_cookie() {
             w.serve(&[("affinity", "cookie"), annotation]);
             w.curl(&["-o", "/dev/null", "-w", "%header{set-cookie}", url])
         };
-        let (http, https) = ("http://w.test/", "https://w.test/");
+
+        let http = "http://w.test/";
+        let https = "https://w.test/";
         for (annotation, url, ending) in [
             (
                 ("session-cookie-expires", "60"),

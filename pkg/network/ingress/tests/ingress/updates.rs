@@ -29,43 +29,68 @@ const ANNOTATIONS: [&[(&str, &str)]; 13] = [
     &[("server-snippet", "deny 10.0.0.1; location /0/x { deny all; }")],
 ];
 
-/// One step: a change of the object that the numbers select.
-type Event = (usize, usize, usize, usize);
+/// A change of one object. Each number is an arbitrary selector.
+#[derive(Debug)]
+struct Event {
+    /// Selects an Ingress, the endpoints of a Service, or the Secret.
+    kind: usize,
+    object: usize,
+    variant: usize,
+    /// One bit for each of [`HOSTS`].
+    hosts: usize,
+}
 
-fn apply(cluster: &mut Cluster, (kind, which, how, hosts): Event) -> Changes {
+fn any_event() -> impl Strategy<Value = Event> {
+    (0..10usize, 0..12usize, 0..26usize, 0..32usize).prop_map(|(kind, object, variant, hosts)| Event {
+        kind,
+        object,
+        variant,
+        hosts,
+    })
+}
+
+fn apply(cluster: &mut Cluster, event: Event) -> Changes {
+    let Event {
+        kind,
+        object,
+        variant,
+        hosts,
+    } = event;
     match kind {
         0..6 => {
-            let name = format!("i{}", which % 6);
+            let name = format!("i{}", object % 6);
             let key = ObjectKey::new("default", &name);
             let old = cluster.view.ingresses.get(&key).cloned();
             if kind == 0 {
                 cluster.view.ingresses.set(key.clone(), None);
             } else {
-                let rule = |n: usize| format!("{} Prefix /{} {}", HOSTS[n], which % 2, ["a", "b"][how % 2]);
+                let rule =
+                    |n: usize| format!("{} Prefix /{} {}", HOSTS[n], object % 2, ["a", "b"][variant % 2]);
                 let rules: Vec<String> = (0..HOSTS.len())
                     .filter(|n| hosts & 1 << n != 0)
                     .map(rule)
                     .collect();
                 let rules: Vec<&str> = rules.iter().map(String::as_str).collect();
-                let spec = match which % 3 {
+
+                let spec = match object % 3 {
                     0 => json!({"defaultBackend": backend_of("a")}),
                     1 => json!({"tls": [{"hosts": ["a.test"], "secretName": "users"}]}),
                     _ => json!({}),
                 };
-                cluster.ingress_with(&name, ANNOTATIONS[how % ANNOTATIONS.len()], &rules, spec);
+                cluster.ingress_with(&name, ANNOTATIONS[variant % ANNOTATIONS.len()], &rules, spec);
             }
             Changes::of_ingresses([Update { key, old }])
         }
         6 | 7 => {
-            let name = ["a", "b"][which % 2];
-            let port = ["http", ""][which % 2];
+            let name = ["a", "b"][object % 2];
+            let port = ["http", ""][object % 2];
             let pods = ["10.244.0.1", "10.244.0.2", "10.244.0.3"].map(|pod| (pod, true, true));
-            cluster.endpoints(name, port, &pods[..how % 4]);
+            cluster.endpoints(name, port, &pods[..variant % 4]);
             Changes::of_services([ObjectKey::new("default", name)])
         }
         _ => {
             let key = ObjectKey::new("default", "users");
-            if how % 2 == 0 {
+            if variant % 2 == 0 {
                 cluster.secret("users", &[("auth", "u:{SHA}x")]);
             } else {
                 cluster.view.secrets.set(key.clone(), None);
@@ -75,7 +100,7 @@ fn apply(cluster: &mut Cluster, (kind, which, how, hosts): Event) -> Changes {
     }
 }
 
-fn shown(desired: &Desired) -> Vec<String> {
+fn dump(desired: &Desired) -> Vec<String> {
     let table = &desired.table;
     let names = table
         .names
@@ -93,7 +118,7 @@ fn shown(desired: &Desired) -> Vec<String> {
 }
 
 /// The endpoints that requests can reach.
-fn used(desired: &Desired) -> Vec<SocketAddr> {
+fn reachable_endpoints(desired: &Desired) -> Vec<SocketAddr> {
     let names = desired.table.names.iter().map(|(_, name)| name);
     let routes = names.flat_map(|name| match name {
         Name::Serves(host) => &host.routes[..],
@@ -114,17 +139,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn changes_one_by_one_make_the_same_table(events in vec((0..10usize, 0..12usize, 0..26usize, 0..32usize), 1..20)) {
+    fn changes_one_by_one_make_the_same_table(events in vec(any_event(), 1..20)) {
         let mut cluster = Cluster::new();
         cluster.view.defaults.ssl_passthrough = true;
-        let mut followed = cluster.desired();
+        let mut incremental = cluster.desired();
+
         for event in events {
             let changes = apply(&mut cluster, event);
-            followed.update(&cluster.view, &changes);
+            incremental.update(&cluster.view, &changes);
             let rebuilt = cluster.desired();
-            prop_assert_eq!(shown(&followed), shown(&rebuilt));
-            for endpoint in used(&rebuilt) {
-                prop_assert!(followed.table.endpoints.contains(&endpoint), "{}", endpoint);
+            prop_assert_eq!(dump(&incremental), dump(&rebuilt));
+            for endpoint in reachable_endpoints(&rebuilt) {
+                prop_assert!(incremental.table.endpoints.contains(&endpoint), "{}", endpoint);
             }
         }
     }

@@ -26,16 +26,16 @@ pub(crate) const C: &str = "10.244.0.3:8080";
 /// Not a pod: an authentication service.
 pub(crate) const AUTH: &str = "10.244.0.9:8080";
 
-/// Stands in for NetworkPolicies.
+/// Denies connections to selected endpoints, as NetworkPolicies would.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct FakePolicy {
     denied: Mutex<HashSet<SocketAddr>>,
     changes: watch::Sender<u64>,
 }
 
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) policy: Arc<FakePolicy>,
     pub(crate) server: Server,
     pub(crate) http: SocketAddr,
     pub(crate) https: SocketAddr,
@@ -43,7 +43,7 @@ pub(crate) struct World {
 }
 
 /// A request as a pod received it.
-pub(crate) struct Received {
+pub(crate) struct ReceivedRequest {
     pub(crate) head: String,
     pub(crate) body: String,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Response {
     pub(crate) body: String,
 }
 
-/// Runs a test with pods `a` and `b` that answer with their name and the request.
+/// Runs a test with pods `a` and `b` that respond with their name and the request.
 pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
     let netns = OwnedNetNs::unique("svcnet-ingress-test").unwrap();
     netns
@@ -75,7 +75,8 @@ pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
                 })
                 .unwrap();
             }
-            let gate = Arc::new(Gate::default());
+
+            let policy = Arc::new(FakePolicy::default());
             let config = Config {
                 threads: 2,
                 names: Names::new(&[], "cluster.local").unwrap(),
@@ -85,18 +86,18 @@ pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
                     labels: BTreeMap::new(),
                     addresses: Vec::new(),
                 },
-                policy: Some(gate.clone()),
+                policy: Some(policy.clone()),
             };
+
             let server = Server::start(config).unwrap();
             let listeners = [Scheme::Http, Scheme::Https]
                 .map(|scheme| server.listen(([127, 0, 0, 1], 0).into(), scheme).unwrap());
-            let [http, https] = [listeners[0].address, listeners[1].address];
             let mut world = World {
                 cluster: Cluster::new(),
-                gate,
+                policy,
                 server,
-                http,
-                https,
+                http: listeners[0].address,
+                https: listeners[1].address,
                 _listeners: listeners,
             };
             pod(A, echo("a"));
@@ -106,14 +107,14 @@ pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
         .unwrap();
 }
 
-impl Gate {
+impl FakePolicy {
     pub(crate) fn deny(&self, endpoint: &str) {
         self.denied.lock().unwrap().insert(endpoint.parse().unwrap());
         self.changes.send_modify(|version| *version += 1);
     }
 }
 
-impl ConnectionPolicy for Gate {
+impl ConnectionPolicy for FakePolicy {
     fn decide(&self, _: Client<'_>, endpoint: SocketAddr, _: Protocol) -> PolicyDecision {
         if self.denied.lock().unwrap().contains(&endpoint) {
             PolicyDecision::Denied
@@ -127,8 +128,8 @@ impl ConnectionPolicy for Gate {
     }
 }
 
-/// Answers with a name and the request.
-pub(crate) fn echo(name: &'static str) -> impl Fn(&Received) -> String {
+/// Responds with a name and the request.
+pub(crate) fn echo(name: &'static str) -> impl Fn(&ReceivedRequest) -> String {
     move |request| ok(&format!("{name}\n{}\n{}", request.head, request.body))
 }
 
@@ -136,13 +137,14 @@ pub(crate) fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// A server that answers each request with the given bytes. An empty answer closes the connection.
-pub(crate) fn pod(address: &str, respond: impl Fn(&Received) -> String + Send + Sync + 'static) {
+/// A server that responds to each request with the given bytes. An empty response closes the connection.
+pub(crate) fn pod(address: &str, respond: impl Fn(&ReceivedRequest) -> String + Send + Sync + 'static) {
     let listener = TcpListener::bind(address).unwrap();
     let respond = Arc::new(respond);
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, respond) = (stream.unwrap(), respond.clone());
+            let stream = stream.unwrap();
+            let respond = respond.clone();
             std::thread::spawn(move || {
                 let mut reader = BufReader::new(stream.try_clone().unwrap());
                 while let Some(request) = receive(&mut reader) {
@@ -157,8 +159,10 @@ pub(crate) fn pod(address: &str, respond: impl Fn(&Received) -> String + Send + 
     });
 }
 
-pub(crate) fn receive(reader: &mut impl BufRead) -> Option<Received> {
-    let (mut head, mut length, mut chunked) = (String::new(), 0, false);
+pub(crate) fn receive(reader: &mut impl BufRead) -> Option<ReceivedRequest> {
+    let mut head = String::new();
+    let mut length = 0;
+    let mut chunked = false;
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line).ok()? == 0 {
@@ -168,6 +172,7 @@ pub(crate) fn receive(reader: &mut impl BufRead) -> Option<Received> {
         if line.is_empty() {
             break;
         }
+
         let lower = line.to_ascii_lowercase();
         if let Some(value) = lower.strip_prefix("content-length: ") {
             length = value.parse().unwrap();
@@ -191,7 +196,8 @@ pub(crate) fn receive(reader: &mut impl BufRead) -> Option<Received> {
         body.extend(&chunk[..size]);
         chunked = size > 0;
     }
-    Some(Received {
+
+    Some(ReceivedRequest {
         head,
         body: String::from_utf8(body).unwrap(),
     })
@@ -218,6 +224,7 @@ impl World {
     /// Sends bytes, and reads until the connection is closed.
     pub(crate) fn raw(&self, request: &str) -> Response {
         let mut stream = self.connect();
+
         // The ingress may respond before it has read everything.
         _ = stream.write_all(request.as_bytes());
         let mut response = Vec::new();
@@ -238,7 +245,8 @@ impl World {
 
     /// Runs curl with `w.test` at the ingress, whose ports are 80 and 443 for it.
     pub(crate) fn curl(&self, arguments: &[&str]) -> String {
-        let (http, https) = (self.http, self.https);
+        let http = self.http;
+        let https = self.https;
         let output = Command::new("curl")
             .args([
                 "-sSk",
@@ -273,17 +281,25 @@ impl Response {
     }
 }
 
-/// A CA, and the certificate and key of a host or client that it signs.
-pub(crate) fn signed(host: &str) -> (String, String, String) {
-    signed_with(host, &[])
+/// A certificate of a host or client, its key, and the CA that has signed it, all in PEM.
+pub(crate) struct IssuedCertificate {
+    pub(crate) authority: String,
+    pub(crate) certificate: String,
+    pub(crate) key: String,
+}
+
+/// Issues a certificate from a new CA.
+pub(crate) fn issue_certificate(host: &str) -> IssuedCertificate {
+    issue_certificate_with_uris(host, &[])
 }
 
 /// The certificate also has these URIs.
-pub(crate) fn signed_with(host: &str, uris: &[&str]) -> (String, String, String) {
+pub(crate) fn issue_certificate_with_uris(host: &str, uris: &[&str]) -> IssuedCertificate {
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().unwrap();
     let pem = authority.self_signed(&key).unwrap().pem();
+
     let issuer = rcgen::Issuer::new(authority, key);
     let mut params = rcgen::CertificateParams::new([host.to_string()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, host);
@@ -291,7 +307,12 @@ pub(crate) fn signed_with(host: &str, uris: &[&str]) -> (String, String, String)
         .iter()
         .map(|uri| rcgen::SanType::URI((*uri).try_into().unwrap()));
     params.subject_alt_names.extend(uris);
+
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap().pem();
-    (pem, certificate, key.serialize_pem())
+    IssuedCertificate {
+        authority: pem,
+        certificate,
+        key: key.serialize_pem(),
+    }
 }

@@ -1,4 +1,4 @@
-//! Gateways with addresses of their own: the Services behind them, and which routes answer where.
+//! Gateways with addresses of their own: their Services, and which routes are served where.
 
 use std::net::IpAddr;
 
@@ -27,7 +27,7 @@ fn nodes(ports: &[u16]) -> Vec<ServingNode> {
 }
 
 /// A new Gateway of svcnet's class.
-fn add(cluster: &mut Cluster, name: &str, created: u8, spec: Value) {
+fn add_gateway(cluster: &mut Cluster, name: &str, created: u8, spec: Value) {
     let object: DynamicObject = serde_json::from_value(json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway",
         "metadata": {
@@ -51,16 +51,18 @@ fn two_gateways() -> Cluster {
     let mut cluster = Cluster::new();
     let class = json!({"controllerName": "svcnet.io/gateway"});
     apply(&mut cluster, "GatewayClass", "svcnet", class);
-    for (at, (gateway, service)) in [("g", "a"), ("h", "b")].into_iter().enumerate() {
-        add(&mut cluster, gateway, at as u8, http(80));
+
+    for (index, (gateway, service)) in [("g", "a"), ("h", "b")].into_iter().enumerate() {
+        add_gateway(&mut cluster, gateway, index as u8, http(80));
         let spec = json!({"parentRefs": [{"name": gateway}], "rules": [{"backendRefs": to(service)}]});
         apply(&mut cluster, "HTTPRoute", gateway, spec);
     }
+
     cluster
 }
 
 /// Stores the planned Services, with an address from a pool or without one.
-fn store(cluster: &mut Cluster, shared: &[String], address: Option<&str>) {
+fn store_services(cluster: &mut Cluster, shared: &[String], address: Option<&str>) {
     for ((kind, key), mut object) in objects(
         &cluster.view,
         shared,
@@ -86,9 +88,9 @@ fn store(cluster: &mut Cluster, shared: &[String], address: Option<&str>) {
     }
 }
 
-fn at(cluster: &Cluster, entrance: EntryPoint) -> String {
+fn get_at(cluster: &Cluster, entry_point: EntryPoint) -> String {
     Get::new(&cluster.desired(), "http://w.test/")
-        .at(entrance)
+        .at(entry_point)
         .result()
 }
 
@@ -104,9 +106,12 @@ fn status(cluster: &Cluster, name: &str, nodes: &[ServingNode]) -> String {
         .iter()
         .find(|write| (write.resource.kind, write.key.name.as_str()) == ("Gateway", name))
         .unwrap();
-    let value = |address: &Value| address["value"].as_str().unwrap().to_string();
-    let found = write.status["addresses"].as_array().unwrap();
-    let found: Vec<String> = found.iter().map(value).collect();
+
+    let addresses = write.status["addresses"].as_array().unwrap();
+    let found: Vec<&str> = addresses
+        .iter()
+        .map(|address| address["value"].as_str().unwrap())
+        .collect();
     let reason = write.status["conditions"][1]["reason"].as_str().unwrap();
     format!("{reason} {}", found.join(","))
 }
@@ -115,29 +120,32 @@ fn status(cluster: &Cluster, name: &str, nodes: &[ServingNode]) -> String {
 fn routes_of_one_gateway_never_answer_at_another() {
     let mut cluster = two_gateways();
     assert_eq!(
-        at(&cluster, EntryPoint::Ingress),
+        get_at(&cluster, EntryPoint::Ingress),
         "404",
         "they have no address yet"
     );
-    store(&mut cluster, &[], Some("203.0.113."));
-    assert_eq!(at(&cluster, EntryPoint::Ingress), "404");
-    assert_eq!(at(&cluster, EntryPoint::Gateway(11_000)), "a");
-    assert_eq!(at(&cluster, EntryPoint::Gateway(11_001)), "b");
-    assert_eq!(at(&cluster, EntryPoint::Gateway(11_002)), "404");
+
+    store_services(&mut cluster, &[], Some("203.0.113."));
+    assert_eq!(get_at(&cluster, EntryPoint::Ingress), "404");
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), "a");
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_001)), "b");
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_002)), "404");
     assert_eq!(status(&cluster, "g", &nodes(&[])), "Programmed 203.0.113.16");
+
     // A further Gateway leaves them their ports.
-    add(&mut cluster, "c", 0, http(8080));
-    store(&mut cluster, &[], Some("203.0.113."));
-    assert_eq!(at(&cluster, EntryPoint::Gateway(11_000)), "a");
-    assert_eq!(at(&cluster, EntryPoint::Gateway(11_001)), "b");
+    add_gateway(&mut cluster, "c", 0, http(8080));
+    store_services(&mut cluster, &[], Some("203.0.113."));
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), "a");
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_001)), "b");
 }
 
 #[test]
 fn without_a_pool_the_nodes_serve_the_first_gateway() {
     let mut cluster = two_gateways();
-    add(&mut cluster, "i", 9, http(8080));
-    store(&mut cluster, &[], None);
-    assert_eq!(at(&cluster, EntryPoint::Ingress), "a");
+    add_gateway(&mut cluster, "i", 9, http(8080));
+    store_services(&mut cluster, &[], None);
+    assert_eq!(get_at(&cluster, EntryPoint::Ingress), "a");
+
     let nodes = nodes(&[80, 443, 8080]);
     assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.11");
     assert_eq!(status(&cluster, "h", &nodes), "AddressNotAssigned ");
@@ -146,20 +154,21 @@ fn without_a_pool_the_nodes_serve_the_first_gateway() {
 }
 
 /// Nodes with the addresses 172.30.0.11 and up, each with its open ports.
-fn several(ports: &[&[u16]]) -> Vec<ServingNode> {
-    let mut all = Vec::new();
+fn nodes_with_ports(ports: &[&[u16]]) -> Vec<ServingNode> {
+    let mut nodes = Vec::new();
     for (number, ports) in (1..).zip(ports) {
-        all.push(ServingNode {
+        nodes.push(ServingNode {
             name: format!("n{number}"),
             addresses: vec![IpAddr::from([172, 30, 0, 10 + number])],
             ports: ports.to_vec(),
             forwarded: Vec::new(),
         });
     }
-    all
+
+    nodes
 }
 
-fn planned(cluster: &Cluster, kind: &str, shared: &[String], nodes: &[ServingNode]) -> Value {
+fn planned_status(cluster: &Cluster, kind: &str, shared: &[String], nodes: &[ServingNode]) -> Value {
     let addresses = Addresses {
         shared,
         nodes,
@@ -179,22 +188,28 @@ fn nodes_without_the_port_of_a_listener_are_left_out_unless_none_would_remain() 
         {"name": "b", "port": 8081, "protocol": "HTTP"},
         {"name": "waiting", "port": 8443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "s"}]}},
     ]);
-    add(&mut cluster, "g", 0, spec);
-    store(&mut cluster, &[], None);
+    add_gateway(&mut cluster, "g", 0, spec);
+    store_services(&mut cluster, &[], None);
 
-    for (nodes, wanted) in [
+    for (nodes, expected) in [
         (
-            several(&[&[8080, 8081], &[8080, 8081]]),
+            nodes_with_ports(&[&[8080, 8081], &[8080, 8081]]),
             "Programmed 172.30.0.11,172.30.0.12",
         ),
-        (several(&[&[8080], &[8080, 8081]]), "Programmed 172.30.0.12"),
-        (several(&[&[8080], &[8081]]), "AddressNotAssigned 172.30.0.11"),
         (
-            several(&[&[8080], &[8080]]),
+            nodes_with_ports(&[&[8080], &[8080, 8081]]),
+            "Programmed 172.30.0.12",
+        ),
+        (
+            nodes_with_ports(&[&[8080], &[8081]]),
+            "AddressNotAssigned 172.30.0.11",
+        ),
+        (
+            nodes_with_ports(&[&[8080], &[8080]]),
             "AddressNotAssigned 172.30.0.11,172.30.0.12",
         ),
     ] {
-        assert_eq!(status(&cluster, "g", &nodes), wanted, "{nodes:?}");
+        assert_eq!(status(&cluster, "g", &nodes), expected, "{nodes:?}");
     }
 }
 
@@ -203,15 +218,16 @@ fn a_listener_set_without_its_port_at_the_gateways_addresses_is_not_programmed()
     let mut cluster = two_gateways();
     let mut spec = http(8080);
     spec["allowedListeners"] = json!({"namespaces": {"from": "All"}});
-    add(&mut cluster, "g", 0, spec);
+    add_gateway(&mut cluster, "g", 0, spec);
     let parent = json!({"name": "g", "namespace": "default"});
     let set = json!({"parentRef": parent, "listeners": http(22)["listeners"]});
     apply(&mut cluster, "ListenerSet", "red/g", set);
-    store(&mut cluster, &[], None);
+    store_services(&mut cluster, &[], None);
 
-    let nodes = several(&[&[22], &[8080]]);
+    let nodes = nodes_with_ports(&[&[22], &[8080]]);
     assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.12");
-    let programmed = &planned(&cluster, "ListenerSet", &[], &nodes)["conditions"][1];
+
+    let programmed = &planned_status(&cluster, "ListenerSet", &[], &nodes)["conditions"][1];
     assert_eq!(programmed["reason"], "PortUnavailable");
     assert!(
         programmed["message"]
@@ -220,10 +236,10 @@ fn a_listener_set_without_its_port_at_the_gateways_addresses_is_not_programmed()
             .starts_with("port 22 is not available on the node n2")
     );
 
-    let nodes = several(&[&[22, 8080], &[8080]]);
+    let nodes = nodes_with_ports(&[&[22, 8080], &[8080]]);
     assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.11");
     assert_eq!(
-        planned(&cluster, "ListenerSet", &[], &nodes)["conditions"][1]["status"],
+        planned_status(&cluster, "ListenerSet", &[], &nodes)["conditions"][1]["status"],
         "True"
     );
 }
@@ -239,10 +255,10 @@ fn a_gateway_at_the_ingress_omits_nodes_without_port_443() {
         json!({"gatewayClassName": "svcnet", "listeners": listeners}),
     );
     let shared = [SHARED, "172.30.0.12"].map(String::from);
-    let mut nodes = several(&[&[80], &[80, 443]]);
+    let mut nodes = nodes_with_ports(&[&[80], &[80, 443]]);
     nodes[0].addresses = vec![SHARED.parse().unwrap()];
 
-    let status = planned(&cluster, "Gateway", &shared, &nodes);
+    let status = planned_status(&cluster, "Gateway", &shared, &nodes);
     assert_eq!(
         status["addresses"],
         json!([{"type": "IPAddress", "value": "172.30.0.12"}])
@@ -250,8 +266,12 @@ fn a_gateway_at_the_ingress_omits_nodes_without_port_443() {
     assert_eq!(status["conditions"][1]["status"], "True");
 
     nodes[1].ports = vec![80];
-    let status = planned(&cluster, "Gateway", &shared, &nodes);
+    let status = planned_status(&cluster, "Gateway", &shared, &nodes);
     assert_eq!(status["conditions"][1]["reason"], "AddressNotAssigned");
+}
+
+fn service_key(name: &str) -> (Kind, ObjectKey) {
+    (Kind::Service, ObjectKey::new("default", name))
 }
 
 #[test]
@@ -259,18 +279,19 @@ fn gateways_of_earlier_releases_and_those_that_ask_keep_the_shared_address() {
     let mut cluster = two_gateways();
     let mut spec = http(80);
     spec["addresses"] = json!([{"type": "IPAddress", "value": SHARED}]);
-    add(&mut cluster, "h", 1, spec);
+    add_gateway(&mut cluster, "h", 1, spec);
     let shared = [SHARED.to_string()];
-    let of = |cluster: &Cluster| {
+    let object_keys = |cluster: &Cluster| {
         objects(&cluster.view, &shared, &[], &Index::default())
             .into_keys()
             .collect::<Vec<_>>()
     };
-    let service = |name: &str| (Kind::Service, ObjectKey::new("default", name));
-    assert_eq!(of(&cluster), [service("svcnet-gateway-g")]);
+
+    assert_eq!(object_keys(&cluster), [service_key("svcnet-gateway-g")]);
+
     apply(&mut cluster, "Gateway", "g", http(80));
-    assert_eq!(of(&cluster), [], "its status has the address");
-    assert_eq!(at(&cluster, EntryPoint::Ingress), "a");
+    assert_eq!(object_keys(&cluster), [], "its status has the address");
+    assert_eq!(get_at(&cluster, EntryPoint::Ingress), "a");
 }
 
 #[test]
@@ -279,8 +300,9 @@ fn a_service_has_the_metadata_and_addresses_that_its_gateway_names() {
     let mut spec = http(8080);
     spec["infrastructure"] = json!({"labels": {"team": "web"}, "annotations": {"example.com/a": "b"}});
     spec["addresses"] = json!([{"value": "203.0.113.9"}]);
-    add(&mut cluster, "g", 0, spec);
-    store(&mut cluster, &[], Some("203.0.113."));
+    add_gateway(&mut cluster, "g", 0, spec);
+    store_services(&mut cluster, &[], Some("203.0.113."));
+
     let objects = objects(&cluster.view, &[], &nodes(&[11_000]), &Index::default());
     let key = ObjectKey::new("default", "svcnet-gateway-g");
     let service = &objects[&(Kind::Service, key.clone())];
@@ -294,18 +316,20 @@ fn a_service_has_the_metadata_and_addresses_that_its_gateway_names() {
         json!({"example.com/a": "b", "metallb.io/loadBalancerIPs": "203.0.113.9"})
     );
     assert_eq!(service["spec"]["ports"][0]["port"], 8080);
+
     let slice = &objects[&(
         Kind::EndpointSlice,
         ObjectKey::new("default", "svcnet-gateway-g-8080"),
     )];
     assert_eq!(slice["endpoints"][0]["addresses"], json!(["172.30.0.11"]));
+
     cluster
         .view
         .gateway
         .gateways
         .set(ObjectKey::new("default", "g"), None);
-    let left = svcnet_ingress::gateway::services::objects(&cluster.view, &[], &[], &Index::default());
-    assert_eq!(obsolete(&cluster.view, &left), [key]);
+    let remaining = svcnet_ingress::gateway::services::objects(&cluster.view, &[], &[], &Index::default());
+    assert_eq!(obsolete(&cluster.view, &remaining), [key]);
 }
 
 #[test]
@@ -318,8 +342,15 @@ fn services_of_other_controllers_are_left_alone() {
         .view
         .services
         .set(ObjectKey::new("default", "mesh-istio"), Some(service));
-    let planned = objects(&cluster.view, &[], &[], &Index::default());
-    assert_eq!(obsolete(&cluster.view, &planned), []);
+    let desired = objects(&cluster.view, &[], &[], &Index::default());
+    assert_eq!(obsolete(&cluster.view, &desired), []);
+}
+
+fn https_listener(name: &str, hostname: &str) -> Value {
+    json!({
+        "name": name, "port": 443, "protocol": "HTTPS", "hostname": hostname,
+        "tls": {"certificateRefs": [{"name": "s"}]},
+    })
 }
 
 #[test]
@@ -331,37 +362,38 @@ fn connections_for_another_listener_are_misdirected() {
         ("tls.key", &*pair.signing_key.serialize_pem()),
     ];
     cluster.secret("s", &data);
-    let listener = |name: &str, hostname: &str| {
-        json!({
-            "name": name, "port": 443, "protocol": "HTTPS", "hostname": hostname,
-            "tls": {"certificateRefs": [{"name": "s"}]},
-        })
-    };
-    let listeners = json!([listener("a", "a.test"), listener("any", "*.b.test")]);
-    add(
+
+    let listeners = json!([https_listener("a", "a.test"), https_listener("any", "*.b.test")]);
+    add_gateway(
         &mut cluster,
         "g",
         0,
         json!({"gatewayClassName": "svcnet", "listeners": listeners}),
     );
     route(&mut cluster, "g", &[], json!([{"backendRefs": to("a")}]));
-    store(&mut cluster, &[], Some("203.0.113."));
+    store_services(&mut cluster, &[], Some("203.0.113."));
+
     let table = cluster.desired().table;
     let port = &table.ports[&11_000];
     assert!(!port.is_misdirected("a.test", "a.test") && port.is_misdirected("a.test", "x.b.test"));
     assert!(!port.is_misdirected("x.b.test", "y.b.test"));
+
     let accepts = |name: &str| table.tls(EntryPoint::Gateway(11_000), Some(name)).is_some();
     assert!(accepts("a.test") && accepts("x.b.test"));
     assert!(!accepts("c.test"), "no listener has the name");
 }
 
+fn dns_listener(name: &str, protocol: &str) -> Value {
+    json!({"name": name, "port": 53, "protocol": protocol})
+}
+
 #[test]
 fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
     let mut cluster = two_gateways();
-    let listener = |name: &str, protocol: &str| json!({"name": name, "port": 53, "protocol": protocol});
-    let listeners = json!([listener("tcp", "TCP"), listener("udp", "UDP")]);
+    let listeners = json!([dns_listener("tcp", "TCP"), dns_listener("udp", "UDP")]);
     let spec = json!({"gatewayClassName": "svcnet", "listeners": listeners});
-    add(&mut cluster, "g", 0, spec);
+    add_gateway(&mut cluster, "g", 0, spec);
+
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
     cluster.service("dns", json!({"ports": ports}));
     for kind in ["TCPRoute", "UDPRoute"] {
@@ -369,6 +401,7 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
         let spec = json!({"parentRefs": [{"name": "g"}], "rules": [{"backendRefs": backends}]});
         apply(&mut cluster, kind, "dns", spec);
     }
+
     let mut pods = Index::default();
     let slice = json!({
         "metadata": {"name": "dns-x", "namespace": "default", "labels": {"kubernetes.io/service-name": "dns"}},
@@ -379,14 +412,17 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
         ObjectKey::new("default", "dns-x"),
         serde_json::from_value(slice).unwrap(),
     );
-    store(&mut cluster, &[], Some("203.0.113."));
+    store_services(&mut cluster, &[], Some("203.0.113."));
+
     let objects = objects(&cluster.view, &[], &[], &pods);
     let port = |protocol: &str| {
         let name = format!("svcnet-gateway-g-{protocol}-53-default-dns-x");
         let slice = &objects[&(Kind::EndpointSlice, ObjectKey::new("default", name))];
         assert_eq!(slice["endpoints"][0]["nodeName"], "n2");
+
         slice["ports"][0]["port"].clone()
     };
+
     assert_eq!((port("tcp"), port("udp")), (json!(2053), json!(1053)));
     assert_eq!(status(&cluster, "g", &[]), "Programmed 203.0.113.16");
 }

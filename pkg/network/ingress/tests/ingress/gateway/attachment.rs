@@ -13,6 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{LISTENER, NOW, PARENT, apply, conditions, gateway, http, route, statuses, to};
 
+fn service_grant(kind: &str) -> Value {
+    json!({
+        "from": [{"group": "gateway.networking.k8s.io", "kind": kind, "namespace": "team"}],
+        "to": [{"group": "", "kind": "Service", "name": "a"}],
+    })
+}
+
 #[test]
 fn backends_of_other_namespaces_need_a_grant() {
     let mut cluster = gateway(json!([{
@@ -28,16 +35,27 @@ fn backends_of_other_namespaces_need_a_grant() {
         conditions(&cluster, "HTTPRoute", "r", PARENT),
         "Accepted=True:Accepted ResolvedRefs=False:RefNotPermitted"
     );
-    let grant = |kind: &str| {
-        json!({
-            "from": [{"group": "gateway.networking.k8s.io", "kind": kind, "namespace": "team"}],
-            "to": [{"group": "", "kind": "Service", "name": "a"}],
-        })
-    };
-    apply(&mut cluster, "ReferenceGrant", "grant", grant("TCPRoute"));
+
+    apply(&mut cluster, "ReferenceGrant", "grant", service_grant("TCPRoute"));
     assert_eq!(cluster.get(&["http://w.test/"]), "500");
-    apply(&mut cluster, "ReferenceGrant", "grant", grant("HTTPRoute"));
+
+    apply(
+        &mut cluster,
+        "ReferenceGrant",
+        "grant",
+        service_grant("HTTPRoute"),
+    );
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
+}
+
+/// A reference to the Gateway `g` with extra fields.
+fn parent_ref(extra: Value) -> Value {
+    let mut parent = json!({"name": "g", "namespace": "default"});
+    parent
+        .as_object_mut()
+        .unwrap()
+        .extend(extra.as_object().unwrap().clone());
+    parent
 }
 
 #[test]
@@ -55,6 +73,7 @@ fn routes_attach_only_where_a_listener_allows_them() {
             .namespaces
             .set(ObjectKey::new("", namespace), Some(labels));
     }
+
     let mut add = |name: &str, parent: Value| {
         apply(
             &mut cluster,
@@ -63,29 +82,24 @@ fn routes_attach_only_where_a_listener_allows_them() {
             json!({"parentRefs": [parent], "rules": [{"backendRefs": []}]}),
         );
     };
-    let parent = |extra: Value| {
-        let mut parent = json!({"name": "g", "namespace": "default"});
-        parent
-            .as_object_mut()
-            .unwrap()
-            .extend(extra.as_object().unwrap().clone());
-        parent
-    };
-    add("in/allowed", parent(json!({})));
-    add("out/denied", parent(json!({})));
-    add("in/section", parent(json!({"sectionName": "none"})));
-    add("in/port", parent(json!({"port": 81})));
+
+    add("in/allowed", parent_ref(json!({})));
+    add("out/denied", parent_ref(json!({})));
+    add("in/section", parent_ref(json!({"sectionName": "none"})));
+    add("in/port", parent_ref(json!({"port": 81})));
     add("in/foreign", json!({"name": "foreign", "namespace": "default"}));
     add("in/mesh", json!({"group": "", "kind": "Service", "name": "a"}));
-    for (name, wanted) in [
+
+    for (name, expected) in [
         ("allowed", "Accepted=True:Accepted"),
         ("denied", "Accepted=False:NotAllowedByListeners"),
         ("section", "Accepted=False:NoMatchingParent"),
         ("port", "Accepted=False:NoMatchingParent"),
     ] {
         let found = conditions(&cluster, "HTTPRoute", name, PARENT);
-        assert!(found.starts_with(wanted), "{name}: {found}");
+        assert!(found.starts_with(expected), "{name}: {found}");
     }
+
     for name in ["foreign", "mesh"] {
         assert_eq!(
             conditions(&cluster, "HTTPRoute", name, PARENT),
@@ -93,10 +107,12 @@ fn routes_attach_only_where_a_listener_allows_them() {
             "{name}"
         );
     }
+
     assert_eq!(
         conditions(&cluster, "Gateway", "foreign", "/conditions"),
         "untouched"
     );
+
     let writes = statuses(&cluster, NOW);
     let gateway = writes
         .iter()
@@ -105,25 +121,34 @@ fn routes_attach_only_where_a_listener_allows_them() {
     assert_eq!(gateway.status["listeners"][0]["attachedRoutes"], 1);
 }
 
+fn https_listeners(tls: Value) -> Value {
+    json!([{"name": "https", "port": 443, "protocol": "HTTPS", "tls": tls}])
+}
+
+fn tls_with_secret(name: &str) -> Value {
+    json!({"certificateRefs": [{"name": name}]})
+}
+
+fn listeners_for_kind(kind: &str) -> Value {
+    json!([{"name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"kinds": [{"kind": kind}]}}])
+}
+
 #[test]
 fn listeners_say_what_is_wrong() {
-    let https = |tls: Value| json!([{"name": "https", "port": 443, "protocol": "HTTPS", "tls": tls}]);
-    let secret = |name: &str| json!({"certificateRefs": [{"name": name}]});
-    let kinds = |kind: &str| json!([{"name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"kinds": [{"kind": kind}]}}]);
-    let good = "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=True:ResolvedRefs Conflicted=False:NoConflicts";
-    for (listeners, wanted) in [
-        (http(), good),
-        (kinds("HTTPRoute"), good),
+    let healthy = "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=True:ResolvedRefs Conflicted=False:NoConflicts";
+    for (listeners, expected) in [
+        (http(), healthy),
+        (listeners_for_kind("HTTPRoute"), healthy),
         (
-            kinds("TCPRoute"),
+            listeners_for_kind("TCPRoute"),
             "Accepted=True:Accepted Programmed=False:Invalid ResolvedRefs=False:InvalidRouteKinds",
         ),
         (
-            https(secret("none")),
+            https_listeners(tls_with_secret("none")),
             "Accepted=True:Accepted Programmed=False:Invalid ResolvedRefs=False:InvalidCertificateRef",
         ),
         (
-            https(json!({"certificateRefs": [{"name": "s", "namespace": "other"}]})),
+            https_listeners(json!({"certificateRefs": [{"name": "s", "namespace": "other"}]})),
             "Accepted=True:Accepted Programmed=False:Invalid ResolvedRefs=False:RefNotPermitted",
         ),
         (
@@ -136,8 +161,9 @@ fn listeners_say_what_is_wrong() {
         ),
     ] {
         let found = conditions(&gateway(listeners.clone()), "Gateway", "g", LISTENER);
-        assert!(found.starts_with(wanted), "{listeners}: {found}");
+        assert!(found.starts_with(expected), "{listeners}: {found}");
     }
+
     assert_eq!(
         conditions(&gateway(http()), "Gateway", "g", "/conditions"),
         "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=True:ResolvedRefs"
@@ -161,9 +187,12 @@ fn certificates_of_listeners_are_used() {
         ],
     );
     route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("a")}]));
+
     assert_eq!(cluster.get(&["https://w.test/", "http://w.test/"]), "a 404");
+
     let table = cluster.desired().table;
     assert!(table.certificate("w.test").is_some() && table.certificate("else.test").is_some());
+
     cluster.ingress("i", &[], &["else.test Prefix / a"]);
     let table = cluster.desired().table;
     assert!(
@@ -183,12 +212,14 @@ fn a_missing_certificate_leaves_the_other_hosts_their_https() {
     ];
     cluster.secret("s", &data);
     route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("a")}]));
+
     assert_eq!(cluster.get(&["https://w.test/"]), "a");
     assert!(cluster.desired().table.certificate("w.test").is_some());
     assert_eq!(
         conditions(&cluster, "Gateway", "g", LISTENER),
         "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=False:InvalidCertificateRef Conflicted=False:NoConflicts"
     );
+
     let explanation = explain(&cluster.view, "https://w.test/", None, &|_| None).unwrap();
     assert_eq!(
         explanation.steps[2],
@@ -200,6 +231,7 @@ fn a_missing_certificate_leaves_the_other_hosts_their_https() {
 fn a_status_is_written_once_and_keeps_foreign_conditions() {
     let mut cluster = gateway(http());
     route(&mut cluster, "r", &[], json!([{"backendRefs": to("a")}]));
+
     let foreign =
         json!({"controllerName": "example.com/other", "parentRef": {"name": "foreign"}, "conditions": []});
     let key = ObjectKey::new("default", "r");
@@ -207,8 +239,10 @@ fn a_status_is_written_once_and_keeps_foreign_conditions() {
     let mut route = routes.get(&key).unwrap().clone();
     route.status = json!({"parents": [foreign]});
     routes.set(key, Some(route));
+
     let writes = statuses(&cluster, NOW);
     assert_eq!(writes.len(), 3, "{writes:?}");
+
     for write in writes {
         let view = &mut cluster.view.gateway;
         match write.resource.kind {
@@ -231,6 +265,7 @@ fn a_status_is_written_once_and_keeps_foreign_conditions() {
             }
         }
     }
+
     assert_eq!(statuses(&cluster, "2027-01-01T00:00:00Z"), []);
 }
 
@@ -257,6 +292,7 @@ async fn missing_kinds_are_empty_lists() {
         });
         let watches: Vec<_> = watches.collect();
         informers.start();
+
         for mut watch in watches {
             let first = watch.recv().await;
             assert!(

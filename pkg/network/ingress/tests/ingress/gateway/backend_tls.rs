@@ -1,17 +1,18 @@
 //! BackendTLSPolicies, and the certificate that a Gateway shows to backends.
 
 use super::site::{HTTP, Site, key, site, tls_pod};
-use crate::world::{C, signed, signed_with};
+use crate::world::{C, issue_certificate, issue_certificate_with_uris};
 
 const CA: &str = "caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]";
 
 /// A route to the Service `c`, whose pod has a certificate for `*.pod.test` from the authority in the
 /// ConfigMap `ca`.
 fn serve(s: &mut Site<'_>, clients: Option<&str>) {
-    let (authority, certificate, key) = signed_with("*.pod.test", &["spiffe://test/c"]);
-    tls_pod(C, (&certificate, &key), clients);
+    let issued = issue_certificate_with_uris("*.pod.test", &["spiffe://test/c"]);
+    tls_pod(C, &issued, clients);
     s.service("c", C);
-    s.w.cluster.config_map("default/ca", &[("ca.crt", &authority)]);
+    s.w.cluster
+        .config_map("default/ca", &[("ca.crt", &issued.authority)]);
     s.apply("HTTPRoute r", "rules: [{->c}]");
 }
 
@@ -26,7 +27,7 @@ fn policy(s: &mut Site<'_>, name: &str, section: &str, validation: &str) {
 fn backends_are_verified_by_authority_and_hostname() {
     site(|s| {
         serve(s, None);
-        for (validation, wanted) in [
+        for (validation, expected) in [
             (format!("hostname: other.test, {CA}"), "502"),
             (
                 "hostname: x.pod.test, caCertificateRefs: [{group: '', kind: ConfigMap, name: s}]"
@@ -40,12 +41,13 @@ fn backends_are_verified_by_authority_and_hostname() {
             (format!("hostname: x.pod.test, {CA}"), "tls:x.pod.test"),
         ] {
             policy(s, "p", "", &validation);
-            s.says(
+            s.assert_conditions(
                 "BackendTLSPolicy p /ancestors/0",
                 "Accepted=True:Accepted ResolvedRefs=True",
             );
-            assert_eq!(s.get("g:80", "/"), wanted, "{validation}");
+            assert_eq!(s.get("g:80", "/"), expected, "{validation}");
         }
+
         let tls = "port: 443, tls: {certificateRefs: [{name: s}]}";
         s.apply("Gateway g", &format!("listeners: [{{name: web, hostname: w.test, protocol: HTTPS, {tls}}}, {{name: raw, protocol: TLS, {tls}}}]"));
         s.apply("TLSRoute r", "hostnames: [v.test], rules: [{->c}]");
@@ -53,9 +55,10 @@ fn backends_are_verified_by_authority_and_hostname() {
             ["w.test", "v.test"].map(|name| s.https("g:443", name, &[])),
             ["tls:x.pod.test"; 2]
         );
+
         s.w.cluster
-            .config_map("default/ca", &[("ca.crt", &signed("x").0)]);
-        s.settle();
+            .config_map("default/ca", &[("ca.crt", &issue_certificate("x").authority)]);
+        s.reconcile();
         assert_eq!(
             s.https("g:443", "w.test", &[]),
             "502",
@@ -68,7 +71,7 @@ fn backends_are_verified_by_authority_and_hostname() {
 fn alternative_names_take_the_place_of_the_hostname() {
     site(|s| {
         serve(s, None);
-        for (hostname, names, wanted) in [
+        for (hostname, names, expected) in [
             (
                 "sni.test",
                 "{type: Hostname, hostname: x.pod.test}",
@@ -89,8 +92,8 @@ fn alternative_names_take_the_place_of_the_hostname() {
                 "",
                 &format!("hostname: {hostname}, subjectAltNames: [{names}], {CA}"),
             );
-            s.says("BackendTLSPolicy p /ancestors/0", "Accepted=True");
-            assert_eq!(s.get("g:80", "/"), wanted, "{names}");
+            s.assert_conditions("BackendTLSPolicy p /ancestors/0", "Accepted=True");
+            assert_eq!(s.get("g:80", "/"), expected, "{names}");
         }
     });
 }
@@ -111,7 +114,7 @@ fn a_policy_with_an_invalid_authority_closes_its_backend() {
                 "",
                 &format!("hostname: x.pod.test, caCertificateRefs: [{{group: '', {authority}}}]"),
             );
-            s.says(
+            s.assert_conditions(
                 "BackendTLSPolicy p /ancestors/0",
                 &format!("Accepted=False:NoValidCACertificate ResolvedRefs=False:{reason}"),
             );
@@ -128,9 +131,9 @@ fn the_policy_for_a_port_comes_first_and_then_the_oldest() {
             for name in [older, newer] {
                 policy(s, name, section, &format!("hostname: {name}.pod.test, {CA}"));
             }
-            s.says("BackendTLSPolicy z /ancestors/0", "Accepted=True");
-            s.says(&format!("BackendTLSPolicy {older} /ancestors/0"), "Accepted=True");
-            s.says(
+            s.assert_conditions("BackendTLSPolicy z /ancestors/0", "Accepted=True");
+            s.assert_conditions(&format!("BackendTLSPolicy {older} /ancestors/0"), "Accepted=True");
+            s.assert_conditions(
                 &format!("BackendTLSPolicy {newer} /ancestors/0"),
                 "Accepted=False:Conflicted",
             );
@@ -142,13 +145,16 @@ fn the_policy_for_a_port_comes_first_and_then_the_oldest() {
 #[test]
 fn a_gateway_shows_its_certificate_to_backends() {
     site(|s| {
-        let (authority, certificate, secret) = signed("gateway");
-        s.w.cluster
-            .secret("own", &[("tls.crt", &certificate), ("tls.key", &secret)]);
+        let issued = issue_certificate("gateway");
+        s.w.cluster.secret(
+            "own",
+            &[("tls.crt", &issued.certificate), ("tls.key", &issued.key)],
+        );
         s.w.cluster.secret("junk", &[("tls.crt", "x")]);
-        serve(s, Some(&authority));
+        serve(s, Some(&issued.authority));
         policy(s, "p", "", &format!("hostname: x.pod.test, {CA}"));
-        for (reference, resolved, wanted) in [
+
+        for (reference, resolved, expected) in [
             ("name: own", "True", "tls:x.pod.test"),
             ("name: s", "True", "502"),
             ("name: none", "False:InvalidClientCertificateRef", "502"),
@@ -169,11 +175,11 @@ fn a_gateway_shows_its_certificate_to_backends() {
                 "Gateway g",
                 &format!("{HTTP}, tls: {{backend: {{clientCertificateRef: {{{reference}}}}}}}"),
             );
-            s.says(
+            s.assert_conditions(
                 "Gateway g",
                 &format!("Accepted=True:Accepted ResolvedRefs={resolved}"),
             );
-            assert_eq!(s.get("g:80", "/"), wanted, "{reference}");
+            assert_eq!(s.get("g:80", "/"), expected, "{reference}");
             assert_eq!(
                 s.w.cluster
                     .view

@@ -20,7 +20,7 @@ fn http2_pod(s: &mut Site<'_>, port: serde_json::Value) {
     s.w.cluster.service("c", json!({"ports": [port]}));
 }
 
-/// The Service `c`, whose pod fails as `/HOW/TIMES` says, and then succeeds. Returns the number of its
+/// The Service `c`, whose pod fails as the path `/MODE/TIMES` specifies, and then succeeds. Returns the number of its
 /// requests.
 fn failing_pod(s: &mut Site<'_>) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
@@ -40,9 +40,11 @@ fn failing_pod(s: &mut Site<'_>) -> Arc<AtomicUsize> {
             }
             status => format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n"),
         };
+
         // A pooled connection that breaks is replaced without counting as an attempt.
         response.replacen("\r\n\r\n", "\r\nConnection: close\r\n\r\n", 1)
     });
+
     s.service("c", C);
     count
 }
@@ -54,11 +56,12 @@ fn requests_are_retried_as_the_rule_says() {
         let run = |s: &Site<'_>, request: &str| {
             format!("{} {}", s.get("g:80", request), count.swap(0, Ordering::SeqCst))
         };
+
         s.apply(
             "HTTPRoute r",
             "rules: [{retry: {codes: [500, 502], attempts: 3, backoff: 1ms}, ->c}]",
         );
-        for (request, wanted) in [
+        for (request, expected) in [
             ("/500/3", "c 4"),
             ("/502/1", "c 2"),
             ("/500/4", "500 4"),
@@ -67,18 +70,21 @@ fn requests_are_retried_as_the_rule_says() {
             ("/reset/4", "502 4"),
             ("POST /500/1", "500 1"),
         ] {
-            assert_eq!(run(s, request), wanted, "{request}");
+            assert_eq!(run(s, request), expected, "{request}");
         }
+
         s.apply(
             "HTTPRoute r",
             "rules: [{retry: {codes: [500], backoff: 1h}, timeouts: {request: 10m}, ->c}]",
         );
         assert_eq!(run(s, "/500/1"), "500 1", "no time is left after the pause");
+
         s.apply(
             "HTTPRoute r",
             "rules: [{retry: {attempts: 20}, timeouts: {backendRequest: 500ms}, ->c}]",
         );
         assert_eq!(s.get("g:80", "/hang/1"), "c");
+
         count.store(0, Ordering::SeqCst);
         s.apply("HTTPRoute r", "rules: [{->c}]");
         assert_eq!(run(s, "/500/1"), "500 1");
@@ -117,7 +123,7 @@ fn each_backend_speaks_the_protocol_of_its_port() {
         );
         let mut seen = [false; 2];
         while seen != [true; 2] {
-            let shown = s.curl(
+            let output = s.curl(
                 "g:80",
                 &[
                     "--http2-prior-knowledge",
@@ -129,10 +135,10 @@ fn each_backend_speaks_the_protocol_of_its_port() {
                 ],
             );
             assert!(
-                shown.starts_with("a\n") || shown.starts_with("POST /x trailers m;"),
-                "{shown}"
+                output.starts_with("a\n") || output.starts_with("POST /x trailers m;"),
+                "{output}"
             );
-            seen[usize::from(shown.starts_with("a\n"))] = true;
+            seen[usize::from(output.starts_with("a\n"))] = true;
         }
     });
 }
@@ -148,15 +154,17 @@ fn websockets_are_relayed() {
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
             .unwrap();
-        let mut read_until = |end: &[u8], then: &[u8]| {
-            let (mut read, mut byte) = (Vec::new(), [0]);
+        let mut read_until = |end: &[u8], reply: &[u8]| {
+            let mut read = Vec::new();
+            let mut byte = [0];
             while !read.ends_with(end) {
                 stream.read_exact(&mut byte).unwrap();
                 read.push(byte[0]);
             }
-            stream.write_all(then).unwrap();
+            stream.write_all(reply).unwrap();
             read
         };
+
         assert!(read_until(b"\r\n\r\n", b"hello").starts_with(b"HTTP/1.1 101 "));
         assert_eq!(read_until(b"hello", b""), b"hello");
     });
@@ -166,15 +174,14 @@ fn websockets_are_relayed() {
 fn services_need_neither_a_selector_nor_a_cluster_ip() {
     site(|s| {
         s.apply("HTTPRoute r", "rules: [{->b}]");
-        for spec in [
+        for mut spec in [
             json!({"clusterIP": "None", "selector": {"app": "b"}}),
             json!({"clusterIP": "None"}),
             json!({"clusterIP": "10.96.0.7"}),
         ] {
-            let mut spec = spec;
             spec["ports"] = json!([{"port": 80}]);
             s.w.cluster.service("b", spec);
-            s.settle();
+            s.reconcile();
             assert_eq!(s.get("g:80", "/"), "b");
         }
     });
@@ -191,8 +198,8 @@ fn grpc_calls_are_routed_by_host_method_headers_and_weight() {
                 {matches: [{headers: [{name: version, value: two}]}], ->c},
                 {matches: [{method: {service: shop.Split}}], backendRefs: [{name: c, port: 80}, {name: none, port: 80}, {name: a, port: 80, weight: 0}]}]",
         );
-        let call = |url: &str, header: &str| {
-            let shown = s.curl(
+        let grpc_status = |url: &str, header: &str| {
+            let output = s.curl(
                 "g:80",
                 &[
                     "--http2-prior-knowledge",
@@ -206,21 +213,24 @@ fn grpc_calls_are_routed_by_host_method_headers_and_weight() {
                     url,
                 ],
             );
-            shown.split(' ').nth(1).unwrap().to_string()
+            output.split(' ').nth(1).unwrap().to_string()
         };
-        for (url, header, wanted) in [
+
+        for (url, header, expected) in [
             ("x.w.test/shop.Cart/Add", "x: y", "200"),
             ("x.w.test/shop.Cart/List", "x: y", "404"),
             ("x.w.test/shop.Cart/List", "Version: two", "200"),
             ("x.w.test/shop.Cart/List", "Version: one", "404"),
             ("v.test/shop.Cart/Add", "x: y", "404"),
         ] {
-            assert_eq!(call(url, header), wanted, "{url} {header}");
+            assert_eq!(grpc_status(url, header), expected, "{url} {header}");
         }
+
         let mut seen = std::collections::BTreeSet::new();
         while seen.len() < 2 {
-            seen.insert(call("x.w.test/shop.Split/Any", "x: y"));
+            seen.insert(grpc_status("x.w.test/shop.Split/Any", "x: y"));
         }
+
         assert_eq!(
             Vec::from_iter(seen),
             ["200", "500"],
@@ -239,6 +249,7 @@ fn recent_responses_name_the_route_and_its_backend() {
         for path in ["/", "/gone"] {
             s.get("g:80", &format!("r.test{path}"));
         }
+
         assert_eq!(
             crate::responses::outcomes(s.w),
             [

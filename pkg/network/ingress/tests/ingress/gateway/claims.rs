@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 const ROUTE_FIRST: &str = "w.test HTTPRoute/default/r Ingress/red/i";
 const INGRESS_FIRST: &str = "w.test Ingress/red/i HTTPRoute/default/r";
 
-fn record(cluster: &mut Cluster, claims: &str) {
+fn set_claims(cluster: &mut Cluster, claims: &str) {
     cluster.order = Arc::new(ClaimOrder::parse(claims));
 }
 
@@ -21,12 +21,13 @@ fn record(cluster: &mut Cluster, claims: &str) {
 fn route_wins(cluster: &Cluster) -> bool {
     let is_served = cluster.get(&["http://w.test/"]) == "b";
     let status = conditions(cluster, "HTTPRoute", "r", PARENT);
-    let wanted = if is_served {
+    let expected = if is_served {
         "Accepted=True"
     } else {
         "Accepted=False:HostTaken"
     };
-    assert!(status.starts_with(wanted), "{status}");
+    assert!(status.starts_with(expected), "{status}");
+
     is_served
 }
 
@@ -57,7 +58,7 @@ fn the_first_claim_decides_and_age_only_without_claims() {
     cluster.ingress("red/i", &[], &["w.test Prefix / a"]);
     route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("b")}]));
 
-    for (claims, wins) in [
+    for (claims, expected) in [
         ("", false),
         (ROUTE_FIRST, true),
         (INGRESS_FIRST, false),
@@ -74,8 +75,8 @@ fn the_first_claim_decides_and_age_only_without_claims() {
         ),
         ("w.test HTTPRoute/green/r Gateway/default/g Ingress/red/i", false),
     ] {
-        record(&mut cluster, claims);
-        assert_eq!(route_wins(&cluster), wins, "{claims}");
+        set_claims(&mut cluster, claims);
+        assert_eq!(route_wins(&cluster), expected, "{claims}");
     }
 }
 
@@ -96,7 +97,7 @@ fn an_older_route_takes_no_name_of_an_ingress() {
         assert!(route_wins(&cluster));
 
         for claims in ["w.test Ingress/red/i", INGRESS_FIRST] {
-            record(&mut cluster, claims);
+            set_claims(&mut cluster, claims);
             assert!(!route_wins(&cluster), "{rule}: {claims}");
         }
     }
@@ -109,7 +110,7 @@ fn a_route_inherits_the_claim_of_its_listener() {
     let mut cluster = gateway(named.clone());
     cluster.ingress("red/i", &[], &["w.test Prefix / a"]);
     route(&mut cluster, "r", &[], rules.clone());
-    record(&mut cluster, "w.test Gateway/default/g Ingress/red/i");
+    set_claims(&mut cluster, "w.test Gateway/default/g Ingress/red/i");
     assert!(route_wins(&cluster));
 
     let allowed: Value = json!({"namespaces": {"from": "All"}});
@@ -130,7 +131,7 @@ fn a_route_inherits_the_claim_of_its_listener() {
     );
     assert!(!route_wins(&cluster));
 
-    record(&mut cluster, "w.test ListenerSet/default/set Ingress/red/i");
+    set_claims(&mut cluster, "w.test ListenerSet/default/set Ingress/red/i");
     assert!(route_wins(&cluster));
 }
 
@@ -146,9 +147,10 @@ fn a_route_of_another_namespace_does_not_inherit_the_claim_of_its_listener() {
     let spec = json!({"parentRefs": [parent], "rules": [{"filters": [redirect]}]});
     apply(&mut cluster, "HTTPRoute", "red/r", spec);
 
-    record(&mut cluster, "w.test Gateway/default/g Ingress/default/i");
+    set_claims(&mut cluster, "w.test Gateway/default/g Ingress/default/i");
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
-    record(
+
+    set_claims(
         &mut cluster,
         "w.test Gateway/default/g HTTPRoute/red/r Ingress/default/i",
     );
@@ -165,10 +167,11 @@ fn a_later_ingress_does_not_replace_the_certificate_of_a_route() {
     ] {
         let mut cluster = with_https();
         certificate(&mut cluster, "red", host);
+
         // An Ingress of the route's namespace that has no certificate changes nothing.
         cluster.ingress("own", &[], &["w.test Prefix /own a"]);
         cluster.ingress_with("red/i", &[], &[rule], json!({"tls": [{"secretName": "s"}]}));
-        record(&mut cluster, claims);
+        set_claims(&mut cluster, claims);
 
         let table = cluster.desired().table;
         let names = &table.certificate("w.test").unwrap().names;
@@ -188,10 +191,10 @@ fn a_later_ingress_does_not_pass_the_connections_of_a_route_through() {
     );
     let annotations = [("ssl-passthrough", "true")];
     cluster.ingress("red/i", &annotations, &["w.test Prefix / a"]);
-    record(&mut cluster, INGRESS_FIRST);
+    set_claims(&mut cluster, INGRESS_FIRST);
     assert!(cluster.desired().table.pass_through("w.test", 0.5).is_some());
 
-    record(&mut cluster, ROUTE_FIRST);
+    set_claims(&mut cluster, ROUTE_FIRST);
     let desired = cluster.desired();
     assert!(desired.table.pass_through("w.test", 0.5).is_none());
     assert_eq!(

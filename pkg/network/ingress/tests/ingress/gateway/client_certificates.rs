@@ -50,6 +50,7 @@ fn each_port_accepts_the_clients_of_its_authorities() {
         );
         assert_eq!(clients(s, "g:443", &options), "a refused refused");
         assert_eq!(clients(s, "g:8443", &options), "refused a refused");
+
         let ann = options[0].each_ref().map(String::as_str);
         let seen = s.curl(
             "g:443",
@@ -63,6 +64,7 @@ fn each_port_accepts_the_clients_of_its_authorities() {
             seen.contains("\nssl-client-subject-dn: CN=ann\n") && !seen.contains("root"),
             "{seen}"
         );
+
         serve(s, &validation(&[ANN, BOB], "AllowValidOnly"), "{}");
         assert_eq!(
             [clients(s, "g:443", &options), clients(s, "g:8443", &options)],
@@ -93,7 +95,7 @@ fn the_insecure_fallback_lets_all_clients_pass_and_is_reported() {
             &validation(&[ANN], "AllowInsecureFallback"),
             &validation(&[BOB], "AllowInsecureFallback"),
         );
-        s.says(
+        s.assert_conditions(
             "Gateway g",
             "InsecureFrontendValidationMode=True:ConfigurationChanged",
         );
@@ -101,6 +103,7 @@ fn the_insecure_fallback_lets_all_clients_pass_and_is_reported() {
             [clients(s, "g:443", &options), clients(s, "g:8443", &options)],
             ["a a a", "a a a"]
         );
+
         let seen = s.curl("g:443", &["-H", "ssl-client-verify: SUCCESS", "https://w.test/"]);
         assert!(seen.contains("\nssl-client-verify: NONE\n"), "{seen}");
     });
@@ -120,12 +123,12 @@ fn invalid_authorities_close_their_own_listeners_alone() {
                 &validation(&[authority], "AllowValidOnly"),
                 &validation(&[authority, BOB], "AllowValidOnly"),
             );
-            s.says("Gateway g /listeners/0", READY);
-            s.says(
+            s.assert_conditions("Gateway g /listeners/0", READY);
+            s.assert_conditions(
                 "Gateway g /listeners/1",
                 &format!("Accepted=False:NoValidCACertificate Programmed=False ResolvedRefs=False:{reason}"),
             );
-            s.says(
+            s.assert_conditions(
                 "Gateway g /listeners/2",
                 &format!("Accepted=True Programmed=True ResolvedRefs=False:{reason}"),
             );

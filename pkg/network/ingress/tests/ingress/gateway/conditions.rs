@@ -18,10 +18,10 @@ fn conditions_follow_the_generation() {
             s.apply("GatewayClass svcnet", "controllerName: svcnet.io/gateway");
             s.apply("Gateway g", HTTP);
             s.apply("HTTPRoute r", "rules: [{->a}]");
-            s.says("GatewayClass svcnet", "Accepted=True");
-            s.says("Gateway g", "Accepted=True Programmed=True");
-            s.says("Gateway g /listeners/0", READY);
-            s.says("HTTPRoute r", "Accepted=True ResolvedRefs=True");
+            s.assert_conditions("GatewayClass svcnet", "Accepted=True");
+            s.assert_conditions("Gateway g", "Accepted=True Programmed=True");
+            s.assert_conditions("Gateway g /listeners/0", READY);
+            s.assert_conditions("HTTPRoute r", "Accepted=True ResolvedRefs=True");
             assert_eq!(s.get("g:80", "/"), "a");
         }
     });
@@ -35,8 +35,10 @@ fn the_class_lists_its_features_in_order() {
         let names: Vec<&str> = features
             .map(|feature| feature["name"].as_str().unwrap())
             .collect();
+
         // The API allows 64.
         assert!(names.is_sorted() && names.len() <= 64, "{names:?}");
+
         for name in [
             "GRPCRouteNamedRouteRule",
             "GatewayHTTPListenerIsolation",
@@ -63,6 +65,7 @@ fn listeners_count_their_routes_as_they_come_and_go() {
             "hostnames: [x.example], parentRefs: [{name: g, sectionName: http}], rules: [{->none}]",
         );
         assert_eq!(s.listeners("Gateway g"), "http:HTTP+GRPC:2");
+
         let secure = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: none}]}}";
         let listeners = format!(
             "{{name: http, port: 80, protocol: HTTP, hostname: w.test}}, {{name: alt, port: 8080, protocol: HTTP}}, {secure}"
@@ -72,10 +75,11 @@ fn listeners_count_their_routes_as_they_come_and_go() {
             s.listeners("Gateway g"),
             "http:HTTP+GRPC:1 alt:HTTP+GRPC:1 https:HTTP+GRPC:1"
         );
-        s.says("Gateway g /listeners/1", READY);
-        s.says("Gateway g /listeners/2", "Programmed=False ResolvedRefs=False");
-        s.says("HTTPRoute two", "Accepted=False:NoMatchingListenerHostname");
+        s.assert_conditions("Gateway g /listeners/1", READY);
+        s.assert_conditions("Gateway g /listeners/2", "Programmed=False ResolvedRefs=False");
+        s.assert_conditions("HTTPRoute two", "Accepted=False:NoMatchingListenerHostname");
         assert!(s.send("g:8080", "/").body.contains("\nx-forwarded-port: 8080\n"));
+
         s.apply("Gateway g", &https("{name: s}"));
         assert_eq!(s.listeners("Gateway g"), "https:HTTP+GRPC:1");
         assert_eq!(
@@ -90,27 +94,30 @@ fn unknown_protocols_kinds_and_parameters_are_reported() {
     site(|s| {
         let odd = "{name: odd, port: 81, protocol: example.com/own}";
         s.apply("Gateway g", &format!("listeners: [{odd}]"));
-        s.says("Gateway g", "Accepted=False:ListenersNotValid");
-        s.says("Gateway g /listeners/0", "Accepted=False:UnsupportedProtocol");
+        s.assert_conditions("Gateway g", "Accepted=False:ListenersNotValid");
+        s.assert_conditions("Gateway g /listeners/0", "Accepted=False:UnsupportedProtocol");
+
         s.apply(
             "Gateway g",
             &format!("listeners: [{odd}, {{name: http, port: 80, protocol: HTTP}}]"),
         );
-        s.says("Gateway g", "Accepted=True:ListenersNotValid");
+        s.assert_conditions("Gateway g", "Accepted=True:ListenersNotValid");
         assert_eq!(s.listeners("Gateway g"), "odd::0 http:HTTP+GRPC:0");
+
         for (kinds, supported) in [
             ("{kind: OddRoute}", "http::0"),
             ("{kind: OddRoute}, {kind: HTTPRoute}", "http:HTTP:0"),
         ] {
             s.apply("Gateway g", &format!("listeners: [{{name: http, port: 80, protocol: HTTP, allowedRoutes: {{kinds: [{kinds}]}}}}]"));
-            s.says("Gateway g /listeners/0", "ResolvedRefs=False:InvalidRouteKinds");
+            s.assert_conditions("Gateway g /listeners/0", "ResolvedRefs=False:InvalidRouteKinds");
             assert_eq!(s.listeners("Gateway g"), supported);
         }
+
         s.apply(
             "Gateway g",
             &format!("{HTTP}, infrastructure: {{parametersRef: {{group: a.test, kind: P, name: p}}}}"),
         );
-        s.says("Gateway g", "Accepted=False:InvalidParameters");
+        s.assert_conditions("Gateway g", "Accepted=False:InvalidParameters");
     });
 }
 
@@ -125,11 +132,11 @@ fn invalid_certificates_are_reported() {
             "{name: s, group: a.test}",
         ] {
             s.apply("Gateway g", &https(reference));
-            s.says(
+            s.assert_conditions(
                 "Gateway g /listeners/0",
                 "Programmed=False ResolvedRefs=False:InvalidCertificateRef",
             );
-            s.says("Gateway g", "ResolvedRefs=False:ListenersNotResolved");
+            s.assert_conditions("Gateway g", "ResolvedRefs=False:ListenersNotResolved");
         }
     });
 }
@@ -139,8 +146,9 @@ fn certificates_of_other_namespaces_need_a_grant() {
     site(|s| {
         s.apply("Gateway team/t", &https("{name: s, namespace: default}"));
         let denied = "Programmed=False ResolvedRefs=False:RefNotPermitted";
-        s.says("Gateway team/t /listeners/0", denied);
-        for (from, to, wanted) in [
+        s.assert_conditions("Gateway team/t /listeners/0", denied);
+
+        for (from, to, expected) in [
             ("HTTPRoute", "kind: Secret", denied),
             ("Gateway", "kind: Service", denied),
             ("Gateway", "kind: Secret, name: other", denied),
@@ -148,10 +156,10 @@ fn certificates_of_other_namespaces_need_a_grant() {
             ("Gateway", "kind: Secret", READY),
         ] {
             s.grant(from, to);
-            s.says("Gateway team/t /listeners/0", wanted);
+            s.assert_conditions("Gateway team/t /listeners/0", expected);
             assert_eq!(
                 s.w.cluster.view.secrets_needed().count(),
-                usize::from(wanted == READY)
+                usize::from(expected == READY)
             );
         }
     });
@@ -160,7 +168,7 @@ fn certificates_of_other_namespaces_need_a_grant() {
 #[test]
 fn a_gateway_gets_the_address_that_it_asks_for() {
     site(|s| {
-        for (addresses, wanted) in [
+        for (addresses, expected) in [
             (
                 "{type: example.com/own, value: x}".to_string(),
                 "Accepted=False:UnsupportedAddress",
@@ -176,8 +184,9 @@ fn a_gateway_gets_the_address_that_it_asks_for() {
             ),
         ] {
             s.apply("Gateway g", &format!("{HTTP}, addresses: [{addresses}]"));
-            s.says("Gateway g", wanted);
+            s.assert_conditions("Gateway g", expected);
         }
+
         assert_eq!(
             s.status("Gateway g")["addresses"],
             serde_json::json!([{"type": "IPAddress", "value": REQUESTABLE}])
@@ -189,8 +198,9 @@ fn a_gateway_gets_the_address_that_it_asks_for() {
 fn parents_are_chosen_by_namespace_section_and_port() {
     site(|s| {
         s.apply("HTTPRoute team/far", "rules: [{->a}]");
-        s.says("HTTPRoute team/far", "Accepted=False:NotAllowedByListeners");
+        s.assert_conditions("HTTPRoute team/far", "Accepted=False:NotAllowedByListeners");
         assert_eq!(s.listeners("Gateway g"), "http:HTTP+GRPC:0");
+
         s.grant("HTTPRoute", "kind: Service");
         s.label("team", "web");
         let selected = "allowedRoutes: {namespaces: {from: Selector, selector: {matchLabels: {web: 'yes'}}}}";
@@ -223,7 +233,7 @@ fn parents_are_chosen_by_namespace_section_and_port() {
                 "HTTPRoute r",
                 &format!("parentRefs: [{{name: g, {parent}}}], rules: [{{->b}}]"),
             );
-            s.says("HTTPRoute r", condition);
+            s.assert_conditions("HTTPRoute r", condition);
             assert_eq!([s.get("g:80", "/"), s.get("g:8080", "/")], served, "{parent}");
         }
     });
@@ -249,7 +259,7 @@ fn invalid_backends_fail_their_own_rule_alone() {
                 "HTTPRoute r",
                 &format!("rules: [{{{rule}}}, {{matches: [{{path: {{value: /ok}}}}], ->a}}]"),
             );
-            s.says("HTTPRoute r", &format!("Accepted=True {resolved}"));
+            s.assert_conditions("HTTPRoute r", &format!("Accepted=True {resolved}"));
             assert_eq!(s.get("g:80", "/; /ok"), "500 a", "{rule}");
         }
     });
@@ -275,12 +285,13 @@ fn a_grant_opens_the_services_that_it_names_until_it_is_deleted() {
             ("HTTPRoute", "kind: Service", "a b", "True"),
         ] {
             s.grant(from, to);
-            s.says(
+            s.assert_conditions(
                 "HTTPRoute team/r",
                 &format!("Accepted=True ResolvedRefs={resolved}"),
             );
             assert_eq!(s.get("g:80", "/; /b"), served);
         }
+
         s.revoke();
         assert_eq!(s.get("g:80", "/; /b"), "500 500");
     });
@@ -298,6 +309,7 @@ fn listeners_take_the_kinds_of_their_protocol() {
             };
             s.apply(&format!("{kind} r"), &format!("{hostnames} rules: [{{->a}}]"));
         }
+
         for (listener, kind, status) in [
             (
                 "protocol: HTTPS, tls: {certificateRefs: [{name: s}]}",
@@ -318,17 +330,18 @@ fn listeners_take_the_kinds_of_their_protocol() {
                 "Gateway g",
                 &format!("listeners: [{{name: l, port: 443, {listener}}}]"),
             );
-            s.says("Gateway g /listeners/0", READY);
+            s.assert_conditions("Gateway g /listeners/0", READY);
             assert_eq!(s.listeners("Gateway g"), status);
             for other in routes {
-                let wanted = if other == kind {
+                let expected = if other == kind {
                     "Accepted=True"
                 } else {
                     "Accepted=False:NotAllowedByListeners"
                 };
-                s.says(&format!("{other} r"), wanted);
+                s.assert_conditions(&format!("{other} r"), expected);
             }
         }
+
         let kinds = "allowedRoutes: {kinds: [{kind: TCPRoute}, {kind: TLSRoute}]}";
         s.apply(
             "Gateway g",
@@ -336,7 +349,7 @@ fn listeners_take_the_kinds_of_their_protocol() {
                 "listeners: [{{name: l, port: 443, protocol: TLS, tls: {{mode: Passthrough}}, {kinds}}}]"
             ),
         );
-        s.says("Gateway g /listeners/0", "ResolvedRefs=False:InvalidRouteKinds");
+        s.assert_conditions("Gateway g /listeners/0", "ResolvedRefs=False:InvalidRouteKinds");
         assert_eq!(s.listeners("Gateway g"), "l:TLS:1");
     });
 }

@@ -11,7 +11,7 @@ use super::site::{Site, key, site};
 
 /// Runs a test for TCP and for UDP, with listeners `one` at port 1001 and `two` at 1002, and the kind of
 /// their routes.
-fn both(test: impl Fn(&mut Site<'_>, &str) + Sync) {
+fn for_tcp_and_udp(test: impl Fn(&mut Site<'_>, &str) + Sync) {
     for protocol in ["TCP", "UDP"] {
         site(|s| {
             for name in ["a", "b"] {
@@ -27,33 +27,36 @@ fn both(test: impl Fn(&mut Site<'_>, &str) + Sync) {
     }
 }
 
-/// The objects behind the Gateway, where `a` has two pods and `b` one.
-fn planned(s: &Site<'_>, wanted: Kind) -> Vec<Value> {
+/// The objects of the Gateway, where `a` has two pods and `b` one.
+fn planned(s: &Site<'_>, selected_kind: Kind) -> Vec<Value> {
     let mut pods = Index::default();
     for (name, addresses) in [("a", &["10.0.0.1", "10.0.0.2"][..]), ("b", &["10.0.0.3"])] {
         let slice = json!({
             "metadata": {"name": name, "namespace": "default", "labels": {"kubernetes.io/service-name": name}},
-            "addressType": "IPv4", "endpoints": Vec::from_iter(addresses.iter().map(|one| json!({"addresses": [one]}))),
+            "addressType": "IPv4", "endpoints": Vec::from_iter(addresses.iter().map(|address| json!({"addresses": [address]}))),
             "ports": [{"name": "tcp", "port": 8080, "protocol": "TCP"}, {"name": "udp", "port": 8080, "protocol": "UDP"}],
         });
         pods.set(key(name), serde_json::from_value(slice).unwrap());
     }
-    let all = objects(&s.w.cluster.view, &[], &[], &pods).into_iter();
-    all.filter(|((kind, _), _)| *kind == wanted)
+
+    let planned_objects = objects(&s.w.cluster.view, &[], &[], &pods).into_iter();
+    planned_objects
+        .filter(|((kind, _), _)| *kind == selected_kind)
         .map(|(_, object)| object)
         .collect()
 }
 
-/// `PORT:SERVICE` for each Service whose pods a port leads to.
-fn targets(s: &Site<'_>) -> String {
-    let target = |slice: &Value| {
-        let service = if slice["endpoints"][0]["addresses"][0] == "10.0.0.1" {
-            "a"
-        } else {
-            "b"
-        };
-        format!("{}:{service}", &slice["ports"][0]["name"].as_str().unwrap()[4..])
+fn target(slice: &Value) -> String {
+    let service = if slice["endpoints"][0]["addresses"][0] == "10.0.0.1" {
+        "a"
+    } else {
+        "b"
     };
+    format!("{}:{service}", &slice["ports"][0]["name"].as_str().unwrap()[4..])
+}
+
+/// `PORT:SERVICE` for each Service whose pods a port forwards to.
+fn targets(s: &Site<'_>) -> String {
     planned(s, Kind::EndpointSlice)
         .iter()
         .map(target)
@@ -63,9 +66,10 @@ fn targets(s: &Site<'_>) -> String {
 
 #[test]
 fn routes_get_the_ports_of_the_listeners_that_they_name() {
-    both(|s, kind| {
-        s.says("Gateway g", "Programmed=True");
-        for (parent, wanted) in [
+    for_tcp_and_udp(|s, kind| {
+        s.assert_conditions("Gateway g", "Programmed=True");
+
+        for (parent, expected) in [
             ("", "1001:a 1002:a"),
             ("port: 1002", "1002:a"),
             ("sectionName: one", "1001:a"),
@@ -75,21 +79,21 @@ fn routes_get_the_ports_of_the_listeners_that_they_name() {
                 &format!("{kind} r"),
                 &format!("parentRefs: [{{name: g, {parent}}}], rules: [{{->a}}]"),
             );
-            s.says(&format!("{kind} r"), "Accepted=True ResolvedRefs=True");
-            assert_eq!(targets(s), wanted);
+            s.assert_conditions(&format!("{kind} r"), "Accepted=True ResolvedRefs=True");
+            assert_eq!(targets(s), expected);
         }
     });
 }
 
 #[test]
 fn the_oldest_route_of_a_port_has_it() {
-    both(|s, kind| {
+    for_tcp_and_udp(|s, kind| {
         s.apply(
             &format!("{kind} older"),
             "parentRefs: [{name: g, sectionName: one}], rules: [{->a}]",
         );
         s.apply(&format!("{kind} newer"), "rules: [{->b}]");
-        s.says(&format!("{kind} newer"), "Accepted=True");
+        s.assert_conditions(&format!("{kind} newer"), "Accepted=True");
         assert_eq!(
             s.listeners("Gateway g"),
             format!("one:{0}:2 two:{0}:1", &kind[..3])
@@ -100,27 +104,30 @@ fn the_oldest_route_of_a_port_has_it() {
 
 #[test]
 fn missing_and_forbidden_backends_get_nothing() {
-    both(|s, kind| {
+    for_tcp_and_udp(|s, kind| {
         let route = format!("{kind} team/r");
         s.apply(&route, "rules: [{->a}]");
-        s.says(&route, "Accepted=True ResolvedRefs=False:RefNotPermitted");
+        s.assert_conditions(&route, "Accepted=True ResolvedRefs=False:RefNotPermitted");
         assert_eq!(targets(s), "");
+
         s.grant(kind, "kind: Service");
-        s.says(&route, "ResolvedRefs=True");
+        s.assert_conditions(&route, "ResolvedRefs=True");
         assert_eq!(targets(s), "1001:a 1002:a");
+
         s.revoke();
         assert_eq!(targets(s), "");
+
         s.grant(kind, "kind: Service");
         s.apply(&route, "rules: [{->none}]");
-        s.says(&route, "Accepted=True ResolvedRefs=False:BackendNotFound");
+        s.assert_conditions(&route, "Accepted=True ResolvedRefs=False:BackendNotFound");
         assert_eq!(targets(s), "");
     });
 }
 
 #[test]
 fn the_weight_of_a_backend_is_divided_among_its_pods() {
-    both(|s, kind| {
-        for (a, b, weights, wanted) in [
+    for_tcp_and_udp(|s, kind| {
+        for (a, b, weights, expected) in [
             (
                 4,
                 1,
@@ -144,23 +151,26 @@ fn the_weight_of_a_backend_is_divided_among_its_pods() {
                 planned(s, Kind::Service)[0]["metadata"]["annotations"]["svcnet.io/weights"],
                 weights
             );
-            assert_eq!(targets(s), wanted);
+            assert_eq!(targets(s), expected);
         }
     });
 }
 
 #[test]
 fn each_route_of_a_gateway_has_its_own_weights() {
-    both(|s, kind| {
+    for_tcp_and_udp(|s, kind| {
         let route = |s: &mut Site<'_>, port: u16, backends: &[(&str, u32)]| {
-            let backend =
-                |(name, weight): &(&str, u32)| format!("{{name: {name}, port: 80, weight: {weight}}}");
-            let backends = backends.iter().map(backend).collect::<Vec<_>>().join(", ");
+            let backends: Vec<String> = backends
+                .iter()
+                .map(|(name, weight)| format!("{{name: {name}, port: 80, weight: {weight}}}"))
+                .collect();
+            let backends = backends.join(", ");
             s.apply(
                 &format!("{kind} r{port}"),
                 &format!("parentRefs: [{{name: g, port: {port}}}], rules: [{{backendRefs: [{backends}]}}]"),
             );
         };
+
         let weights = |s: &Site<'_>, port: u16| {
             let name = format!("weights.svcnet.io/{}-{port}", kind[..3].to_lowercase());
             planned(s, Kind::Service)[0]["metadata"]["annotations"][name].clone()
@@ -178,20 +188,22 @@ fn each_route_of_a_gateway_has_its_own_weights() {
             second,
             "the weights of a repeated backend add up"
         );
+
         route(s, 1002, &[("a", 1)]);
         assert_eq!([weights(s, 1001), weights(s, 1002)], [first, ""]);
     });
+}
+
+fn listener(protocol: &str, port: u16) -> String {
+    format!("listeners: [{{name: l, port: {port}, protocol: {protocol}}}]")
 }
 
 #[test]
 fn without_a_pool_the_first_gateway_gets_a_free_port_of_the_nodes() {
     site(|s| {
         s.has_pool = false;
-        let listener = |protocol: &str, port: u16| {
-            format!("listeners: [{{name: l, port: {port}, protocol: {protocol}}}]")
-        };
         s.apply("Gateway g", &listener("TCP", 5432));
-        for (protocol, port, obstacle) in [
+        for (protocol, port, cause) in [
             ("TCP", 5432, "default/g claimed it first"),
             ("HTTP", 5432, "default/g claimed it first"),
             ("TCP", 443, "it is reserved for the ingress"),
@@ -200,17 +212,19 @@ fn without_a_pool_the_first_gateway_gets_a_free_port_of_the_nodes() {
             ("UDP", 30_053, "it is reserved for node ports"),
         ] {
             s.apply("Gateway h", &listener(protocol, port));
-            s.says("Gateway h", "Programmed=False:AddressNotAssigned");
+            s.assert_conditions("Gateway h", "Programmed=False:AddressNotAssigned");
             let message = format!(
-                "without an address from a pool, the Gateway needs port {port} of the nodes, and {obstacle}"
+                "without an address from a pool, the Gateway needs port {port} of the nodes, and {cause}"
             );
             assert_eq!(s.status("Gateway h")["conditions"][1]["message"], message);
         }
+
         s.apply("Gateway h", &listener("UDP", 5432));
         for gateway in ["Gateway g", "Gateway h"] {
-            s.says(gateway, "Programmed=True");
+            s.assert_conditions(gateway, "Programmed=True");
             assert_eq!(s.status(gateway)["addresses"][0]["value"], "172.30.0.11");
         }
+
         let view = &s.w.cluster.view;
         let forwarded = gateway_ports(view, &attach(view)).forwarded;
         let forwarded: Vec<String> = forwarded.iter().map(ToString::to_string).collect();

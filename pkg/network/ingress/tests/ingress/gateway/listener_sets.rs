@@ -28,6 +28,7 @@ fn a_gateway_takes_the_sets_of_the_namespaces_that_it_allows() {
                 &format!("parentRefs: [{{kind: ListenerSet, name: {name}}}], rules: [{{->a}}]"),
             );
         }
+
         for (allowed, served) in [
             ("", [false, false]),
             ("allowedListeners: {namespaces: {from: None}}", [false, false]),
@@ -39,7 +40,7 @@ fn a_gateway_takes_the_sets_of_the_namespaces_that_it_allows() {
             (ALL, [true, true]),
         ] {
             gateway(s, allowed);
-            s.says("Gateway g", "Accepted=True:Accepted");
+            s.assert_conditions("Gateway g", "Accepted=True:Accepted");
             let count = s.status("Gateway g")["attachedListenerSets"]
                 .as_u64()
                 .unwrap_or_default();
@@ -51,7 +52,7 @@ fn a_gateway_takes_the_sets_of_the_namespaces_that_it_allows() {
                     true => ("Accepted=True:Accepted Programmed=True:Programmed", "a"),
                     false => ("Accepted=False:NotAllowed Programmed=False:NotAllowed", "404"),
                 };
-                s.says(&format!("ListenerSet {namespace}/{name}"), conditions);
+                s.assert_conditions(&format!("ListenerSet {namespace}/{name}"), conditions);
                 assert_eq!(
                     s.get("g:80", &format!("{name}.test/")),
                     outcome,
@@ -106,8 +107,9 @@ fn routes_attach_to_the_parents_that_they_name_alone() {
                 parents.matches('{').count()
             );
         }
-        s.says("HTTPRoute half /parents/0", "Accepted=False:NoMatchingParent");
-        s.says("HTTPRoute half /parents/1", "Accepted=True");
+
+        s.assert_conditions("HTTPRoute half /parents/0", "Accepted=False:NoMatchingParent");
+        s.assert_conditions("HTTPRoute half /parents/1", "Accepted=True");
         assert_eq!(
             s.status("HTTPRoute set")["parents"][0]["parentRef"]["kind"],
             "ListenerSet"
@@ -131,6 +133,7 @@ fn listeners_of_a_set_allow_routes_by_its_own_namespace() {
         gateway(s, ALL);
         s.grant("HTTPRoute", "kind: Service");
         s.label("default", "web");
+
         for (namespace, name) in [("default", "near"), ("team", "far")] {
             let rules = format!("rules: [{{matches: [{{path: {{value: /{name}}}}}], ->a}}]");
             s.apply(
@@ -138,6 +141,7 @@ fn listeners_of_a_set_allow_routes_by_its_own_namespace() {
                 &format!("parentRefs: [{{kind: ListenerSet, namespace: team, name: set}}], {rules}"),
             );
         }
+
         for (allowed, served) in [
             ("namespaces: {from: Same}", "404 a"),
             ("namespaces: {from: All}", "a a"),
@@ -150,8 +154,9 @@ fn listeners_of_a_set_allow_routes_by_its_own_namespace() {
             s.apply("ListenerSet team/set", &format!("listeners: [{{name: l, hostname: w.test, port: 80, protocol: HTTP, allowedRoutes: {{{allowed}}}}}]"));
             assert_eq!(s.get("g:80", "/near; /far"), served, "{allowed}");
         }
-        s.says("HTTPRoute default/near", "Accepted=False:NotAllowedByListeners");
-        s.says(
+
+        s.assert_conditions("HTTPRoute default/near", "Accepted=False:NotAllowedByListeners");
+        s.assert_conditions(
             "ListenerSet team/set /listeners/0",
             "ResolvedRefs=False:InvalidRouteKinds",
         );
@@ -160,7 +165,7 @@ fn listeners_of_a_set_allow_routes_by_its_own_namespace() {
 
 #[test]
 fn the_gateway_and_then_the_oldest_set_win_a_conflict() {
-    for (rival, reason) in [
+    for (conflicting, reason) in [
         (listener as fn(&str) -> String, "HostnameConflict"),
         (
             |name| format!("{{name: {name}, port: 80, protocol: TCP}}"),
@@ -171,21 +176,25 @@ fn the_gateway_and_then_the_oldest_set_win_a_conflict() {
             gateway(s, ALL);
             s.apply(
                 "ListenerSet older",
-                &format!("listeners: [{}, {}]", rival("g"), listener("x")),
+                &format!("listeners: [{}, {}]", conflicting("g"), listener("x")),
             );
-            s.apply("ListenerSet newer", &format!("listeners: [{}]", rival("x")));
-            let lost = format!("Accepted=False:{reason} Programmed=False:{reason} Conflicted=True:{reason}");
-            s.says("Gateway g", "Accepted=True:Accepted");
-            s.says("Gateway g /listeners/0", READY);
-            s.says("ListenerSet older", "Accepted=True Programmed=True");
-            s.says("ListenerSet older /listeners/0", &lost);
-            s.says("ListenerSet older /listeners/1", READY);
-            s.says(
+            s.apply("ListenerSet newer", &format!("listeners: [{}]", conflicting("x")));
+
+            let conflicted =
+                format!("Accepted=False:{reason} Programmed=False:{reason} Conflicted=True:{reason}");
+            s.assert_conditions("Gateway g", "Accepted=True:Accepted");
+            s.assert_conditions("Gateway g /listeners/0", READY);
+
+            s.assert_conditions("ListenerSet older", "Accepted=True Programmed=True");
+            s.assert_conditions("ListenerSet older /listeners/0", &conflicted);
+            s.assert_conditions("ListenerSet older /listeners/1", READY);
+            s.assert_conditions(
                 "ListenerSet newer",
                 "Accepted=False:ListenersNotValid Programmed=False:ListenersNotValid",
             );
-            s.says("ListenerSet newer /listeners/0", &lost);
+            s.assert_conditions("ListenerSet newer /listeners/0", &conflicted);
             assert_eq!(s.status("Gateway g")["attachedListenerSets"], 1);
+
             s.apply(
                 "HTTPRoute r",
                 "parentRefs: [{kind: ListenerSet, name: older}], rules: [{->a}]",
@@ -205,11 +214,11 @@ fn a_set_needs_its_own_grant_for_a_certificate() {
             &format!("listeners: [{{name: l, port: 443, protocol: HTTPS, {tls}}}]"),
         );
         s.grant("Gateway", "kind: Secret");
-        s.says(
+        s.assert_conditions(
             "ListenerSet team/set",
             "Accepted=False:ListenersNotValid Programmed=False:ListenersNotValid",
         );
-        s.says(
+        s.assert_conditions(
             "ListenerSet team/set /listeners/0",
             "ResolvedRefs=False:RefNotPermitted",
         );
@@ -220,8 +229,9 @@ fn a_set_needs_its_own_grant_for_a_certificate() {
             ),
             ("refused", 0)
         );
+
         s.grant("ListenerSet", "kind: Secret");
-        s.says("ListenerSet team/set /listeners/0", READY);
+        s.assert_conditions("ListenerSet team/set /listeners/0", READY);
         assert_eq!(
             (
                 s.https("g:443", "w.test", &[]).as_str(),

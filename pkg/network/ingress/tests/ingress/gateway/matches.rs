@@ -7,23 +7,30 @@ use svcnet_ingress::inspect::explain::explain;
 use super::{PARENT, apply, conditions, gateway, http, route, to};
 use crate::cluster::Get;
 
+fn path_match(value: &str) -> Value {
+    json!({"path": {"value": value}})
+}
+
+fn version_match(value: &str) -> Value {
+    json!({"headers": [{"name": "Version", "value": value}]})
+}
+
 #[test]
 fn matches_of_one_route_and_across_routes() {
     let mut cluster = gateway(http());
-    let path = |value: &str| json!({"path": {"value": value}});
-    let header = |value: &str| json!({"headers": [{"name": "Version", "value": value}]});
     route(
         &mut cluster,
         "1",
         &["w.test", "v.test"],
-        json!([{"matches": [path("/"), header("one")], "backendRefs": to("a")}]),
+        json!([{"matches": [path_match("/"), version_match("one")], "backendRefs": to("a")}]),
     );
     route(
         &mut cluster,
         "2",
         &["w.test"],
-        json!([{"matches": [path("/v2"), header("two")], "backendRefs": to("b")}]),
+        json!([{"matches": [path_match("/v2"), version_match("two")], "backendRefs": to("b")}]),
     );
+
     let urls = [
         "http://w.test/",
         "http://w.test/v2",
@@ -36,63 +43,80 @@ fn matches_of_one_route_and_across_routes() {
         cluster.get(&["http://w.test:1234/v2", "http://x.test/", "https://w.test/"]),
         "b 404 404"
     );
+
     let desired = cluster.desired();
-    let with = |value: &str| {
+    let get_version = |value: &str| {
         Get::new(&desired, "http://w.test/")
             .header("version", value)
             .result()
     };
-    assert_eq!([with("one"), with("two"), with("Two")], ["a", "b", "a"]);
+
+    assert_eq!(
+        [get_version("one"), get_version("two"), get_version("Two")],
+        ["a", "b", "a"]
+    );
+}
+
+/// A rule for `/m` with the backend `a`, and one with extra conditions and the backend `b`.
+fn rules_with(extra: Value) -> Value {
+    let any = json!({"path": {"value": "/m"}});
+    let mut all = any.clone();
+    all.as_object_mut()
+        .unwrap()
+        .extend(extra.as_object().unwrap().clone());
+    json!([{"matches": [any], "backendRefs": to("a")}, {"matches": [all], "backendRefs": to("b")}])
+}
+
+fn outcome(rules: Value, build: fn(Get<'_>) -> Get<'_>) -> String {
+    let mut cluster = gateway(http());
+    route(&mut cluster, "r", &[], rules);
+    build(Get::new(&cluster.desired(), "http://w.test/m/x?k=v%20w")).result()
 }
 
 #[test]
 fn the_most_specific_match_wins_whatever_the_order() {
-    let any = json!({"path": {"value": "/m"}});
-    let more = |extra: Value| {
-        let mut all = any.clone();
-        all.as_object_mut()
-            .unwrap()
-            .extend(extra.as_object().unwrap().clone());
-        json!([{"matches": [any], "backendRefs": to("a")}, {"matches": [all], "backendRefs": to("b")}])
-    };
-    let result = |rules: Value, build: fn(Get<'_>) -> Get<'_>| {
-        let mut cluster = gateway(http());
-        route(&mut cluster, "r", &[], rules);
-        build(Get::new(&cluster.desired(), "http://w.test/m/x?k=v%20w")).result()
-    };
     assert_eq!(
-        result(more(json!({"method": "POST"})), |get| get.method(Method::POST)),
+        outcome(rules_with(json!({"method": "POST"})), |get| get
+            .method(Method::POST)),
         "b"
     );
-    assert_eq!(result(more(json!({"method": "POST"})), |get| get), "a");
+    assert_eq!(outcome(rules_with(json!({"method": "POST"})), |get| get), "a");
     assert_eq!(
-        result(
-            more(json!({"queryParams": [{"name": "k", "value": "v w"}]})),
+        outcome(
+            rules_with(json!({"queryParams": [{"name": "k", "value": "v w"}]})),
             |get| get
         ),
         "b"
     );
+
     let pattern = json!({"headers": [{"name": "h", "type": "RegularExpression", "value": "a|b+"}]});
-    assert_eq!(result(more(pattern.clone()), |get| get.header("h", "bb")), "b");
-    assert_eq!(result(more(pattern), |get| get.header("h", "bbc")), "a");
     assert_eq!(
-        result(more(json!({"path": {"type": "Exact", "value": "/m/x"}})), |get| {
-            get
-        }),
+        outcome(rules_with(pattern.clone()), |get| get.header("h", "bb")),
+        "b"
+    );
+    assert_eq!(outcome(rules_with(pattern), |get| get.header("h", "bbc")), "a");
+    assert_eq!(
+        outcome(
+            rules_with(json!({"path": {"type": "Exact", "value": "/m/x"}})),
+            |get| { get }
+        ),
         "b"
     );
     assert_eq!(
-        result(
-            more(json!({"path": {"type": "RegularExpression", "value": "/m/[a-z]"}})),
+        outcome(
+            rules_with(json!({"path": {"type": "RegularExpression", "value": "/m/[a-z]"}})),
             |get| get
         ),
         "b"
     );
 }
 
+fn listener(name: &str, hostname: &str) -> Value {
+    json!({"name": name, "port": 80, "protocol": "HTTP", "hostname": hostname})
+}
+
 #[test]
 fn requests_belong_to_the_most_specific_listener() {
-    let listener = |name: &str, hostname: &str| json!({"name": name, "port": 80, "protocol": "HTTP", "hostname": hostname});
     let mut cluster = gateway(json!([
         listener("bar", "bar.test"),
         listener("foo", "foo.bar.test"),
@@ -102,6 +126,7 @@ fn requests_belong_to_the_most_specific_listener() {
         let spec = json!({"parentRefs": [{"name": "g", "sectionName": section}], "rules": [{"backendRefs": to(service)}]});
         apply(&mut cluster, "HTTPRoute", section, spec);
     }
+
     let urls = [
         "http://bar.test",
         "http://baz.bar.test",
@@ -110,6 +135,7 @@ fn requests_belong_to_the_most_specific_listener() {
         "http://foo.bar.test",
     ];
     assert_eq!(cluster.get(&urls), "a b b 404 404");
+
     // Only the hostnames that a route has in common with a listener count.
     route(
         &mut cluster,
@@ -121,6 +147,7 @@ fn requests_belong_to_the_most_specific_listener() {
         cluster.get(&["http://foo.bar.test/c", "http://x.example/c", "http://a.test/c"]),
         "a 404 404"
     );
+
     route(
         &mut cluster,
         "d",
@@ -133,15 +160,17 @@ fn requests_belong_to_the_most_specific_listener() {
     );
 }
 
+fn grpc_rule(method: Value, service: &str) -> Value {
+    json!({"matches": [{"method": method}], "backendRefs": to(service)})
+}
+
 #[test]
 fn grpc_calls_are_routed_by_service_and_method() {
     let mut cluster = gateway(http());
-    let rule =
-        |method: Value, service: &str| json!({"matches": [{"method": method}], "backendRefs": to(service)});
     let rules = json!([
-        rule(json!({"service": "shop.Cart"}), "a"),
-        rule(json!({"service": "shop.Cart", "method": "Add"}), "b"),
-        rule(json!({"method": "Ping"}), "b"),
+        grpc_rule(json!({"service": "shop.Cart"}), "a"),
+        grpc_rule(json!({"service": "shop.Cart", "method": "Add"}), "b"),
+        grpc_rule(json!({"method": "Ping"}), "b"),
     ]);
     apply(
         &mut cluster,
@@ -149,6 +178,7 @@ fn grpc_calls_are_routed_by_service_and_method() {
         "r",
         json!({"parentRefs": [{"name": "g"}], "rules": rules}),
     );
+
     let urls = [
         "/shop.Cart/List",
         "/shop.Cart/Add",
@@ -170,6 +200,7 @@ fn ingresses_and_routes_share_a_host() {
         json!([{"matches": [{"path": {"value": "/new"}}], "backendRefs": to("b")}]),
     );
     route(&mut cluster, "all", &[], json!([{"backendRefs": to("b")}]));
+
     let urls = [
         "http://w.test/",
         "http://w.test/new",
@@ -192,6 +223,7 @@ fn an_ingress_keeps_its_host_from_other_namespaces() {
     apply(&mut cluster, "HTTPRoute", "team/r", spec.clone());
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
     assert!(conditions(&cluster, "HTTPRoute", "r", PARENT).starts_with("Accepted=False:HostTaken"));
+
     apply(&mut cluster, "HTTPRoute", "own", spec);
     assert_eq!(cluster.get(&["http://w.test/"]), "302:https://w.test/");
 }

@@ -40,16 +40,20 @@ fn apply(cluster: &mut Cluster, kind: &str, name: &str, spec: Value) {
     if known.namespaced {
         metadata["namespace"] = json!(namespace);
     }
+
     let mut object =
         json!({"apiVersion": known.api_version(), "kind": kind, "metadata": metadata, "spec": spec});
     (known.default)(&mut object, None);
     assert_eq!(known.validate(&object, None), [], "{object}");
+
     if kind == "Gateway" {
         // It shares the address of the ingress, as those of earlier releases do.
         object["status"] = json!({"addresses": [{"type": "IPAddress", "value": SHARED}]});
     }
+
     let object: DynamicObject = serde_json::from_value(object).unwrap();
-    let (view, key) = (&mut cluster.view.gateway, ObjectKey::of(&object.metadata));
+    let view = &mut cluster.view.gateway;
+    let key = ObjectKey::of(&object.metadata);
     match kind {
         "GatewayClass" => _ = view.classes.set(key, Some(Object::class(&object, true))),
         "Gateway" => _ = view.gateways.set(key, Some(Object::gateway(&object, true))),
@@ -124,14 +128,21 @@ fn statuses(cluster: &Cluster, now: &str) -> Vec<Write> {
     plan_with_claims(&cluster.view, addresses, &cluster.order, now)
 }
 
-fn one(rule: Value) -> Desired {
+fn with_rule(rule: Value) -> Desired {
     let mut cluster = gateway(http());
     route(&mut cluster, "r", &[], json!([rule]));
     cluster.desired()
 }
 
-/// Type, status and reason of the conditions at a place of an object's status.
-fn conditions(cluster: &Cluster, kind: &str, name: &str, place: &str) -> String {
+/// `TYPE=STATUS:REASON`
+fn format_condition(condition: &Value) -> String {
+    let [type_, status, reason] =
+        ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap());
+    format!("{type_}={status}:{reason}")
+}
+
+/// Type, status and reason of the conditions at a JSON pointer into an object's status.
+fn conditions(cluster: &Cluster, kind: &str, name: &str, pointer: &str) -> String {
     let writes = statuses(cluster, NOW);
     let write = writes
         .iter()
@@ -139,13 +150,8 @@ fn conditions(cluster: &Cluster, kind: &str, name: &str, place: &str) -> String 
     let Some(write) = write else {
         return "untouched".to_string();
     };
-    let found = write.status.pointer(place).and_then(Value::as_array).unwrap();
-    let text = |condition: &Value| {
-        let [type_, status, reason] =
-            ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap());
-        format!("{type_}={status}:{reason}")
-    };
-    found.iter().map(text).collect::<Vec<_>>().join(" ")
+    let found = write.status.pointer(pointer).and_then(Value::as_array).unwrap();
+    found.iter().map(format_condition).collect::<Vec<_>>().join(" ")
 }
 
 const PARENT: &str = "/parents/0/conditions";

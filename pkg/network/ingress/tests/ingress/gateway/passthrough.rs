@@ -10,7 +10,7 @@ use serde_json::json;
 use svcnet_ingress::inspect::explain::explain;
 
 use super::{PARENT, apply, conditions, gateway, route, to};
-use crate::world::{C, World, world};
+use crate::world::{C, world};
 
 #[test]
 fn tls_connections_pass_through_by_server_name() {
@@ -27,8 +27,10 @@ fn tls_connections_pass_through_by_server_name() {
             .pass_through(name, 0.5)
             .is_some_and(|backend| backend.is_ok())
     };
+
     assert!(passes("a.w.test") && passes("x.b.w.test"));
     assert!(!passes("c.w.test") && !passes("v.test"));
+
     // A listener for TLS takes no HTTPRoutes.
     route(&mut cluster, "h", &[], json!([{"backendRefs": to("a")}]));
     assert!(
@@ -45,15 +47,21 @@ fn the_most_specific_name_gets_a_tls_connection() {
         "parentRefs": [{"name": "g"}], "hostnames": ["*.test", "x.w.test"], "rules": [{"backendRefs": to("a")}],
     });
     apply(&mut cluster, "TLSRoute", "r", spec);
-    let passing = [("ssl-passthrough", "true")];
+    let passthrough = [("ssl-passthrough", "true")];
     cluster.view.defaults.ssl_passthrough = true;
-    cluster.ingress("passing", &passing, &["*.w.test Prefix / b", "v.test Prefix / b"]);
+    cluster.ingress(
+        "passing",
+        &passthrough,
+        &["*.w.test Prefix / b", "v.test Prefix / b"],
+    );
     cluster.ingress("other", &[], &["y.w.test Prefix / a"]);
+
     let table = cluster.desired().table;
     let backend = |name: &str| {
         let backend = table.pass_through(name, 0.5);
         backend.map_or("terminated", |backend| backend.unwrap().service.name.as_str())
     };
+
     let names = [
         "v.test",
         "z.w.test",
@@ -64,6 +72,7 @@ fn the_most_specific_name_gets_a_tls_connection() {
     ];
     assert_eq!(names.map(backend), ["b", "b", "a", "terminated", "a", "a"]);
     assert_eq!(backend("w.example"), "terminated");
+
     let mut without = cluster.view.clone();
     without.defaults.ssl_passthrough = false;
     let table = svcnet_ingress::desired::desired(&without).table;
@@ -71,6 +80,7 @@ fn the_most_specific_name_gets_a_tls_connection() {
         table.pass_through("v.test", 0.5).is_none(),
         "off by default, as in ingress-nginx"
     );
+
     let explanation = explain(&cluster.view, "https://z.w.test/", None, &|_| None).unwrap();
     assert_eq!(
         explanation.steps,
@@ -78,7 +88,7 @@ fn the_most_specific_name_gets_a_tls_connection() {
     );
 }
 
-/// The first bytes of a TLS client that asks for a name.
+/// The first bytes of a TLS client with this server name.
 fn client_hello(name: &str) -> Vec<u8> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
@@ -105,8 +115,10 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
         let spec = json!({"parentRefs": [{"name": "g"}], "hostnames": ["w.test"], "rules": [{"backendRefs": backends}]});
         apply(&mut w.cluster, "TLSRoute", "r", spec);
         w.apply();
+
         let hello = client_hello("w.test");
-        let (listener, length) = (TcpListener::bind(C).unwrap(), hello.len());
+        let listener = TcpListener::bind(C).unwrap();
+        let length = hello.len();
         let backend = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut received = vec![0; length];
@@ -114,16 +126,18 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
             stream.write_all(b"not TLS").unwrap();
             received
         });
+
         let mut client = TcpStream::connect(w.https).unwrap();
+
         // In two parts, as hellos with large keys arrive.
         client.write_all(&hello[..50]).unwrap();
         std::thread::sleep(Duration::from_millis(20));
         client.write_all(&hello[50..]).unwrap();
-        let mut answer = Vec::new();
-        client.read_to_end(&mut answer).unwrap();
-        assert_eq!(answer, b"not TLS");
+        let mut response = Vec::new();
+        client.read_to_end(&mut response).unwrap();
+        assert_eq!(response, b"not TLS");
         assert_eq!(backend.join().unwrap(), hello);
-        let other = |w: &World| w.curl(&["-o", "/dev/null", "-w", "%{http_code}", "https://v.test/"]);
+
         let mut client = TcpStream::connect(w.https).unwrap();
         client.write_all(&client_hello("v.test")).unwrap();
         let received = client.read_to_end(&mut Vec::new()).unwrap();
@@ -131,7 +145,9 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
             received, 0,
             "a name without a route gets a closed connection, not an alert"
         );
+
         w.serve(&[]);
-        assert_eq!(other(w), "404", "Ingresses use the port too");
+        let status = w.curl(&["-o", "/dev/null", "-w", "%{http_code}", "https://v.test/"]);
+        assert_eq!(status, "404", "Ingresses use the port too");
     });
 }

@@ -1,7 +1,7 @@
 //! Requests to Gateways with addresses of their own: which rule they match, and what its filters do.
 
 use super::site::{HTTP, site};
-use crate::mirroring::{mirror, next};
+use crate::mirroring::{mirror, next_copy};
 use crate::world::{AUTH, C};
 
 #[test]
@@ -18,7 +18,7 @@ fn a_route_answers_at_its_own_gateways_alone() {
             [s.get("g:80", "/; /both"), s.get("h:80", "/; /both")],
             ["a a", "b a"]
         );
-        s.says("HTTPRoute both /parents/1", "Accepted=True");
+        s.assert_conditions("HTTPRoute both /parents/1", "Accepted=True");
         assert_ne!(
             s.status("Gateway g")["addresses"],
             s.status("Gateway h")["addresses"]
@@ -45,7 +45,8 @@ fn exact_paths_come_first_and_then_the_longest() {
 #[test]
 fn methods_come_before_headers_and_headers_before_the_query() {
     site(|s| {
-        let (one, two) = ("{name: Size, value: s}", "{name: Shape, value: round}");
+        let one = "{name: Size, value: s}";
+        let two = "{name: Shape, value: round}";
         s.apply(
             "HTTPRoute r",
             &format!(
@@ -73,12 +74,13 @@ fn methods_come_before_headers_and_headers_before_the_query() {
     });
 }
 
+fn listener(name: &str, host: &str) -> String {
+    format!("{{name: {name}, port: 80, protocol: HTTP, hostname: '{host}'}}")
+}
+
 #[test]
 fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() {
     site(|s| {
-        let listener = |name: &str, host: &str| {
-            format!("{{name: {name}, port: 80, protocol: HTTP, hostname: '{host}'}}")
-        };
         let listeners = [
             listener("wide", "*.test"),
             listener("narrow", "*.w.test"),
@@ -97,6 +99,7 @@ fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() 
             ("narrow", "y.z.w.test"),
             ("one", "x.w.test"),
         ];
+
         for hostnames in ["[]", "[example, '*.test', '*.w.test', x.w.test]"] {
             for (name, _) in hosts {
                 let rules = format!("rules: [{{matches: [{{path: {{value: /{name}}}}}], ->a}}]");
@@ -107,15 +110,18 @@ fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() 
                     ),
                 );
             }
-            for ((own, host), (path, _)) in hosts.iter().flat_map(|host| hosts.map(|path| (*host, path))) {
-                let wanted = if own == path { "a" } else { "404" };
-                assert_eq!(
-                    s.get("g:80", &format!("{host}/{path}")),
-                    wanted,
-                    "{host}/{path} {hostnames}"
-                );
+            for (owner, host) in hosts {
+                for (path, _) in hosts {
+                    let expected = if owner == path { "a" } else { "404" };
+                    assert_eq!(
+                        s.get("g:80", &format!("{host}/{path}")),
+                        expected,
+                        "{host}/{path} {hostnames}"
+                    );
+                }
             }
         }
+
         s.apply(
             "HTTPRoute wide",
             "parentRefs: [{name: g, sectionName: wide}], hostnames: [v.test, v.example], rules: [{->b}]",
@@ -132,7 +138,7 @@ fn redirects_keep_the_port_of_the_listener_unless_the_scheme_changes() {
     site(|s| {
         let https = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: s}]}}";
         s.apply("Gateway g", &format!("listeners: [{{name: http, port: 80, protocol: HTTP}}, {{name: alt, port: 8080, protocol: HTTP}}, {https}]"));
-        for (filter, wanted) in [
+        for (filter, expected) in [
             (
                 "hostname: v.test",
                 "302:http://v.test/ 302:http://v.test:8080/ 302:https://v.test/",
@@ -163,8 +169,9 @@ fn redirects_keep_the_port_of_the_listener_unless_the_scheme_changes() {
                 s.get("g:8080", "/"),
                 s.https("g:443", "w.test", &[]),
             ];
-            assert_eq!(found.join(" "), wanted, "{filter}");
+            assert_eq!(found.join(" "), expected, "{filter}");
         }
+
         for status in [301, 302, 303, 307, 308] {
             let filter = format!(
                 "{{type: RequestRedirect, requestRedirect: {{hostname: v.test, statusCode: {status}}}}}"
@@ -190,6 +197,7 @@ fn headers_are_set_added_and_removed_both_ways() {
                     {{matches: [{{path: {{value: /c}}}}], filters: [{{type: ResponseHeaderModifier, responseHeaderModifier: {change}}}], ->c}}]"
             ),
         );
+
         for head in [
             s.send("g:80", "/ x-set:1 X-ADD:1 x-remove:1").body,
             s.send("g:80", "/c").head,
@@ -208,17 +216,18 @@ fn headers_are_set_added_and_removed_both_ways() {
     });
 }
 
+fn mirror_filter(name: &str, share: &str) -> String {
+    format!("{{type: RequestMirror, requestMirror: {{backendRef: {{name: {name}, port: 80}}, {share}}}}}")
+}
+
 #[test]
 fn several_mirrors_get_their_share_of_the_requests() {
     site(|s| {
-        let (all, some) = (mirror(C), mirror(AUTH));
+        let all_copies = mirror(C);
+        let sampled_copies = mirror(AUTH);
         s.service("all", C);
         s.service("some", AUTH);
-        let filter = |name: &str, share: &str| {
-            format!(
-                "{{type: RequestMirror, requestMirror: {{backendRef: {{name: {name}, port: 80}}, {share}}}}}"
-            )
-        };
+
         for (path, share) in [
             ("percent", "percent: 25"),
             ("fraction", "fraction: {numerator: 1, denominator: 4}"),
@@ -227,16 +236,16 @@ fn several_mirrors_get_their_share_of_the_requests() {
                 "HTTPRoute r",
                 &format!(
                     "rules: [{{filters: [{}, {}], ->a}}]",
-                    filter("some", share),
-                    filter("all", "")
+                    mirror_filter("some", share),
+                    mirror_filter("all", "")
                 ),
             );
             for _ in 0..200 {
                 assert_eq!(s.get("g:80", &format!("/{path}")), "a");
-                assert!(next(&all).head.starts_with(&format!("GET /{path} ")));
+                assert!(next_copy(&all_copies).head.starts_with(&format!("GET /{path} ")));
             }
             // 50 are expected, with a standard deviation of 6.
-            let count = some.try_iter().count();
+            let count = sampled_copies.try_iter().count();
             assert!((15..85).contains(&count), "{share}: {count}");
         }
     });
@@ -254,6 +263,7 @@ fn single_backends_have_mirrors_and_cors() {
                 1 - weight
             )
         };
+
         let preflight = "OPTIONS /pre origin:https://o.test access-control-request-method:PUT";
         s.apply("HTTPRoute r", &rules(0));
         assert_eq!(s.get("g:80", preflight), "b");
@@ -262,8 +272,10 @@ fn single_backends_have_mirrors_and_cors() {
                 .header("access-control-allow-origin"),
             None
         );
+
         s.apply("HTTPRoute r", &rules(1));
-        s.says("HTTPRoute r", "Accepted=True ResolvedRefs=True");
+        s.assert_conditions("HTTPRoute r", "Accepted=True ResolvedRefs=True");
+
         for (request, body) in [(preflight, ""), ("/a origin:https://o.test", "a")] {
             let response = s.send("g:80", request);
             assert_eq!(
@@ -275,8 +287,9 @@ fn single_backends_have_mirrors_and_cors() {
                 (200, body)
             );
         }
+
         assert!(
-            next(&copies).head.starts_with("GET /a "),
+            next_copy(&copies).head.starts_with("GET /a "),
             "only requests to this backend are copied"
         );
     });

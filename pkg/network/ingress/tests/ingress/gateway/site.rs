@@ -1,4 +1,4 @@
-//! A running ingress with Gateways, whose Services have addresses from a pool unless a test takes it away.
+//! A running ingress with Gateways, whose Services have addresses from a pool unless a test disables the pool.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{BufReader, Read, Write};
@@ -26,10 +26,10 @@ use svcnet_ingress::view::gateway::View;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
-use super::NOW;
-use crate::world::{Response, World, ok, receive, signed, world};
+use super::{NOW, format_condition};
+use crate::world::{IssuedCertificate, Response, World, issue_certificate, ok, receive, world};
 
-/// The only address that the pool gives on request.
+/// The only address that the pool assigns on request.
 pub(super) const REQUESTABLE: &str = "203.0.113.200";
 pub(super) const HTTP: &str = "listeners: [{name: http, port: 80, protocol: HTTP}]";
 /// The conditions of a listener that works.
@@ -76,7 +76,21 @@ fn parse(spec: &str) -> Value {
         let (name, rest) = part.split_at(part.find(|c: char| !c.is_alphanumeric()).unwrap());
         text += &format!("backendRefs: [{{name: {name}, namespace: default, port: 80}}]{rest}");
     }
+
     serde_saphyr::from_str(&format!("{{{}}}", text.replace('\n', " "))).unwrap()
+}
+
+fn format_listener(listener: &Value) -> String {
+    let kinds = listener["supportedKinds"].as_array().unwrap().iter();
+    let kinds: Vec<_> = kinds
+        .map(|kind| kind["kind"].as_str().unwrap().trim_end_matches("Route"))
+        .collect();
+    format!(
+        "{}:{}:{}",
+        listener["name"].as_str().unwrap(),
+        kinds.join("+"),
+        listener["attachedRoutes"]
+    )
 }
 
 impl Site<'_> {
@@ -84,7 +98,8 @@ impl Site<'_> {
     /// parent `g` by default.
     pub(super) fn apply(&mut self, object: &str, spec: &str) {
         let (kind, name) = object.split_once(' ').unwrap();
-        let (key, mut spec) = (key(name), parse(spec));
+        let key = key(name);
+        let mut spec = parse(spec);
         let parent = json!({"name": "g", "namespace": "default"});
         match kind {
             "Gateway" => spec["gatewayClassName"] = json!("svcnet"),
@@ -94,6 +109,7 @@ impl Site<'_> {
             }
             _ => {}
         }
+
         let count = self.versions.len();
         let (created, generation) = self.versions.entry(object.to_string()).or_insert((count, 0));
         *generation += 1;
@@ -106,10 +122,11 @@ impl Site<'_> {
             json!({"apiVersion": known.api_version(), "kind": kind, "metadata": metadata, "spec": spec});
         (known.default)(&mut object, None);
         assert_eq!(known.validate(&object, None), [], "{object}");
+
         let object: DynamicObject = serde_json::from_value(object).unwrap();
         let resource = View::resources().find(|resource| resource.kind == kind).unwrap();
         self.w.cluster.view.gateway.add(resource, &object);
-        self.settle();
+        self.reconcile();
     }
 
     /// The ReferenceGrant in the namespace `default`, for `KIND` of the namespace `team`.
@@ -123,7 +140,7 @@ impl Site<'_> {
 
     pub(super) fn revoke(&mut self) {
         self.w.cluster.view.gateway.grants.set(key("grant"), None);
-        self.settle();
+        self.reconcile();
     }
 
     pub(super) fn label(&mut self, namespace: &str, label: &str) {
@@ -150,28 +167,30 @@ impl Site<'_> {
     /// A Secret with a certificate, and a ConfigMap of the same name with its authority. Returns curl's
     /// options to use it.
     pub(super) fn certificate(&mut self, name: &str, host: &str) -> [String; 4] {
-        let (authority, certificate, key) = signed(host);
+        let issued = issue_certificate(host);
+        self.w.cluster.secret(
+            name,
+            &[("tls.crt", &issued.certificate), ("tls.key", &issued.key)],
+        );
         self.w
             .cluster
-            .secret(name, &[("tls.crt", &certificate), ("tls.key", &key)]);
-        self.w
-            .cluster
-            .config_map(&format!("default/{name}"), &[("ca.crt", &authority)]);
+            .config_map(&format!("default/{name}"), &[("ca.crt", &issued.authority)]);
         let path = self.files.path().join(name).to_string_lossy().into_owned();
-        std::fs::write(&path, certificate + &key).unwrap();
+        std::fs::write(&path, issued.certificate + &issued.key).unwrap();
         ["--cert".to_string(), path.clone(), "--key".to_string(), path]
     }
 
     /// Does what the controllers and the ingress's role do after a change.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn reconcile(&mut self) {
         let view = &mut self.w.cluster.view;
+
         let planned = objects(view, &[], &[], &Index::default()).into_iter();
         for (number, ((_, key), mut object)) in planned
             .filter(|((kind, _), _)| *kind == Kind::Service)
             .enumerate()
         {
             let address = match object["metadata"]["annotations"]["metallb.io/loadBalancerIPs"].as_str() {
-                Some(wanted) => (wanted == REQUESTABLE).then(|| wanted.to_string()),
+                Some(requested) => (requested == REQUESTABLE).then(|| requested.to_string()),
                 None => self.has_pool.then(|| format!("203.0.113.{}", number + 1)),
             };
             object["status"] =
@@ -179,6 +198,7 @@ impl Site<'_> {
             view.services
                 .set(key, Some(Service::of(&serde_json::from_value(object).unwrap())));
         }
+
         let table = self.w.cluster.desired().table;
         self.w.server.publish(table.clone());
         self.listeners.retain(|number, open| {
@@ -187,6 +207,7 @@ impl Site<'_> {
                 .get(number)
                 .is_some_and(|port| port.scheme() == open.scheme)
         });
+
         for (number, port) in table.ports.iter() {
             let listen = || {
                 self.w.server.listen_for(
@@ -200,30 +221,32 @@ impl Site<'_> {
     }
 
     /// Where connections to `GATEWAY:PORT` arrive; `None` if nothing listens.
-    fn address(&self, at: &str) -> Option<SocketAddr> {
-        let (gateway, port) = at.split_once(':').unwrap();
-        let entrance = match (self.has_pool, port.parse().unwrap()) {
+    fn address(&self, target: &str) -> Option<SocketAddr> {
+        let (gateway, port) = target.split_once(':').unwrap();
+        let listener_port = match (self.has_pool, port.parse().unwrap()) {
             (true, port) => service(&self.w.cluster.view, &key(gateway))?.target(i64::from(port))?,
             (false, 80) => return Some(self.w.http),
             (false, 443) => return Some(self.w.https),
             (false, port) => port,
         };
-        self.listeners.get(&entrance).map(|listener| listener.address)
+        self.listeners
+            .get(&listener_port)
+            .map(|listener| listener.address)
     }
 
-    pub(super) fn connect(&self, at: &str) -> Option<TcpStream> {
-        TcpStream::connect(self.address(at)?).ok()
+    pub(super) fn connect(&self, target: &str) -> Option<TcpStream> {
+        TcpStream::connect(self.address(target)?).ok()
     }
 
     /// Sends `[METHOD ]HOST/PATH[ NAME:VALUE]…` without TLS.
-    pub(super) fn send(&self, at: &str, request: &str) -> Response {
+    pub(super) fn send(&self, target: &str, request: &str) -> Response {
         let mut words = request.split(' ').peekable();
         let method = words.next_if(|word| !word.contains('/')).unwrap_or("GET");
         let (host, path) = words.next().unwrap().split_once('/').unwrap();
         let headers: String = words.map(|header| format!("{header}\r\n")).collect();
         let host = if host.is_empty() { "w.test" } else { host };
         let mut response = String::new();
-        if let Some(mut stream) = self.connect(at) {
+        if let Some(mut stream) = self.connect(target) {
             write!(
                 stream,
                 "{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n"
@@ -236,16 +259,16 @@ impl Site<'_> {
 
     /// For each request, which `; ` separates: the name of the pod, or status and location. 0 stands for no
     /// response.
-    pub(super) fn get(&self, at: &str, requests: &str) -> String {
+    pub(super) fn get(&self, target: &str, requests: &str) -> String {
         let outcomes = requests
             .split("; ")
-            .map(|request| outcome(&self.send(at, request)));
+            .map(|request| outcome(&self.send(target, request)));
         outcomes.collect::<Vec<_>>().join(" ")
     }
 
-    /// Runs curl, whose URL leads to `GATEWAY:PORT`.
-    pub(super) fn curl(&self, at: &str, arguments: &[&str]) -> String {
-        let Some(address) = self.address(at) else {
+    /// Runs curl, which connects to `GATEWAY:PORT`.
+    pub(super) fn curl(&self, target: &str, arguments: &[&str]) -> String {
+        let Some(address) = self.address(target) else {
             return "closed".to_string();
         };
         let output = std::process::Command::new("curl")
@@ -265,13 +288,13 @@ impl Site<'_> {
     }
 
     /// As [`get`](Self::get) for one request with TLS; `refused` if that fails.
-    pub(super) fn https(&self, at: &str, server_name: &str, arguments: &[&str]) -> String {
-        let shown = self.curl(
-            at,
+    pub(super) fn https(&self, target: &str, server_name: &str, arguments: &[&str]) -> String {
+        let output = self.curl(
+            target,
             &[&["-i", &format!("https://{server_name}/")], arguments].concat(),
         );
-        if shown.starts_with("HTTP/") {
-            outcome(&Response::parse(&shown))
+        if output.starts_with("HTTP/") {
+            outcome(&Response::parse(&output))
         } else {
             "refused".to_string()
         }
@@ -279,7 +302,8 @@ impl Site<'_> {
 
     /// The planned status of `KIND NAME`, with a node that has opened all ports.
     pub(super) fn status(&self, object: &str) -> Value {
-        let (view, (kind, name)) = (&self.w.cluster.view, object.split_once(' ').unwrap());
+        let view = &self.w.cluster.view;
+        let (kind, name) = object.split_once(' ').unwrap();
         let node = ServingNode {
             name: "n1".to_string(),
             addresses: vec![[172, 30, 0, 11].into()],
@@ -299,51 +323,40 @@ impl Site<'_> {
     /// Asserts conditions, written as `TYPE=STATUS[:REASON]`, of `KIND NAME[ /POINTER]`, and that all are of
     /// its latest generation.
     #[track_caller]
-    pub(super) fn says(&self, place: &str, wanted: &str) {
-        let (object, pointer) = place
-            .split_once(" /")
-            .map_or((place, String::new()), |(object, rest)| {
-                (object, format!("/{rest}"))
-            });
-        let is_route = pointer.is_empty() && object.contains("Route ");
-        let pointer = if is_route { "/parents/0" } else { &pointer };
+    pub(super) fn assert_conditions(&self, location: &str, expected: &str) {
+        let (object, pointer) = match location.split_once(" /") {
+            Some((object, rest)) => (object, format!("/{rest}")),
+            None if location.contains("Route ") => (location, "/parents/0".to_string()),
+            None => (location, String::new()),
+        };
         let status = self.status(object);
         let conditions = status
             .pointer(&format!("{pointer}/conditions"))
             .and_then(Value::as_array);
-        let text = |condition: &Value| {
+
+        let mut actual = Vec::new();
+        for condition in conditions.into_iter().flatten() {
             assert_eq!(condition["observedGeneration"], self.versions[object].1);
-            let [type_, status, reason] =
-                ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap());
-            format!("{type_}={status}:{reason}")
-        };
-        let found: Vec<String> = conditions.into_iter().flatten().map(text).collect();
-        for one in wanted.split(' ') {
-            let is_it = |found: &String| found == one || found.starts_with(&format!("{one}:"));
-            assert!(found.iter().any(is_it), "{place}: no {one} in {status}");
+            actual.push(format_condition(condition));
+        }
+
+        for condition in expected.split(' ') {
+            let prefix = format!("{condition}:");
+            let is_present = actual
+                .iter()
+                .any(|text| text == condition || text.starts_with(&prefix));
+            assert!(is_present, "{location}: no {condition} in {status}");
         }
     }
 
     /// Of each listener: `NAME:KINDS:ATTACHED_ROUTES`.
     pub(super) fn listeners(&self, object: &str) -> String {
-        let text = |listener: &Value| {
-            let kinds = listener["supportedKinds"].as_array().unwrap().iter();
-            let kinds: Vec<_> = kinds
-                .map(|kind| kind["kind"].as_str().unwrap().trim_end_matches("Route"))
-                .collect();
-            format!(
-                "{}:{}:{}",
-                listener["name"].as_str().unwrap(),
-                kinds.join("+"),
-                listener["attachedRoutes"]
-            )
-        };
         let status = self.status(object);
         status["listeners"]
             .as_array()
             .into_iter()
             .flatten()
-            .map(text)
+            .map(format_listener)
             .collect::<Vec<_>>()
             .join(" ")
     }
@@ -359,7 +372,7 @@ fn outcome(response: &Response) -> String {
 
 /// A server for HTTPS that responds with `tls:SERVER_NAME`. With an authority, it requires a certificate that
 /// this has signed.
-pub(super) fn tls_pod(address: &str, (certificate, key): (&str, &str), authority: Option<&str>) {
+pub(super) fn tls_pod(address: &str, issued: &IssuedCertificate, authority: Option<&str>) {
     let provider = Arc::new(default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
@@ -377,7 +390,8 @@ pub(super) fn tls_pod(address: &str, (certificate, key): (&str, &str), authority
             )
         }
     };
-    let certificate = Certificate::parse(certificate.as_bytes(), key.as_bytes()).unwrap();
+
+    let certificate = Certificate::parse(issued.certificate.as_bytes(), issued.key.as_bytes()).unwrap();
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certificate.key))));
     let listener = TcpListener::bind(address).unwrap();
     std::thread::spawn(move || {

@@ -3,18 +3,17 @@
 use svcnet_ingress::inspect::explain::explain;
 
 use super::site::{READY, Site, site, tls_pod};
-use crate::world::{C, signed};
+use crate::world::{C, issue_certificate};
 
 const PASSTHROUGH: &str = "port: 443, protocol: TLS, tls: {mode: Passthrough}";
 const TERMINATE: &str = "port: 443, protocol: TLS, tls: {mode: Terminate, certificateRefs: [{name: s}]}";
 const HTTPS: &str = "port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: s}]}";
 
 /// Runs a test with and without a pool. The pod of the Service `c` terminates TLS.
-fn everywhere(test: impl Fn(&mut Site<'_>) + Sync) {
+fn with_and_without_pool(test: impl Fn(&mut Site<'_>) + Sync) {
     for has_pool in [true, false] {
         site(|s| {
-            let (_, certificate, key) = signed("pod.test");
-            tls_pod(C, (&certificate, &key), None);
+            tls_pod(C, &issue_certificate("pod.test"), None);
             s.service("c", C);
             s.has_pool = has_pool;
             test(s);
@@ -24,7 +23,7 @@ fn everywhere(test: impl Fn(&mut Site<'_>) + Sync) {
 
 #[test]
 fn a_request_for_another_listener_gets_421() {
-    everywhere(|s| {
+    with_and_without_pool(|s| {
         let listeners = format!(
             "{{name: one, hostname: x.w.test, {HTTPS}}}, {{name: wide, hostname: '*.w.test', {HTTPS}}}"
         );
@@ -37,7 +36,8 @@ fn a_request_for_another_listener_gets_421() {
             "parentRefs: [{name: g, sectionName: one}], rules: [{->a}]",
         );
         s.apply("HTTPRoute rest", "hostnames: ['*.w.test', v.test], parentRefs: [{name: g, sectionName: wide}, {name: g, sectionName: any}], rules: [{->b}]");
-        for (server_name, host, wanted) in [
+
+        for (server_name, host, expected) in [
             ("x.w.test", "x.w.test", "a"),
             ("x.w.test", "y.w.test", "421"),
             ("x.w.test", "v.test", "421"),
@@ -48,10 +48,11 @@ fn a_request_for_another_listener_gets_421() {
         ] {
             assert_eq!(
                 s.https("g:443", server_name, &["-H", &format!("Host: {host}")]),
-                wanted,
+                expected,
                 "{server_name} {host}"
             );
         }
+
         s.apply("Gateway g", &format!("listeners: [{listeners}]"));
         assert_eq!(
             s.https("g:443", "x.w.test", &["-H", "Host: v.test"]),
@@ -64,7 +65,7 @@ fn a_request_for_another_listener_gets_421() {
 
 #[test]
 fn tls_routes_get_the_names_that_they_have_in_common_with_the_listener() {
-    everywhere(|s| {
+    with_and_without_pool(|s| {
         for (listener, hostnames, served, refused) in [
             ("hostname: x.w.test,", "'*.w.test'", "x.w.test", "y.w.test"),
             ("hostname: '*.w.test',", "x.w.test, v.test", "x.w.test", "v.test"),
@@ -79,27 +80,29 @@ fn tls_routes_get_the_names_that_they_have_in_common_with_the_listener() {
                 "TLSRoute r",
                 &format!("hostnames: [{hostnames}], rules: [{{->c}}]"),
             );
-            s.says("TLSRoute r", "Accepted=True ResolvedRefs=True");
+            s.assert_conditions("TLSRoute r", "Accepted=True ResolvedRefs=True");
             assert_eq!(s.https("g:443", served, &[]), format!("tls:{served}"));
             assert_eq!(s.https("g:443", refused, &[]), "refused", "{refused}");
         }
+
         s.apply(
             "Gateway g",
             &format!("listeners: [{{name: l, hostname: v.test, {PASSTHROUGH}}}]"),
         );
-        s.says("TLSRoute r", "Accepted=False:NoMatchingListenerHostname");
+        s.assert_conditions("TLSRoute r", "Accepted=False:NoMatchingListenerHostname");
         assert_eq!(s.listeners("Gateway g"), "l:TLS:0");
+
         s.apply(
             "TLSRoute r",
             "parentRefs: [{name: g, sectionName: none}], hostnames: [v.test], rules: [{->c}]",
         );
-        s.says("TLSRoute r", "Accepted=False:NoMatchingParent");
+        s.assert_conditions("TLSRoute r", "Accepted=False:NoMatchingParent");
     });
 }
 
 #[test]
 fn connections_to_invalid_backends_are_closed() {
-    everywhere(|s| {
+    with_and_without_pool(|s| {
         s.apply("Gateway g", &format!("listeners: [{{name: l, {PASSTHROUGH}}}]"));
         for (backend, reason) in [
             ("name: none", "BackendNotFound"),
@@ -110,7 +113,7 @@ fn connections_to_invalid_backends_are_closed() {
                 "TLSRoute r",
                 &format!("hostnames: [w.test], rules: [{{backendRefs: [{{port: 80, {backend}}}]}}]"),
             );
-            s.says(
+            s.assert_conditions(
                 "TLSRoute r",
                 &format!("Accepted=True ResolvedRefs=False:{reason}"),
             );
@@ -121,7 +124,7 @@ fn connections_to_invalid_backends_are_closed() {
 
 #[test]
 fn one_port_terminates_tls_and_passes_it_through() {
-    everywhere(|s| {
+    with_and_without_pool(|s| {
         let listeners = format!(
             "{{name: pass, hostname: '*.test', {PASSTHROUGH}}}, {{name: end, hostname: end.test, {TERMINATE}}}"
         );
@@ -138,28 +141,35 @@ fn one_port_terminates_tls_and_passes_it_through() {
             "parentRefs: [{name: g, sectionName: end}], hostnames: [end.test], rules: [{->a}]",
         );
         s.apply("HTTPRoute web", "rules: [{->b}]");
-        (0..3).for_each(|listener| s.says(&format!("Gateway g /listeners/{listener}"), READY));
+
+        for listener in 0..3 {
+            s.assert_conditions(&format!("Gateway g /listeners/{listener}"), READY);
+        }
+
         assert_eq!(
             ["x.test", "end.test", "web.test"].map(|name| s.https("g:443", name, &[])),
             ["tls:x.test", "a", "b"]
         );
+
         let relayed = s.curl("g:443", &["https://end.test/"]);
         assert!(
             !relayed.contains("x-forwarded"),
             "the bytes are not read as HTTP: {relayed}"
         );
-        let why = |url: &str| {
+
+        let steps = |url: &str| {
             explain(&s.w.cluster.view, url, None, &|_| None)
                 .unwrap()
                 .steps
                 .join("\n")
         };
+
         assert_eq!(
-            why("https://x.test/"),
+            steps("https://x.test/"),
             "TLS is passed through to Service default/c:80"
         );
         assert_eq!(
-            why("https://end.test/"),
+            steps("https://end.test/"),
             "TLS is terminated, and the stream is forwarded to Service default/a:80"
         );
     });
