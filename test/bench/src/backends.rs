@@ -6,7 +6,7 @@ use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_proxy::Engine;
 use svcnet_proxy::ipvs::{self, Ipvs};
 
-use crate::change::{Measured, load_and_change};
+use crate::change::{Timings, load_and_change};
 use crate::path::{Path, Rates, ip};
 use crate::stats::{median, percentile, row};
 use crate::synthetic;
@@ -14,6 +14,29 @@ use crate::synthetic;
 const CHANGES: u32 = 100;
 
 type Open = fn() -> Result<Engine>;
+
+/// The results of one backend.
+struct Results {
+    timings: Timings,
+    path: Path,
+    connections: Rates,
+    streams: Rates,
+}
+
+impl Results {
+    /// Measures the load and the changes, and prepares the path for traffic.
+    fn new(open: Open, services: u32) -> Result<Self> {
+        // The very first use makes the kernel load its modules.
+        load(open, 1)?;
+
+        Ok(Self {
+            timings: load(open, services)?,
+            path: Path::new(services, open)?,
+            connections: Rates::default(),
+            streams: Rates::default(),
+        })
+    }
+}
 
 fn ipvs() -> Result<Engine> {
     let config = ipvs::Config {
@@ -24,62 +47,56 @@ fn ipvs() -> Result<Engine> {
     synthetic::engine(Box::new(Ipvs::open(&config)?))
 }
 
-fn load(open: Open, services: u32) -> Result<Measured> {
+fn load(open: Open, services: u32) -> Result<Timings> {
     let netns = OwnedNetNs::unique("bench")?;
     // IPVS accepts destinations only if some local address exists.
     ip(&netns, "link set lo up")?;
     netns.run(|| load_and_change(&mut open()?, services, CHANGES))?
 }
 
+fn format_ratio(ours: f64, theirs: f64) -> String {
+    format!("{:.2}", ours / theirs)
+}
+
+fn format_latency(changes: &[f64]) -> String {
+    let median = median(changes) * 1e3;
+    let p99 = percentile(changes, 0.99) * 1e3;
+    format!("{median:.2} ms (p99 {p99:.2})")
+}
+
 /// Prints rows with nftables first and IPVS second.
 pub(crate) fn measure(services: u32, rounds: usize, connections: u32) -> Result<()> {
-    let openers: [Open; 2] = [synthetic::nftables, ipvs];
-    let mut measured = Vec::new();
-    let mut paths = Vec::new();
-    for open in openers {
-        // The very first use makes the kernel load its modules.
-        load(open, 1)?;
-        measured.push(load(open, services)?);
-        paths.push((Path::new(services, open)?, Rates::default(), Rates::default()));
-    }
+    let mut nft = Results::new(synthetic::nftables, services)?;
+    let mut ipvs = Results::new(ipvs, services)?;
     for _ in 0..rounds {
-        for (path, connects, streams) in &mut paths {
-            path.connect_both(connects, connections)?;
-            path.stream_both(streams, 0.5)?;
+        for backend in [&mut nft, &mut ipvs] {
+            backend.path.connect_both(&mut backend.connections, connections)?;
+            backend.path.stream_both(&mut backend.streams, 0.5)?;
         }
     }
-    let [nft, ipvs] = &measured[..] else {
-        anyhow::bail!("there are two backends")
-    };
-    let times = |ours: f64, theirs: f64| format!("{:.2}", ours / theirs);
+
     row(
         &format!("load of {services} services x 3: nftables, ipvs"),
-        &format!("{:.2} s", nft.load),
-        &format!("{:.2} s", ipvs.load),
-        &times(nft.load, ipvs.load),
+        &format!("{:.2} s", nft.timings.load),
+        &format!("{:.2} s", ipvs.timings.load),
+        &format_ratio(nft.timings.load, ipvs.timings.load),
     );
-    let change = |changes: &[f64]| {
-        let (median, p99) = (median(changes) * 1e3, percentile(changes, 0.99) * 1e3);
-        format!("{median:.2} ms (p99 {p99:.2})")
-    };
     row(
         &format!("one endpoint changed, {services} services x 3: nftables, ipvs"),
-        &change(&nft.changes),
-        &change(&ipvs.changes),
-        &times(median(&nft.changes), median(&ipvs.changes)),
+        &format_latency(&nft.timings.changes),
+        &format_latency(&ipvs.timings.changes),
+        &format_ratio(median(&nft.timings.changes), median(&ipvs.timings.changes)),
     );
-    let [(_, nft, nft_streams), (_, ipvs, ipvs_streams)] = &paths[..] else {
-        anyhow::bail!("there are two backends")
-    };
+
     for (what, nft, ipvs) in [
-        ("connections", nft, ipvs),
-        ("throughput", nft_streams, ipvs_streams),
+        ("connections", &nft.connections, &ipvs.connections),
+        ("throughput", &nft.streams, &ipvs.streams),
     ] {
         row(
             &format!("{what} through a ClusterIP against straight, {services} services: nftables, ipvs"),
             &format!("{:.2}", nft.ratio()),
             &format!("{:.2}", ipvs.ratio()),
-            &times(nft.ratio(), ipvs.ratio()),
+            &format_ratio(nft.ratio(), ipvs.ratio()),
         );
     }
     Ok(())

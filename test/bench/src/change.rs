@@ -32,7 +32,7 @@ pub(crate) struct Plan {
 }
 
 /// Our results, in seconds.
-pub(crate) struct Measured {
+pub(crate) struct Timings {
     pub(crate) load: f64,
     pub(crate) changes: Vec<f64>,
 }
@@ -47,7 +47,7 @@ struct Runs {
     steady_p99: Vec<f64>,
     steady_commits: Vec<f64>,
     early_p99: Vec<f64>,
-    early_most: Vec<f64>,
+    early_max: Vec<f64>,
     restart: Vec<f64>,
 }
 
@@ -73,21 +73,24 @@ impl Runs {
     fn run(&mut self, services: u32, plan: &Plan) -> Result<()> {
         let mut engine = synthetic::nftables()?;
         self.load.push(load(&mut engine, services)?);
+
         if plan.rate > 0 {
             let early = sustained::churn(&mut engine, services, plan.rate, EARLY_SECONDS)?;
-            self.early_p99.push(percentile(&early.waits, 0.99));
-            self.early_most.push(percentile(&early.waits, 1.0));
+            self.early_p99.push(percentile(&early.latencies, 0.99));
+            self.early_max.push(percentile(&early.latencies, 1.0));
             restore(&mut engine, services, plan.rate * EARLY_SECONDS)?;
         }
+
         let changes = change(&mut engine, services, CHANGES)?;
         self.median.push(median(&changes));
         self.p99.push(percentile(&changes, 0.99));
         restore(&mut engine, services, CHANGES)?;
+
         self.restart.push(restart(services)?);
         if plan.rate > 0 {
             let steady = sustained::churn(&mut engine, services, plan.rate, plan.seconds)?;
-            self.steady_median.push(median(&steady.waits));
-            self.steady_p99.push(percentile(&steady.waits, 0.99));
+            self.steady_median.push(median(&steady.latencies));
+            self.steady_p99.push(percentile(&steady.latencies, 0.99));
             self.steady_commits.push(f64::from(steady.commits));
         }
         Ok(())
@@ -137,11 +140,7 @@ impl Runs {
         );
         row(
             "the same in the first second after the cold start: p99; the most",
-            &format!(
-                "{}; {}",
-                Spread::ms(&self.early_p99),
-                Spread::ms(&self.early_most)
-            ),
+            &format!("{}; {}", Spread::ms(&self.early_p99), Spread::ms(&self.early_max)),
             "",
             "",
         );
@@ -149,8 +148,8 @@ impl Runs {
 }
 
 /// Loads the Services, then changes endpoints of some of them one by one.
-pub(crate) fn load_and_change(engine: &mut Engine, services: u32, changes: u32) -> Result<Measured> {
-    Ok(Measured {
+pub(crate) fn load_and_change(engine: &mut Engine, services: u32, changes: u32) -> Result<Timings> {
+    Ok(Timings {
         load: load(engine, services)?,
         changes: change(engine, services, changes)?,
     })
@@ -159,9 +158,9 @@ pub(crate) fn load_and_change(engine: &mut Engine, services: u32, changes: u32) 
 /// Seconds until the Services are programmed.
 fn load(engine: &mut Engine, services: u32) -> Result<f64> {
     let lists = Lists::new(services)?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     lists.load(engine)?;
-    Ok(begun.elapsed().as_secs_f64())
+    Ok(start_time.elapsed().as_secs_f64())
 }
 
 /// Seconds for each of several consecutive changes.
@@ -172,10 +171,10 @@ fn change(engine: &mut Engine, services: u32, changes: u32) -> Result<Vec<f64>> 
             stride(change, services),
             synthetic::ENDPOINTS + 1 + change / services,
         )?;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         engine.apply_change(Update::Slices(Change::Apply(event)));
         let report = engine.sync()?;
-        seconds.push(begun.elapsed().as_secs_f64());
+        seconds.push(start_time.elapsed().as_secs_f64());
         ensure!(report.operations > 0, "a change came to nothing");
     }
     Ok(seconds)
@@ -199,9 +198,9 @@ pub(crate) fn stride(change: u32, services: u32) -> u32 {
 /// Seconds for a new proxy to find that the kernel is up to date.
 fn restart(services: u32) -> Result<f64> {
     let lists = Lists::new(services)?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let report = lists.load(&mut synthetic::nftables()?)?;
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = start_time.elapsed().as_secs_f64();
     ensure!(
         report.operations == 0,
         "a restart wrote {} operations",

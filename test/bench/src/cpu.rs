@@ -1,43 +1,52 @@
-//! CPU time in seconds, from /proc: it says more than a rate where other programs share the cores.
+//! CPU time in seconds, from /proc: it is more reliable than a rate where other programs share the cores.
 
 use std::fs;
 
 use anyhow::{Context, Result};
 
-/// Used by one process.
+/// The fields of `/proc/PID/stat` that are needed.
+#[derive(Default)]
+struct Stat {
+    parent: u32,
+    cpu_seconds: f64,
+}
+
+/// The CPU time of one process.
 pub(crate) fn of_process(pid: u32) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     Ok(parse(&stat)
         .with_context(|| format!("no times of process {pid}"))?
-        .1)
+        .cpu_seconds)
 }
 
-/// Used by a process and its descendants.
-pub(crate) fn of_family(first: u32) -> Result<f64> {
-    let mut family = Vec::new();
+/// The CPU time of a process and its descendants.
+pub(crate) fn of_process_tree(root: u32) -> Result<f64> {
+    let mut tree = Vec::new();
     let mut seconds = 0.0;
+
     // Children have higher PIDs than their parents, unless PIDs have just wrapped.
-    let mut all: Vec<u32> = fs::read_dir("/proc")?
+    let mut pids: Vec<u32> = fs::read_dir("/proc")?
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
-    all.sort_unstable();
-    for pid in all {
+    pids.sort_unstable();
+
+    for pid in pids {
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else {
             continue;
         };
-        let Some((parent, used)) = parse(&stat) else {
+        let Some(stat) = parse(&stat) else {
             continue;
         };
-        if pid == first || family.contains(&parent) {
-            family.push(pid);
-            seconds += used;
+        if pid == root || tree.contains(&stat.parent) {
+            tree.push(pid);
+            seconds += stat.cpu_seconds;
         }
     }
     Ok(seconds)
 }
 
-/// Used by this process's threads of the given name.
+/// The CPU time of this process's threads of the given name.
 pub(crate) fn of_threads(name: &str) -> Result<f64> {
     let mut seconds = 0.0;
     for thread in fs::read_dir("/proc/self/task")? {
@@ -45,7 +54,7 @@ pub(crate) fn of_threads(name: &str) -> Result<f64> {
         if fs::read_to_string(thread.join("comm"))?.trim() == name {
             seconds += parse(&fs::read_to_string(thread.join("stat"))?)
                 .unwrap_or_default()
-                .1;
+                .cpu_seconds;
         }
     }
     Ok(seconds)
@@ -65,8 +74,7 @@ pub(crate) fn wake_ups(pid: u32) -> Result<f64> {
     Ok(count)
 }
 
-/// Parent PID and CPU time from a line of /proc/PID/stat.
-fn parse(stat: &str) -> Option<(u32, f64)> {
+fn parse(stat: &str) -> Option<Stat> {
     // The name in parentheses may contain any character.
     let (_, rest) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
@@ -76,5 +84,8 @@ fn parse(stat: &str) -> Option<(u32, f64)> {
         .filter_map(|field| field.parse::<f64>().ok())
         .sum();
     let per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
-    Some((fields.get(1)?.parse().ok()?, ticks / per_second as f64))
+    Some(Stat {
+        parent: fields.get(1)?.parse().ok()?,
+        cpu_seconds: ticks / per_second as f64,
+    })
 }

@@ -48,23 +48,24 @@ struct Samples {
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
     // Both on the disk of the build directory, since /tmp may be a tmpfs.
-    let place = std::env::current_dir()?.join("target");
-    std::fs::create_dir_all(&place)?;
-    _ = tempfile::env::override_temp_dir(&place);
+    let directory = std::env::current_dir()?.join("target");
+    std::fs::create_dir_all(&directory)?;
+    _ = tempfile::env::override_temp_dir(&directory);
 
     let definitions = plan.crds.as_deref().map(read_definitions).transpose()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        objects(plan).await?;
+        measure_objects(plan).await?;
         match definitions {
-            Some(definitions) => installed(plan, &definitions).await,
+            Some(definitions) => measure_definitions(plan, &definitions).await,
             None => Ok(()),
         }
     })
 }
 
-async fn objects(plan: &Plan) -> Result<()> {
-    let (mut ours, mut theirs) = (Samples::default(), Samples::default());
+async fn measure_objects(plan: &Plan) -> Result<()> {
+    let mut ours = Samples::default();
+    let mut theirs = Samples::default();
     for _ in 0..plan.runs {
         let server = Server::start().await?;
         let clients = try_join_all((0..CLIENTS).map(|_| server.client())).await?;
@@ -79,7 +80,8 @@ async fn objects(plan: &Plan) -> Result<()> {
     }
 
     let compare = |what: &str, values: fn(&Samples) -> &[f64], digits, unit, bar: &str| {
-        let (ours, theirs) = (values(&ours), values(&theirs));
+        let ours = values(&ours);
+        let theirs = values(&theirs);
         row(
             &format!("{what}; kube-apiserver with etcd"),
             &Spread::new(ours, digits).unit(unit).to_string(),
@@ -111,12 +113,12 @@ impl Samples {
     async fn run(&mut self, clients: &[Client], objects: usize) -> Result<()> {
         let first = clients.first().context("no clients")?;
         post(first, DEFINITIONS, &definition()).await?;
-        until_served(first, WIDGETS).await?;
+        wait_until_served(first, WIDGETS).await?;
         tokio::time::sleep(WARM_UP).await;
         // Connect before the measurement starts.
         try_join_all(clients.iter().map(|client| drain(client, WIDGETS))).await?;
 
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let writers = clients.iter().cloned().enumerate().map(|(offset, client)| {
             tokio::spawn(async move {
                 for number in (offset..objects).step_by(CLIENTS) {
@@ -127,24 +129,30 @@ impl Samples {
         });
         try_join_all(writers).await?.into_iter().collect::<Result<()>>()?;
         self.creates_per_second
-            .push(objects as f64 / begun.elapsed().as_secs_f64());
+            .push(objects as f64 / start_time.elapsed().as_secs_f64());
 
-        let begun = Instant::now();
+        let start_time = Instant::now();
         for _ in 0..LISTS {
             drain(first, WIDGETS).await?;
         }
         self.list_seconds
-            .push(begun.elapsed().as_secs_f64() / LISTS as f64);
+            .push(start_time.elapsed().as_secs_f64() / LISTS as f64);
 
         tokio::time::sleep(SETTLE).await;
         Ok(())
     }
 }
 
+fn megabytes(values: &[f64]) -> Spread<'_> {
+    Spread::new(values, 1).unit(" MB")
+}
+
 /// Uses the definitions as helm and their operators do: it requests the OpenAPI documents, and lists and validates
 /// objects of each kind.
-async fn installed(plan: &Plan, definitions: &[Value]) -> Result<()> {
-    let (mut idle, mut added, mut peak) = (Vec::new(), Vec::new(), Vec::new());
+async fn measure_definitions(plan: &Plan, definitions: &[Value]) -> Result<()> {
+    let mut idle = Vec::new();
+    let mut added = Vec::new();
+    let mut peak = Vec::new();
     for _ in 0..plan.runs {
         let server = Server::start().await?;
         let client = server.client().await?;
@@ -153,7 +161,7 @@ async fn installed(plan: &Plan, definitions: &[Value]) -> Result<()> {
 
         for definition in definitions {
             post(&client, DEFINITIONS, definition).await?;
-            use_kind(&client, &definition["spec"]).await?;
+            exercise_kind(&client, &definition["spec"]).await?;
         }
         drain(&client, "/openapi/v3").await?;
         let v2 = http::Request::get("/openapi/v2").header("accept", svcnet_api::schema::V2_PROTOBUF);
@@ -172,22 +180,29 @@ async fn installed(plan: &Plan, definitions: &[Value]) -> Result<()> {
         .iter()
         .map(|definition| definition.to_string().len())
         .sum();
-    let mb = |values| Spread::new(values, 1).unit(" MB");
     row(
         &format!(
             "resident memory that {} CRDs of {:.1} MB add to the API server; without them; peak",
             definitions.len(),
             bytes as f64 / 1e6
         ),
-        &format!("{}; {}; {}", mb(&added), mb(&idle), mb(&peak)),
+        &format!(
+            "{}; {}; {}",
+            megabytes(&added),
+            megabytes(&idle),
+            megabytes(&peak)
+        ),
         "",
         "bar 30 MB",
     );
     Ok(())
 }
 
-async fn use_kind(client: &Client, spec: &Value) -> Result<()> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_string()
+}
+
+async fn exercise_kind(client: &Client, spec: &Value) -> Result<()> {
     let namespace = if spec["scope"] == "Namespaced" {
         "namespaces/default/"
     } else {
@@ -200,11 +215,11 @@ async fn use_kind(client: &Client, spec: &Value) -> Result<()> {
             "/apis/{api_version}/{namespace}{}",
             text(&spec["names"]["plural"])
         );
-        until_served(client, &path).await?;
+        wait_until_served(client, &path).await?;
 
         // The server compiles the schema whether or not the object is valid.
         let object = json!({"apiVersion": api_version, "kind": spec["names"]["kind"], "metadata": {"name": "a"}, "spec": {}});
-        let (status, message) = send(client, creation(&format!("{path}?dryRun=All"), &object)?).await?;
+        let (status, message) = send(client, create_request(&format!("{path}?dryRun=All"), &object)?).await?;
         ensure!(status == 201 || status == 422, "{path}: {status}: {message}");
     }
     Ok(())
@@ -229,7 +244,7 @@ fn read_definitions(folder: &Path) -> Result<Vec<Value>> {
     Ok(definitions)
 }
 
-async fn until_served(client: &Client, path: &str) -> Result<()> {
+async fn wait_until_served(client: &Client, path: &str) -> Result<()> {
     let deadline = Instant::now() + SERVED_TIMEOUT;
     while let Err(error) = drain(client, path).await {
         ensure!(Instant::now() < deadline, "{path} is not served: {error}");
@@ -238,13 +253,13 @@ async fn until_served(client: &Client, path: &str) -> Result<()> {
     Ok(())
 }
 
-fn creation(path: &str, object: &Value) -> Result<http::Request<Body>> {
+fn create_request(path: &str, object: &Value) -> Result<http::Request<Body>> {
     let request = http::Request::post(path).header("content-type", "application/json");
     Ok(request.body(Body::from(object.to_string().into_bytes()))?)
 }
 
 async fn post(client: &Client, path: &str, object: &Value) -> Result<()> {
-    let (status, message) = send(client, creation(path, object)?).await?;
+    let (status, message) = send(client, create_request(path, object)?).await?;
     ensure!(status == 201, "{path}: {status}: {message}");
     Ok(())
 }

@@ -24,7 +24,8 @@ const NSD: &str = "127.0.0.2";
 const PORT: u16 = 53;
 
 #[derive(Debug, Clone, Copy)]
-enum Questions {
+enum Queries {
+    /// Names of Services.
     Found,
     /// Names that do not exist, as search domains produce them.
     Missing,
@@ -37,42 +38,47 @@ pub(crate) fn measure(rounds: usize, services: usize, seconds: u64) -> Result<()
         Rtnl::open()?.set_loopback_up()?;
         let directory = tempfile::tempdir()?;
         let nsd = Nsd::start(directory.path(), services)?;
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()?;
         let shutdown = CancellationToken::new();
         let server = start_ours(&runtime, services, &shutdown)?;
-        for (questions, what) in [
-            (Questions::Found, "a Service's address"),
-            (Questions::Missing, "NXDOMAIN"),
+
+        for (queries, what) in [
+            (Queries::Found, "a Service's address"),
+            (Queries::Missing, "NXDOMAIN"),
         ] {
-            let file = directory.path().join(format!("{questions:?}"));
-            fs::write(&file, written(questions, services))?;
-            let mut sides = [Vec::new(), Vec::new()];
+            let file = directory.path().join(format!("{queries:?}"));
+            fs::write(&file, query_file(queries, services))?;
+
+            let mut rates = [Vec::new(), Vec::new()];
             let mut costs = [Vec::new(), Vec::new()];
             for _ in 0..rounds {
                 for (side, server) in [OURS, NSD].into_iter().enumerate() {
-                    let busy = || {
+                    let cpu_seconds = || {
                         if side == 0 {
                             cpu::of_threads("dns")
                         } else {
-                            cpu::of_family(nsd.0.id())
+                            cpu::of_process_tree(nsd.0.id())
                         }
                     };
-                    let before = busy()?;
+                    let before = cpu_seconds()?;
                     let run = dnsperf(server, &file, seconds)?;
-                    sides[side].push(run.rate);
-                    costs[side].push((busy()? - before) / run.answers * 1e6);
+                    rates[side].push(run.rate);
+                    costs[side].push((cpu_seconds()? - before) / run.answers * 1e6);
                 }
             }
-            print_pair(&format!("DNS answers per second, {what}: svcnet, NSD"), &sides, 0);
+
+            print_pair(&format!("DNS answers per second, {what}: svcnet, NSD"), &rates, 0);
             print_pair(
                 "CPU time for such an answer in us, kernel included: svcnet, NSD",
                 &costs,
                 2,
             );
         }
+
         shutdown.cancel();
         runtime.block_on(server)?;
         Ok(())
@@ -91,6 +97,7 @@ fn start_ours(
         upstreams: Some(Vec::new()),
         ..Config::default()
     });
+
     let mut view = View::default();
     for number in 0..services {
         let spec = ServiceSpec {
@@ -108,6 +115,7 @@ fn start_ours(
             ..Service::default()
         });
     }
+
     let publisher = server.publisher();
     let empty = publisher.current();
     publisher.publish(empty.with(view.plan(&empty), 1).into_synced());
@@ -128,16 +136,18 @@ impl Nsd {
             writeln!(zone, "service-{number}.default.svc A {}", address(number))?;
         }
         fs::write(directory.join("zone"), zone)?;
+
         let cores = std::thread::available_parallelism()?;
-        let place = directory.display();
+        let path = directory.display();
         let config = format!(
             "server:\n ip-address: {NSD}@{PORT}\n server-count: {cores}\n reuseport: yes\n username: \"\"\n\
-             \x20zonesdir: \"{place}\"\n database: \"\"\n pidfile: \"{place}/pid\"\n logfile: \"{place}/log\"\n\
-             \x20xfrdfile: \"{place}/xfrd\"\n zonelistfile: \"{place}/zones\"\n xfrdir: \"{place}\"\n\
+             \x20zonesdir: \"{path}\"\n database: \"\"\n pidfile: \"{path}/pid\"\n logfile: \"{path}/log\"\n\
+             \x20xfrdfile: \"{path}/xfrd\"\n zonelistfile: \"{path}/zones\"\n xfrdir: \"{path}\"\n\
              \x20minimal-responses: yes\n rrl-ratelimit: 0\n\
              remote-control:\n control-enable: no\nzone:\n name: cluster.local\n zonefile: zone\n"
         );
         fs::write(directory.join("config"), config)?;
+
         let child = Command::new("nsd")
             .args(["-d", "-c"])
             .arg(directory.join("config"))
@@ -164,12 +174,12 @@ fn address(number: usize) -> IpAddr {
     IpAddr::from([10, b, c, d])
 }
 
-fn written(questions: Questions, services: usize) -> String {
+fn query_file(queries: Queries, services: usize) -> String {
     let count = services.min(10_000);
     let names = (0..count).map(|number| number * (services / count));
-    let lines = names.map(|number| match questions {
-        Questions::Found => format!("service-{number}.default.svc.cluster.local A\n"),
-        Questions::Missing => format!("www.example-{number}.com.default.svc.cluster.local A\n"),
+    let lines = names.map(|number| match queries {
+        Queries::Found => format!("service-{number}.default.svc.cluster.local A\n"),
+        Queries::Missing => format!("www.example-{number}.com.default.svc.cluster.local A\n"),
     });
     lines.collect()
 }
@@ -177,9 +187,9 @@ fn written(questions: Questions, services: usize) -> String {
 fn wait_for(server: &str) -> Result<()> {
     let socket = UdpSocket::bind((OURS, 0))?;
     socket.set_read_timeout(Some(Duration::from_millis(100)))?;
-    let question = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x06\0\x01";
+    let query = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x06\0\x01";
     for _ in 0..600 {
-        socket.send_to(question, (server, PORT))?;
+        socket.send_to(query, (server, PORT))?;
         if socket.recv(&mut [0; 512]).is_ok() {
             return Ok(());
         }
@@ -192,15 +202,16 @@ pub(crate) struct Run {
     pub(crate) answers: f64,
 }
 
-pub(crate) fn dnsperf(server: &str, questions: &Path, seconds: u64) -> Result<Run> {
+pub(crate) fn dnsperf(server: &str, queries: &Path, seconds: u64) -> Result<Run> {
     let seconds = seconds.to_string();
     let output = Command::new("dnsperf")
         .args([
             "-s", server, "-l", &seconds, "-c", "8", "-T", "1", "-q", "128", "-t", "1", "-d",
         ])
-        .arg(questions)
+        .arg(queries)
         .output()
         .context("dnsperf does not start (Debian: dnsperf)")?;
+
     let text = String::from_utf8_lossy(&output.stdout);
     let value = |label: &str| {
         let line = text.lines().find_map(|line| line.trim().strip_prefix(label))?;
@@ -212,11 +223,11 @@ pub(crate) fn dnsperf(server: &str, questions: &Path, seconds: u64) -> Result<Ru
 }
 
 pub(crate) fn print_pair(what: &str, [ours, theirs]: &[Vec<f64>; 2], digits: usize) {
-    let [ours_shown, theirs_shown] = [ours, theirs].map(|side| Spread::new(side, digits).to_string());
+    let [ours_text, theirs_text] = [ours, theirs].map(|side| Spread::new(side, digits).to_string());
     row(
         what,
-        &ours_shown,
-        &theirs_shown,
+        &ours_text,
+        &theirs_text,
         &Spread::new(&ratios(ours, theirs), 2).to_string(),
     );
 }

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde_json::json;
 use socket2::SockRef;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::Lab;
 use svcnet_netlink::netns::NetNs;
 
+use crate::lab::wait_until;
 use crate::stats::{Spread, ratios, row};
 
 const PORT: u16 = 7000;
@@ -33,8 +34,14 @@ struct Side {
     _lab: Lab,
 }
 
+/// Both ends of a TCP connection.
+struct Connection {
+    client: TcpStream,
+    server: TcpStream,
+}
+
 /// Measures operations per second.
-type Batch = fn(&Side, SocketAddr, &mut (TcpStream, TcpStream)) -> io::Result<f64>;
+type Batch = fn(&Side, SocketAddr, &mut Connection) -> io::Result<f64>;
 
 pub(crate) fn measure(rounds: usize) -> Result<()> {
     let sides = [Side::new(true)?, Side::new(false)?];
@@ -48,10 +55,9 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
             let mut rates = [Vec::new(), Vec::new()];
             for _ in 0..rounds {
                 let best = sides[0].client.run(|| best_rates(&sides, target, batch))??;
-                rates
-                    .iter_mut()
-                    .zip(best)
-                    .for_each(|(rates, best)| rates.push(best));
+                for (rates, best) in rates.iter_mut().zip(best) {
+                    rates.push(best);
+                }
             }
             row(
                 &format!("{what}, {via}: with --fast-path, without"),
@@ -66,22 +72,22 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
 
 /// Switches the calling thread between the clients' namespaces.
 fn best_rates(sides: &[Side; 2], target: usize, batch: Batch) -> Result<[f64; 2]> {
-    let mut pairs = Vec::new();
+    let mut connections = Vec::new();
     for side in sides {
         side.client.enter_this_thread()?;
-        let mut pair = side.connect(side.targets[target])?;
-        let begun = Instant::now();
-        while begun.elapsed() < WARM_UP {
-            round_trips(side, side.targets[target], &mut pair)?;
+        let mut connection = side.connect(side.targets[target])?;
+        let start_time = Instant::now();
+        while start_time.elapsed() < WARM_UP {
+            round_trips(side, side.targets[target], &mut connection)?;
         }
-        pairs.push(pair);
+        connections.push(connection);
     }
 
     let mut best = [0.0_f64; 2];
     for _ in 0..BATCHES {
-        for ((side, pair), best) in sides.iter().zip(&mut pairs).zip(&mut best) {
+        for ((side, connection), best) in sides.iter().zip(&mut connections).zip(&mut best) {
             side.client.enter_this_thread()?;
-            *best = best.max(batch(side, side.targets[target], pair)?);
+            *best = best.max(batch(side, side.targets[target], connection)?);
         }
     }
     Ok(best)
@@ -98,15 +104,17 @@ impl Side {
             &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "server"}, "spec": spec})
                 .to_string(),
         );
-        let (pod, service) = (lab.pod_ip("server"), lab.cluster_ip("server"));
+
+        let pod = lab.pod_ip("server");
+        let service = lab.cluster_ip("server");
         lab.reaches("visitor", &format!("http://{service}/"), &["server"]);
-        for node in ["n1", "n2"].into_iter().filter(|_| fast_path) {
-            let is_tested = || {
-                lab.curl(node, "http://127.0.0.1:10249/status")
-                    .out
-                    .contains("tested with")
-            };
-            until("the self-test has passed", || is_tested().then_some(()));
+        if fast_path {
+            for node in ["n1", "n2"] {
+                wait_until("the self-test has passed", || {
+                    let status = lab.curl(node, "http://127.0.0.1:10249/status");
+                    status.out.contains("tested with")
+                });
+            }
         }
 
         let server = NetNs::open(&lab.namespace("server"))?;
@@ -121,34 +129,34 @@ impl Side {
         })
     }
 
-    /// Returns the client's end and the server's.
-    fn connect(&self, to: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
-        let (client, (server, _)) = (TcpStream::connect(to)?, self.listener.accept()?);
+    fn connect(&self, to: SocketAddr) -> io::Result<Connection> {
+        let client = TcpStream::connect(to)?;
+        let (server, _) = self.listener.accept()?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
-        Ok((client, server))
+        Ok(Connection { client, server })
     }
 }
 
 fn rate(count: u32, mut operation: impl FnMut() -> io::Result<()>) -> io::Result<f64> {
-    let begun = Instant::now();
+    let start_time = Instant::now();
     (0..count).try_for_each(|_| operation())?;
-    Ok(f64::from(count) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(count) / start_time.elapsed().as_secs_f64())
 }
 
-fn round_trip((client, server): &mut (TcpStream, TcpStream)) -> io::Result<()> {
+fn round_trip(Connection { client, server }: &mut Connection) -> io::Result<()> {
     client.write_all(&[0])?;
     server.read_exact(&mut [0])?;
     server.write_all(&[0])?;
     client.read_exact(&mut [0])
 }
 
-fn round_trips(_: &Side, _: SocketAddr, pair: &mut (TcpStream, TcpStream)) -> io::Result<f64> {
-    rate(TRIPS, || round_trip(pair))
+fn round_trips(_: &Side, _: SocketAddr, connection: &mut Connection) -> io::Result<f64> {
+    rate(TRIPS, || round_trip(connection))
 }
 
 /// Bits per second.
-fn stream(_: &Side, _: SocketAddr, (client, server): &mut (TcpStream, TcpStream)) -> io::Result<f64> {
+fn stream(_: &Side, _: SocketAddr, Connection { client, server }: &mut Connection) -> io::Result<f64> {
     let mut block = vec![0; BLOCK];
     let blocks = rate(BLOCKS, || {
         client.write_all(&block)?;
@@ -158,12 +166,12 @@ fn stream(_: &Side, _: SocketAddr, (client, server): &mut (TcpStream, TcpStream)
 }
 
 /// Each connection has one round trip. A cached connection is open meanwhile, so the programs do their lookups.
-fn connect(side: &Side, to: SocketAddr, open: &mut (TcpStream, TcpStream)) -> io::Result<f64> {
+fn connect(side: &Side, to: SocketAddr, open: &mut Connection) -> io::Result<f64> {
     round_trip(open)?;
     rate(CONNECTIONS, || {
-        let mut pair = side.connect(to)?;
+        let mut connection = side.connect(to)?;
         // A reset leaves no port in TIME_WAIT.
-        SockRef::from(&pair.0).set_linger(Some(Duration::ZERO))?;
-        round_trip(&mut pair)
+        SockRef::from(&connection.client).set_linger(Some(Duration::ZERO))?;
+        round_trip(&mut connection)
     })
 }

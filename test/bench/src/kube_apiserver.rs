@@ -69,6 +69,7 @@ impl KubeApiserver {
             port,
             etcd,
         };
+
         let deadline = Instant::now() + START_TIMEOUT;
         while !server.is_ready().await {
             let is_starting = server.child.try_wait()?.is_none() && Instant::now() < deadline;

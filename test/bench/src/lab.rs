@@ -1,4 +1,4 @@
-//! Time until a lab answers, and memory and wake-ups of idle processes.
+//! Time until a lab responds, and memory and wake-ups of idle processes.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -15,11 +15,15 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 /// Brings up labs of three nodes with a Service of two pods, one by one, and for comparison the same
 /// namespaces and links made with `ip`, with nothing running in them.
 pub(crate) fn measure(rounds: usize) -> Result<()> {
-    let (mut answered, mut by_hand, mut server, mut agent) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut startup = Vec::new();
+    let mut baseline = Vec::new();
+    let mut server = Vec::new();
+    let mut agent = Vec::new();
     let mut wake_ups = [Vec::new(), Vec::new()];
     for round in 0..rounds {
-        by_hand.push(links_by_hand(round)?);
-        let begun = Instant::now();
+        baseline.push(create_links_with_ip(round)?);
+
+        let start_time = Instant::now();
         let lab = Lab::up(&[]);
         lab.web();
         lab.apply(
@@ -27,8 +31,9 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
              spec: {selector: {app: nginx}, ports: [{port: 80}]}\n",
         );
         let url = format!("http://{}/", lab.cluster_ip("nginx"));
-        svcnet_e2e::until("the Service answers", || lab.curl("n1", &url).ok.then_some(()));
-        answered.push(begun.elapsed().as_secs_f64());
+        wait_until("the Service answers", || lab.curl("n1", &url).ok);
+        startup.push(start_time.elapsed().as_secs_f64());
+
         std::thread::sleep(memory::SETTLE);
         let pids = [pid(&lab, "n1")?, pid(&lab, "n3")?];
         let before = pids.map(cpu::wake_ups);
@@ -39,11 +44,12 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         server.push(resident_mb(&lab, "n1")?);
         agent.push(resident_mb(&lab, "n3")?);
     }
+
     row(
         "`lab up`, 3 nodes, 2 pods, to the first answer; the bare links by `ip`",
-        &Spread::s(&answered).to_string(),
-        &Spread::s(&by_hand).to_string(),
-        &Spread::new(&ratios(&answered, &by_hand), 1).to_string(),
+        &Spread::s(&startup).to_string(),
+        &Spread::s(&baseline).to_string(),
+        &Spread::new(&ratios(&startup, &baseline), 1).to_string(),
     );
     for (process, megabytes, wake_ups, bar) in [
         ("server with agent", &server, &wake_ups[0], "35 MB"),
@@ -59,6 +65,12 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Polls until the condition holds, and panics on timeout.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    svcnet_e2e::until(what, || if condition() { Some(()) } else { None });
 }
 
 fn resident_mb(lab: &Lab, node: &str) -> Result<f64> {
@@ -78,7 +90,7 @@ pub(crate) fn pid(lab: &Lab, node: &str) -> Result<u32> {
 }
 
 /// Seconds to create a bridge with three hosts, each in a namespace, with `ip`.
-fn links_by_hand(round: usize) -> Result<f64> {
+fn create_links_with_ip(round: usize) -> Result<f64> {
     let name = format!("bare{}x{round}", std::process::id());
     let mut script = format!(
         "set -e; ip netns add {name}; ip -n {name} link add br0 type bridge; ip -n {name} link set br0 up\n"
@@ -90,9 +102,11 @@ fn links_by_hand(round: usize) -> Result<f64> {
              ip -n {name}-{n} link set eth0 up; ip -n {name}-{n} link set lo up\n"
         ));
     }
-    let begun = Instant::now();
-    let made = Command::new("bash").args(["-c", &script]).status()?;
-    let seconds = begun.elapsed().as_secs_f64();
+
+    let start_time = Instant::now();
+    let status = Command::new("bash").args(["-c", &script]).status()?;
+    let seconds = start_time.elapsed().as_secs_f64();
+
     let names: Vec<String> = (1..=4)
         .map(|n| format!("{name}-{n}"))
         .chain([name.clone()])
@@ -100,6 +114,6 @@ fn links_by_hand(round: usize) -> Result<f64> {
     for name in names {
         Command::new("ip").args(["netns", "del", &name]).status()?;
     }
-    anyhow::ensure!(made.success(), "the links could not be made by hand");
+    anyhow::ensure!(status.success(), "the links could not be made by hand");
     Ok(seconds)
 }

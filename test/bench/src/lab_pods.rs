@@ -1,64 +1,75 @@
-//! Pods of a lab: the time until a Deployment answers, and what its pods cost at rest.
+//! Pods of a lab: the time until a Deployment responds, and the resource usage of its idle pods.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::Lab;
 
+use crate::lab::wait_until;
 use crate::stats::{Spread, row};
 use crate::{cpu, memory};
 
 /// CPU time is counted in hundredths of a second, so idle processes need a while.
-const REST: Duration = Duration::from_secs(20);
+const IDLE_TIME: Duration = Duration::from_secs(20);
 
 pub(crate) fn measure(rounds: usize, nodes: u32, pods: u32) -> Result<()> {
-    let answered: Vec<f64> = (0..rounds).map(|_| first_answer()).collect();
+    let startup: Vec<f64> = (0..rounds).map(|_| time_to_first_response()).collect();
     row(
         "`lab up`, `kubectl create deployment` and `expose`, to the first answer",
-        &Spread::s(&answered).to_string(),
+        &Spread::s(&startup).to_string(),
         "target 2 s",
         "",
     );
-    at_rest(nodes, pods)
+    measure_idle(nodes, pods)
 }
 
-fn first_answer() -> f64 {
-    let begun = Instant::now();
+fn time_to_first_response() -> f64 {
+    let start_time = Instant::now();
     let lab = Lab::up(&[]);
     lab.kubectl(&["create", "deployment", "web", "--image=nginx"])
         .text();
     let address = "--output=jsonpath={.spec.clusterIP}";
     let exposed = lab.kubectl(&["expose", "deployment", "web", "--port=80", address]);
     let url = format!("http://{}/", exposed.text());
-    until("the Deployment answers", || lab.curl("n1", &url).ok.then_some(()));
-    begun.elapsed().as_secs_f64()
+    wait_until("the Deployment answers", || lab.curl("n1", &url).ok);
+    start_time.elapsed().as_secs_f64()
 }
 
-fn at_rest(nodes: u32, pods: u32) -> Result<()> {
+fn format_usage(total: &Usage) -> String {
+    format!(
+        "{:.1} % of a core, {:.0} MB",
+        100.0 * total.cores,
+        total.megabytes
+    )
+}
+
+fn measure_idle(nodes: u32, pods: u32) -> Result<()> {
     let lab = Lab::up(&["--nodes", &nodes.to_string()]);
     let empty = Usage::of(&lab)?;
-    let begun = Instant::now();
+
+    let start_time = Instant::now();
     let replicas = format!("--replicas={pods}");
     lab.kubectl(&["create", "deployment", "web", "--image=nginx", &replicas])
         .text();
     let ready = lab.kubectl(&["rollout", "status", "deployment/web", "--timeout=10m"]);
     ensure!(ready.ok, "the pods are not ready: {}", ready.err);
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = start_time.elapsed().as_secs_f64();
+
     let full = Usage::of(&lab)?;
-    let usage = |of: &Usage| format!("{:.1} % of a core, {:.0} MB", 100.0 * of.cores, of.megabytes);
     row(
         &format!("{nodes} nodes at rest, with {pods} pods; without"),
-        &format!("{}; ready after {seconds:.1} s", usage(&full)),
-        &usage(&empty),
+        &format!("{}; ready after {seconds:.1} s", format_usage(&full)),
+        &format_usage(&empty),
         "",
     );
-    let each = |full: f64, empty: f64| (full - empty) / f64::from(pods);
+
+    let per_pod = |full: f64, empty: f64| (full - empty) / f64::from(pods);
     row(
         "one pod at rest: its server, its supervisor, and its share of the agents",
         &format!(
             "{:.3} % of a core, {:.1} MB",
-            100.0 * each(full.cores, empty.cores),
-            each(full.megabytes, empty.megabytes)
+            100.0 * per_pod(full.cores, empty.cores),
+            per_pod(full.megabytes, empty.megabytes)
         ),
         "targets 0.1 %, 5 MB",
         "",
@@ -66,7 +77,7 @@ fn at_rest(nodes: u32, pods: u32) -> Result<()> {
     Ok(())
 }
 
-/// Of all processes of a lab.
+/// The resource usage of all processes of a lab.
 struct Usage {
     cores: f64,
     megabytes: f64,
@@ -82,15 +93,13 @@ impl Usage {
             .filter_map(|member| member["pids"].as_array())
             .flatten();
         let pids: Vec<u32> = pids.filter_map(|pid| pid.as_u64()?.try_into().ok()).collect();
+
         let cpu = || pids.iter().map(|pid| cpu::of_process(*pid)).sum::<Result<f64>>();
         let before = cpu()?;
-        std::thread::sleep(REST);
+        std::thread::sleep(IDLE_TIME);
         Ok(Self {
-            cores: (cpu()? - before) / REST.as_secs_f64(),
-            megabytes: pids
-                .iter()
-                .map(|pid| memory::share_mb(*pid))
-                .sum::<Result<f64>>()?,
+            cores: (cpu()? - before) / IDLE_TIME.as_secs_f64(),
+            megabytes: pids.iter().map(|pid| memory::pss_mb(*pid)).sum::<Result<f64>>()?,
         })
     }
 }

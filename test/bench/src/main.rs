@@ -38,11 +38,11 @@ use clap::{Parser, Subcommand};
 #[command(about = "Measures svcnet against its peers; see test/bench/run")]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    benchmark: Benchmark,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Benchmark {
     /// The backends nftables and ipvs side by side; the kernel must have IPVS (`test/vm/run bench`).
     Backends {
         /// Number of services.
@@ -241,14 +241,14 @@ enum What {
 }
 
 fn main() -> anyhow::Result<()> {
-    match Arguments::parse().what {
-        What::Backends {
+    match Arguments::parse().benchmark {
+        Benchmark::Backends {
             services,
             runs,
             connections,
         } => backends::measure(services, runs, connections),
-        What::Cni { runs } => cni::measure(runs),
-        What::Change {
+        Benchmark::Cni { runs } => cni::measure(runs),
+        Benchmark::Change {
             services,
             runs,
             rate,
@@ -265,37 +265,37 @@ fn main() -> anyhow::Result<()> {
                 peer_timeout: Duration::from_secs(peer_seconds_max),
             },
         ),
-        What::Custom(plan) => custom::measure(&plan),
-        What::Dns {
+        Benchmark::Custom(plan) => custom::measure(&plan),
+        Benchmark::Dns {
             runs,
             services,
             seconds,
         } => dns::measure(runs, services, seconds),
-        What::Ingress {
+        Benchmark::Ingress {
             runs,
             seconds,
             connections,
         } => ingress::measure(runs, seconds, connections),
-        What::DnsEntries { runs, seconds } => dns_entries::measure(runs, seconds),
-        What::FastPath { runs } => fast_path::measure(runs),
-        What::Lab { runs } => lab::measure(runs),
-        What::LabPods { runs, nodes, pods } => lab_pods::measure(runs, nodes, pods),
-        What::Overlay { runs, seconds, trips } => overlay::measure(runs, seconds, trips),
-        What::Path {
+        Benchmark::DnsEntries { runs, seconds } => dns_entries::measure(runs, seconds),
+        Benchmark::FastPath { runs } => fast_path::measure(runs),
+        Benchmark::Lab { runs } => lab::measure(runs),
+        Benchmark::LabPods { runs, nodes, pods } => lab_pods::measure(runs, nodes, pods),
+        Benchmark::Overlay { runs, seconds, trips } => overlay::measure(runs, seconds, trips),
+        Benchmark::Path {
             runs,
             connections,
             seconds,
             services,
         } => path::measure(runs, connections, seconds, services),
-        What::Policy {
+        Benchmark::Policy {
             policies,
             pods,
             runs,
             connections,
         } => policy::measure(policies, pods, runs, connections),
-        What::Processes { services, runs } => processes::measure(services, runs),
-        What::Scale(plan) => scale::measure(&plan),
-        What::Store {
+        Benchmark::Processes { services, runs } => processes::measure(services, runs),
+        Benchmark::Scale(plan) => scale::measure(&plan),
+        Benchmark::Store {
             runs,
             seconds,
             services,
@@ -306,7 +306,7 @@ fn main() -> anyhow::Result<()> {
             services,
             watchers,
         }),
-        What::Vip { runs, connections } => vip::measure(runs, connections),
-        What::Wireguard { runs, seconds, trips } => wireguard::measure(runs, seconds, trips),
+        Benchmark::Vip { runs, connections } => vip::measure(runs, connections),
+        Benchmark::Wireguard { runs, seconds, trips } => wireguard::measure(runs, seconds, trips),
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn resident_mb(pid: u32) -> Result<f64> {
 
 /// Resident memory, with each page divided among the processes that share it (PSS): these figures can be
 /// added up.
-pub(crate) fn share_mb(pid: u32) -> Result<f64> {
+pub(crate) fn pss_mb(pid: u32) -> Result<f64> {
     megabytes(pid, "smaps_rollup", "Pss:")
 }
 

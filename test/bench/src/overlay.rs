@@ -29,7 +29,7 @@ use crate::stats::{Spread, median, ratios, row};
 const SIDES: usize = 3;
 /// Turns per round, over all sides.
 const TURNS: usize = 10 * SIDES;
-const TURNS_EACH: f64 = 10.0;
+const TURNS_PER_SIDE: f64 = 10.0;
 /// The rules that a hand-made network needs for its pods to reach the outside.
 const MASQUERADE: &str = "table ip hand {
   chain postrouting {
@@ -41,19 +41,19 @@ const MASQUERADE: &str = "table ip hand {
 ";
 
 /// Two nodes, and a pod on each.
-struct World {
+struct Network {
     pods: [OwnedNetNs; 2],
     _nodes: [OwnedNetNs; 2],
     _run_dir: tempfile::TempDir,
 }
 
-/// What set up the network between the nodes.
+/// How the network between the nodes is set up.
 #[derive(Clone, Copy)]
-enum By {
+enum Setup {
     Overlay(Mode),
-    Hand(Mode),
-    /// By hand, with [`MASQUERADE`].
-    HandMasqueraded(Mode),
+    Manual(Mode),
+    /// With `ip`, with [`MASQUERADE`].
+    ManualMasqueraded(Mode),
 }
 
 #[derive(Default)]
@@ -71,26 +71,34 @@ pub(crate) fn measure(rounds: usize, seconds: f64, trips: u32) -> Result<()> {
             "pod to pod over direct routes; over routes made with `ip`",
         ),
     ] {
-        let worlds = [By::Overlay(mode), By::Hand(mode), By::HandMasqueraded(mode)].map(World::new);
-        let [ours, bare, masqueraded] = worlds;
-        let worlds = [ours?, bare?, masqueraded?];
+        let networks = [
+            Setup::Overlay(mode),
+            Setup::Manual(mode),
+            Setup::ManualMasqueraded(mode),
+        ]
+        .map(Network::new);
+        let [ours, bare, masqueraded] = networks;
+        let networks = [ours?, bare?, masqueraded?];
         let mut rates: [Rates; SIDES] = Default::default();
+
         // Warm up: the first packets of a path are slower.
-        for world in &worlds {
-            world.measure(&mut Rates::default(), 0.2, trips / 10)?;
+        for network in &networks {
+            network.measure(&mut Rates::default(), 0.2, trips / 10)?;
         }
+
         for round in 0..rounds {
             // Short alternating turns: other load on the machine then affects all sides alike.
-            let mut parts: [Rates; SIDES] = Default::default();
+            let mut turns: [Rates; SIDES] = Default::default();
             for turn in 0..TURNS {
-                let which = (round + turn) % SIDES;
-                worlds[which].measure(&mut parts[which], seconds / TURNS_EACH, trips / 10)?;
+                let side = (round + turn) % SIDES;
+                networks[side].measure(&mut turns[side], seconds / TURNS_PER_SIDE, trips / 10)?;
             }
-            for (rates, parts) in rates.iter_mut().zip(&parts) {
-                rates.bits.push(median(&parts.bits));
-                rates.trips.push(median(&parts.trips));
+            for (rates, turns) in rates.iter_mut().zip(&turns) {
+                rates.bits.push(median(&turns.bits));
+                rates.trips.push(median(&turns.trips));
             }
         }
+
         let [ours, bare, masqueraded] = &rates;
         print(what, ours, bare, "bar 0.98");
         let what = format!("{what} and a rule that masquerades");
@@ -101,8 +109,11 @@ pub(crate) fn measure(rounds: usize, seconds: f64, trips: u32) -> Result<()> {
     Ok(())
 }
 
+fn gigabits(bits: &[f64]) -> String {
+    Spread::scaled(bits, 1e-9, 1).unit(" Gbit/s").to_string()
+}
+
 fn print(what: &str, ours: &Rates, theirs: &Rates, remark: &str) {
-    let gigabits = |bits| Spread::scaled(bits, 1e-9, 1).unit(" Gbit/s").to_string();
     row(
         &format!("throughput, {what}"),
         &gigabits(&ours.bits),
@@ -120,11 +131,12 @@ fn print(what: &str, ours: &Rates, theirs: &Rates, remark: &str) {
     );
 }
 
-impl World {
-    fn new(by: By) -> Result<Self> {
-        let ns = || OwnedNetNs::unique("bench");
-        let (nodes, pods) = ([ns()?, ns()?], [ns()?, ns()?]);
+impl Network {
+    fn new(setup: Setup) -> Result<Self> {
+        let nodes = [OwnedNetNs::unique("bench")?, OwnedNetNs::unique("bench")?];
+        let pods = [OwnedNetNs::unique("bench")?, OwnedNetNs::unique("bench")?];
         let run_dir = tempfile::tempdir()?;
+
         ip(
             &nodes[0],
             &format!("link add eth0 type veth peer name eth0 netns {}", nodes[1].name()),
@@ -135,6 +147,7 @@ impl World {
             ip(node, "link add svcnet0 type bridge")?;
             ip(node, &format!("address add 10.244.{n}.1/24 dev svcnet0"))?;
             ip(node, "link set svcnet0 up")?;
+
             ip(
                 node,
                 &format!("link add pod type veth peer name eth0 netns {}", pod.name()),
@@ -144,21 +157,23 @@ impl World {
             ip(pod, &format!("address add 10.244.{n}.2/24 dev eth0"))?;
             ip(pod, &format!("route add default via 10.244.{n}.1"))?;
         }
+
         for (n, node) in [(1, &nodes[0]), (2, &nodes[1])] {
-            match by {
-                By::Overlay(mode) => {
+            match setup {
+                Setup::Overlay(mode) => {
                     let sysctls = Sysctls::new(run_dir.path(), "overlay");
-                    node.run(|| make(mode, n, &sysctls))??;
+                    node.run(|| set_up_overlay(mode, n, &sysctls))??;
                 }
-                By::Hand(mode) | By::HandMasqueraded(mode) => {
+                Setup::Manual(mode) | Setup::ManualMasqueraded(mode) => {
                     node.run(|| sysctl::set("net/ipv4/ip_forward", "1"))??;
-                    by_hand(mode, n, node)?;
-                    if matches!(by, By::HandMasqueraded(_)) {
+                    set_up_manually(mode, n, node)?;
+                    if matches!(setup, Setup::ManualMasqueraded(_)) {
                         masquerade(node, run_dir.path())?;
                     }
                 }
             }
         }
+
         pods[1].run(serve)??;
         Ok(Self {
             pods,
@@ -177,7 +192,7 @@ impl World {
 }
 
 /// Sets up one node as the overlay would for two Nodes.
-fn make(mode: Mode, own: u8, sysctls: &Sysctls) -> Result<()> {
+fn set_up_overlay(mode: Mode, own: u8, sysctls: &Sysctls) -> Result<()> {
     let config = Config {
         mode,
         underlay: Choice::default(),
@@ -188,6 +203,7 @@ fn make(mode: Mode, own: u8, sysctls: &Sysctls) -> Result<()> {
         mtu: None,
         verify_every: VERIFY_EVERY,
     };
+
     let mut view = View::new(format!("n{own}"));
     for n in [1, 2] {
         let node = NodeNet {
@@ -197,12 +213,13 @@ fn make(mode: Mode, own: u8, sysctls: &Sysctls) -> Result<()> {
         };
         view.set(&format!("n{n}"), Some(node));
     }
+
     let mut kernel = Kernel::open()?;
-    let facts = observe::facts(&config, &mut kernel.rt)?.map_err(|none| anyhow::anyhow!("{none}"))?;
-    let wanted = desired(&config, &view, &facts).map_err(|waiting| anyhow::anyhow!("{waiting}"))?;
-    let (observed, _) = observe::observe(&mut kernel, &facts, &wanted)?;
+    let facts = observe::facts(&config, &mut kernel.rt)?.map_err(|error| anyhow::anyhow!("{error}"))?;
+    let desired = desired(&config, &view, &facts).map_err(|waiting| anyhow::anyhow!("{waiting}"))?;
+    let (observed, _) = observe::observe(&mut kernel, &facts, &desired)?;
     let errors = apply::apply(
-        &plan(&wanted, &observed),
+        &plan(&desired, &observed),
         &mut kernel,
         facts.underlay.link,
         sysctls,
@@ -212,7 +229,7 @@ fn make(mode: Mode, own: u8, sysctls: &Sysctls) -> Result<()> {
 }
 
 /// The same with `ip` and `bridge`.
-fn by_hand(mode: Mode, own: u8, node: &OwnedNetNs) -> Result<()> {
+fn set_up_manually(mode: Mode, own: u8, node: &OwnedNetNs) -> Result<()> {
     let peer = 3 - own;
     if mode == Mode::Direct {
         return ip(
@@ -220,6 +237,7 @@ fn by_hand(mode: Mode, own: u8, node: &OwnedNetNs) -> Result<()> {
             &format!("route add 10.244.{peer}.0/24 via 172.30.0.1{peer} dev eth0"),
         );
     }
+
     let vxlan = format!("vxlan id 1 dstport 8472 local 172.30.0.1{own} dev eth0 nolearning");
     ip(
         node,
@@ -227,9 +245,11 @@ fn by_hand(mode: Mode, own: u8, node: &OwnedNetNs) -> Result<()> {
     )?;
     ip(node, &format!("address add 10.244.{own}.0/32 dev vx"))?;
     ip(node, "link set vx up")?;
+
     let fdb = format!("fdb append 02:00:00:00:00:0{peer} dev vx dst 172.30.0.1{peer}");
-    let made = node.run(|| std::process::Command::new("bridge").args(fdb.split(' ')).status())??;
-    ensure!(made.success(), "bridge {fdb}");
+    let status = node.run(|| std::process::Command::new("bridge").args(fdb.split(' ')).status())??;
+    ensure!(status.success(), "bridge {fdb}");
+
     ip(
         node,
         &format!("neigh add 10.244.{peer}.0 lladdr 02:00:00:00:00:0{peer} dev vx"),

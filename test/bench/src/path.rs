@@ -21,15 +21,15 @@ use crate::synthetic::{self, Lists};
 
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 80);
 /// Not one of the addresses behind the ClusterIP: conntrack must not confuse connections of the two paths.
-pub(crate) const STRAIGHT: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 2);
-const BEHIND: [Ipv4Addr; 3] = [
+pub(crate) const DIRECT: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 2);
+const ENDPOINT_IPS: [Ipv4Addr; 3] = [
     Ipv4Addr::new(10, 244, 1, 3),
     Ipv4Addr::new(10, 244, 1, 4),
     Ipv4Addr::new(10, 244, 1, 5),
 ];
 /// Echoes each byte.
 const ECHO: u16 = 80;
-/// Reads everything, and answers end-of-file with one byte.
+/// Reads everything, and acknowledges end-of-file with one byte.
 const SINK: u16 = 81;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,7 +45,7 @@ pub(crate) struct Path {
 #[derive(Default)]
 pub(crate) struct Rates {
     pub(crate) vip: Vec<f64>,
-    pub(crate) straight: Vec<f64>,
+    pub(crate) direct: Vec<f64>,
 }
 
 impl Rates {
@@ -55,7 +55,7 @@ impl Rates {
     }
 
     fn ratios(&self) -> Vec<f64> {
-        ratios(&self.vip, &self.straight)
+        ratios(&self.vip, &self.direct)
     }
 }
 
@@ -63,17 +63,20 @@ impl Rates {
 pub(crate) fn measure(rounds: usize, connections: u32, seconds: f64, services: u32) -> Result<()> {
     let few = Path::new(0, synthetic::nftables)?;
     let many = Path::new(services, synthetic::nftables)?;
-    let (mut of_few, mut of_many, mut streams) = (Rates::default(), Rates::default(), Rates::default());
+    let mut few_rates = Rates::default();
+    let mut many_rates = Rates::default();
+    let mut streams = Rates::default();
     for _ in 0..rounds {
-        few.connect_both(&mut of_few, connections)?;
-        many.connect_both(&mut of_many, connections)?;
+        few.connect_both(&mut few_rates, connections)?;
+        many.connect_both(&mut many_rates, connections)?;
         many.stream_both(&mut streams, seconds)?;
     }
-    for (rates, loaded) in [(&of_few, 1), (&of_many, services + 1)] {
+
+    for (rates, loaded) in [(&few_rates, 1), (&many_rates, services + 1)] {
         row(
             &format!("connections per second, {loaded} services loaded: through the ClusterIP, straight"),
             &Spread::new(&rates.vip, 0).to_string(),
-            &Spread::new(&rates.straight, 0).to_string(),
+            &Spread::new(&rates.direct, 0).to_string(),
             &format!("{}; bar 0.9", Spread::new(&rates.ratios(), 2)),
         );
     }
@@ -82,9 +85,9 @@ pub(crate) fn measure(rounds: usize, connections: u32, seconds: f64, services: u
             "connections per second through the ClusterIP: {} services loaded, 1",
             services + 1
         ),
-        &Spread::new(&of_many.vip, 0).to_string(),
-        &Spread::new(&of_few.vip, 0).to_string(),
-        &Spread::new(&ratios(&of_many.vip, &of_few.vip), 2).to_string(),
+        &Spread::new(&many_rates.vip, 0).to_string(),
+        &Spread::new(&few_rates.vip, 0).to_string(),
+        &Spread::new(&ratios(&many_rates.vip, &few_rates.vip), 2).to_string(),
     );
     row(
         &format!(
@@ -92,7 +95,7 @@ pub(crate) fn measure(rounds: usize, connections: u32, seconds: f64, services: u
             services + 1
         ),
         &gigabits(&streams.vip).to_string(),
-        &gigabits(&streams.straight).to_string(),
+        &gigabits(&streams.direct).to_string(),
         &format!("{}; bar 0.9", Spread::new(&streams.ratios(), 2)),
     );
     Ok(())
@@ -106,28 +109,31 @@ fn gigabits(rates: &[f64]) -> Spread<'_> {
 impl Path {
     /// With one Service for the pod and `others` more. `open` creates the proxy in the node's namespace.
     pub(crate) fn new(others: u32, open: impl FnOnce() -> Result<Engine> + Send) -> Result<Self> {
-        let ns = || OwnedNetNs::unique("bench");
-        let (client, node, pod) = (ns()?, ns()?, ns()?);
+        let client = OwnedNetNs::unique("bench")?;
+        let node = OwnedNetNs::unique("bench")?;
+        let pod = OwnedNetNs::unique("bench")?;
+
         node.run(|| sysctl::set("net/ipv4/ip_forward", "1"))??;
-        plug(
+        attach_host(
             &node,
             &client,
             "c",
             Ipv4Addr::new(10, 244, 2, 1),
             &[Ipv4Addr::new(10, 244, 2, 2)],
         )?;
-        plug(
+        attach_host(
             &node,
             &pod,
             "p",
             Ipv4Addr::new(10, 244, 1, 1),
-            &[&[STRAIGHT], &BEHIND[..]].concat(),
+            &[&[DIRECT], &ENDPOINT_IPS[..]].concat(),
         )?;
         pod.run(serve)??;
+
         let engine = node.run(|| -> Result<_> {
             let mut engine = open()?;
             let mut lists = Lists::new(others)?;
-            lists.add("target", VIP, &[ECHO, SINK], &BEHIND)?;
+            lists.add("target", VIP, &[ECHO, SINK], &ENDPOINT_IPS)?;
             lists.load(&mut engine)?;
             Ok(engine)
         })??;
@@ -145,25 +151,25 @@ impl Path {
 
     /// Connections per second, directly to the pod.
     pub(crate) fn connect(&self, connections: u32) -> Result<f64> {
-        self.client.run(|| connect_often(STRAIGHT, connections))?
+        self.client.run(|| connection_rate(DIRECT, connections))?
     }
 
     /// Bits per second, directly to the pod.
     pub(crate) fn stream(&self, seconds: f64) -> Result<f64> {
         self.client
-            .run(|| stream_to(STRAIGHT, Duration::from_secs_f64(seconds)))?
+            .run(|| stream_to(DIRECT, Duration::from_secs_f64(seconds)))?
     }
 
     /// One round of connections on each path.
     pub(crate) fn connect_both(&self, rates: &mut Rates, connections: u32) -> Result<()> {
-        for (rate, address) in [(&mut rates.vip, VIP), (&mut rates.straight, STRAIGHT)] {
-            rate.push(self.client.run(|| connect_often(address, connections))??);
+        for (rate, address) in [(&mut rates.vip, VIP), (&mut rates.direct, DIRECT)] {
+            rate.push(self.client.run(|| connection_rate(address, connections))??);
         }
         Ok(())
     }
 
     pub(crate) fn stream_both(&self, rates: &mut Rates, seconds: f64) -> Result<()> {
-        for (rate, address) in [(&mut rates.vip, VIP), (&mut rates.straight, STRAIGHT)] {
+        for (rate, address) in [(&mut rates.vip, VIP), (&mut rates.direct, DIRECT)] {
             rate.push(
                 self.client
                     .run(|| stream_to(address, Duration::from_secs_f64(seconds)))??,
@@ -174,7 +180,7 @@ impl Path {
 }
 
 /// Connects a host with these addresses to the node by a veth, with the node as default gateway.
-fn plug(
+fn attach_host(
     node: &OwnedNetNs,
     host: &OwnedNetNs,
     link: &str,
@@ -205,14 +211,14 @@ pub(crate) fn ip(netns: &OwnedNetNs, arguments: &str) -> Result<()> {
     Ok(())
 }
 
-/// Both of the pod's services, on threads that end with the process.
+/// Starts the pod's echo and sink servers, on threads that run until the process exits.
 pub(crate) fn serve() -> Result<()> {
-    for (port, answer) in [(ECHO, echo as fn(TcpStream) -> _), (SINK, sink)] {
+    for (port, handler) in [(ECHO, echo as fn(TcpStream) -> _), (SINK, sink)] {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // A client that disconnects is not an error here.
-                let _: std::io::Result<()> = answer(stream);
+                let _: std::io::Result<()> = handler(stream);
             }
         });
     }
@@ -235,18 +241,18 @@ fn sink(mut stream: TcpStream) -> std::io::Result<()> {
 }
 
 /// Sequential connections per second, each with one request and reply.
-fn connect_often(address: Ipv4Addr, connections: u32) -> Result<f64> {
+fn connection_rate(address: Ipv4Addr, connections: u32) -> Result<f64> {
     let target = SocketAddr::new(address.into(), ECHO);
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for _ in 0..connections {
         let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&[7])?;
-        let mut answer = [0];
-        stream.read_exact(&mut answer)?;
-        ensure!(answer == [7], "not answered by the pod");
+        let mut reply = [0];
+        stream.read_exact(&mut reply)?;
+        ensure!(reply == [7], "not answered by the pod");
     }
-    Ok(f64::from(connections) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(connections) / start_time.elapsed().as_secs_f64())
 }
 
 /// One-byte round trips per second on a single connection.
@@ -255,12 +261,12 @@ pub(crate) fn round_trips(address: Ipv4Addr, count: u32) -> Result<f64> {
     let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for _ in 0..count {
         stream.write_all(&[7])?;
         stream.read_exact(&mut [0])?;
     }
-    Ok(f64::from(count) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(count) / start_time.elapsed().as_secs_f64())
 }
 
 /// Bits per second of one stream, counted when fully received.
@@ -268,14 +274,16 @@ pub(crate) fn stream_to(address: Ipv4Addr, time: Duration) -> Result<f64> {
     let target = SocketAddr::new(address.into(), SINK);
     let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    let piece = vec![0; 1 << 18];
-    let begun = Instant::now();
-    let mut pieces = 0u32;
-    while begun.elapsed() < time {
-        stream.write_all(&piece)?;
-        pieces += 1;
+
+    let block = vec![0; 1 << 18];
+    let start_time = Instant::now();
+    let mut blocks = 0u32;
+    while start_time.elapsed() < time {
+        stream.write_all(&block)?;
+        blocks += 1;
     }
+
     stream.shutdown(std::net::Shutdown::Write)?;
     stream.read_exact(&mut [0])?;
-    Ok(f64::from(pieces) * f64::from(1 << 21) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(blocks) * f64::from(1 << 21) / start_time.elapsed().as_secs_f64())
 }

@@ -23,12 +23,12 @@ pub(crate) struct Measurement {
     /// The median change of each run.
     pub(crate) changes: Vec<f64>,
     /// How long the first load ran before it was aborted.
-    given_up_after: Option<Duration>,
+    aborted_after: Option<Duration>,
 }
 
 impl Measurement {
     pub(crate) fn load_text(&self) -> String {
-        match self.given_up_after {
+        match self.aborted_after {
             Some(after) => format!("given up: not loaded after {} s", after.as_secs()),
             None if self.loads.is_empty() => "not tried".into(),
             None => Spread::s(&self.loads).to_string(),
@@ -36,7 +36,7 @@ impl Measurement {
     }
 
     pub(crate) fn change_text(&self) -> String {
-        match self.given_up_after {
+        match self.aborted_after {
             Some(_) => "given up while loading".into(),
             None if self.changes.is_empty() => "not tried".into(),
             None => Spread::ms(&self.changes).to_string(),
@@ -48,31 +48,39 @@ impl Measurement {
 /// one. A first load that takes longer than `timeout` is aborted.
 pub(crate) fn measure(services: u32, runs: usize, timeout: Duration) -> Result<Measurement> {
     let mut measurement = Measurement::default();
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for run in 0..runs {
-        if run > 0 && begun.elapsed() >= timeout {
+        if run > 0 && start_time.elapsed() >= timeout {
             break;
         }
-        let Some((load, change)) = run_once(services, timeout)? else {
+        let Some(run_times) = run_once(services, timeout)? else {
             if run == 0 {
-                measurement.given_up_after = Some(timeout);
+                measurement.aborted_after = Some(timeout);
             }
             break;
         };
-        measurement.loads.push(load);
-        measurement.changes.push(change);
+        measurement.loads.push(run_times.load);
+        measurement.changes.push(run_times.change);
     }
     Ok(measurement)
 }
 
-/// Seconds to load the chains, and the median for changing one service; `None` on timeout.
-fn run_once(services: u32, timeout: Duration) -> Result<Option<(f64, f64)>> {
+/// The results of one run, in seconds.
+struct RunTimes {
+    load: f64,
+    /// The median for changing one Service.
+    change: f64,
+}
+
+/// Returns `None` on timeout.
+fn run_once(services: u32, timeout: Duration) -> Result<Option<RunTimes>> {
     let netns = OwnedNetNs::unique("bench")?;
     let scratch = tempfile::tempdir()?;
     let file = scratch.path().join("rules.nft");
     let Some(loaded) = load(&netns, &file, &rules(services)?, timeout)? else {
         return Ok(None);
     };
+
     let mut seconds = Vec::new();
     for change in 0..CHANGES {
         let n = change * 17 % services;
@@ -80,35 +88,39 @@ fn run_once(services: u32, timeout: Duration) -> Result<Option<(f64, f64)>> {
             "add chain ip peer e{n}x3\nadd rule ip peer e{n}x3 meta l4proto tcp dnat to {}:80\nflush chain ip peer s{n}\n\
              add rule ip peer s{n} {}\n",
             endpoint_ip(n, 3),
-            spread(n, 4)
+            load_balancing_rule(n, 4)
         );
         let Some(changed) = load(&netns, &file, &text, timeout)? else {
             return Ok(None);
         };
         seconds.push(changed);
     }
-    Ok(Some((loaded, median(&seconds))))
+    Ok(Some(RunTimes {
+        load: loaded,
+        change: median(&seconds),
+    }))
 }
 
 /// Seconds that `nft -f` takes for a file; `None` if it timed out and was killed.
 fn load(netns: &OwnedNetNs, file: &Path, text: &str, timeout: Duration) -> Result<Option<f64>> {
     std::fs::write(file, text)?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     // A child process inherits the network namespace of the thread that spawns it.
     let child = netns.run(|| Command::new("nft").arg("-f").arg(file).spawn())?;
     let mut child = child.context("the peer is the program nft: install nftables")?;
+
     loop {
         if let Some(status) = child.try_wait()? {
             ensure!(status.success(), "nft refused its rules");
-            return Ok(Some(begun.elapsed().as_secs_f64()));
+            return Ok(Some(start_time.elapsed().as_secs_f64()));
         }
-        if begun.elapsed() >= timeout {
+        if start_time.elapsed() >= timeout {
             child.kill()?;
             child.wait()?;
             return Ok(None);
         }
         // Short compared with the time measured, yet no load of its own.
-        std::thread::sleep(POLL.min(begun.elapsed() / 50));
+        std::thread::sleep(POLL.min(start_time.elapsed() / 50));
     }
 }
 
@@ -122,8 +134,9 @@ fn rules(services: u32) -> Result<String> {
                 endpoint_ip(n, i)
             )?;
         }
-        writeln!(rules, " chain s{n} {{ {}; }}", spread(n, 3))?;
+        writeln!(rules, " chain s{n} {{ {}; }}", load_balancing_rule(n, 3))?;
     }
+
     rules.push_str(" map services { type ipv4_addr . inet_proto . inet_service : verdict; elements = {\n");
     for n in 0..services {
         writeln!(rules, "  {} . tcp . 80 : goto s{n},", cluster_ip(n))?;
@@ -135,7 +148,7 @@ fn rules(services: u32) -> Result<String> {
     Ok(rules)
 }
 
-fn spread(n: u32, endpoints: u32) -> String {
+fn load_balancing_rule(n: u32, endpoints: u32) -> String {
     let goto: Vec<String> = (0..endpoints).map(|i| format!("{i} : goto e{n}x{i}")).collect();
     format!("numgen random mod {endpoints} vmap {{ {} }}", goto.join(", "))
 }

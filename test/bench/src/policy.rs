@@ -13,14 +13,29 @@ use svcnet_policy::layout;
 use svcnet_policy::model::{ObjectKey, Policy};
 use svcnet_policy::view::PodFacts;
 
-use crate::path::{Path, STRAIGHT};
-use crate::stats::{median, percentile, row};
+use crate::path::{DIRECT, Path};
+use crate::stats::{median, percentile, ratios, row};
 use crate::synthetic;
 
 /// Number of namespaces that policies and pods are spread over.
 const NAMESPACES: u32 = 100;
 const CHANGES: u32 = 200;
 const FAMILIES: [Family; 1] = [Family::Ip];
+
+/// Rates per second, one for each round.
+#[derive(Default)]
+struct Rates {
+    connections: Vec<f64>,
+    bits: Vec<f64>,
+}
+
+fn format_rate(values: &[f64]) -> String {
+    format!("{:.0}", median(values))
+}
+
+fn gigabits(values: &[f64]) -> String {
+    format!("{:.1} Gbit/s", median(values) / 1e9)
+}
 
 /// Prints the rows for this many policies and pods on one node.
 pub(crate) fn measure(policies: u32, pods: u32, rounds: usize, connections: u32) -> Result<()> {
@@ -43,40 +58,50 @@ pub(crate) fn measure(policies: u32, pods: u32, rounds: usize, connections: u32)
         "",
     );
 
-    let (mut judged, mut free) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    let mut isolated = Rates::default();
+    let mut baseline = Rates::default();
     for _ in 0..rounds {
-        judged[0].push(path.connect(connections)?);
-        judged[1].push(path.stream(1.0)?);
-        path.node().run(remove)??;
-        free[0].push(path.connect(connections)?);
-        free[1].push(path.stream(1.0)?);
+        isolated.connections.push(path.connect(connections)?);
+        isolated.bits.push(path.stream(1.0)?);
+
+        path.node().run(remove_table)??;
+        baseline.connections.push(path.connect(connections)?);
+        baseline.bits.push(path.stream(1.0)?);
+
         let plan = engine.take_all();
         path.node()
             .run(|| apply::rebuild(&mut Socket::open()?, &FAMILIES, &plan))??;
     }
-    let ratio = |of: usize| {
-        let ratios: Vec<f64> = judged[of]
-            .iter()
-            .zip(&free[of])
-            .map(|(judged, free)| judged / free)
-            .collect();
-        format!("{:.2}", median(&ratios))
-    };
-    let rate = |values: &[f64]| format!("{:.0}", median(values));
     let what =
         format!("connections per second to a pod that two of {policies} policies isolate, against no policy");
-    row(&what, &rate(&judged[0]), &rate(&free[0]), &ratio(0));
-    let gigabits = |values: &[f64]| format!("{:.1} Gbit/s", median(values) / 1e9);
+    row(
+        &what,
+        &format_rate(&isolated.connections),
+        &format_rate(&baseline.connections),
+        &format_ratio(&isolated.connections, &baseline.connections),
+    );
     row(
         "throughput to the same",
-        &gigabits(&judged[1]),
-        &gigabits(&free[1]),
-        &ratio(1),
+        &gigabits(&isolated.bits),
+        &gigabits(&baseline.bits),
+        &format_ratio(&isolated.bits, &baseline.bits),
     );
     Ok(())
 }
 
-fn remove() -> Result<()> {
+fn format_ratio(ours: &[f64], theirs: &[f64]) -> String {
+    format!("{:.2}", median(&ratios(ours, theirs)))
+}
+
+/// Seconds to make a change and to commit it.
+fn time_change(engine: &mut Engine, socket: &mut Socket, change: impl FnOnce(&mut Engine)) -> Result<f64> {
+    let start_time = Instant::now();
+    change(engine);
+    apply::change(socket, &engine.take_plan())?;
+    Ok(start_time.elapsed().as_secs_f64())
+}
+
+fn remove_table() -> Result<()> {
     Socket::open()?.remove(&layout::table(Family::Ip))?;
     Ok(())
 }
@@ -132,7 +157,7 @@ impl Cluster {
     }
 
     fn load(&self) -> Result<(Engine, f64)> {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let mut engine = Engine::new(&FAMILIES);
         for number in 0..NAMESPACES {
             engine.set_namespace(&Self::namespace(number), Some(Default::default()));
@@ -140,72 +165,72 @@ impl Cluster {
         for number in 0..self.pods {
             // The first pod is the one that clients connect to.
             let address = if number == 0 {
-                STRAIGHT
+                DIRECT
             } else {
                 Self::address(number)
             };
             let (key, pod) = Self::pod(number, number / NAMESPACES, address, true);
             engine.set_pod(&key, Some(pod));
         }
-        let client = Self::pod(
+
+        let (key, client) = Self::pod(
             self.pods + NAMESPACES - self.pods % NAMESPACES,
             1,
             Ipv4Addr::new(10, 244, 2, 2),
             false,
         );
-        engine.set_pod(&client.0, Some(client.1));
+        engine.set_pod(&key, Some(client));
+
         for number in 0..self.policies {
             let (key, policy) = self.policy(number, 80)?;
             engine.set_policy(&key, Some(policy));
         }
+
         // The full cost, starting with an empty kernel.
         let plan = engine.take_all();
         apply::rebuild(&mut Socket::open()?, &FAMILIES, &plan)?;
-        Ok((engine, begun.elapsed().as_secs_f64()))
+        Ok((engine, start_time.elapsed().as_secs_f64()))
     }
 
     /// Changes of each kind, one by one.
     fn change(&self, engine: &mut Engine) -> Result<Vec<(&'static str, Vec<f64>)>> {
         let mut socket = Socket::open()?;
-        let mut timed =
-            |engine: &mut Engine, change: &mut dyn FnMut(&mut Engine) -> Result<()>| -> Result<f64> {
-                let begun = Instant::now();
-                change(engine)?;
-                apply::change(&mut socket, &engine.take_plan())?;
-                Ok(begun.elapsed().as_secs_f64())
-            };
-        let mut all = vec![
-            ("a pod elsewhere comes", Vec::new()),
-            ("a pod of this node comes", Vec::new()),
-            ("a policy changes", Vec::new()),
-            ("a policy comes", Vec::new()),
-            ("a policy goes", Vec::new()),
-        ];
+        let mut remote_pod_added = Vec::new();
+        let mut local_pod_added = Vec::new();
+        let mut policy_changed = Vec::new();
+        let mut policy_added = Vec::new();
+        let mut policy_deleted = Vec::new();
+
         for number in 0..CHANGES {
             let other = self.pods * 2 + number;
             let label = number % 50;
-            for (at, local) in [(0, false), (1, true)] {
+            for (samples, local) in [(&mut remote_pod_added, false), (&mut local_pod_added, true)] {
                 let number = other + CHANGES * u32::from(local);
                 let (key, pod) = Self::pod(number, label, Self::address(number), local);
-                all[at].1.push(timed(engine, &mut |engine| {
+                samples.push(time_change(engine, &mut socket, |engine| {
                     engine.set_pod(&key, Some(pod.clone()));
-                    Ok(())
                 })?);
             }
+
             let (key, policy) = self.policy(number * 7 % self.policies.max(1), 443)?;
-            let mut set = |engine: &mut Engine| {
+            policy_changed.push(time_change(engine, &mut socket, |engine| {
                 engine.set_policy(&key, Some(policy.clone()));
-                Ok(())
-            };
-            all[2].1.push(timed(engine, &mut set)?);
+            })?);
+
             let (key, policy) = self.policy(self.policies + number, 81)?;
-            for (at, policy) in [(3, Some(policy)), (4, None)] {
-                all[at].1.push(timed(engine, &mut |engine| {
+            for (samples, policy) in [(&mut policy_added, Some(policy)), (&mut policy_deleted, None)] {
+                samples.push(time_change(engine, &mut socket, |engine| {
                     engine.set_policy(&key, policy.clone());
-                    Ok(())
                 })?);
             }
         }
-        Ok(all)
+
+        Ok(vec![
+            ("a pod elsewhere comes", remote_pod_added),
+            ("a pod of this node comes", local_pod_added),
+            ("a policy changes", policy_changed),
+            ("a policy comes", policy_added),
+            ("a policy goes", policy_deleted),
+        ])
     }
 }

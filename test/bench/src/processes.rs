@@ -17,6 +17,7 @@ use kube::api::{ListParams, PostParams};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::OwnedNetNs;
 
+use crate::lab::wait_until;
 use crate::memory::{SETTLE, peak_mb, resident_mb};
 use crate::stats::{Spread, row};
 use crate::synthetic;
@@ -27,7 +28,7 @@ const WRITERS: usize = 32;
 const PROXY_METRICS: u16 = 10_249;
 const API_PORT: u16 = 6443;
 /// Time limit for the controllers to write the IPAddresses of all Services.
-const MIRRORED_MAX: Duration = Duration::from_secs(600);
+const IP_ADDRESS_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 struct Memory {
@@ -48,13 +49,16 @@ impl Drop for Process {
     }
 }
 
+fn megabytes(values: &[f64]) -> String {
+    Spread::new(values, 1).unit(" MB").to_string()
+}
+
 /// Prints rows for `services` Services with an EndpointSlice of three endpoints each.
 pub(crate) fn measure(services: u32, runs: usize) -> Result<()> {
     let mut memory = Memory::default();
     for _ in 0..runs {
         memory.run(services)?;
     }
-    let mb = |values| Spread::new(values, 1).unit(" MB").to_string();
     for (what, loaded, idle, bar) in [
         (
             "`svcnet server --disable-agent`",
@@ -66,14 +70,14 @@ pub(crate) fn measure(services: u32, runs: usize) -> Result<()> {
     ] {
         row(
             &format!("resident memory of {what} with {services} services x 3 and their slices; without any"),
-            &mb(loaded),
-            &mb(idle),
+            &megabytes(loaded),
+            &megabytes(idle),
             bar,
         );
     }
     row(
         &format!("the most that `svcnet proxy` held while {services} services x 3 came in"),
-        &mb(&memory.proxy_peak),
+        &megabytes(&memory.proxy_peak),
         "",
         "",
     );
@@ -86,6 +90,7 @@ impl Memory {
         Rtnl::open_in(&netns)?.set_loopback_up()?;
         let directory = tempfile::tempdir()?;
         let kubeconfig = directory.path().join("kubeconfig.yaml");
+
         let server = start(&netns, directory.path(), "server", |command| {
             command
                 .args([
@@ -100,20 +105,22 @@ impl Memory {
             command.arg(&kubeconfig);
         })?;
         netns.run(|| svcnet_e2e::until("the API answers", || connect(API_PORT).ok()))?;
-        self.server_idle.push(settled(&server)?);
-        let proxy = || {
+        self.server_idle.push(idle_resident_mb(&server)?);
+
+        let start_proxy = || {
             start(&netns, directory.path(), "proxy", |command| {
                 command.arg("proxy").arg("--kubeconfig").arg(&kubeconfig);
             })
         };
-        let idle = proxy()?;
+        let idle = start_proxy()?;
         netns.run(|| wait_for_services(0))?;
-        self.proxy_idle.push(settled(&idle)?);
+        self.proxy_idle.push(idle_resident_mb(&idle)?);
         drop(idle);
-        netns.run(|| fill(&kubeconfig, services))??;
-        let loaded = proxy()?;
+
+        netns.run(|| create_services(&kubeconfig, services))??;
+        let loaded = start_proxy()?;
         netns.run(|| wait_for_services(services))?;
-        self.proxy.push(settled(&loaded)?);
+        self.proxy.push(idle_resident_mb(&loaded)?);
         self.proxy_peak.push(peak_mb(loaded.0.id())?);
         self.server.push(resident_mb(server.0.id())?);
         Ok(())
@@ -128,17 +135,18 @@ fn start(
 ) -> Result<Process> {
     let mut command = svcnet_e2e::command();
     arguments(&mut command);
-    for (flag, place) in [("--data-dir", "data"), ("--run-dir", "run")] {
-        command.arg(flag).arg(directory.join(format!("{name}-{place}")));
+    for (flag, suffix) in [("--data-dir", "data"), ("--run-dir", "run")] {
+        command.arg(flag).arg(directory.join(format!("{name}-{suffix}")));
     }
     command.args(["--node-name", "b1"]);
     command.stdout(Stdio::null()).stderr(Stdio::null());
+
     // A child process inherits the network namespace of the thread that spawns it.
     let child = netns.run(|| command.spawn())?;
     Ok(Process(child.with_context(|| format!("start {command:?}"))?))
 }
 
-fn settled(process: &Process) -> Result<f64> {
+fn idle_resident_mb(process: &Process) -> Result<f64> {
     std::thread::sleep(SETTLE);
     resident_mb(process.0.id())
 }
@@ -149,52 +157,56 @@ fn connect(port: u16) -> std::io::Result<TcpStream> {
 
 /// Waits until the proxy has programmed this many Services.
 fn wait_for_services(services: u32) {
-    let in_force = || -> Option<()> {
-        let mut stream = connect(PROXY_METRICS).ok()?;
-        stream
-            .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-            .ok()?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).ok()?;
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix("svcnet_proxy_services "))?;
-        (line.trim().parse::<f64>().ok()? >= f64::from(services)).then_some(())
-    };
-    svcnet_e2e::until("the proxy has programmed all Services", in_force);
+    wait_until("the proxy has programmed all Services", || {
+        programmed_services().is_some_and(|count| count >= f64::from(services))
+    });
+}
+
+/// Reads the number of Services from the proxy's metrics.
+fn programmed_services() -> Option<f64> {
+    let mut stream = connect(PROXY_METRICS).ok()?;
+    stream
+        .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .ok()?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text).ok()?;
+
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix("svcnet_proxy_services "))?;
+    value.trim().parse().ok()
 }
 
 /// Creates the Services and their slices through the API.
-fn fill(kubeconfig: &Path, services: u32) -> Result<()> {
+fn create_services(kubeconfig: &Path, services: u32) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         let client = svcnet_runtime::connect::client(kubeconfig).await?;
-        let (of_services, of_slices): (Api<Service>, Api<EndpointSlice>) = (
-            Api::namespaced(client.clone(), "default"),
-            Api::namespaced(client.clone(), "default"),
-        );
+        let service_api: Api<Service> = Api::namespaced(client.clone(), "default");
+        let slice_api: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
         let parameters = PostParams::default();
         futures::stream::iter(0..services)
             .map(async |n| -> Result<()> {
-                let (service, slice) = (synthetic::service(n)?, synthetic::slice(n, synthetic::ENDPOINTS)?);
-                of_services.create(&parameters, &service).await?;
-                of_slices.create(&parameters, &slice).await?;
+                let service = synthetic::service(n)?;
+                let slice = synthetic::slice(n, synthetic::ENDPOINTS)?;
+                service_api.create(&parameters, &service).await?;
+                slice_api.create(&parameters, &slice).await?;
                 Ok(())
             })
             .buffer_unordered(WRITERS)
             .try_collect::<Vec<()>>()
             .await?;
-        mirrored(client, services).await
+        wait_for_ip_addresses(client, services).await
     })
 }
 
 /// Waits until the controllers have written an IPAddress for each Service: these objects count towards the
 /// server's memory.
-async fn mirrored(client: kube::Client, services: u32) -> Result<()> {
+async fn wait_for_ip_addresses(client: kube::Client, services: u32) -> Result<()> {
     let addresses: Api<IPAddress> = Api::all(client);
-    let deadline = Instant::now() + MIRRORED_MAX;
+    let deadline = Instant::now() + IP_ADDRESS_TIMEOUT;
     while addresses.list_metadata(&ListParams::default()).await?.items.len() < services as usize {
         ensure!(Instant::now() < deadline, "the addresses are not mirrored");
         tokio::time::sleep(SETTLE).await;

@@ -76,13 +76,13 @@ impl fmt::Display for Spread<'_> {
             digits,
             unit,
         } = *self;
-        let least = percentile(values, 0.0) * factor;
-        let most = percentile(values, 1.0) * factor;
+        let min = percentile(values, 0.0) * factor;
+        let max = percentile(values, 1.0) * factor;
         write!(f, "{:.digits$}{unit}", median(values) * factor)?;
         if values.len() < 2 {
             return f.write_str(" (1 run)");
         }
-        write!(f, " ({least:.digits$}–{most:.digits$})")
+        write!(f, " ({min:.digits$}–{max:.digits$})")
     }
 }
 

@@ -40,9 +40,10 @@ pub(crate) struct Plan {
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
     // Both on the disk of the build directory, since /tmp may be a tmpfs.
-    let place = std::env::current_dir()?.join("target");
-    std::fs::create_dir_all(&place)?;
-    _ = tempfile::env::override_temp_dir(&place);
+    let directory = std::env::current_dir()?.join("target");
+    std::fs::create_dir_all(&directory)?;
+    _ = tempfile::env::override_temp_dir(&directory);
+
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         writes(plan).await?;
@@ -101,6 +102,7 @@ impl Server {
             kubeconfig,
             _directory: directory,
         };
+
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             if let Ok(client) = server.client().await
@@ -141,9 +143,9 @@ impl Writer {
                 let request = http::Request::post("/api/v1/namespaces/default/configmaps")
                     .header("content-type", "application/json")
                     .body(Body::from(map.to_string().into_bytes()))?;
-                let answer = client.send(request).await?;
-                ensure!(answer.status() == 201, "{}", answer.status());
-                answer.into_body().collect().await?;
+                let response = client.send(request).await?;
+                ensure!(response.status() == 201, "{}", response.status());
+                response.into_body().collect().await?;
             }
             Self::Etcd(values, value) => values.set(name, value.clone().into()).await?,
         }
@@ -158,27 +160,30 @@ async fn rate(seconds: u64, writers: Vec<Writer>) -> Result<f64> {
         // Connect before the measurement starts.
         writer.write(&format!("c{index}")).await?;
     }
-    let begun = Instant::now();
-    let until = begun + Duration::from_secs(seconds);
+
+    let start_time = Instant::now();
+    let deadline = start_time + Duration::from_secs(seconds);
     for (index, writer) in writers.into_iter().enumerate() {
         tasks.spawn(async move {
-            let mut done = 0_u32;
-            while Instant::now() < until {
-                writer.write(&format!("c{index}-{done}")).await?;
-                done += 1;
+            let mut count = 0_u32;
+            while Instant::now() < deadline {
+                writer.write(&format!("c{index}-{count}")).await?;
+                count += 1;
             }
-            anyhow::Ok(done)
+            anyhow::Ok(count)
         });
     }
-    let mut all = 0;
-    while let Some(done) = tasks.join_next().await {
-        all += done??;
+
+    let mut total = 0;
+    while let Some(count) = tasks.join_next().await {
+        total += count??;
     }
-    Ok(f64::from(all) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(total) / start_time.elapsed().as_secs_f64())
 }
 
 async fn writes(plan: &Plan) -> Result<()> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     let value = "x".repeat(stored_len()?);
     for _ in 0..plan.runs {
         let server = Server::start().await?;
@@ -188,6 +193,7 @@ async fn writes(plan: &Plan) -> Result<()> {
         }
         ours.push(rate(plan.seconds, writers).await?);
         drop(server);
+
         let etcd = Etcd::start().await;
         let mut writers = Vec::new();
         for _ in 0..CLIENTS {
@@ -198,6 +204,7 @@ async fn writes(plan: &Plan) -> Result<()> {
         }
         theirs.push(rate(plan.seconds, writers).await?);
     }
+
     row(
         &format!(
             "creates per second, durable when answered, {CLIENTS} clients; puts of etcd 3.4 of the same size, same disk"
@@ -224,23 +231,26 @@ fn stored_len() -> Result<usize> {
 async fn large_list(plan: &Plan) -> Result<()> {
     let server = Server::start().await?;
     let client = server.client().await?;
-    fill(&client, plan.services).await?;
+    create_services(&client, plan.services).await?;
     tokio::time::sleep(SETTLE).await;
     let before = server.resident_mb()?;
-    let (mut seconds, mut bytes) = (Vec::new(), 0);
+
+    let mut seconds = Vec::new();
+    let mut bytes = 0;
     for _ in 0..plan.runs {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         bytes = drain(&client, "/api/v1/services").await?;
-        seconds.push(begun.elapsed().as_secs_f64());
+        seconds.push(start_time.elapsed().as_secs_f64());
     }
-    let most = server.peak_mb()?;
+
+    let peak = server.peak_mb()?;
     row(
         &format!(
             "listing {} Services: time; bytes; memory of the server before, and the most it ever was",
             plan.services
         ),
         &format!(
-            "{}; {} MB; {before:.0} MB, {most:.0} MB",
+            "{}; {} MB; {before:.0} MB, {peak:.0} MB",
             Spread::s(&seconds),
             bytes / 1_000_000
         ),
@@ -250,11 +260,11 @@ async fn large_list(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-async fn fill(client: &kube::Client, services: u32) -> Result<()> {
-    let of_services: Api<Service> = Api::namespaced(client.clone(), "default");
+async fn create_services(client: &kube::Client, services: u32) -> Result<()> {
+    let service_api: Api<Service> = Api::namespaced(client.clone(), "default");
     futures::stream::iter(0..services)
         .map(async |n| -> Result<()> {
-            of_services
+            service_api
                 .create(&PostParams::default(), &synthetic::service(n)?)
                 .await?;
             Ok(())
@@ -266,9 +276,9 @@ async fn fill(client: &kube::Client, services: u32) -> Result<()> {
 }
 
 pub(crate) async fn drain(client: &kube::Client, path: &str) -> Result<usize> {
-    let answer = client.send(http::Request::get(path).body(Body::empty())?).await?;
-    ensure!(answer.status().is_success(), "{}", answer.status());
-    let mut body = answer.into_body();
+    let response = client.send(http::Request::get(path).body(Body::empty())?).await?;
+    ensure!(response.status().is_success(), "{}", response.status());
+    let mut body = response.into_body();
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         bytes += frame?.data_ref().map_or(0, bytes::Bytes::len);
@@ -279,56 +289,64 @@ pub(crate) async fn drain(client: &kube::Client, path: &str) -> Result<usize> {
 async fn fan_out(plan: &Plan) -> Result<()> {
     let server = Server::start().await?;
     let client = server.client().await?;
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
+    let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     tokio::time::sleep(SETTLE).await;
     let before = server.resident_mb()?;
-    let listed = maps.list(&ListParams::default()).await?;
+
+    let listed = config_maps.list(&ListParams::default()).await?;
     let revision = listed
         .metadata
         .resource_version
         .context("a list has a revision")?;
-    let (seen, mut all) = tokio::sync::mpsc::channel(plan.watchers);
+
+    let (sender, mut events) = tokio::sync::mpsc::channel(plan.watchers);
     for _ in 0..plan.watchers {
         let path = format!("/api/v1/namespaces/default/configmaps?watch=1&resourceVersion={revision}");
-        let answer = client.send(http::Request::get(path).body(Body::empty())?).await?;
-        ensure!(answer.status().is_success(), "a watch: {}", answer.status());
-        let (mut body, seen) = (answer.into_body(), seen.clone());
+        let response = client.send(http::Request::get(path).body(Body::empty())?).await?;
+        ensure!(response.status().is_success(), "a watch: {}", response.status());
+        let mut body = response.into_body();
+        let sender = sender.clone();
         tokio::spawn(async move {
             while let Some(Ok(frame)) = body.frame().await {
                 let len = frame.data_ref().map_or(0, bytes::Bytes::len);
-                if seen.send((Instant::now(), len)).await.is_err() {
+                if sender.send((Instant::now(), len)).await.is_err() {
                     return;
                 }
             }
         });
     }
+
     tokio::time::sleep(SETTLE).await;
-    let with = server.resident_mb()?;
-    let (mut seconds, mut sent) = (Vec::new(), 0);
+    let with_watchers = server.resident_mb()?;
+
+    let mut seconds = Vec::new();
+    let mut sent = 0;
     for run in 0..plan.runs {
         let map = json!({"metadata": {"name": format!("m{run}")}, "data": {"x": "x".repeat(PAYLOAD)}});
-        let begun = Instant::now();
-        maps.create(&PostParams::default(), &serde_json::from_value(map)?)
+        let start_time = Instant::now();
+        config_maps
+            .create(&PostParams::default(), &serde_json::from_value(map)?)
             .await?;
-        let mut last = begun;
+        let mut last = start_time;
         sent = 0;
         for _ in 0..plan.watchers {
-            let (at, bytes) = all.recv().await.context("a watch has ended")?;
+            let (at, bytes) = events.recv().await.context("a watch has ended")?;
             last = last.max(at);
             sent += bytes;
         }
-        seconds.push((last - begun).as_secs_f64());
+        seconds.push((last - start_time).as_secs_f64());
     }
+
     let after = server.resident_mb()?;
     #[expect(clippy::cast_precision_loss, reason = "thousands")]
-    let each = (with - before) * 1024.0 / plan.watchers as f64;
+    let per_watcher_kb = (with_watchers - before) * 1024.0 / plan.watchers as f64;
     row(
         &format!(
             "one create to all of {} watchers, from asking for it; bytes; memory for a watcher, with its TLS connection",
             plan.watchers
         ),
         &format!(
-            "{}; {} kB; {each:.0} kB ({before:.0} MB without, {with:.0} MB with, {after:.0} MB afterwards)",
+            "{}; {} kB; {per_watcher_kb:.0} kB ({before:.0} MB without, {with_watchers:.0} MB with, {after:.0} MB afterwards)",
             Spread::ms(&seconds),
             sent / 1000
         ),

@@ -19,17 +19,22 @@ pub(crate) fn measure(rounds: usize, connections: u32) -> Result<()> {
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
          spec: {selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
-    let (vip, pod) = (lab.cluster_ip("nginx"), lab.pod_ip("web1"));
+
+    let vip = lab.cluster_ip("nginx");
+    let pod = lab.pod_ip("web1");
     lab.reaches("visitor", &format!("http://{vip}/"), &["web1"]);
+
     let visitor = NetNs::open(&lab.namespace("visitor"))?;
-    let address = |ip: &str| -> Result<SocketAddr> { Ok(SocketAddr::new(ip.parse()?, 80)) };
-    let (vip, pod) = (address(&vip)?, address(&pod)?);
+    let vip = SocketAddr::new(vip.parse()?, 80);
+    let pod = SocketAddr::new(pod.parse()?, 80);
+
     let mut rates = [Vec::new(), Vec::new()];
     for _ in 0..rounds {
         for (rate, target) in rates.iter_mut().zip([vip, pod]) {
-            rate.push(visitor.run(|| connect_often(target, connections))??);
+            rate.push(visitor.run(|| connection_rate(target, connections))??);
         }
     }
+
     row(
         "connections per second, pod to pod elsewhere: through the ClusterIP, straight",
         &Spread::new(&rates[0], 0).to_string(),
@@ -40,14 +45,14 @@ pub(crate) fn measure(rounds: usize, connections: u32) -> Result<()> {
 }
 
 /// Sequential connections per second, each with one request and reply.
-fn connect_often(target: SocketAddr, connections: u32) -> Result<f64> {
-    let begun = Instant::now();
-    let mut answer = [0; 64];
+fn connection_rate(target: SocketAddr, connections: u32) -> Result<f64> {
+    let start_time = Instant::now();
+    let mut reply = [0; 64];
     for _ in 0..connections {
         let mut stream = TcpStream::connect_timeout(&target, Duration::from_secs(5)).context("connecting")?;
         stream.write_all(b"hostname\n")?;
-        let length = stream.read(&mut answer)?;
-        anyhow::ensure!(answer[..length].starts_with(b"web1"), "not answered by the pod");
+        let length = stream.read(&mut reply)?;
+        anyhow::ensure!(reply[..length].starts_with(b"web1"), "not answered by the pod");
     }
-    Ok(f64::from(connections) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(connections) / start_time.elapsed().as_secs_f64())
 }

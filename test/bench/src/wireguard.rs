@@ -25,12 +25,27 @@ struct Side {
     trips: Vec<f64>,
 }
 
+/// The rates per second of one turn.
+struct Turn {
+    bits: f64,
+    trips: f64,
+}
+
+fn format_ratio(ours: &[f64], theirs: &[f64]) -> String {
+    format!("{}; bar 0.95", Spread::new(&ratios(ours, theirs), 2))
+}
+
+fn megabits(bits: &[f64]) -> String {
+    Spread::scaled(bits, 1e-6, 0).unit(" Mbit/s").to_string()
+}
+
 pub(crate) fn measure(rounds: usize, seconds: f64, trips: u32) -> Result<()> {
     let mut sides = [Side::new("wireguard")?, Side::new("direct")?];
-    let peer = sides[1].connect_by_hand()?;
+    let peer = sides[1].connect_manually()?;
     for side in &sides {
         until("the pods reach each other", || side.turn(0.2, trips / 10).ok());
     }
+
     for _ in 0..rounds {
         // Short alternating turns: other load on the machine then affects both sides alike.
         let mut turns = [Vec::new(), Vec::new()];
@@ -40,25 +55,25 @@ pub(crate) fn measure(rounds: usize, seconds: f64, trips: u32) -> Result<()> {
             }
         }
         for (side, turns) in sides.iter_mut().zip(turns) {
-            let (bits, trips): (Vec<f64>, Vec<f64>) = turns.into_iter().unzip();
+            let bits: Vec<f64> = turns.iter().map(|turn| turn.bits).collect();
+            let trips: Vec<f64> = turns.iter().map(|turn| turn.trips).collect();
             side.bits.push(median(&bits));
             side.trips.push(median(&trips));
         }
     }
+
     let [ours, theirs] = &sides;
-    let ratio = |ours: &[f64], theirs: &[f64]| format!("{}; bar 0.95", Spread::new(&ratios(ours, theirs), 2));
-    let megabits = |bits| Spread::scaled(bits, 1e-6, 0).unit(" Mbit/s").to_string();
     row(
         &format!("throughput, pod to pod over WireGuard; over {peer}"),
         &megabits(&ours.bits),
         &megabits(&theirs.bits),
-        &ratio(&ours.bits, &theirs.bits),
+        &format_ratio(&ours.bits, &theirs.bits),
     );
     row(
         &format!("round trips per second, pod to pod over WireGuard; over {peer}"),
         &Spread::new(&ours.trips, 0).to_string(),
         &Spread::new(&theirs.trips, 0).to_string(),
-        &ratio(&ours.trips, &theirs.trips),
+        &format_ratio(&ours.trips, &theirs.trips),
     );
     Ok(())
 }
@@ -86,35 +101,37 @@ impl Side {
         })
     }
 
-    /// Returns what the devices are.
-    fn connect_by_hand(&self) -> Result<&'static str> {
+    /// Returns a description of the devices.
+    fn connect_manually(&self) -> Result<&'static str> {
         let shell = |node: &str, script: &str| {
-            let ran = self.lab.exec(node, &["sh", "-ec", script]);
-            ensure!(ran.ok, "{script}: {}", ran.err);
-            Ok(ran.out.trim().to_string())
+            let output = self.lab.exec(node, &["sh", "-ec", script]);
+            ensure!(output.ok, "{script}: {}", output.err);
+            Ok(output.out.trim().to_string())
         };
+
         let secrets = [shell("n1", "wg genkey")?, shell("n2", "wg genkey")?];
         let mut is_in_kernel = true;
         for (own, other) in [(1, 2), (2, 1)] {
             // wireguard-go keeps its control sockets in one directory of the host.
-            let (node, link) = (format!("n{own}"), format!("hand{own}x{}", std::process::id()));
+            let node = format!("n{own}");
+            let link = format!("hand{own}x{}", std::process::id());
             is_in_kernel = shell(&node, &format!("ip link add {link} type wireguard")).is_ok();
             if !is_in_kernel {
                 shell(&node, &format!("wireguard-go {link} >/dev/null 2>&1"))?;
             }
-            let (secret, others, pod) = (
-                &secrets[own - 1],
-                &secrets[other - 1],
-                self.lab.pod_ip(&format!("p{other}")),
-            );
+
+            let secret = &secrets[own - 1];
+            let peer_secret = &secrets[other - 1];
+            let pod = self.lab.pod_ip(&format!("p{other}"));
             let script = format!(
-                "echo {secret} | wg set {link} listen-port 51820 private-key /proc/self/fd/0 peer $(echo {others} | wg pubkey) \
+                "echo {secret} | wg set {link} listen-port 51820 private-key /proc/self/fd/0 peer $(echo {peer_secret} | wg pubkey) \
                    endpoint 172.30.0.1{other}:51820 allowed-ips {pod}
                 ip link set {link} mtu 1420 up
                 ip route add {pod} dev {link}"
             );
             shell(&node, &script)?;
         }
+
         Ok(if is_in_kernel {
             "the kernel's, set up by hand"
         } else {
@@ -122,10 +139,14 @@ impl Side {
         })
     }
 
-    /// Bits and round trips per second.
-    fn turn(&self, seconds: f64, trips: u32) -> Result<(f64, f64)> {
-        let (to, time) = (self.server, Duration::from_secs_f64(seconds));
-        self.client
-            .run(|| Ok((stream_to(to, time)?, round_trips(to, trips)?)))?
+    fn turn(&self, seconds: f64, trips: u32) -> Result<Turn> {
+        let to = self.server;
+        let time = Duration::from_secs_f64(seconds);
+        self.client.run(|| {
+            Ok(Turn {
+                bits: stream_to(to, time)?,
+                trips: round_trips(to, trips)?,
+            })
+        })?
     }
 }

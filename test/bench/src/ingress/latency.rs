@@ -13,13 +13,13 @@ use super::{HAPROXY, NGINX, SVCNET};
 use crate::stats::{Spread, percentile, ratios, row};
 
 const CONNECTIONS: usize = 16;
-const RESPONSE_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: bench.test\r\n\r\n";
 
 struct Connection {
     stream: TcpStream,
     received: Vec<u8>,
-    /// When the open request was due.
+    /// When the pending request was due.
     due: Option<Instant>,
 }
 
@@ -30,6 +30,7 @@ pub(super) fn compare(rounds: usize, seconds: u32, rate: f64) -> Result<()> {
             times.push(percentile(&measure(port, rate, seconds)?, 0.99));
         }
     }
+
     let [svcnet, nginx, haproxy] = &times;
     for (name, theirs) in [("nginx", nginx), ("haproxy", haproxy)] {
         row(
@@ -48,8 +49,10 @@ fn measure(port: u16, rate: f64, seconds: u32) -> Result<Vec<f64>> {
         .map(|_| Connection::open(port))
         .collect::<Result<Vec<_>>>()?;
     let interval = Duration::from_secs_f64(1.0 / rate);
-    let (mut times, mut due) = (Vec::new(), Instant::now());
+    let mut times = Vec::new();
+    let mut due = Instant::now();
     let end = due + Duration::from_secs(seconds.into());
+
     while Instant::now() < end {
         for connection in &mut connections {
             if let Some(since) = connection.due {
@@ -68,18 +71,17 @@ fn measure(port: u16, rate: f64, seconds: u32) -> Result<Vec<f64>> {
     Ok(times)
 }
 
-/// Waits for a response, or until the next request is due. A client that asked again and again would take a
-/// core from the server.
+/// Waits for a response, or until the next request is due. Busy polling would take a core from the server.
 fn wait(connections: &[Connection], due: Instant) -> Result<()> {
     let open = connections.iter().filter(|connection| connection.due.is_some());
     let mut sockets: Vec<PollFd<'_>> = open
         .map(|connection| PollFd::new(connection.stream.as_fd(), PollFlags::POLLIN))
         .collect();
-    let is_free = sockets.len() < connections.len();
-    let timeout = if is_free {
+    let has_idle_connection = sockets.len() < connections.len();
+    let timeout = if has_idle_connection {
         due.saturating_duration_since(Instant::now())
     } else {
-        RESPONSE_MAX
+        RESPONSE_TIMEOUT
     };
     ppoll(&mut sockets, Some(TimeSpec::from_duration(timeout)), None)?;
     Ok(())

@@ -34,12 +34,12 @@ const NGINX: u16 = 8002;
 const HAPROXY: u16 = 8003;
 const TLS: u16 = 10;
 const HOST: &str = "bench.test";
-/// The ingress accepts a quarter of the open files that a process may have, and a quarter of those from one
+/// The ingress accepts a quarter of the process's file descriptor limit, and a quarter of those from one
 /// client.
 const IDLE_CONNECTIONS: u16 = 4000;
 const IDLE_CLIENTS: u16 = 8;
 
-/// What the clients do.
+/// The kind of traffic that the clients generate.
 #[derive(Debug, Clone, Copy)]
 enum Load {
     Http,
@@ -72,25 +72,30 @@ pub(crate) fn measure(rounds: usize, seconds: u32, connections: u32) -> Result<(
         Rtnl::open()?.set_loopback_up()?;
         let directory = tempfile::tempdir()?;
         let pair = rcgen::generate_simple_self_signed([HOST.to_string()])?;
-        let (certificate, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
+        let certificate = pair.cert.pem();
+        let key = pair.signing_key.serialize_pem();
+
         let _backend = programs::backend(directory.path())?;
         let peers = Peers {
             nginx: programs::nginx(directory.path(), &certificate, &key)?,
             haproxy: programs::haproxy(directory.path(), &certificate, &key)?,
         };
         let (server, _listeners) = svcnet(Certificate::parse(certificate.as_bytes(), key.as_bytes())?)?;
+
         let clients = Clients { seconds, connections };
         let peak = compare(Load::Http, rounds, clients, &peers)?;
         compare(Load::Https, rounds, clients, &peers)?;
         compare(Load::Handshakes, rounds, clients, &peers)?;
         latency::compare(rounds, seconds, peak / 2.0)?;
-        let idle = idle_connection()?;
+
+        let idle = idle_connection_kb()?;
         row(
             "memory for an idle client connection",
             &format!("{idle:.1} kB"),
             "",
             "target: 2 kB",
         );
+
         reload::compare(rounds, &server, directory.path())?;
         server.shutdown();
         Ok(())
@@ -103,13 +108,16 @@ fn compare(load: Load, rounds: usize, clients: Clients, peers: &Peers) -> Result
     for _ in 0..rounds {
         let measured = [
             run(SVCNET, load, clients, || cpu::of_threads("ingress"))?,
-            run(NGINX, load, clients, || cpu::of_family(peers.nginx.pid()))?,
-            run(HAPROXY, load, clients, || cpu::of_family(peers.haproxy.pid()))?,
+            run(NGINX, load, clients, || cpu::of_process_tree(peers.nginx.pid()))?,
+            run(HAPROXY, load, clients, || {
+                cpu::of_process_tree(peers.haproxy.pid())
+            })?,
         ];
-        runs.iter_mut()
-            .zip(measured)
-            .for_each(|(runs, run)| runs.push(run));
+        for (runs, run) in runs.iter_mut().zip(measured) {
+            runs.push(run);
+        }
     }
+
     let (what, unit) = match load {
         Load::Http => ("HTTP requests", "request"),
         Load::Https => ("HTTPS requests", "HTTPS request"),
@@ -136,10 +144,11 @@ fn print([svcnet, nginx, haproxy]: &[Vec<Run>; 3], value: impl Fn(&Run) -> f64, 
 }
 
 /// Resident memory in kB that a client's connection takes after a request.
-fn idle_connection() -> Result<f64> {
-    let own = std::process::id();
+fn idle_connection_kb() -> Result<f64> {
+    let pid = std::process::id();
     std::thread::sleep(SETTLE);
-    let before = resident_mb(own)?;
+    let before = resident_mb(pid)?;
+
     let mut connections = Vec::new();
     for n in 0..IDLE_CONNECTIONS {
         let client = Ipv4Addr::from(u32::from(Ipv4Addr::LOCALHOST) + u32::from(n % IDLE_CLIENTS));
@@ -151,8 +160,9 @@ fn idle_connection() -> Result<f64> {
         anyhow::ensure!(stream.read(&mut [0; 1024])? > 0, "no response");
         connections.push(stream);
     }
+
     std::thread::sleep(SETTLE);
-    Ok((resident_mb(own)? - before) * 1000.0 / f64::from(IDLE_CONNECTIONS))
+    Ok((resident_mb(pid)? - before) * 1000.0 / f64::from(IDLE_CONNECTIONS))
 }
 
 /// The ingress with one worker and one Ingress.
@@ -174,7 +184,7 @@ fn svcnet(default_certificate: Certificate) -> Result<(Server, [Listener; 2])> {
     Ok((server, [http, https]))
 }
 
-/// One Ingress, which leads to the backend.
+/// One Ingress, which routes to the backend.
 fn view() -> Result<View> {
     let mut view = View::default();
     let service =
@@ -185,6 +195,7 @@ fn view() -> Result<View> {
         "ports": [{"name": "", "port": BACKEND}],
         "endpoints": [{"addresses": ["127.0.0.1"]}],
     });
+
     let key = ObjectKey::new("default", "a");
     view.services
         .set(key.clone(), Some(Service::of(&serde_json::from_value(service)?)));
@@ -194,11 +205,12 @@ fn view() -> Result<View> {
     Ok(view)
 }
 
-fn ingress(host: &str, more: &Value) -> Result<Ingress> {
+fn ingress(host: &str, extra: &Value) -> Result<Ingress> {
     let mut annotations = json!({"kubernetes.io/ingress.class": "nginx"});
-    if let (Some(all), Some(more)) = (annotations.as_object_mut(), more.as_object()) {
-        all.extend(more.clone());
+    if let (Some(all), Some(extra)) = (annotations.as_object_mut(), extra.as_object()) {
+        all.extend(extra.clone());
     }
+
     let backend = json!({"service": {"name": "a", "port": {"number": BACKEND}}});
     let ingress = json!({
         "metadata": {"name": "a", "annotations": annotations},
@@ -209,7 +221,11 @@ fn ingress(host: &str, more: &Value) -> Result<Ingress> {
     Ok(Ingress::of(&serde_json::from_value(ingress)?))
 }
 
-fn run(port: u16, load: Load, clients: Clients, busy: impl Fn() -> Result<f64>) -> Result<Run> {
+fn parse_number(text: Option<&str>) -> Option<f64> {
+    text?.trim().parse::<f64>().ok()
+}
+
+fn run(port: u16, load: Load, clients: Clients, cpu_seconds: impl Fn() -> Result<f64>) -> Result<Run> {
     let (scheme, port) = match load {
         Load::Http => ("http", port),
         Load::Https | Load::Handshakes => ("https", port + TLS),
@@ -223,14 +239,15 @@ fn run(port: u16, load: Load, clients: Clients, busy: impl Fn() -> Result<f64>) 
         command.args(["-H", "Connection: close"]);
     }
     command.arg(format!("{scheme}://127.0.0.1:{port}/"));
-    let before = busy()?;
+
+    let before = cpu_seconds()?;
     let output = command.output().context("wrk does not start (Debian: wrk)")?;
-    let used = busy()? - before;
+    let used = cpu_seconds()? - before;
+
     let text = String::from_utf8_lossy(&output.stdout);
     anyhow::ensure!(!text.contains("Non-2xx"), "port {port} does not serve: {text}");
-    let number = |text: Option<&str>| text?.trim().parse::<f64>().ok();
-    let rate = number(text.lines().find_map(|line| line.strip_prefix("Requests/sec:")));
-    let requests = number(
+    let rate = parse_number(text.lines().find_map(|line| line.strip_prefix("Requests/sec:")));
+    let requests = parse_number(
         text.lines()
             .find_map(|line| line.split_once(" requests in ").map(|(count, _)| count)),
     );

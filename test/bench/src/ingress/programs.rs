@@ -9,10 +9,10 @@ use anyhow::{Context, Result};
 
 use super::{BACKEND, HAPROXY, NGINX, TLS};
 
-/// What the backend answers.
+/// The body of the backend's responses.
 pub(super) const BODY: &str = "hello\n";
 
-/// What ingress-nginx sends to backends.
+/// The headers that ingress-nginx sends to backends.
 const HEADERS: &str = "proxy_set_header Host $http_host; proxy_set_header X-Request-ID $request_id;
     proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-For $remote_addr;
     proxy_set_header X-Forwarded-Host $http_host; proxy_set_header X-Forwarded-Port $server_port;
@@ -34,61 +34,65 @@ pub(super) fn backend(directory: &Path) -> Result<Program> {
 }
 
 pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Program> {
-    let place = directory.join("proxy");
-    fs::create_dir(&place)?;
-    fs::write(place.join("crt"), certificate)?;
-    fs::write(place.join("key"), key)?;
-    let (shown, tls) = (place.display(), NGINX + TLS);
+    let directory = directory.join("proxy");
+    fs::create_dir(&directory)?;
+    fs::write(directory.join("crt"), certificate)?;
+    fs::write(directory.join("key"), key)?;
+    let path = directory.display();
+    let tls_port = NGINX + TLS;
     // TLS as ingress-nginx configures it.
     let servers = format!(
         "upstream backend {{ server 127.0.0.1:{BACKEND}; keepalive 320; keepalive_requests 1000000000; }}
         server {{
-          listen 127.0.0.1:{NGINX} backlog=4096; listen 127.0.0.1:{tls} ssl backlog=4096;
-          ssl_certificate {shown}/crt; ssl_certificate_key {shown}/key; ssl_protocols TLSv1.2 TLSv1.3;
+          listen 127.0.0.1:{NGINX} backlog=4096; listen 127.0.0.1:{tls_port} ssl backlog=4096;
+          ssl_certificate {path}/crt; ssl_certificate_key {path}/key; ssl_protocols TLSv1.2 TLSv1.3;
           ssl_session_cache shared:SSL:10m; ssl_session_tickets off; ssl_buffer_size 4k;
           location / {{ proxy_pass http://backend; proxy_http_version 1.1; {HEADERS} proxy_set_header Connection ''; }}
         }}"
     );
-    start_nginx(&place, &servers, NGINX)
+    start_nginx(&directory, &servers, NGINX)
 }
 
-pub(super) fn start_nginx(place: &Path, servers: &str, port: u16) -> Result<Program> {
-    fs::create_dir_all(place)?;
-    write_config(place, servers)?;
+pub(super) fn start_nginx(directory: &Path, servers: &str, port: u16) -> Result<Program> {
+    fs::create_dir_all(directory)?;
+    write_config(directory, servers)?;
     let mut command = Command::new("nginx");
-    command.arg("-p").arg(place).arg("-c").arg(place.join("config"));
+    command
+        .arg("-p")
+        .arg(directory)
+        .arg("-c")
+        .arg(directory.join("config"));
     Program::start(command, port)
 }
 
-pub(super) fn write_config(place: &Path, servers: &str) -> Result<()> {
-    let shown = place.display();
+pub(super) fn write_config(directory: &Path, servers: &str) -> Result<()> {
+    let path = directory.display();
     let config = format!(
-        "daemon off; worker_processes 1; pid {shown}/pid; error_log {shown}/log;
+        "daemon off; worker_processes 1; pid {path}/pid; error_log {path}/log;
         events {{ worker_connections 4096; }}
         http {{
           access_log off; keepalive_requests 1000000000; server_names_hash_max_size 65536;
-          client_body_temp_path {shown}/a; proxy_temp_path {shown}/b; fastcgi_temp_path {shown}/c;
-          uwsgi_temp_path {shown}/d; scgi_temp_path {shown}/e;
+          client_body_temp_path {path}/a; proxy_temp_path {path}/b; fastcgi_temp_path {path}/c;
+          uwsgi_temp_path {path}/d; scgi_temp_path {path}/e;
           {servers}
         }}"
     );
-    fs::write(place.join("config"), config)?;
+    fs::write(directory.join("config"), config)?;
     Ok(())
 }
 
 pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<Program> {
-    let (file, pem, tls) = (
-        directory.join("haproxy"),
-        directory.join("haproxy.pem"),
-        HAPROXY + TLS,
-    );
+    let file = directory.join("haproxy");
+    let pem = directory.join("haproxy.pem");
+    let tls_port = HAPROXY + TLS;
     fs::write(&pem, [certificate, key].concat())?;
     let pem = pem.display();
     let config = format!(
         "global\n nbthread 1\ndefaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n \
          http-reuse always\n option forwardfor\nfrontend f\n bind 127.0.0.1:{HAPROXY}\n \
-         bind 127.0.0.1:{tls} ssl crt {pem}\n default_backend b\nbackend b\n server s 127.0.0.1:{BACKEND}\n"
+         bind 127.0.0.1:{tls_port} ssl crt {pem}\n default_backend b\nbackend b\n server s 127.0.0.1:{BACKEND}\n"
     );
+
     fs::write(&file, config)?;
     let mut command = Command::new("haproxy");
     command.arg("-db").arg("-f").arg(&file);

@@ -1,5 +1,5 @@
 //! How long a changed Ingress takes among many, from the event to the first response that shows it. nginx
-//! reloads a configuration with as many servers, as ingress-nginx makes it do.
+//! reloads a configuration with as many servers, as it does in ingress-nginx.
 
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
@@ -28,11 +28,14 @@ pub(super) fn compare(rounds: usize, server: &Server, directory: &Path) -> Resul
         view.ingresses
             .set(key, Some(ingress(&format!("h{n}.test"), &json!({}))?));
     }
+
     let mut desired = desired(&view);
     server.publish(desired.table.clone());
-    let place = directory.join("many");
-    let nginx = programs::start_nginx(&place, &servers(0), PORT)?;
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let directory = directory.join("many");
+    let nginx = programs::start_nginx(&directory, &servers(0), PORT)?;
+
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for round in 1..=rounds {
         let target = format!("http://r{round}.test");
         let annotation = json!({"nginx.ingress.kubernetes.io/temporal-redirect": target});
@@ -41,13 +44,14 @@ pub(super) fn compare(rounds: usize, server: &Server, directory: &Path) -> Resul
         let update = view.ingresses.set(ObjectKey::new("default", "i1"), Some(changed));
         desired.update(&view, &Changes::of_ingresses(update));
         server.publish(desired.table.clone());
-        ours.push(until_redirected(start, SVCNET, &target)?);
+        ours.push(wait_for_redirect(start, SVCNET, &target)?);
 
-        programs::write_config(&place, &servers(round))?;
+        programs::write_config(&directory, &servers(round))?;
         let start = Instant::now();
         nginx.signal(Signal::SIGHUP)?;
-        theirs.push(until_redirected(start, PORT, &target)?);
+        theirs.push(wait_for_redirect(start, PORT, &target)?);
     }
+
     row(
         &format!("a changed Ingress among {INGRESSES} is served; nginx reloads as many servers"),
         &Spread::ms(&ours).to_string(),
@@ -77,7 +81,7 @@ fn servers(round: usize) -> String {
 }
 
 /// Seconds until a new connection gets the redirect.
-fn until_redirected(start: Instant, port: u16, target: &str) -> Result<f64> {
+fn wait_for_redirect(start: Instant, port: u16, target: &str) -> Result<f64> {
     while start.elapsed() < TIMEOUT {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: h1.test\r\nConnection: close\r\n\r\n")?;

@@ -68,7 +68,7 @@ impl ControlPlane {
             .arg("--kubeconfig-out")
             .arg(&control_plane.kubeconfig);
         control_plane.spawn("svcnet", &mut server)?;
-        control_plane.until_ready().await?;
+        control_plane.wait_until_ready().await?;
         Ok(control_plane)
     }
 
@@ -110,7 +110,7 @@ impl ControlPlane {
             command.arg("--kubeconfig").arg(&control_plane.kubeconfig);
             control_plane.spawn(program, command.args(CONTROLLER_FLAGS).args(flags))?;
         }
-        control_plane.until_ready().await?;
+        control_plane.wait_until_ready().await?;
         Ok(control_plane)
     }
 
@@ -127,7 +127,7 @@ impl ControlPlane {
     }
 
     /// Waits until the controllers have created the default ServiceAccount.
-    async fn until_ready(&mut self) -> Result<()> {
+    async fn wait_until_ready(&mut self) -> Result<()> {
         until("the control plane is ready", async || {
             let log = self.log();
             for child in &mut self.children {
@@ -185,7 +185,7 @@ impl ControlPlane {
     }
 
     fn pids(&self) -> impl Iterator<Item = u32> {
-        let of_api_server = self.api_server.iter().flat_map(KubeApiserver::pids);
-        self.children.iter().map(Child::id).chain(of_api_server)
+        let api_server_pids = self.api_server.iter().flat_map(KubeApiserver::pids);
+        self.children.iter().map(Child::id).chain(api_server_pids)
     }
 }

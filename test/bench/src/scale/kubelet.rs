@@ -70,7 +70,7 @@ impl Kubelets {
             let ready = specs.filter(|spec| spec["podCIDR"].is_string() && spec["taints"][0].is_null());
             Ok(ready.count() == usize::from(nodes))
         });
-        kubelets.during(registered).await?;
+        kubelets.supervise(registered).await?;
         Ok(kubelets)
     }
 
@@ -79,7 +79,7 @@ impl Kubelets {
     }
 
     /// Awaits `work`, unless a kubelet fails first.
-    pub(super) async fn during(&mut self, work: impl Future<Output = Result<()>>) -> Result<()> {
+    pub(super) async fn supervise(&mut self, work: impl Future<Output = Result<()>>) -> Result<()> {
         tokio::select! {
             result = work => result,
             Some(exited) = self.tasks.join_next() => {

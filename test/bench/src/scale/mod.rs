@@ -50,38 +50,58 @@ struct Sample {
     memory_after_deletion: f64,
 }
 
-/// A row of the output: what is measured, how it is read, its unit, and the bar.
-type Figure = (&'static str, fn(&Sample) -> f64, &'static str, &'static str);
+/// A row of the output.
+struct Metric {
+    name: &'static str,
+    read: fn(&Sample) -> f64,
+    unit: &'static str,
+    bar: &'static str,
+}
 
-const FIGURES: [Figure; 6] = [
-    ("CPU time per pod, rollout", |s| s.rollout_cpu, " ms", "bar 0.2"),
-    ("CPU time per pod, deletion", |s| s.deletion_cpu, " ms", "bar 0.2"),
-    ("anonymous memory at the start", |s| s.memory_at_start, " MB", ""),
-    (
-        "anonymous memory right after the rollout",
-        |s| s.memory_after_rollout,
-        " MB",
-        "",
-    ),
-    (
-        "anonymous memory with all pods",
-        |s| s.memory_with_pods,
-        " MB",
-        "bar 120 MB",
-    ),
-    (
-        "anonymous memory after deleting them",
-        |s| s.memory_after_deletion,
-        " MB",
-        "",
-    ),
+const METRICS: [Metric; 6] = [
+    Metric {
+        name: "CPU time per pod, rollout",
+        read: |sample| sample.rollout_cpu,
+        unit: " ms",
+        bar: "bar 0.2",
+    },
+    Metric {
+        name: "CPU time per pod, deletion",
+        read: |sample| sample.deletion_cpu,
+        unit: " ms",
+        bar: "bar 0.2",
+    },
+    Metric {
+        name: "anonymous memory at the start",
+        read: |sample| sample.memory_at_start,
+        unit: " MB",
+        bar: "",
+    },
+    Metric {
+        name: "anonymous memory right after the rollout",
+        read: |sample| sample.memory_after_rollout,
+        unit: " MB",
+        bar: "",
+    },
+    Metric {
+        name: "anonymous memory with all pods",
+        read: |sample| sample.memory_with_pods,
+        unit: " MB",
+        bar: "bar 120 MB",
+    },
+    Metric {
+        name: "anonymous memory after deleting them",
+        read: |sample| sample.memory_after_deletion,
+        unit: " MB",
+        bar: "",
+    },
 ];
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
     // Both on the disk of the build directory, since /tmp may be a tmpfs.
-    let place = std::env::current_dir()?.join("target");
-    std::fs::create_dir_all(&place)?;
-    _ = tempfile::env::override_temp_dir(&place);
+    let directory = std::env::current_dir()?.join("target");
+    std::fs::create_dir_all(&directory)?;
+    _ = tempfile::env::override_temp_dir(&directory);
 
     let netns = OwnedNetNs::unique("bench")?;
     Rtnl::open_in(&netns)?.set_loopback_up()?;
@@ -131,14 +151,14 @@ async fn round(control_plane: ControlPlane, nodes: u8, settle: Duration) -> Resu
     tokio::time::sleep(WARM_UP).await;
 
     let before = control_plane.cpu_seconds()?;
-    kubelets.during(workload.roll_out(kubelets.running())).await?;
+    kubelets.supervise(workload.roll_out(kubelets.running())).await?;
     let rollout_cpu = (control_plane.cpu_seconds()? - before) * per_pod_ms;
     let memory_after_rollout = control_plane.anonymous_mb()?;
     tokio::time::sleep(settle).await;
     let memory_with_pods = control_plane.anonymous_mb()?;
 
     let before = control_plane.cpu_seconds()?;
-    kubelets.during(workload.delete(kubelets.running())).await?;
+    kubelets.supervise(workload.delete(kubelets.running())).await?;
     let deletion_cpu = (control_plane.cpu_seconds()? - before) * per_pod_ms;
     tokio::time::sleep(settle).await;
 
@@ -154,8 +174,14 @@ async fn round(control_plane: ControlPlane, nodes: u8, settle: Duration) -> Resu
 
 fn print(nodes: u8, ours: &[Sample], theirs: &[Sample]) {
     let pods = usize::from(nodes) * PODS_PER_NODE;
-    for (what, read, unit, bar) in FIGURES {
-        let what = format!("{nodes} nodes, {pods} pods: {what}");
+    for Metric {
+        name,
+        read,
+        unit,
+        bar,
+    } in METRICS
+    {
+        let what = format!("{nodes} nodes, {pods} pods: {name}");
         let ours: Vec<f64> = ours.iter().map(read).collect();
         let theirs: Vec<f64> = theirs.iter().map(read).collect();
         let own = Spread::new(&ours, 1).unit(unit).to_string();

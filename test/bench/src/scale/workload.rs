@@ -11,7 +11,8 @@ use super::objects;
 const REPLICAS: usize = 10;
 const DEPLOYMENTS_PER_NAMESPACE: usize = 30;
 /// Selects everything but the control plane's own objects.
-const OWN: &str = "fieldSelector=metadata.namespace%21%3Ddefault,metadata.namespace%21%3Dkube-system";
+const WORKLOAD_SELECTOR: &str =
+    "fieldSelector=metadata.namespace%21%3Ddefault,metadata.namespace%21%3Dkube-system";
 const APPS: &str = "/apis/apps/v1";
 const CORE: &str = "/api/v1";
 const DISCOVERY: &str = "/apis/discovery.k8s.io/v1";
@@ -38,7 +39,7 @@ impl Workload {
         Ok(Self { api, deployments })
     }
 
-    /// Returns when all pods run, and their Deployments and EndpointSlices say so.
+    /// Returns when all pods run, and their Deployments and EndpointSlices report it.
     pub(super) async fn roll_out(&self, running: RunningPods) -> Result<()> {
         for (namespace, name) in &self.deployments {
             let path = format!("{APPS}/namespaces/{namespace}/deployments");
@@ -55,7 +56,10 @@ impl Workload {
         let pods = self.deployments.len() * REPLICAS;
         until("all pods run", async || Ok(running.count() >= pods)).await?;
         until("all endpoints are ready", async || {
-            let list = self.api.get(&format!("{DISCOVERY}/endpointslices?{OWN}")).await?;
+            let list = self
+                .api
+                .get(&format!("{DISCOVERY}/endpointslices?{WORKLOAD_SELECTOR}"))
+                .await?;
             let slices = items(&list).iter();
             let endpoints = slices.filter_map(|slice| slice["endpoints"].as_array()).flatten();
             Ok(endpoints
@@ -65,7 +69,10 @@ impl Workload {
         })
         .await?;
         until("all Deployments are available", async || {
-            let list = self.api.get(&format!("{APPS}/deployments?{OWN}")).await?;
+            let list = self
+                .api
+                .get(&format!("{APPS}/deployments?{WORKLOAD_SELECTOR}"))
+                .await?;
             let mut deployments = items(&list).iter();
             Ok(deployments.all(|deployment| deployment["status"]["availableReplicas"] == REPLICAS))
         })
@@ -88,7 +95,10 @@ impl Workload {
             (DISCOVERY, "endpointslices"),
         ] {
             until(&format!("all {plural} are gone"), async || {
-                let list = self.api.get(&format!("{group}/{plural}?{OWN}&limit=1")).await?;
+                let list = self
+                    .api
+                    .get(&format!("{group}/{plural}?{WORKLOAD_SELECTOR}&limit=1"))
+                    .await?;
                 Ok(items(&list).is_empty())
             })
             .await?;
