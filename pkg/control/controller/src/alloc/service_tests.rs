@@ -205,15 +205,16 @@ fn load_balancers_may_do_without_node_ports() {
     let service = create(&allocator, spec).unwrap();
     assert_eq!((node_port(&service, 0), node_port(&service, 1)), (0, 30500));
 
-    let is_local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
-    let service = create(&allocator, is_local).unwrap();
+    let local_spec =
+        json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
+    let service = create(&allocator, local_spec).unwrap();
     let health = service["spec"]["healthCheckNodePort"].as_i64().unwrap();
     assert!((30000..=32767).contains(&health) && health != node_port(&service, 0));
 
-    let allocated =
+    let conflicting =
         json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30500});
     assert_eq!(
-        create(&allocator, allocated).unwrap_err(),
+        create(&allocator, conflicting).unwrap_err(),
         "Internal error occurred: failed to allocate requested HealthCheck NodePort 30500: provided port is already allocated"
     );
 }
@@ -269,7 +270,7 @@ fn an_update_keeps_what_it_has() {
             json!([other])
         );
         create(&allocator, json!({"clusterIP": "10.0.0.9"}))
-            .map(|allocated| delete(&allocator, &allocated))
+            .map(|created| delete(&allocator, &created))
             .unwrap();
     }
 }
