@@ -198,7 +198,7 @@ fn grpc_calls_are_routed_by_host_method_headers_and_weight() {
                 {matches: [{headers: [{name: version, value: two}]}], ->c},
                 {matches: [{method: {service: shop.Split}}], backendRefs: [{name: c, port: 80}, {name: none, port: 80}, {name: a, port: 80, weight: 0}]}]",
         );
-        let grpc_status = |url: &str, header: &str| {
+        let http_status = |url: &str, header: &str| {
             let output = s.curl(
                 "g:80",
                 &[
@@ -223,12 +223,12 @@ fn grpc_calls_are_routed_by_host_method_headers_and_weight() {
             ("x.w.test/shop.Cart/List", "Version: one", "404"),
             ("v.test/shop.Cart/Add", "x: y", "404"),
         ] {
-            assert_eq!(grpc_status(url, header), expected, "{url} {header}");
+            assert_eq!(http_status(url, header), expected, "{url} {header}");
         }
 
         let mut seen = std::collections::BTreeSet::new();
         while seen.len() < 2 {
-            seen.insert(grpc_status("x.w.test/shop.Split/Any", "x: y"));
+            seen.insert(http_status("x.w.test/shop.Split/Any", "x: y"));
         }
 
         assert_eq!(
