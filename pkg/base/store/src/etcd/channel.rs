@@ -329,7 +329,7 @@ where
 }
 
 impl Stream {
-    /// The ID of the connection, for [`Channel::abandon`].
+    /// The ID of the connection, for [`Channel::disconnect`].
     pub(crate) fn connection(&self) -> usize {
         self.connection_id
     }
