@@ -21,10 +21,10 @@ use crate::process::Server;
 fn releases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../releases");
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut actual: Vec<_> = entries.filter(|path| path.is_dir()).collect();
-    actual.sort();
-    assert!(!actual.is_empty());
-    actual
+    let mut directories: Vec<_> = entries.filter(|path| path.is_dir()).collect();
+    directories.sort();
+    assert!(!directories.is_empty());
+    directories
 }
 
 fn unpack(archive: &Path, into: &Path) -> PathBuf {
