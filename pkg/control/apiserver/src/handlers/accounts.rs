@@ -125,11 +125,7 @@ pub(super) fn authenticate_for_audiences(
     let token_audiences = claims.list("aud");
     let audiences: Vec<String> = accepted
         .iter()
-        .filter(|accepted| {
-            token_audiences
-                .iter()
-                .any(|token_audiences| token_audiences == *accepted)
-        })
+        .filter(|accepted| token_audiences.iter().any(|audience| audience == *accepted))
         .cloned()
         .collect();
     if audiences.is_empty() || claims.text("iss") != issuer(server) {
