@@ -50,6 +50,13 @@ def adapt(kind: str, schema: Schema) -> None:
         del status["default"]
         del status["properties"]["conditions"]["default"]
 
+    if kind.endswith("Route"):
+        # The status repeats each parent reference, and earlier releases stored and served those with empty values.
+        parent = status["properties"]["parents"]["items"]["properties"]["parentRef"]["properties"]
+        for name in ("kind", "sectionName"):
+            del parent[name]["minLength"]
+            parent[name]["pattern"] = "^$|" + parent[name]["pattern"]
+
     if kind == "Gateway":
         # Without an address from a pool, the status lists the addresses of all nodes.
         del status["properties"]["addresses"]["maxItems"]

@@ -373,3 +373,21 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated() {
         assert_eq!(write(&GATEWAY, new, Some(&old)), NONE);
     }
 }
+
+#[test]
+fn a_status_can_repeat_a_parent_reference_of_an_earlier_release() {
+    let parent = json!({"name": "g", "kind": "", "sectionName": ""});
+    let old = object_with_spec(json!({"parentRefs": [parent]}));
+    assert_ne!(write(&HTTP_ROUTE, old.clone(), None), NONE);
+
+    let condition = json!({
+        "type": "Accepted", "status": "True", "reason": "Accepted", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    });
+    let mut new = old.clone();
+    new["status"] = json!({"parents": [
+        {"parentRef": parent, "controllerName": "example.com/c", "conditions": [condition]},
+    ]});
+
+    assert_eq!(write(&HTTP_ROUTE, new, Some(&old)), NONE);
+}
