@@ -188,7 +188,7 @@ impl Process {
             tracing::warn!(%error, "`svcnet cleanup` will not detect this process");
         }
 
-        svcnet_runtime::task::spawn(memory::give_back(process.shutdown.clone()));
+        svcnet_runtime::task::spawn(memory::trim_periodically(process.shutdown.clone()));
         svcnet_runtime::task::spawn(telemetry::drain_histograms(process.metrics.clone()));
         Ok(process)
     }
@@ -243,7 +243,7 @@ impl Process {
     /// Opens the port for health and metrics, before any role starts, so that a port in use is reported
     /// first.
     pub(crate) async fn serve_ops(&mut self, address: SocketAddr) -> anyhow::Result<()> {
-        host_address::has_addresses(&self.start, &[address.ip()]).await;
+        host_address::wait_for_addresses(&self.start, &[address.ip()]).await;
 
         let mut failures = Backoff::default();
         let server = loop {

@@ -68,7 +68,7 @@ fn consume(engine: &mut Engine, receiver: &Receiver<Event>) -> Result<ChurnResul
             Err(RecvTimeoutError::Disconnected) => return Ok(results),
             Err(RecvTimeoutError::Timeout) => {
                 last_gc = Instant::now();
-                engine.tidy()?;
+                engine.collect_garbage()?;
                 continue;
             }
         };

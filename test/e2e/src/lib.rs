@@ -38,13 +38,13 @@ pub struct Lab {
 
 /// A command's output and exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ran {
+pub struct CommandOutput {
     pub out: String,
     pub err: String,
     pub ok: bool,
 }
 
-impl Ran {
+impl CommandOutput {
     /// Trimmed standard output; panics if the command failed.
     #[track_caller]
     pub fn text(&self) -> &str {
@@ -61,7 +61,7 @@ impl Ran {
     }
 }
 
-impl From<Output> for Ran {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -129,7 +129,7 @@ done
 exec "$@""#;
 
 /// Runs svcnet as on a host without one: tests neither read nor change the state of the host's own svcnet.
-pub fn svcnet(args: &[&str]) -> Ran {
+pub fn svcnet(args: &[&str]) -> CommandOutput {
     // These commands read nothing of it, and labs need the host's mounts.
     if args.first() == Some(&"lab") {
         return run(Command::new(binary()).args(args));
@@ -139,10 +139,10 @@ pub fn svcnet(args: &[&str]) -> Ran {
     run(command.arg(binary()).args(args).env_remove("KUBECONFIG"))
 }
 
-fn run(command: &mut Command) -> Ran {
+fn run(command: &mut Command) -> CommandOutput {
     match command.stdin(Stdio::null()).output() {
         Ok(output) => output.into(),
-        Err(error) => Ran {
+        Err(error) => CommandOutput {
             out: String::new(),
             err: format!("{command:?}: {error}"),
             ok: false,
@@ -197,7 +197,7 @@ impl Lab {
     #[track_caller]
     pub fn up(args: &[&str]) -> Self {
         match proxy_mode() {
-            Some(mode) => Self::up_in(&mode, args),
+            Some(mode) => Self::up_with_proxy_mode(&mode, args),
             None => Self::up_with_default_mode(args),
         }
     }
@@ -207,14 +207,14 @@ impl Lab {
     /// # Panics
     /// If the lab does not come up.
     #[track_caller]
-    pub fn up_in(mode: &str, args: &[&str]) -> Self {
+    pub fn up_with_proxy_mode(mode: &str, args: &[&str]) -> Self {
         let mode = ["server", "agent"].map(|kind| format!("--{kind}-arg=--proxy-mode={mode}"));
         Self::up_with_default_mode(&[args, &mode.each_ref().map(String::as_str)].concat())
     }
 
     #[track_caller]
     fn up_with_default_mode(args: &[&str]) -> Self {
-        Self::up_by(args, run)
+        Self::up_with_runner(args, run)
     }
 
     /// Like [`Self::up`], but `run` runs the command, for example with variables of its own.
@@ -222,7 +222,7 @@ impl Lab {
     /// # Panics
     /// If the lab does not come up.
     #[track_caller]
-    pub fn up_by(args: &[&str], run: impl FnOnce(&mut Command) -> Ran) -> Self {
+    pub fn up_with_runner(args: &[&str], run: impl FnOnce(&mut Command) -> CommandOutput) -> Self {
         let Some(variant) = Variant::from_environment() else {
             return Self::start(args, run);
         };
@@ -253,7 +253,11 @@ impl Lab {
     }
 
     #[track_caller]
-    fn start_lived_in(variant: Variant, args: &[&str], run: impl FnOnce(&mut Command) -> Ran) -> Self {
+    fn start_lived_in(
+        variant: Variant,
+        args: &[&str],
+        run: impl FnOnce(&mut Command) -> CommandOutput,
+    ) -> Self {
         let mut fixture = LivedIn::prepare(variant, SERVER_ADDRESS);
         let mut all_args: Vec<String> = args.iter().map(ToString::to_string).collect();
         for (role, flags) in [
@@ -291,7 +295,7 @@ impl Lab {
     }
 
     #[track_caller]
-    fn start(args: &[&str], run: impl FnOnce(&mut Command) -> Ran) -> Self {
+    fn start(args: &[&str], run: impl FnOnce(&mut Command) -> CommandOutput) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!(
             "t{}x{}",
@@ -325,12 +329,12 @@ impl Lab {
     }
 
     /// `svcnet lab VERB… --name LAB ARGS…`
-    pub fn lab(&self, verb: &[&str], args: &[&str]) -> Ran {
+    pub fn lab(&self, verb: &[&str], args: &[&str]) -> CommandOutput {
         svcnet(&[&["lab"], verb, &["--name", &self.name], args].concat())
     }
 
     /// Runs a command in a member's namespace, as a user would.
-    pub fn exec(&self, member: &str, command: &[&str]) -> Ran {
+    pub fn exec(&self, member: &str, command: &[&str]) -> CommandOutput {
         run(&mut self.exec_command(member, command))
     }
 
@@ -343,7 +347,7 @@ impl Lab {
     }
 
     /// Runs kubectl on the server's node, with a discovery cache for this test.
-    pub fn kubectl(&self, args: &[&str]) -> Ran {
+    pub fn kubectl(&self, args: &[&str]) -> CommandOutput {
         let cache = self.scratch.path().join("kubectl-cache");
         let cache = cache.to_string_lossy().into_owned();
         self.exec("n1", &[&["kubectl", "--cache-dir", &cache], args].concat())
@@ -370,7 +374,7 @@ impl Lab {
     }
 
     /// `kubectl apply -f -`; the manifest may be rejected.
-    pub fn try_apply(&self, manifest: &str) -> Ran {
+    pub fn try_apply(&self, manifest: &str) -> CommandOutput {
         let path = self.scratch.path().join("manifest.yaml");
         std::fs::write(&path, manifest).unwrap_or_else(|error| panic!("cannot write the manifest: {error}"));
         self.kubectl(&["apply", "-f", &path.to_string_lossy()])
@@ -422,7 +426,7 @@ impl Lab {
     }
 
     /// Requests a URL from a member; each call opens a new connection.
-    pub fn curl(&self, member: &str, url: &str) -> Ran {
+    pub fn curl(&self, member: &str, url: &str) -> CommandOutput {
         self.exec(member, &["curl", "-sS", "--max-time", "5", "--noproxy", "*", url])
     }
 
@@ -468,7 +472,7 @@ impl Lab {
     }
 
     /// Resolves a Service in the namespace `default` by name.
-    pub fn cluster_ip_of_dns(&self, member: &str, service: &str) -> String {
+    pub fn resolve_service(&self, member: &str, service: &str) -> String {
         self.dig(member, &[&format!("{service}.default.svc.cluster.local")])
             .concat()
     }

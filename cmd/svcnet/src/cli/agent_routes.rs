@@ -9,7 +9,7 @@ use svcnet_status::{NodeReport, REPORT};
 use svcnet_why::gather::lan_query::{LAN_NAME, LanQuery};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
 use svcnet_why::gather::{ADDRESSES, FETCH, Fetch, LocalNode, NodeQuery, own_addresses};
-use svcnet_why::node_ports::{PORTS, Withheld};
+use svcnet_why::node_ports::{PORTS, PortConflicts};
 use svcnet_why::walk::{HopQuery, WALK};
 
 use crate::process::Process;
@@ -67,7 +67,7 @@ pub(super) fn serve(
     let data_dir = ctx.data_dir.clone();
     let run_dir = ctx.run_dir.clone();
     routes.add(PORTS, move |query| {
-        Withheld::read(&query, &arbiter.ledger(), &data_dir, &run_dir)
+        PortConflicts::read(&query, &arbiter.ledger(), &data_dir, &run_dir)
     });
 
     let health = ctx.health.clone();

@@ -162,7 +162,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
         serve(process, server, address_choice)?;
 
         let url = args.api.url(address);
-        output::say(format!(
+        output::print_line(format!(
             "The API is served at {url}. Try:\n  KUBECONFIG={kubeconfig} kubectl get svc"
         ));
         Ok(())
@@ -219,7 +219,7 @@ pub(super) async fn start(
     tls_san::warn(&api.tls_san);
 
     let addresses = options.listen_addresses();
-    host_address::has_addresses(&process.start, &addresses).await;
+    host_address::wait_for_addresses(&process.start, &addresses).await;
 
     if let Some(etcd) = &options.datastore.etcd {
         // Wait before binding the port, so that clients get "connection refused" and try another server.

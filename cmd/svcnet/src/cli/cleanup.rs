@@ -73,7 +73,7 @@ fn stop_keepers(run_dirs: &[PathBuf]) {
     for dir in run_dirs {
         svcnet_handover::terminate_keepers(dir);
         // Earlier releases had a separate keeper for DNS.
-        svcnet_dns::close_kept(dir);
+        svcnet_dns::close_held_sockets(dir);
     }
 }
 

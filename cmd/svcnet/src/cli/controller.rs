@@ -70,7 +70,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             .context(&args.kubeconfig, &name, dirs, Some(cache))
             .await?;
 
-        let is_foreign = foreign::until_known(&ctx.client, &process.start).await;
+        let is_foreign = foreign::wait_for_server_kind(&ctx.client, &process.start).await;
         let mut problems = Problems::new(sources);
         let selection = Selection::at_server(is_foreign, args.only.clone()).unwrap_or_else(|error| {
             problems.add("only", error);

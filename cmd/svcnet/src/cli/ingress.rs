@@ -186,7 +186,7 @@ pub(crate) fn run(args: &IngressArgs, sources: &SettingSources) -> anyhow::Resul
 }
 
 fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
-    svcnet_netlink::signal::end_on_broken_pipe();
+    svcnet_netlink::signal::exit_on_broken_pipe();
     let mut objects = Objects::default();
 
     if args.filename.is_empty() {
@@ -247,7 +247,7 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
 }
 
 fn follow_access_log(args: &LogArgs) -> anyhow::Result<ExitCode> {
-    svcnet_netlink::signal::end_on_broken_pipe();
+    svcnet_netlink::signal::exit_on_broken_pipe();
     let address = args.metrics_bind_address;
     let status = ops::status(address).with_context(|| format!("no svcnet process answers at {address}"))?;
     let socket = status

@@ -147,7 +147,7 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) fn run(self, sources: &SettingSources) -> anyhow::Result<ExitCode> {
         if self.exits_on_broken_pipe() {
-            svcnet_netlink::signal::end_on_broken_pipe();
+            svcnet_netlink::signal::exit_on_broken_pipe();
         }
 
         match self {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_handover::Part;
-use svcnet_node::{LoadBalancerPorts, RolesNote};
+use svcnet_node::{LoadBalancerPorts, RolesAnnotation};
 use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::{Arbiter, Claim, Role};
 use svcnet_proxy::inspect::Inspector;
@@ -170,7 +170,10 @@ pub(crate) fn run(args: &ProxyArgs, sources: &SettingSources) -> anyhow::Result<
                 Some(proxy),
                 arbiter,
             );
-            process.spawn("roles", RolesNote::new(ctx, &["proxy"]).unless_noted().run());
+            process.spawn(
+                "roles",
+                RolesAnnotation::new(ctx, &["proxy"]).keep_existing().run(),
+            );
             Ok(())
         })?;
     Ok(ExitCode::SUCCESS)

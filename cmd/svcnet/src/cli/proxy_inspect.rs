@@ -9,10 +9,10 @@ use kube::Api;
 use kube::api::ListParams;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use svcnet_agent_api::{AskError, NoParameters, ask_local};
+use svcnet_agent_api::{NoParameters, QueryError, query_local};
 use svcnet_api::types::Pod;
 use svcnet_proxy::inspect;
-use svcnet_proxy::inspect::answers::{self, RulesetQuestion, ServicesQuestion};
+use svcnet_proxy::inspect::answers::{self, RulesetQuery, ServicesQuery};
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_text::terminal;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
@@ -78,7 +78,7 @@ struct ProxyTarget {
 
 impl Inspect {
     pub(super) fn run(&self) -> anyhow::Result<ExitCode> {
-        svcnet_netlink::signal::end_on_broken_pipe();
+        svcnet_netlink::signal::exit_on_broken_pipe();
         match self {
             Self::Ruleset(args) => block_on(ruleset(args)),
             Self::Services(args) => block_on(services(args)),
@@ -102,14 +102,14 @@ impl ProxyTarget {
         }
 
         if let Some(facts) = self.inspect.local_proxy() {
-            let response = match ask_local(&facts.node, self.inspect.metrics_bind_address, path, query).await
-            {
-                Err(AskError::NotRoot) => {
-                    let (agents, _) = self.inspect.agents().await.context(AskError::NotRoot)?;
-                    agents.post(&facts.node, path, query).await
-                }
-                response => response,
-            };
+            let response =
+                match query_local(&facts.node, self.inspect.metrics_bind_address, path, query).await {
+                    Err(QueryError::NotRoot) => {
+                        let (agents, _) = self.inspect.agents().await.context(QueryError::NotRoot)?;
+                        agents.post(&facts.node, path, query).await
+                    }
+                    response => response,
+                };
             return Ok(Some(response?));
         }
 
@@ -130,7 +130,7 @@ impl ProxyTarget {
         };
 
         match agents.post(node, path, query).await {
-            Err(AskError::NoAgent { .. } | AskError::Silent { .. }) => Ok(None),
+            Err(QueryError::NoAgent { .. } | QueryError::Silent { .. }) => Ok(None),
             response => Ok(Some(response?)),
         }
     }
@@ -142,7 +142,7 @@ impl ProxyTarget {
 
     /// Prints the kernel's rules, which is all that is available without an agent.
     fn print_kernel_rules(&self) -> anyhow::Result<()> {
-        match answers::ruleset(RulesetQuestion::default()).with_context(|| self.no_agent_message())? {
+        match answers::ruleset(RulesetQuery::default()).with_context(|| self.no_agent_message())? {
             Some(rules) => {
                 eprintln!("svcnet: {}. The kernel has these rules:", self.no_agent_message());
                 Ok(write!(terminal::stdout(), "{rules}")?)
@@ -158,7 +158,7 @@ impl ProxyTarget {
 }
 
 async fn ruleset(args: &RulesetArgs) -> anyhow::Result<ExitCode> {
-    let query = RulesetQuestion {
+    let query = RulesetQuery {
         json: args.json || args.output == Output::Json,
     };
     let rules = match &args.target.node {
@@ -186,7 +186,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
             format!("default/{name}")
         }
     });
-    let query = ServicesQuestion { service };
+    let query = ServicesQuery { service };
 
     let mut response: answers::Services = match args.target.query(answers::SERVICES, &query).await? {
         Some(response) => response,

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use svcnet_auto_deploy::AutoDeploy;
-use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
+use svcnet_check::cluster_ranges::{NodeStart, RangeSource};
 use svcnet_controller::alloc::ServiceAllocator;
 use svcnet_controller::{NO_LOAD_BALANCER, Options, Selection};
 use svcnet_netlink::Rtnl;
@@ -204,7 +204,7 @@ async fn start(
             cluster: &cluster,
             ips,
             underlay: &underlay,
-            range_source: RangesOf::ThisServer,
+            range_source: RangeSource::ThisServer,
             registers_node: true,
             kubeconfig: &agent_config,
             joined_kubeconfig: None,
@@ -281,7 +281,7 @@ fn print_next_steps(url: &str, kubeconfig: &Path, overlay: Mode) {
     } else {
         format!(" --overlay {overlay}")
     };
-    output::say(format!(
+    output::print_line(format!(
         "The cluster is ready. Its API is served at {url}. Try:
   export KUBECONFIG={kubeconfig}
   kubectl get nodes,svc -o wide

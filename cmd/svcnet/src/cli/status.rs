@@ -45,7 +45,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         _ = write!(out, "{host}");
     }
 
-    let cluster = ClusterStatus::read_beside(&host, args.node.as_deref(), |data_dir| {
+    let cluster = ClusterStatus::read_with_node(&host, args.node.as_deref(), |data_dir| {
         args.inspect.kubeconfig(data_dir)
     });
     let selected_host = cluster.host(&host);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use svcnet_api::wellknown::DEFAULT_RUN_DIR;
-use svcnet_runtime::output::say;
+use svcnet_runtime::output::print_line;
 
 /// Stop the background process that serves this node's clients after svcnet has stopped
 ///
@@ -23,9 +23,9 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> ExitCode {
     match svcnet_handover::terminate_keepers(&args.run_dir) {
-        0 => say("no keeper is running"),
-        1 => say("stopped the keeper"),
-        count => say(format!("stopped {count} keepers")),
+        0 => print_line("no keeper is running"),
+        1 => print_line("stopped the keeper"),
+        count => print_line(format!("stopped {count} keepers")),
     }
     ExitCode::SUCCESS
 }

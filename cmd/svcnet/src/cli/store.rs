@@ -162,7 +162,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     }
 
     // Rename the file when it is complete, so that a partial snapshot never has the final name.
-    let temp_path = svcnet_files::draft(&args.file);
+    let temp_path = svcnet_files::temporary_path(&args.file);
     let written = download_snapshot(&mut body, &temp_path).await.and_then(|bytes| {
         svcnet_files::rename(&temp_path, &args.file)?;
         Ok(bytes)
@@ -205,7 +205,7 @@ async fn download_snapshot(body: &mut Body, path: &Path) -> anyhow::Result<u64> 
 fn save_snapshot(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
     let written = svcnet_files::replace(path, snapshot, svcnet_files::PRIVATE);
     if written.is_err() {
-        _ = fs::remove_file(svcnet_files::draft(path));
+        _ = fs::remove_file(svcnet_files::temporary_path(path));
     }
     written.with_context(|| format!("write {}", path.display()))
 }

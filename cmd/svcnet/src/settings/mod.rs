@@ -75,7 +75,7 @@ impl File {
         let file_name = path.display();
         let document: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
             let mut lines = vec![format!("{file_name}: {}", yaml_error(&error))];
-            if let Some(hint) = svcnet_text::odd_blank(text) {
+            if let Some(hint) = svcnet_text::unusual_space_hint(text) {
                 lines.push(format!("{file_name}: {hint}"));
             }
             ConfigError(lines)

@@ -50,7 +50,7 @@ pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Res
 pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow::Result<(u64, Vec<String>)> {
     contents.check().context("this backup could not be restored")?;
     let file = std::path::absolute(file)?;
-    let temp_path = svcnet_files::draft(&file);
+    let temp_path = svcnet_files::temporary_path(&file);
     let output = create_temp_file(&temp_path).with_context(|| format!("create {}", file.display()))?;
 
     let written = pack(&output, &temp_path, contents, snapshot).and_then(|packed| {

@@ -9,13 +9,14 @@ use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
 use svcnet_netlink::route::PROTOCOL_SVCNET;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::compat::cluster_ranges::*;
 use crate::range_overlaps::{Host, Ranges, overlaps};
 
 /// Fails when this host gets a gateway in the Service range, which the overlay routes entirely to the
 /// cluster. DHCP may add one long after startup.
-pub async fn gateways_stay_reachable(
+pub async fn watch_gateway_conflicts(
     ranges: Ranges,
-    source: RangesOf,
+    source: RangeSource,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     match shutdown
@@ -27,7 +28,7 @@ pub async fn gateways_stay_reachable(
     }
 }
 
-async fn wait_for_gateway_conflict(ranges: &Ranges, source: RangesOf) -> String {
+async fn wait_for_gateway_conflict(ranges: &Ranges, source: RangeSource) -> String {
     let mut monitor = match Monitor::open(&[Group::Route]) {
         Ok(monitor) => monitor,
         Err(error) => {
@@ -72,13 +73,13 @@ fn is_new_gateway(event: &Event) -> bool {
 
 /// The server that determines the cluster's ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RangesOf {
+pub enum RangeSource {
     ThisServer,
     /// The cluster that an agent joins.
     OtherServer,
 }
 
-impl RangesOf {
+impl RangeSource {
     /// Returns the remedy for ranges that overlap the host's networks, if free ranges exist.
     fn remedy(self, free: Option<&str>) -> String {
         match (free, self) {
@@ -119,8 +120,8 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
     }
 
     let source = match start.server {
-        Some(_) => RangesOf::OtherServer,
-        None => RangesOf::ThisServer,
+        Some(_) => RangeSource::OtherServer,
+        None => RangeSource::ThisServer,
     };
     let remedy = source.remedy(found.suggestion.as_deref());
     let is_agent_without_overlay = start.server.is_some() && !start.has_overlay;
@@ -267,7 +268,7 @@ mod tests {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 runtime
                     .unwrap()
-                    .block_on(wait_for_gateway_conflict(&ranges, RangesOf::OtherServer))
+                    .block_on(wait_for_gateway_conflict(&ranges, RangeSource::OtherServer))
             })
             .unwrap();
 

@@ -10,6 +10,7 @@
 //! | `features` | the state of its optional features |
 
 pub mod cluster_ranges;
+mod compat;
 mod features;
 mod finding;
 mod host;

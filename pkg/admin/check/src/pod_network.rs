@@ -21,7 +21,7 @@ pub fn pod_network(status: &Status) -> Vec<Finding> {
     if let Some(facts) = reported::<Facts>(status, "probe") {
         for fault in facts.faults {
             let verdict = match &fault.cause {
-                Some(cause) if cause.is_here() => Verdict::Missing,
+                Some(cause) if cause.is_local() => Verdict::Missing,
                 _ => Verdict::Optional,
             };
             findings.push(Finding::new(WHAT, verdict, fault.to_string()));

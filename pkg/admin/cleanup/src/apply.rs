@@ -86,10 +86,10 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
                 record.restore(&[name])?;
                 return Ok(());
             }
-            record.strike(name)?;
+            record.remove_record(name)?;
         }
-        Operation::KeepForwarding { record, name, .. } => record.strike(name)?,
-        Operation::Record(record) if record.former().is_empty() => {
+        Operation::KeepForwarding { record, name, .. } => record.remove_record(name)?,
+        Operation::Record(record) if record.previous_values().is_empty() => {
             ignore_missing(std::fs::remove_file(record.path()))?
         }
         Operation::Record(_) => anyhow::bail!("some kernel parameters in it are not restored yet"),

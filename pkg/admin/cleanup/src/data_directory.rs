@@ -184,7 +184,7 @@ fn is_managed(name: &str) -> bool {
     let is_temp_file = MANAGED_NAMES
         .into_iter()
         .chain([RECORD_FILE])
-        .any(|file| svcnet_files::draft(Path::new(file)).ends_with(name));
+        .any(|file| svcnet_files::temporary_path(Path::new(file)).ends_with(name));
 
     is_temp_file
         || MANAGED_NAMES.contains(&name)

@@ -219,10 +219,10 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
             .flat_map(|record| parameter_restorations(record, &bridges)),
     );
 
-    if ipvs::is_there().context("look for the ipvs mode's objects")? {
+    if ipvs::exists().context("look for the ipvs mode's objects")? {
         operations.push(Operation::Ipvs);
     }
-    if uplinks::is_there().context("look for routing rules")? {
+    if uplinks::exists().context("look for routing rules")? {
         operations.push(Operation::Uplinks);
     }
 
@@ -325,7 +325,7 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
 /// Forwarding stays on for other programs' bridges: Docker turns it on only at its start, and not if svcnet
 /// had done so already.
 pub(crate) fn parameter_restorations(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
-    let mut originals = record.former_in_order();
+    let mut originals = record.previous_values_in_order();
     originals.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
 
     let mut operations = Vec::new();
@@ -386,7 +386,7 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .collect();
     operations.extend(files.into_iter().chain(installed).map(Operation::File));
     for dir in &record.cni_conf_dirs {
-        for (path, original) in svcnet_cni::conflist::set_aside(dir) {
+        for (path, original) in svcnet_cni::conflist::disabled_configs(dir) {
             operations.push(Operation::Rename(path, original));
         }
     }

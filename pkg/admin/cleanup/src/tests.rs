@@ -245,7 +245,7 @@ fn common_names_are_removed_only_from_svcnets_own_directory_and_containerd_stays
     for name in ["footprint.json", "before-upgrade-1.snapshot"] {
         std::fs::write(data.join(name), "").unwrap();
     }
-    std::fs::write(svcnet_files::draft(&data.join("token")), "").unwrap();
+    std::fs::write(svcnet_files::temporary_path(&data.join("token")), "").unwrap();
     remove_state(data).unwrap();
     assert!(data.join("containerd").exists() && !data_directory::has_state(data));
 }
@@ -345,7 +345,7 @@ fn original_parameters_stay_recorded_until_restored() {
             // A running agent records it again, and that record must survive this cleanup.
             record.set("net/ipv4/ip_forward", "1").unwrap();
             assert!(execute(&Operation::Record(record.clone()), &mut rtnl).is_err());
-            assert_eq!(record.former()["net/ipv4/ip_forward"], "0");
+            assert_eq!(record.previous_values()["net/ipv4/ip_forward"], "0");
         })
         .unwrap();
 }

@@ -37,7 +37,7 @@ pub fn cri_socket(explicit: Option<&Path>) -> Option<PathBuf> {
 ///
 /// A containerd without CRI, such as Docker's, counts as missing. So does one without runc, which would not
 /// find svcnet's. A runtime that does not respond is an error, because it may run this host's pods.
-pub async fn lacking(
+pub async fn missing_components(
     kubelet_path: Option<&Path>,
     cri_socket: Option<&Path>,
 ) -> anyhow::Result<Vec<Component>> {

@@ -85,7 +85,7 @@ impl Requirements<'_> {
     pub async fn check_before_install(&self) -> (Option<PathBuf>, Vec<Finding>) {
         let mut findings = Vec::new();
         let mut socket = host_programs::cri_socket(self.runtime);
-        match host_programs::lacking(self.program, self.runtime).await {
+        match host_programs::missing_components(self.program, self.runtime).await {
             Ok(components) if components.contains(&Component::Containerd) => socket = Some(SOCKET.into()),
             Ok(_) if socket.as_deref() == Some(Path::new(SOCKET)) => {}
             Ok(_) => {

@@ -137,7 +137,7 @@ impl Directory {
 
     pub(crate) fn remove_set(&self, id: &SetId) -> anyhow::Result<()> {
         let path = self.set_path(id);
-        let renamed = svcnet_files::draft(&path.with_extension("old"));
+        let renamed = svcnet_files::temporary_path(&path.with_extension("old"));
         remove(&renamed)?;
         match fs::rename(&path, &renamed) {
             Ok(()) => remove(&renamed),
@@ -165,7 +165,7 @@ fn read_manifest(set: &Path) -> anyhow::Result<Manifest> {
 }
 
 fn replace_link(link: &Path, id: &SetId) -> io::Result<()> {
-    let draft = svcnet_files::draft(link);
+    let draft = svcnet_files::temporary_path(link);
     svcnet_files::remove(&draft)?;
     std::os::unix::fs::symlink(&id.0, &draft)?;
     svcnet_files::rename(&draft, link)

@@ -40,12 +40,12 @@ const RELAY_BUFFER_BYTES: usize = 64 << 10;
 /// No Node can have this name.
 const NO_NODE: &str = "-";
 
-/// How [`AskError::Silent`] starts for an undecodable response. The released enum cannot get a variant for it.
+/// How [`QueryError::Silent`] starts for an undecodable response. The released enum cannot get a variant for it.
 const UNDECODABLE: &str = "its response has an unexpected format, probably from another release";
 
 /// Why a query to an agent failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum QueryError {
     #[error("querying agents requires permission for pods/portforward in the namespace {NAMESPACE}")]
     Forbidden,
     #[error("querying the agent of this host directly requires root")]
@@ -64,7 +64,7 @@ pub enum AskError {
     Failed { node: String, why: String },
 }
 
-impl AskError {
+impl QueryError {
     /// Whether the agent has responded, but in an unknown format.
     pub fn is_undecodable(&self) -> bool {
         matches!(self, Self::Silent { why, .. } if why.starts_with(UNDECODABLE))
@@ -153,7 +153,7 @@ impl Agents {
         &self.client
     }
 
-    pub async fn get<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, AskError> {
+    pub async fn get<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, QueryError> {
         parse(node, &self.send(node, &AgentRequest { path, body: None }).await?)
     }
 
@@ -162,7 +162,7 @@ impl Agents {
         node: &str,
         path: &str,
         parameters: &impl Serialize,
-    ) -> Result<T, AskError> {
+    ) -> Result<T, QueryError> {
         let body = Some(encode(node, parameters)?);
         parse(node, &self.send(node, &AgentRequest { path, body }).await?)
     }
@@ -171,18 +171,18 @@ impl Agents {
     /// an admission webhook hangs, a query that has timed out says nothing about its agent.
     pub async fn is_forwarding(&self, limit: Duration) -> bool {
         match timeout(limit, self.open(NO_NODE)).await {
-            Err(_) | Ok(Err(AskError::Failed { .. })) => false,
+            Err(_) | Ok(Err(QueryError::Failed { .. })) => false,
             Ok(_) => true,
         }
     }
 
-    async fn send(&self, node: &str, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
+    async fn send(&self, node: &str, request: &AgentRequest<'_>) -> Result<Bytes, QueryError> {
         // Try the API server first: the kubeconfig may belong to another cluster with a node of the same
         // name.
         let error = match timeout(CONNECT_TIMEOUT, self.open(node)).await {
             Ok(Ok(socket)) => return send_forwarded(node, socket, request).await,
             Ok(Err(error)) => error,
-            Err(_) => AskError::unresponsive(node, "the connection timed out"),
+            Err(_) => QueryError::unresponsive(node, "the connection timed out"),
         };
 
         match &self.local {
@@ -194,9 +194,9 @@ impl Agents {
     }
 
     /// Opens a WebSocket to the agent's operations port.
-    async fn open(&self, node: &str) -> Result<Upgraded, AskError> {
+    async fn open(&self, node: &str) -> Result<Upgraded, QueryError> {
         if node.is_empty() || !node.chars().all(is_node_name_char) {
-            return Err(AskError::no_agent(node));
+            return Err(QueryError::no_agent(node));
         }
 
         let pod = self.pod_on(node).await;
@@ -206,21 +206,21 @@ impl Agents {
         let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/portforward?ports={POD_PORT}");
         let mut request = Request::get(path)
             .body(Body::empty())
-            .map_err(|error| AskError::unresponsive(node, error))?;
+            .map_err(|error| QueryError::unresponsive(node, error))?;
         *request.headers_mut() = svcnet_websocket::request_headers(port_forward::PROTOCOL);
 
         let response = self.client.send(request).await.map_err(|error| {
-            AskError::failed(node, format!("cannot reach the API server: {}", reason(&error)))
+            QueryError::failed(node, format!("cannot reach the API server: {}", reason(&error)))
         })?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(response)
                 .await
-                .map_err(|error| AskError::unresponsive(node, reason(&error))),
-            StatusCode::FORBIDDEN => Err(AskError::Forbidden),
-            StatusCode::NOT_FOUND => Err(AskError::no_agent(node)),
+                .map_err(|error| QueryError::unresponsive(node, reason(&error))),
+            StatusCode::FORBIDDEN => Err(QueryError::Forbidden),
+            StatusCode::NOT_FOUND => Err(QueryError::no_agent(node)),
             status => {
                 let body = response.into_body().collect_bytes().await.unwrap_or_default();
-                Err(AskError::from_response(node, status, &body, via_kubelet))
+                Err(QueryError::from_response(node, status, &body, via_kubelet))
             }
         }
     }
@@ -266,12 +266,12 @@ fn is_node_name_char(c: char) -> bool {
 }
 
 /// Queries the agent of this host, without the API server. `node` is its name, for error messages.
-pub async fn ask_local<T: DeserializeOwned>(
+pub async fn query_local<T: DeserializeOwned>(
     node: &str,
     address: SocketAddr,
     path: &str,
     parameters: &impl Serialize,
-) -> Result<T, AskError> {
+) -> Result<T, QueryError> {
     let body = Some(encode(node, parameters)?);
     parse(
         node,
@@ -279,12 +279,20 @@ pub async fn ask_local<T: DeserializeOwned>(
     )
 }
 
-async fn send_direct(node: &str, address: SocketAddr, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
+async fn send_direct(
+    node: &str,
+    address: SocketAddr,
+    request: &AgentRequest<'_>,
+) -> Result<Bytes, QueryError> {
     let response = async { exchange(TcpStream::connect(address).await?, request).await };
     response_body(node, timeout(RESPONSE_TIMEOUT, response).await.ok())
 }
 
-async fn send_forwarded(node: &str, socket: Upgraded, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
+async fn send_forwarded(
+    node: &str,
+    socket: Upgraded,
+    request: &AgentRequest<'_>,
+) -> Result<Bytes, QueryError> {
     let (http_io, relay_io) = tokio::io::duplex(RELAY_BUFFER_BYTES);
     let response = async {
         let relay = port_forward::relay(TokioIo::new(socket), relay_io, Side::Client);
@@ -298,32 +306,32 @@ async fn send_forwarded(node: &str, socket: Upgraded, request: &AgentRequest<'_>
 }
 
 /// Returns the body of a successful response. `response` is `None` after a timeout.
-fn response_body(node: &str, response: Option<anyhow::Result<AgentResponse>>) -> Result<Bytes, AskError> {
-    let response = response.ok_or_else(|| AskError::unresponsive(node, "the request timed out"))?;
+fn response_body(node: &str, response: Option<anyhow::Result<AgentResponse>>) -> Result<Bytes, QueryError> {
+    let response = response.ok_or_else(|| QueryError::unresponsive(node, "the request timed out"))?;
     let AgentResponse { status, body } =
-        response.map_err(|error| AskError::unresponsive(node, reason(&*error)))?;
+        response.map_err(|error| QueryError::unresponsive(node, reason(&*error)))?;
 
     let node = node.to_string();
     match status {
         StatusCode::OK => Ok(body),
-        StatusCode::FORBIDDEN => Err(AskError::NotRoot),
-        StatusCode::NOT_FOUND => Err(AskError::TooOld { node }),
-        _ => Err(AskError::Failed {
+        StatusCode::FORBIDDEN => Err(QueryError::NotRoot),
+        StatusCode::NOT_FOUND => Err(QueryError::TooOld { node }),
+        _ => Err(QueryError::Failed {
             node,
             why: String::from_utf8_lossy(&body).trim().to_string(),
         }),
     }
 }
 
-fn encode(node: &str, parameters: &impl Serialize) -> Result<Bytes, AskError> {
+fn encode(node: &str, parameters: &impl Serialize) -> Result<Bytes, QueryError> {
     serde_json::to_vec(parameters)
         .map(Bytes::from)
-        .map_err(|error| AskError::unresponsive(node, error))
+        .map_err(|error| QueryError::unresponsive(node, error))
 }
 
-fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, AskError> {
+fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, QueryError> {
     serde_json::from_slice(body)
-        .map_err(|error| AskError::unresponsive(node, format!("{UNDECODABLE}: {error}")))
+        .map_err(|error| QueryError::unresponsive(node, format!("{UNDECODABLE}: {error}")))
 }
 
 #[cfg(test)]
@@ -340,8 +348,8 @@ mod tests {
 
     fn is_unresponsive(body: &str, via_kubelet: bool) -> bool {
         let status = StatusCode::INTERNAL_SERVER_ERROR;
-        let error = AskError::from_response("n1", status, body.as_bytes(), via_kubelet);
-        matches!(error, AskError::Silent { .. })
+        let error = QueryError::from_response("n1", status, body.as_bytes(), via_kubelet);
+        matches!(error, QueryError::Silent { .. })
     }
 
     #[test]

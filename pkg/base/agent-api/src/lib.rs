@@ -16,15 +16,17 @@
 //! Either way no port is opened, and access requires permission for `pods/portforward` in [`NAMESPACE`].
 
 mod agents;
+mod compat;
 mod exchange;
 pub mod logs;
 mod peer;
 mod routes;
 mod standby;
 
-pub use agents::{Agents, AskError, ask_local};
+pub use agents::{Agents, QueryError, query_local};
+pub use compat::*;
 pub use routes::{NoParameters, Routes};
-pub use standby::{Access, stand_by};
+pub use standby::{Access, serve_standby};
 
 /// The namespace of svcnet's Pods.
 pub const NAMESPACE: &str = "svcnet-system";

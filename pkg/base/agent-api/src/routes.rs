@@ -205,7 +205,7 @@ mod tests {
 
     use super::*;
     use crate::exchange::{AgentRequest, exchange};
-    use crate::{AskError, ask_local};
+    use crate::{QueryError, query_local};
 
     #[derive(Deserialize)]
     struct Halve {
@@ -217,8 +217,8 @@ mod tests {
         routes.handle(request, access).await.status()
     }
 
-    async fn query(address: SocketAddr, path: &str, number: u32) -> Result<Value, AskError> {
-        ask_local("n1", address, path, &json!({"number": number})).await
+    async fn query(address: SocketAddr, path: &str, number: u32) -> Result<Value, QueryError> {
+        query_local("n1", address, path, &json!({"number": number})).await
     }
 
     #[tokio::test]
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(odd.to_string(), "the query to the agent of n1 failed: 7 is odd");
         assert!(matches!(
             query(address, "/inspect/third", 9).await,
-            Err(AskError::TooOld { .. })
+            Err(QueryError::TooOld { .. })
         ));
 
         let get = AgentRequest {

@@ -59,7 +59,7 @@ impl Access {
 }
 
 /// Serves `/status` and the routes through the API server, until shutdown.
-pub async fn stand_by(context: Context, routes: Routes) -> Result<(), Infallible> {
+pub async fn serve_standby(context: Context, routes: Routes) -> Result<(), Infallible> {
     context
         .shutdown
         .run_until_cancelled(accept_clients(&context, &routes))

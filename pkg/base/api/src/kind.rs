@@ -158,7 +158,7 @@ impl Kind {
 
     /// Whether `metadata.generation` also counts changes of annotations. It does for a Deployment, whose
     /// annotations are copied to its ReplicaSets.
-    pub fn annotations_count(&self) -> bool {
+    pub fn generation_tracks_annotations(&self) -> bool {
         self.group == "apps" && self.kind == "Deployment"
     }
 

@@ -59,7 +59,7 @@ impl ClientQuota {
         })
     }
 
-    pub async fn all_free(&self) {
+    pub async fn wait_until_idle(&self) {
         let all = u32::try_from(self.0.total).unwrap_or(u32::MAX);
         // Fails only for a closed semaphore, and this one is never closed.
         _ = self.0.semaphore.acquire_many(all).await;
@@ -105,7 +105,7 @@ mod tests {
         assert!(take_all(&quota, 2).len() > 50, "freed permits are shared again");
 
         drop((second, third));
-        quota.all_free().await;
+        quota.wait_until_idle().await;
         assert!(quota.0.permit_counts.lock().is_empty());
     }
 

@@ -6,6 +6,7 @@
 //!
 //! [`mountinfo`] lists the mounts, and [`search_path`] finds programs.
 
+mod compat;
 pub mod mountinfo;
 pub mod search_path;
 
@@ -16,6 +17,8 @@ use std::os::unix::fs::{
     DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
 };
 use std::path::{Path, PathBuf};
+
+pub use compat::*;
 
 /// Mode of files that only their owner may read: keys, tokens, and objects that the API shows to few users.
 pub const PRIVATE: u32 = 0o600;
@@ -28,7 +31,7 @@ const PRIVATE_DIRECTORY: u32 = 0o700;
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     fs::create_dir_all(parent(path))?;
     write_temporary(path, content, mode)?.sync_all()?;
-    rename(&draft(path), path)
+    rename(&temporary_path(path), path)
 }
 
 /// Replaces a user's file and preserves its owner and symbolic links to it. Without `mode`, it also preserves
@@ -51,7 +54,7 @@ pub fn rewrite(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()>
     }
 
     file.sync_all()?;
-    rename(&draft(&path), &path)
+    rename(&temporary_path(&path), &path)
 }
 
 /// Renames a file or directory within its file system, and syncs the target's directory. The content must be
@@ -63,7 +66,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns the temporary path for new content: `.NAME.tmp` in the same directory. A killed process may leave
 /// it behind.
-pub fn draft(path: &Path) -> PathBuf {
+pub fn temporary_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".tmp");
@@ -79,7 +82,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 }
 
 fn write_temporary(path: &Path, content: &[u8], mode: u32) -> io::Result<File> {
-    let temporary = draft(path);
+    let temporary = temporary_path(path);
     // A leftover may have other permissions.
     remove(&temporary)?;
 
@@ -143,7 +146,7 @@ mod tests {
         let path = dir.path().join("etc/ca.key");
         replace(&path, b"old", READABLE).unwrap();
         // A killed process has left a temporary file that others can read.
-        fs::write(draft(&path), "half").unwrap();
+        fs::write(temporary_path(&path), "half").unwrap();
 
         replace(&path, b"new", PRIVATE).unwrap();
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use svcnet_runtime::join::TokenReach;
+use svcnet_runtime::join::TokenScope;
 use svcnet_text::config_file;
 
 const KEY: &str = "token";
@@ -40,7 +40,7 @@ pub struct TokenSettings<'a> {
 pub fn remove_token(
     settings: TokenSettings<'_>,
     id: &str,
-    reach: Option<&TokenReach>,
+    reach: Option<&TokenScope>,
 ) -> Option<LeftoverToken> {
     let mut is_removed = false;
     if let Some(path) = settings.file {
@@ -114,7 +114,7 @@ mod tests {
 
     /// Removes a token that admits `node`, or any node. Returns the setting that still contains it.
     fn leftover_setting(settings: TokenSettings<'_>, node: Option<&str>) -> Option<String> {
-        let reach = TokenReach {
+        let reach = TokenScope {
             node: node.map(str::to_string),
             expires: None,
         };

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use svcnet_files::PRIVATE;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::join::{self, ClusterFacts, JoinToken, TokenReach, join_as};
+use svcnet_runtime::join::{self, ClusterFacts, JoinToken, TokenScope, join_as};
 use svcnet_runtime::{Component, HostId, reason, renew, servers};
 
 use crate::join_token_removal::SERVER_TOKEN_ID;
@@ -39,7 +39,7 @@ struct JoinRecord {
     facts: ClusterFacts,
     /// The id of the token, and which nodes it admits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    token: Option<(String, TokenReach)>,
+    token: Option<(String, TokenScope)>,
     /// The pinned server's address. The interface that routes to it is used to reach the other nodes, unless
     /// a flag chooses another one.
     #[serde(rename = "beside", default, skip_serializing_if = "Option::is_none")]
@@ -49,7 +49,7 @@ struct JoinRecord {
 pub struct Member {
     pub facts: ClusterFacts,
     /// The id and reach of a token that the node no longer needs.
-    pub unneeded_token: Option<(String, Option<TokenReach>)>,
+    pub unneeded_token: Option<(String, Option<TokenScope>)>,
     /// Whether the node has just joined, and was not a member of this cluster before.
     pub is_new: bool,
 }
@@ -114,7 +114,7 @@ pub async fn establish(
 
             let joined = membership.update_servers(server, joined)?;
             // The next start tries again, unless the server refused the token permanently.
-            let unneeded_token = if error.is_passing() { None } else { Some(token) };
+            let unneeded_token = if error.is_transient() { None } else { Some(token) };
             Ok(Some(joined.into_member(unneeded_token)))
         }
     }
@@ -132,7 +132,7 @@ async fn join_with_retries(
     loop {
         match join_as(server, token, &membership.node, host).await {
             Ok(response) => return Ok(response),
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 let reason = reason(&error);
                 start.not_ready(format!("waiting for {server} to join the cluster: {reason}"));
                 if backoff.should_log(&reason) {

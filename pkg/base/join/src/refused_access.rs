@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use svcnet_runtime::{join_again, refused_certificate, renew};
+use svcnet_runtime::{refused_certificate, rejoin_instructions, renew};
 
 /// An error whose message is a complete diagnosis: no further checks are needed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,10 @@ fn describe_credential(user: Option<&str>, kubeconfig: &Path, problem: &str) -> 
     let file = kubeconfig.display();
     match user {
         Some(user) => match user.strip_prefix("system:node:") {
-            Some(node) => format!("the certificate of node {node:?} {problem}: {}", join_again(node)),
+            Some(node) => format!(
+                "the certificate of node {node:?} {problem}: {}",
+                rejoin_instructions(node)
+            ),
             None => format!(
                 "the certificate of {user:?} in {file} {problem}: copy the kubeconfig of the server again (/etc/svcnet/kubeconfig.yaml)"
             ),

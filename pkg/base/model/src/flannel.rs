@@ -106,7 +106,7 @@ impl Announcement {
 
     /// Whether flannel, rather than svcnet, runs the node's pod network. Without encapsulation, their
     /// annotations are identical.
-    pub fn is_of_flannel(&self, node: &str) -> bool {
+    pub fn is_managed_by_flannel(&self, node: &str) -> bool {
         let svcnet_mac = vxlan_mac(node);
         self.vteps().any(|vtep| vtep.mac != svcnet_mac)
     }
@@ -340,7 +340,7 @@ mod tests {
             v6: None,
         };
 
-        assert!(!announcement.is_of_flannel("n1"));
-        assert!(announcement.is_of_flannel("n2"));
+        assert!(!announcement.is_managed_by_flannel("n1"));
+        assert!(announcement.is_managed_by_flannel("n2"));
     }
 }

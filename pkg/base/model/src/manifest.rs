@@ -144,7 +144,7 @@ fn parse_yaml(first_line: usize, document: &str) -> Result<Option<Document>, Man
                 location.line(),
                 key.as_deref().unwrap_or_default()
             ),
-            _ => match svcnet_text::odd_blank(&text) {
+            _ => match svcnet_text::unusual_space_hint(&text) {
                 Some(hint) => format!("{hint}\n{error}"),
                 None => error.to_string(),
             },

@@ -74,7 +74,8 @@ impl Announcement {
     pub fn of(node: &Node) -> Option<Self> {
         let announcement: Self = serde_json::from_str(annotation(node, ANNOTATION)?).ok()?;
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let has_flannel = flannel::Announcement::of(node).is_some_and(|vxlan| vxlan.is_of_flannel(name))
+        let has_flannel = flannel::Announcement::of(node)
+            .is_some_and(|vxlan| vxlan.is_managed_by_flannel(name))
             || WireguardAnnouncement::of(node).is_some_and(|flannel| flannel.key != announcement.key);
         if has_flannel {
             return None;

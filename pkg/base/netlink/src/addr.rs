@@ -113,7 +113,7 @@ impl<S: Socket> Rtnl<S> {
 
     /// The addresses of all links, without those that are about to expire, such as those of
     /// [`Self::lease_address`], and without IPv6's temporary ones (RFC 8981).
-    pub fn lasting_addresses(&mut self) -> Answer<'_, S, Vec<Address>> {
+    pub fn stable_addresses(&mut self) -> Answer<'_, S, Vec<Address>> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         self.dump(
             "list addresses of",

@@ -369,8 +369,8 @@ impl<S: Socket> Rtnl<S> {
         self.add_veth_pair(near, far, mtu, LinkMessageBuilder::up)
     }
 
-    /// Adds a veth pair with both ends down, for a bridge port that [`Self::open_port`] sets up.
-    pub fn add_closed_veth(
+    /// Adds a veth pair with both ends down, for a bridge port that [`Self::set_port_up`] sets up.
+    pub fn add_veth_down(
         &mut self,
         near: VethEnd<'_>,
         far: VethEnd<'_>,
@@ -423,7 +423,7 @@ impl<S: Socket> Rtnl<S> {
 
     /// Changes the settings of a bridge port and sets it up in one step, so that it is never up with other
     /// settings. It gets no link-local address, which a bridge port does not need.
-    pub fn open_port<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
+    pub fn set_port_up<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
         let no_address = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
         let no_address = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(no_address)]);
         let object = format!("{name}: {port}");

@@ -105,7 +105,7 @@ fn parse_range(addresses: &str) -> Option<Range<usize>> {
 }
 
 /// Anonymous memory of this process, in KiB.
-pub fn held_kib() -> Option<u64> {
+pub fn rss_anon_kib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     line.trim().trim_end_matches("kB").trim_end().parse().ok()
@@ -201,8 +201,8 @@ mod tests {
 
     #[test]
     fn allocations_are_counted() {
-        let before = held_kib().unwrap();
+        let before = rss_anon_kib().unwrap();
         let large = vec![1_u8; 64 << 20];
-        assert!(held_kib().unwrap() >= before + (32 << 10), "{}", large.len());
+        assert!(rss_anon_kib().unwrap() >= before + (32 << 10), "{}", large.len());
     }
 }

@@ -378,7 +378,7 @@ impl<S: Socket> Rtnl<S> {
     }
 
     /// Looks up the route of a packet, using the kernel's routing rules and all tables.
-    pub fn way_of(&mut self, packet: Packet) -> Answer<'_, S, RouteLookup> {
+    pub fn lookup_route(&mut self, packet: Packet) -> Answer<'_, S, RouteLookup> {
         let found = self.look_up(packet, |message| match message.header.kind {
             RouteType::Unicast => Route::from_lookup(message).map(RouteLookup::Along),
             RouteType::Local => Some(RouteLookup::Here),

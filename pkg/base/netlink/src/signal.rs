@@ -5,9 +5,11 @@ use std::thread::JoinHandle;
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction, signal};
 
+pub use crate::compat::signal::*;
+
 /// Lets a closed pipe terminate the process, as is usual for programs that print. Rust ignores SIGPIPE, so
 /// that `svcnet lab list | head -1` would panic. Not for servers, which must survive a closed log pipe.
-pub fn end_on_broken_pipe() {
+pub fn exit_on_broken_pipe() {
     // SAFETY: the default action runs none of our code in signal context.
     let result = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
     if let Err(error) = result {

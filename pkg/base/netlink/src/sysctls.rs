@@ -97,14 +97,14 @@ impl Sysctls {
     }
 
     /// The previous values. A corrupt file counts as empty.
-    pub fn former(&self) -> BTreeMap<String, String> {
+    pub fn previous_values(&self) -> BTreeMap<String, String> {
         let text = fs::read(&self.path).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
     /// The previous values in restore order: a parameter that sets others comes before them.
-    pub fn former_in_order(&self) -> Vec<(String, String)> {
-        let mut previous: Vec<_> = self.former().into_iter().collect();
+    pub fn previous_values_in_order(&self) -> Vec<(String, String)> {
+        let mut previous: Vec<_> = self.previous_values().into_iter().collect();
         previous.compact_sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
         previous
     }
@@ -117,7 +117,7 @@ impl Sysctls {
             return Ok(());
         }
 
-        let before = self.former();
+        let before = self.previous_values();
         let mut previous = before.clone();
         previous.entry(name.into()).or_insert(current);
         for dependent in dependent_parameters(name) {
@@ -142,7 +142,7 @@ impl Sysctls {
     /// Records the previous value of a setting other than a sysctl, unless one is already recorded.
     pub fn note(&self, name: &str, value: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
-        let mut previous = self.former();
+        let mut previous = self.previous_values();
         if previous.contains_key(name) {
             return Ok(());
         }
@@ -152,9 +152,9 @@ impl Sysctls {
     }
 
     /// Removes a record.
-    pub fn strike(&self, name: &str) -> Result<(), Error> {
+    pub fn remove_record(&self, name: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
-        let mut previous = self.former();
+        let mut previous = self.previous_values();
         match previous.remove(name) {
             Some(_) => self.write(&previous),
             None => Ok(()),
@@ -164,10 +164,10 @@ impl Sysctls {
     /// Restores parameters, and returns whether any changed. Links that are gone are skipped.
     pub fn restore(&self, names: &[&str]) -> Result<bool, Error> {
         let _lock = Lock::of(&self.path);
-        let mut previous = self.former();
+        let mut previous = self.previous_values();
         let mut changed = false;
 
-        for (name, value) in self.former_in_order() {
+        for (name, value) in self.previous_values_in_order() {
             if names.contains(&name.as_str()) {
                 match sysctl::set(&name, &value) {
                     Ok(before) => changed |= before.is_some(),
@@ -245,7 +245,7 @@ mod tests {
                 sysctls.set(ignore, "2").unwrap();
                 sysctls.set(announce, "0").unwrap();
                 assert_eq!(
-                    sysctls.former().len(),
+                    sysctls.previous_values().len(),
                     1,
                     "an unchanged parameter is not recorded"
                 );
@@ -298,7 +298,7 @@ mod tests {
                 assert_ne!(read_all(&names), before);
 
                 rt.delete_link_named("br2").unwrap();
-                let previous = sysctls.former();
+                let previous = sysctls.previous_values();
                 let all: Vec<&str> = previous.keys().map(String::as_str).collect();
                 assert!(sysctls.restore(&all).unwrap());
                 assert_eq!(read_all(&names), before);

@@ -549,16 +549,16 @@ fn the_kernel_reports_the_route_of_a_packet() {
     let pod = ip("10.244.1.5");
     let far = ip("10.244.2.5");
     let far_net = "10.244.2.0/24".parse().unwrap();
-    assert_eq!(rt.way_of(Packet::to(far)).unwrap(), RouteLookup::NoRoute);
+    assert_eq!(rt.lookup_route(Packet::to(far)).unwrap(), RouteLookup::NoRoute);
     assert_eq!(
-        rt.way_of(Packet::to(ip("10.244.1.1"))).unwrap(),
+        rt.lookup_route(Packet::to(ip("10.244.1.1"))).unwrap(),
         RouteLookup::Here
     );
 
     rt.replace_route(Route::via(far_net, ip("10.244.1.9"), bridge))
         .unwrap();
     for packet in [Packet::to(far), Packet::through(pod, bridge, far)] {
-        let RouteLookup::Along(route) = rt.way_of(packet).unwrap() else {
+        let RouteLookup::Along(route) = rt.lookup_route(packet).unwrap() else {
             panic!("{packet}");
         };
         assert_eq!((route.gateway, route.link), (Some(ip("10.244.1.9")), bridge));
@@ -566,7 +566,7 @@ fn the_kernel_reports_the_route_of_a_packet() {
 
     run(&ns, "ip", "route add blackhole 10.244.3.0/24");
     assert_eq!(
-        rt.way_of(Packet::to(ip("10.244.3.1"))).unwrap(),
+        rt.lookup_route(Packet::to(ip("10.244.3.1"))).unwrap(),
         RouteLookup::Refused
     );
 
@@ -581,7 +581,7 @@ fn the_kernel_reports_the_route_of_a_packet() {
         mark: 7,
         ..Packet::to(far)
     };
-    let RouteLookup::Along(route) = rt.way_of(marked).unwrap() else {
+    let RouteLookup::Along(route) = rt.lookup_route(marked).unwrap() else {
         panic!("{marked}");
     };
     assert_eq!(route.gateway, Some(ip("10.244.1.8")));

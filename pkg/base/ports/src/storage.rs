@@ -171,7 +171,7 @@ mod tests {
         storage.save(&ledger(1)).unwrap();
         assert_eq!(storage.load().unwrap(), None, "its own write is no news");
 
-        let temporary_file = svcnet_files::draft(&storage.durable.path);
+        let temporary_file = svcnet_files::temporary_path(&storage.durable.path);
         fs::create_dir(&temporary_file).unwrap();
         storage.save(&ledger(2)).unwrap_err();
         assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(2)));

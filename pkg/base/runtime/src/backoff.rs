@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::Component;
+pub use crate::compat::backoff::*;
 
 /// The maximum number of different failures that are logged before the next success.
 const REPORTED_MAX: usize = 8;
@@ -107,7 +108,7 @@ impl Default for Backoff {
 
 /// Retries an operation until it succeeds, and reports `component` as not ready in the meantime. `what`
 /// describes the wait, as in `waiting for the API server`.
-pub async fn keep_trying<T>(
+pub async fn retry<T>(
     what: &str,
     component: &Component,
     mut backoff: Backoff,
@@ -200,7 +201,7 @@ mod tests {
         let component = health.component("start");
         let mut attempts = 0;
 
-        let retried = keep_trying(
+        let retried = retry(
             "waiting for an address",
             &component,
             Backoff::default(),

@@ -24,7 +24,7 @@ pub use client::create::create;
 pub use client::denial::is_policy_denial;
 pub use client::node_kubeconfig::node_of;
 pub use client::reason::{reason, short};
-pub use client::tls_reason::{join_again, refused_certificate};
+pub use client::tls_reason::{refused_certificate, rejoin_instructions};
 pub use client::{
     any_certificate, clock, connect, foreign, kubeconfig, lenient, resolv_conf, resolve, servers,
 };
@@ -74,7 +74,7 @@ impl Context {
 }
 
 /// Awaits `future`, or stays pending forever if it is `None`. For optional branches of `tokio::select!`.
-pub async fn if_any<F: Future>(future: Option<F>) -> F::Output {
+pub async fn await_or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
         None => std::future::pending().await,

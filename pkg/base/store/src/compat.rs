@@ -2,8 +2,19 @@
 
 #![allow(deprecated)]
 
+use std::path::Path;
+
+use crate::KeyringError;
+
 #[deprecated = "replaced by `anyhow::Error`"]
 pub type RestoreError = anyhow::Error;
+
+impl crate::Keyring {
+    #[deprecated = "renamed to `open_or_create`"]
+    pub fn open_or_make(path: &Path) -> Result<Self, KeyringError> {
+        Self::open_or_create(path)
+    }
+}
 
 #[cfg(test)]
 mod tests {

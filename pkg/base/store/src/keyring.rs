@@ -97,7 +97,7 @@ impl std::fmt::Debug for Keyring {
 
 impl Keyring {
     /// Reads the keys of a file (mode 0600). Creates the file with a new key if it does not exist.
-    pub fn open_or_make(path: &Path) -> Result<Self, KeyringError> {
+    pub fn open_or_create(path: &Path) -> Result<Self, KeyringError> {
         let (text, is_new) = match svcnet_text::read(path) {
             Ok(text) => (text, false),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (create_key_file(path)?, true),
@@ -235,7 +235,7 @@ mod tests {
         let mut options = fs::OpenOptions::new();
         let mut file = options.write(true).create(true).mode(0o600).open(&path).unwrap();
         std::io::Write::write_all(&mut file, &bytes).unwrap();
-        assert!(!Keyring::open_or_make(&path).unwrap().is_new);
+        assert!(!Keyring::open_or_create(&path).unwrap().is_new);
     }
 
     #[test]
@@ -296,15 +296,15 @@ mod tests {
     fn the_key_file_is_created_once_and_must_be_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data/encryption.key");
-        let keys = Keyring::open_or_make(&path).unwrap();
+        let keys = Keyring::open_or_create(&path).unwrap();
         let sealed = keys.seal(b"p", b"text").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
 
-        let reopened = Keyring::open_or_make(&path).unwrap();
+        let reopened = Keyring::open_or_create(&path).unwrap();
         assert_eq!(reopened.unseal(b"p", &sealed).unwrap(), b"text");
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        let error = Keyring::open_or_make(&path).unwrap_err();
+        let error = Keyring::open_or_create(&path).unwrap_err();
         assert!(error.to_string().contains("mode 0640"), "{error}");
     }
 }

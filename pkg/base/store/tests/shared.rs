@@ -209,7 +209,7 @@ async fn secrets_are_encrypted_in_etcd_too() {
 }
 
 fn keyring(path: &Path) -> Keyring {
-    Keyring::open_or_make(path).unwrap()
+    Keyring::open_or_create(path).unwrap()
 }
 
 fn list_files(dir: &Path) -> Vec<std::path::PathBuf> {

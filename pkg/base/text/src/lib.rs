@@ -1,6 +1,7 @@
 //! Reads text files that users may have written: UTF-8 or UTF-16, with or without a byte-order mark, with any
 //! line endings. [`config_file`] edits one of them. [`table()`] and [`terminal`] format output.
 
+mod compat;
 pub mod config_file;
 mod table;
 pub mod terminal;
@@ -8,6 +9,7 @@ pub mod terminal;
 use std::io;
 use std::path::Path;
 
+pub use compat::*;
 pub use table::table;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,7 +75,7 @@ fn decode_keeping_line_endings(bytes: &[u8]) -> Result<String, NotText> {
 const UNUSUAL_SPACES: [char; 5] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{3000}'];
 
 /// A hint for errors of parsers: the first line with a character that looks like a space.
-pub fn odd_blank(text: &str) -> Option<String> {
+pub fn unusual_space_hint(text: &str) -> Option<String> {
     let (line, found) = text
         .lines()
         .enumerate()
@@ -150,12 +152,12 @@ mod tests {
     #[test]
     fn special_blanks_are_found() {
         assert_eq!(
-            odd_blank("a: 1\nb:\u{a0}2\n").as_deref(),
+            unusual_space_hint("a: 1\nb:\u{a0}2\n").as_deref(),
             Some(
                 "line 2 contains an unusual space character (U+00A0), probably from copied text: replace it with a normal space"
             )
         );
-        assert_eq!(odd_blank("a: 1\n"), None);
+        assert_eq!(unusual_space_hint("a: 1\n"), None);
     }
 
     #[test]

@@ -27,7 +27,7 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
-use svcnet_runtime::{Context, if_any};
+use svcnet_runtime::{Context, await_or_pending};
 use tokio::time::{Instant, sleep_until};
 
 pub use crate::config::Config;
@@ -161,7 +161,7 @@ impl Controller {
             };
             tokio::select! {
                 () = changed => {}
-                () = if_any(delay.map(tokio::time::sleep)) => {}
+                () = await_or_pending(delay.map(tokio::time::sleep)) => {}
             }
 
             self.observe_during(&mut events, sleep_until(paused_until)).await;

@@ -49,7 +49,7 @@ pub(crate) enum Frame {
 /// Removes the address if a killed process has left it behind. An administrator's address does not expire.
 pub(crate) fn remove_leftover(address: IpAddr) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
-    let permanent = rtnl.lasting_addresses()?;
+    let permanent = rtnl.stable_addresses()?;
     for found in rtnl.addresses(None)? {
         if found.net == address.into() && !permanent.contains(&found) {
             rtnl.delete_address(found)?;

@@ -13,7 +13,7 @@ use svcnet_store::{
 
 use crate::pki::{self, Authority};
 use crate::registry::collection_specs;
-use crate::{CERTIFICATES_LAST, Error, object, records};
+use crate::{DEFAULT_CERTIFICATE_LIFETIME, Error, object, records};
 
 /// Marks a store that was restored into a directory without a cluster. Its first start may create a CA.
 const NEW_CA_MARKER: &str = "store/NEW-CA";
@@ -139,7 +139,7 @@ pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
         None
     };
 
-    Authority::open(&dir, CERTIFICATES_LAST)?;
+    Authority::open(&dir, DEFAULT_CERTIFICATE_LIFETIME)?;
     Ok(backup_path)
 }
 
@@ -173,7 +173,7 @@ fn check_ca(data_dir: &Path) -> anyhow::Result<()> {
         // The first start was interrupted.
         Ok(contents) if contents.objects() == 0 => Ok(()),
         Err(locked @ Error::Store(OpenError::Locked { .. })) => Err(locked.into()),
-        _ => Err(pki::lost_ca(
+        _ => Err(pki::ca_file_error(
             &dir.join("ca.crt"),
             "is missing, but the data directory contains a cluster",
         )),
@@ -222,5 +222,5 @@ fn existing_keyring(data_dir: &Path) -> Result<Option<Keyring>, KeyringError> {
     if !keys.exists() {
         return Ok(None);
     }
-    Keyring::open_or_make(&keys).map(Some)
+    Keyring::open_or_create(&keys).map(Some)
 }

@@ -33,7 +33,7 @@ use crate::object::{self, protobuf};
 use crate::pki::{Authority, Serving, Token};
 use crate::records::Records;
 use crate::server::Server;
-use crate::{CERTIFICATES_LAST, Config, IngressSecrets, Limits, bootstrap, handlers, readable};
+use crate::{Config, DEFAULT_CERTIFICATE_LIFETIME, IngressSecrets, Limits, bootstrap, handlers, readable};
 
 /// Splits off the first line.
 fn split_line(text: &str) -> (&str, &str) {
@@ -215,7 +215,7 @@ impl Bench {
             admissions: Vec::new(),
             limits: Limits::default(),
             audit: None,
-            certificates_last: CERTIFICATES_LAST,
+            certificates_last: DEFAULT_CERTIFICATE_LIFETIME,
             ingress_secrets: IngressSecrets::default(),
             metrics: None,
             datastore: None,
@@ -223,11 +223,11 @@ impl Bench {
         };
 
         std::fs::create_dir_all(dir).unwrap();
-        let keyring = Keyring::open_or_make(&dir.join("encryption.key")).unwrap();
+        let keyring = Keyring::open_or_create(&dir.join("encryption.key")).unwrap();
         let store =
             Store::open_encrypted(&dir.join("store"), &crate::registry::collection_specs(), keyring).unwrap();
 
-        let authority = Arc::new(Authority::open(&dir.join("pki"), CERTIFICATES_LAST).unwrap());
+        let authority = Arc::new(Authority::open(&dir.join("pki"), DEFAULT_CERTIFICATE_LIFETIME).unwrap());
         let serving = Serving::open(authority.clone(), config.sans(config.advertise_address)).unwrap();
         let token = Token::open(&dir.join("token"), &authority).unwrap();
 

@@ -52,7 +52,7 @@ use anyhow::Context as _;
 use futures::FutureExt as _;
 use rustls::ServerConfig;
 pub use svcnet_apiserver_auth::IngressSecrets;
-pub use svcnet_apiserver_auth::pki::CERTIFICATES_LAST;
+pub use svcnet_apiserver_auth::pki::DEFAULT_CERTIFICATE_LIFETIME;
 use svcnet_apiserver_auth::{self as auth, pki};
 use svcnet_apiserver_budget as budget;
 pub use svcnet_apiserver_budget::Limits;
@@ -275,7 +275,7 @@ impl ApiServer {
 
     /// Serves `page` at `/ui/` to authenticated users.
     #[must_use]
-    pub fn with_page(self, page: impl Page) -> Self {
+    pub fn with_dashboard(self, page: impl Page) -> Self {
         _ = self.server.page.set(Box::new(page));
         self
     }
@@ -374,12 +374,12 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
     let Some(datastore) = &config.datastore else {
         let store = data_dir.join("store");
         data_dir::check_complete(data_dir)?;
-        let keyring = Keyring::open_or_make(&keys)?;
+        let keyring = Keyring::open_or_create(&keys)?;
         return Ok((Store::open_encrypted(&store, &specs, keyring)?, None));
     };
 
     let cluster = ClusterKeys::join(datastore, data_dir, config.token.as_deref()).await?;
-    let keyring = Keyring::open_or_make(&keys)?;
+    let keyring = Keyring::open_or_create(&keys)?;
     let store = Store::open_etcd(datastore, &specs, Some(keyring)).await?;
     Ok((store, Some(cluster)))
 }

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{self, Feature};
-use svcnet_runtime::{Context, connect, if_any, reason, task};
+use svcnet_runtime::{Context, await_or_pending, connect, reason, task};
 use tokio::time::{Instant, sleep};
 
 use crate::absences::AbsenceTracker;
@@ -107,7 +107,7 @@ impl AutoDeploy {
             };
             tokio::select! {
                 () = watcher.changed() => {}
-                () = if_any(delay.map(sleep)) => {}
+                () = await_or_pending(delay.map(sleep)) => {}
             }
         }
     }

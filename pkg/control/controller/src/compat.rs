@@ -10,8 +10,11 @@ pub mod notes {
     pub use crate::loadbalancer::{Note, notes};
 }
 
+/// The former name of [`crate::SelectionNotSupported`].
+pub use crate::SelectionNotSupported as OwnServer;
+
 #[cfg(test)]
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
-    use crate::{Error as _, notes::Note as _, notes::notes as _};
+    use crate::{Error as _, OwnServer as _, notes::Note as _, notes::notes as _};
 }

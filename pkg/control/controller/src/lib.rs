@@ -38,5 +38,5 @@ pub use loadbalancer::{
     AddressObjects, MissingAddress, Note, ObjectNote, missing_addresses, notes, object_notes,
 };
 pub use nodes::{NetworkTooSmall, PodNetworkAdmission};
-pub use selection::{OwnServer, Selection};
+pub use selection::{Selection, SelectionNotSupported};
 pub use svcnet_runtime::leader::Timing;

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::DynamicObject;
 use svcnet_model::wellknown::{GROUP_GATEWAY, ROLE_LAN_ZONE, ROLE_MDNS};
-use svcnet_runtime::{Change, Context, Informers, ResourceName, Scope, if_any};
+use svcnet_runtime::{Change, Context, Informers, ResourceName, Scope, await_or_pending};
 use tokio::sync::mpsc::Receiver;
 
 use crate::pods::has_role;
@@ -78,7 +78,7 @@ impl Demand {
                         informers.start();
                     }
                 }
-                change = if_any(self.gateways.as_mut().map(Receiver::recv)) => {
+                change = await_or_pending(self.gateways.as_mut().map(Receiver::recv)) => {
                     let Some(change) = change else { break };
                     if !existing(change).is_empty() {
                         return;

@@ -38,14 +38,14 @@ pub enum Selection {
     "svcnet's own API server needs all controllers: omit this flag, or select another Kubernetes cluster \
         with --kubeconfig"
 )]
-pub struct OwnServer;
+pub struct SelectionNotSupported;
 
 impl Selection {
     /// The controllers to run with an API server. By default, svcnet only adds those that another Kubernetes
     /// lacks.
-    pub fn at_server(is_foreign: bool, selection: Option<Self>) -> Result<Self, OwnServer> {
+    pub fn at_server(is_foreign: bool, selection: Option<Self>) -> Result<Self, SelectionNotSupported> {
         match selection {
-            Some(_) if !is_foreign => Err(OwnServer),
+            Some(_) if !is_foreign => Err(SelectionNotSupported),
             Some(selection) => Ok(selection),
             None if is_foreign => Ok(Self::Only([LOADBALANCER].into())),
             None => Ok(Self::All),

@@ -50,7 +50,7 @@ impl Cluster {
             tls_sans: Vec::new(),
             limits: svcnet_apiserver::Limits::default(),
             audit: None,
-            certificates_last: svcnet_apiserver::CERTIFICATES_LAST,
+            certificates_last: svcnet_apiserver::DEFAULT_CERTIFICATE_LIFETIME,
             ingress_secrets: svcnet_apiserver::IngressSecrets::default(),
             admissions: Vec::new(),
             metrics: None,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use svcnet_agent_api::{Agents, AskError, ask_local};
+use svcnet_agent_api::{Agents, QueryError, query_local};
 use svcnet_join::AccessRefused;
 use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR};
 use svcnet_proxy::inspect::Facts;
@@ -24,7 +24,7 @@ use crate::finding::{self, Finding, ObjectRef};
 use crate::host::findings::report_findings;
 use crate::host::{HostStatus, StatusSource};
 use crate::host_inspection::{HOST, HostInspection, HostQuery};
-use crate::node_report::{NodeReport, REPORT, ReportQuestion};
+use crate::node_report::{NodeReport, REPORT, ReportQuery};
 
 #[derive(Debug)]
 pub struct ClusterStatus {
@@ -60,11 +60,11 @@ pub(crate) struct ProxyStatus {
 impl ClusterStatus {
     /// Reads the cluster through the kubeconfig that belongs to this host's data directory.
     pub fn read(host: &HostStatus, kubeconfig: impl FnOnce(&Path) -> PathBuf) -> Self {
-        Self::read_beside(host, None, kubeconfig)
+        Self::read_with_node(host, None, kubeconfig)
     }
 
     /// Like [`Self::read`], with the details of `node` instead of this host's.
-    pub fn read_beside(
+    pub fn read_with_node(
         host: &HostStatus,
         node: Option<&str>,
         kubeconfig: impl FnOnce(&Path) -> PathBuf,
@@ -175,13 +175,13 @@ impl ClusterStatus {
 
     /// Queries this host's agent without the API server. Only that agent can find out why the host is
     /// isolated.
-    fn query_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
-        let report_query = ReportQuestion::default();
+    fn query_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, QueryError>> {
+        let report_query = ReportQuery::default();
         let host_query = HostQuery::default();
         let requests = async {
             let both = futures::future::join(
-                ask_local::<NodeReport>(node, address, REPORT, &report_query),
-                ask_local::<HostInspection>(node, address, HOST, &host_query),
+                query_local::<NodeReport>(node, address, REPORT, &report_query),
+                query_local::<HostInspection>(node, address, HOST, &host_query),
             );
             Ok(tokio::time::timeout(AGENT_TIMEOUT, both).await?)
         };
@@ -249,7 +249,7 @@ pub(crate) fn api_error_text(error: &anyhow::Error) -> String {
 }
 
 impl HostSection {
-    fn of_node(node: &str, response: Option<&Result<NodeReport, AskError>>) -> Self {
+    fn of_node(node: &str, response: Option<&Result<NodeReport, QueryError>>) -> Self {
         let roles = match response {
             Some(Ok(report)) => Ok(report.roles.clone()),
             Some(Err(error)) => Err(error.to_string()),
@@ -260,7 +260,7 @@ impl HostSection {
 }
 
 impl ProxyStatus {
-    fn of(facts: Facts, response: &Result<NodeReport, AskError>) -> Self {
+    fn of(facts: Facts, response: &Result<NodeReport, QueryError>) -> Self {
         match response {
             Ok(report) => Self {
                 facts,

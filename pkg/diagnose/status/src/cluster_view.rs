@@ -9,7 +9,7 @@ use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
 
-use crate::evidence::{AgentResponses, Evidence, Inquiry};
+use crate::evidence::{AgentQuery, AgentResponses, Evidence};
 use crate::inventory::{Inventory, InventoryReader};
 use crate::node_report::{NodeReport, Reports};
 use crate::routing_objects::RoutingObjects;
@@ -64,8 +64,8 @@ impl ClusterView {
         }
     }
 
-    pub(crate) fn agent_queries(&self) -> HashMap<String, Inquiry> {
-        Inquiry::for_nodes(&self.objects.cluster, self.routing.has_routes())
+    pub(crate) fn agent_queries(&self) -> HashMap<String, AgentQuery> {
+        AgentQuery::for_nodes(&self.objects.cluster, self.routing.has_routes())
     }
 
     /// Adds the responses of the agents.

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use svcnet_agent_api::{Agents, AskError};
+use svcnet_agent_api::{Agents, QueryError};
 use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_model::read::{endpoint_slice, node, service};
 use svcnet_model::types::PodCidr;
 use svcnet_why::Cluster;
-use svcnet_why::node_ports::{PORTS, PortsQuestion, Withheld};
+use svcnet_why::node_ports::{PORTS, PortConflicts, PortsQuery};
 use tokio::time::timeout;
 
 use crate::host_inspection::{HOST, HostInspection, HostQuery, PODS_MAX};
-use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
+use crate::node_report::{NodeReport, REPORT, ReportQuery, Reports};
 use crate::routing_objects::{RecentResponses, recent_responses};
 
 /// The timeout for an agent. A report takes at most about a second, plus the comparison of the proxy's rules.
@@ -27,8 +27,8 @@ const ENDPOINTS_SAMPLED: usize = 3;
 
 /// The queries for the agent of one node.
 #[derive(Debug, Clone, Default)]
-pub struct Inquiry {
-    report: ReportQuestion,
+pub struct AgentQuery {
+    report: ReportQuery,
     host: HostQuery,
     has_addresses: bool,
     has_routes: bool,
@@ -41,10 +41,10 @@ pub struct Evidence {
     pub(crate) host: Option<HostInspection>,
     pub(crate) announcer: Option<announcer::State>,
     pub(crate) responses: Option<RecentResponses>,
-    pub(crate) ports: Option<Withheld>,
+    pub(crate) ports: Option<PortConflicts>,
 }
 
-impl Inquiry {
+impl AgentQuery {
     /// Builds the queries for each node. `has_routes` is whether the cluster has any Ingress or route.
     pub fn for_nodes(cluster: &Cluster, has_routes: bool) -> HashMap<String, Self> {
         let has_addresses = cluster
@@ -56,7 +56,7 @@ impl Inquiry {
         for found in &cluster.nodes {
             let pod_cidrs = node::pod_cidrs(found).into_iter().map(PodCidr::net).collect();
             let query = Self {
-                report: ReportQuestion { pod_cidrs },
+                report: ReportQuery { pod_cidrs },
                 host: HostQuery::default(),
                 has_addresses,
                 has_routes,
@@ -82,7 +82,7 @@ impl Inquiry {
     }
 
     /// Queries the agent of a node. Returns within 12 seconds.
-    pub async fn ask(&self, agents: &Agents, node: &str) -> (Result<NodeReport, AskError>, Evidence) {
+    pub async fn ask(&self, agents: &Agents, node: &str) -> (Result<NodeReport, QueryError>, Evidence) {
         self.query_with_timeout(agents, node, AGENT_TIMEOUT).await
     }
 
@@ -91,7 +91,7 @@ impl Inquiry {
         agents: &Agents,
         node: &str,
         duration: Duration,
-    ) -> (Result<NodeReport, AskError>, Evidence) {
+    ) -> (Result<NodeReport, QueryError>, Evidence) {
         let deadline = tokio::time::Instant::now() + duration;
         let report = match timeout(duration, agents.post(node, REPORT, &self.report)).await {
             Ok(report) => report,
@@ -103,7 +103,7 @@ impl Inquiry {
             return (report, Evidence::default());
         };
 
-        let all_addresses = announcer::Question::default();
+        let all_addresses = announcer::Query::default();
         let state = if self.has_addresses && roles.contains_key("announcer") {
             Some(agents.post(node, STATE, &all_addresses))
         } else {
@@ -114,7 +114,7 @@ impl Inquiry {
         } else {
             None
         };
-        let all_ports = PortsQuestion::default();
+        let all_ports = PortsQuery::default();
 
         let (host, announcer, responses, ports) = tokio::join!(
             send_with_deadline(deadline, Some(agents.post(node, HOST, &self.host))),
@@ -135,20 +135,20 @@ impl Inquiry {
 
 /// Finds out whether the agent or the API server caused a timeout. A query passes the API server and its
 /// admission webhooks, which may hang too.
-async fn cause_of_timeout(agents: &Agents, node: &str) -> AskError {
+async fn cause_of_timeout(agents: &Agents, node: &str) -> QueryError {
     let node = node.to_string();
     if agents.is_forwarding(FORWARDING_TIMEOUT).await {
         let why = "timed out".to_string();
-        return AskError::Silent { node, why };
+        return QueryError::Silent { node, why };
     }
 
     let why = "the API server did not forward it in time".to_string();
-    AskError::Failed { node, why }
+    QueryError::Failed { node, why }
 }
 
 async fn send_with_deadline<T>(
     deadline: tokio::time::Instant,
-    request: Option<impl Future<Output = Result<T, AskError>>>,
+    request: Option<impl Future<Output = Result<T, QueryError>>>,
 ) -> Option<T> {
     tokio::time::timeout_at(deadline, request?).await.ok()?.ok()
 }
@@ -162,7 +162,7 @@ pub(crate) struct AgentResponses {
 
 pub(crate) async fn query_all(
     agents: &Agents,
-    queries: HashMap<String, Inquiry>,
+    queries: HashMap<String, AgentQuery>,
     duration: Duration,
 ) -> AgentResponses {
     let requests: Vec<_> = queries

@@ -271,7 +271,7 @@ mod tests {
     fn undecodable_objects_are_reported() {
         let health = Health::default();
         let component = health.component(undecodable::COMPONENT);
-        component.tell(Undecodable(
+        component.set_facts(Undecodable(
             [("services a/b".into(), "invalid type".into())].into(),
         ));
         component.ready();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_agent_api::AskError;
+use svcnet_agent_api::QueryError;
 use svcnet_proxy::inspect::{Facts, Inspector};
 use svcnet_runtime::{Status, reported};
 
@@ -15,11 +15,11 @@ use crate::{claim_directories, missing_resources, refused_udp_clients};
 pub const REPORT: &str = "/inspect/report";
 
 /// The reports of agents, by node.
-pub type Reports = BTreeMap<String, Result<NodeReport, AskError>>;
+pub type Reports = BTreeMap<String, Result<NodeReport, QueryError>>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ReportQuestion {
+pub struct ReportQuery {
     /// The pod CIDRs of the Node object. Without them, the node's pods are not checked.
     pub pod_cidrs: Vec<IpNet>,
 }
@@ -41,7 +41,7 @@ pub struct NodeReport {
 impl NodeReport {
     /// Builds the report. This runs in the agent, and blocks. `metrics` renders the metrics of its process.
     pub fn read(
-        query: &ReportQuestion,
+        query: &ReportQuery,
         mut roles: Status,
         data_dir: &Path,
         proxy: Option<&Inspector>,

@@ -73,7 +73,7 @@ fn row(node: &Node, pods: &[(&Pod, &str)]) -> [String; 5] {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let has_kube_proxy = running_pods(pods, KUBE_PROXY).any(|pod| pod::node_name(pod) == Some(name));
     let has_metallb = running_pods(pods, METALLB).any(|pod| pod::node_name(pod) == Some(name));
-    let has_flannel = Announcement::of(node).is_some_and(|announced| announced.is_of_flannel(name));
+    let has_flannel = Announcement::of(node).is_some_and(|announced| announced.is_managed_by_flannel(name));
     // A node's own DNS server answers before CoreDNS, which serves all others from anywhere.
     let uses_coredns = !has_role(node, "dns") && running_pods(pods, COREDNS).next().is_some();
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::DynamicObject;
-use svcnet_agent_api::{Agents, AskError};
+use svcnet_agent_api::{Agents, QueryError};
 use svcnet_ingress::gateway_view::{GATEWAYS, RouteKind};
 use svcnet_ingress::responses::RESPONSES;
 pub(crate) use svcnet_ingress::responses::RecentResponses;
@@ -95,7 +95,7 @@ fn take_if_served(listings: &mut Listings, name: ResourceName) -> Result<Vec<Dyn
 }
 
 /// Queries the ingress of a node for its recent responses.
-pub(crate) async fn recent_responses(agents: &Agents, node: &str) -> Result<RecentResponses, AskError> {
+pub(crate) async fn recent_responses(agents: &Agents, node: &str) -> Result<RecentResponses, QueryError> {
     agents.get(node, RESPONSES).await
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::Value;
-use svcnet_agent_api::AskError;
+use svcnet_agent_api::QueryError;
 use svcnet_model::Fields as _;
 use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::ProbeTarget;
@@ -43,7 +43,7 @@ struct NodePath {
 }
 
 impl AgentRow {
-    pub(crate) fn from_report(report: &Result<NodeReport, AskError>) -> Self {
+    pub(crate) fn from_report(report: &Result<NodeReport, QueryError>) -> Self {
         match report {
             Ok(report) => Self::from_roles(&report.roles),
             Err(error) => Self {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use svcnet_agent_api::AskError;
+use svcnet_agent_api::QueryError;
 use svcnet_ingress::responses::RecentResponses;
 use svcnet_policy::drops::RecentDrops;
 
@@ -16,7 +16,7 @@ use crate::route_stats::{RouteStats, route_stats};
 /// The maximum number of nodes that a gap lists.
 const LISTED_NODES_MAX: usize = 3;
 
-pub(crate) type QueryResult<T> = Result<Arc<T>, AskError>;
+pub(crate) type QueryResult<T> = Result<Arc<T>, QueryError>;
 
 /// The latest responses of one agent. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Aggregates {
 struct MissingData<'a>(BTreeMap<String, BTreeSet<&'a str>>);
 
 impl NodeObservations {
-    pub(crate) fn failed(error: &AskError) -> Self {
+    pub(crate) fn failed(error: &QueryError) -> Self {
         Self {
             responses: Some(Err(error.clone())),
             flows: Some(Err(error.clone())),
@@ -125,9 +125,9 @@ impl<'a> MissingData<'a> {
             Some(Ok(result)) if !is_truncated(result) => return response,
             Some(Ok(_)) => "are incomplete: there are too many".to_string(),
             None => "are not known yet".to_string(),
-            Some(Err(error @ AskError::Forbidden)) => format!("are unknown: {error}"),
-            Some(Err(AskError::TooOld { .. })) => "are unknown: the agent is an older release".to_string(),
-            Some(Err(AskError::Failed { why: reason, .. })) => format!("are unknown: {reason}"),
+            Some(Err(error @ QueryError::Forbidden)) => format!("are unknown: {error}"),
+            Some(Err(QueryError::TooOld { .. })) => "are unknown: the agent is an older release".to_string(),
+            Some(Err(QueryError::Failed { why: reason, .. })) => format!("are unknown: {reason}"),
             Some(Err(_)) => "are unknown: the agent does not respond".to_string(),
         };
 
@@ -164,7 +164,7 @@ mod tests {
             }))),
             drops: Some(Ok(Arc::default())),
         };
-        let old = NodeObservations::failed(&AskError::TooOld {
+        let old = NodeObservations::failed(&QueryError::TooOld {
             node: "n2".to_string(),
         });
         [("n1".to_string(), truncated), ("n2".to_string(), old)].into()

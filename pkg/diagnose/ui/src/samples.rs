@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
-use svcnet_agent_api::{Agents, AskError};
+use svcnet_agent_api::{Agents, QueryError};
 use svcnet_ingress::responses::RESPONSES;
 use svcnet_policy::drops::DROPS;
 use svcnet_proxy::inspect::{EndpointConnections, answers};
-use svcnet_status::{Evidence, Inquiry, Reports};
+use svcnet_status::{AgentQuery, Evidence, Reports};
 use svcnet_sync::Mutex;
 use svcnet_why::Cluster;
 use tokio::task::{AbortHandle, JoinSet};
@@ -32,7 +32,7 @@ const RETRY_FORBIDDEN: Duration = Duration::from_secs(300);
 #[derive(Default)]
 struct State {
     /// The nodes to poll, each with its query for the findings.
-    nodes: HashMap<String, Inquiry>,
+    nodes: HashMap<String, AgentQuery>,
     evidence: BTreeMap<String, Evidence>,
     /// Whether any host or path routes to a Service. Otherwise no requests are counted.
     has_routes: bool,
@@ -86,7 +86,7 @@ impl Samples {
 
     /// Updates the set of polled nodes from the cluster.
     pub(crate) fn update_nodes(&mut self, cluster: &Cluster, has_routes: bool) {
-        let nodes = Inquiry::for_nodes(cluster, has_routes);
+        let nodes = AgentQuery::for_nodes(cluster, has_routes);
         for (_, task) in self.by_node.extract_if(|name, _| !nodes.contains_key(name)) {
             task.abort();
         }
@@ -188,7 +188,7 @@ impl Sampler {
             let nodes = u32::try_from(self.shared.0.lock().nodes.len()).unwrap_or(u32::MAX);
             let backoff = (started_at.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             pause = match error {
-                Some(AskError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_PER_REPORT,
+                Some(QueryError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_PER_REPORT,
                 Some(_) => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes),
                 None => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes).max(backoff),
             };
@@ -210,7 +210,7 @@ impl Sampler {
 
     /// Queries the dashboard's observations. Flows need a pass over conntrack, so flows and drops are only
     /// queried if `with_flows` is set. `error` is the error of the latest report.
-    async fn fetch_observations(&self, with_flows: bool, error: Option<&AskError>) {
+    async fn fetch_observations(&self, with_flows: bool, error: Option<&QueryError>) {
         let (config, has_routes, mut observations) = {
             let state = self.shared.0.lock();
             let previous = state.observations.get(&self.node).cloned();

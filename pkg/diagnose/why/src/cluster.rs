@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Event, Namespace, Node, NodeCondition, ObjectRe
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_cni::ipam::is_used_up;
+use svcnet_cni::ipam::is_exhausted;
 use svcnet_model::read::{endpoint_slice, node, pod, service};
 use svcnet_model::types::{ObjectKey, Pod, PodCidr};
 use svcnet_model::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, REASON_PEERS_SILENT};
@@ -297,7 +297,7 @@ impl Cluster {
 
         node::pod_cidrs(self.node(name)?)
             .into_iter()
-            .find(|network| is_used_up(*network, |address| allocated.contains(&address)))
+            .find(|network| is_exhausted(*network, |address| allocated.contains(&address)))
     }
 
     fn lease_expiry_reason(&self, name: &str) -> Option<String> {

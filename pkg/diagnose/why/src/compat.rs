@@ -29,6 +29,13 @@ pub mod ask {
     pub type TargetAsk = crate::args::TargetArg;
 }
 
+impl crate::Outcome {
+    #[deprecated = "renamed to `is_healthy`"]
+    pub fn is_well(&self) -> bool {
+        self.is_healthy()
+    }
+}
+
 pub(crate) mod explain {
     #[deprecated = "renamed to `BrokenEndpoint`"]
     pub type Broken = crate::explain::BrokenEndpoint;

@@ -156,7 +156,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// Whether all connections arrive.
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         match self {
             Self::Reaches { broken, stale, .. } => broken.is_empty() && stale.is_empty(),
             Self::Leads(_) => true,
@@ -282,7 +282,7 @@ impl Serialize for Explanation {
         let mut out = serializer.serialize_struct("Explanation", 10)?;
         out.serialize_field("from", &self.from)?;
         out.serialize_field("to", &self.to)?;
-        out.serialize_field("reached", &self.outcome.is_well())?;
+        out.serialize_field("reached", &self.outcome.is_healthy())?;
         out.serialize_field("steps", &self.steps)?;
 
         match &self.outcome {

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use svcnet_ports::admin::{self, State};
 use svcnet_ports::{Claim, Holder, Ledger, Port, Reach, Refusal};
 
-/// The path of the agent's handler for [`Withheld::read`].
+/// The path of the agent's handler for [`PortConflicts::read`].
 pub const PORTS: &str = "/inspect/ports";
 /// The maximum number of claims in a response. Tenants can create any number of them.
 const WAITING_MAX: usize = 200;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PortsQuestion {
+pub struct PortsQuery {
     /// Without a port, the response has only the waiting claims, of all ports.
     pub(crate) port: Option<Port>,
 }
@@ -24,7 +24,7 @@ pub struct PortsQuestion {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct Withheld {
+pub struct PortConflicts {
     pub waiting: Vec<Waiting>,
     /// The programs that have the port on a single address.
     pub(crate) programs: Vec<Program>,
@@ -49,10 +49,10 @@ pub(crate) struct Program {
     pub(crate) is_listening: bool,
 }
 
-impl Withheld {
+impl PortConflicts {
     /// Builds the response. This runs in the agent, and blocks.
     pub fn read(
-        query: &PortsQuestion,
+        query: &PortsQuery,
         ledger: &Ledger,
         data_dir: &Path,
         run_dir: &Path,

@@ -49,7 +49,7 @@ impl Report {
 
     /// Whether a fault was found or is suspected.
     pub fn has_fault(&self) -> bool {
-        !self.outcome.is_well()
+        !self.outcome.is_healthy()
     }
 
     /// The first confirmed fault, or else the first suspected one, or else the first reason for an unchecked
@@ -178,7 +178,7 @@ impl fmt::Display for Report {
                 writeln!(f, "suspected: {}", printable(&reason.to_string()))?;
                 write_hint(f, reason)
             }
-            (outcome, Verdict::Unverified, Some(reason)) if outcome.is_well() => {
+            (outcome, Verdict::Unverified, Some(reason)) if outcome.is_healthy() => {
                 writeln!(f, "unchecked: {}", printable(&reason.to_string()))?;
                 write_hint(f, reason)?;
                 match outcome {

@@ -616,7 +616,7 @@ fn is_healthy_after_probe(world: &mut World, endpoint: &str) -> bool {
         took_us: 420,
         endpoint: endpoint.parse().ok(),
     });
-    world.explain("visitor", "web:80").outcome.is_well()
+    world.explain("visitor", "web:80").outcome.is_healthy()
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::thread;
 
 use nix::sys::signal::Signal;
-use svcnet_runtime::if_any;
+use svcnet_runtime::await_or_pending;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The number of the received signal, or 0. It is static because signals are process-wide.
@@ -32,7 +32,7 @@ pub fn catch() -> io::Result<()> {
         let caught = tokio::select! {
             _ = interrupt.recv() => Signal::SIGINT,
             _ = terminate.recv() => Signal::SIGTERM,
-            _ = if_any(hangup.as_mut().map(|hangup| hangup.recv())) => Signal::SIGHUP,
+            _ = await_or_pending(hangup.as_mut().map(|hangup| hangup.recv())) => Signal::SIGHUP,
         };
         RECEIVED.store(caught as i32, Ordering::Relaxed);
     };

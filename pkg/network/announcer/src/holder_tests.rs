@@ -183,13 +183,13 @@ fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
 
 #[test]
 fn an_inspection_probes_for_devices_that_have_a_held_address() {
-    use crate::inspect::{Inspections, Question};
+    use crate::inspect::{Inspections, Query};
 
     let (segment, all, before) = cluster(2);
     let address = all[0];
     let now = segment.now;
     let [holder, other] = [before[0], 1 - before[0]].map(|host| &segment.hosts[host].core);
-    let query = Question {
+    let query = Query {
         addresses: vec![address],
     };
     let mut inspections = Inspections::default();

@@ -16,11 +16,12 @@ use svcnet_netlink::packet::Mac;
 use tokio::sync::{mpsc, watch};
 
 use crate::bgp::RoutersByAddress;
+pub use crate::compat::inspect::*;
 use crate::core::{Core, FrameKind, ReceivedFrame};
 use crate::desired::NotAnnounced;
 use crate::plan::{Host, Operation, Slot};
 
-/// The path of the agent's handler, which takes a [`Question`] and returns a [`State`]. Agents without an
+/// The path of the agent's handler, which takes a [`Query`] and returns a [`State`]. Agents without an
 /// announcer lack it.
 pub const STATE: &str = "/inspect/announcer";
 
@@ -44,7 +45,7 @@ const QUEUE_LENGTH: usize = 32;
 const NO_RESPONSE: &str = "the announcer does not respond; it may still be waiting for the API server";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct Query {
     /// The addresses to inspect; empty for all.
     pub addresses: Vec<IpAddr>,
 }
@@ -104,8 +105,8 @@ pub struct ForeignDevice {
 
 #[derive(Debug)]
 pub(crate) enum Request {
-    Probe(Question),
-    Read(Question, SyncSender<State>),
+    Probe(Query),
+    Read(Query, SyncSender<State>),
 }
 
 /// Queries a running announcer. Cheap to clone.
@@ -122,7 +123,7 @@ impl Inspector {
     }
 
     /// Blocks while it waits for replies to the probes.
-    pub fn state(&self, query: Question) -> anyhow::Result<State> {
+    pub fn state(&self, query: Query) -> anyhow::Result<State> {
         self.send(Request::Probe(query.clone()))?;
         std::thread::sleep(REPLY_WAIT);
 
@@ -214,7 +215,7 @@ impl Inspections {
             .retain(|_, claim| now < claim.received_at + CLAIM_LIFETIME);
     }
 
-    pub(crate) fn probes(&mut self, core: &Core, now: Instant, query: &Question) -> Vec<Operation> {
+    pub(crate) fn probes(&mut self, core: &Core, now: Instant, query: &Query) -> Vec<Operation> {
         self.remove_expired(now);
 
         let slots: Vec<Slot> = queried_addresses(core, query)
@@ -228,7 +229,7 @@ impl Inspections {
         slots.into_iter().map(Operation::Probe).collect()
     }
 
-    pub(crate) fn state(&mut self, core: &Core, now: Instant, query: &Question) -> State {
+    pub(crate) fn state(&mut self, core: &Core, now: Instant, query: &Query) -> State {
         self.remove_expired(now);
 
         let addresses = queried_addresses(core, query)
@@ -284,7 +285,7 @@ impl Inspections {
     }
 }
 
-fn queried_addresses(core: &Core, query: &Question) -> Vec<IpAddr> {
+fn queried_addresses(core: &Core, query: &Query) -> Vec<IpAddr> {
     let known = &core.desired().addresses;
     if query.addresses.is_empty() {
         return known.keys().copied().collect();

@@ -81,7 +81,7 @@ impl HoldingsFile {
         }
 
         let boot = self.boot.clone();
-        let draft = svcnet_files::draft(&self.path);
+        let draft = svcnet_files::temporary_path(&self.path);
         if let Some(directory) = self.path.parent() {
             fs::create_dir_all(directory)?;
         }

@@ -21,8 +21,8 @@ use svcnet_netlink::nft::{
     self, Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Fields, Hook, PRIORITY_DSTNAT,
     Rule, Ruleset, Set, Socket, Table, TableMonitor,
 };
+use svcnet_runtime::await_or_pending;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::if_any;
 use tokio::sync::watch;
 
 use crate::publish;
@@ -124,7 +124,7 @@ pub(crate) async fn run(
 
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
-            () = if_any(monitor.as_mut().map(TableMonitor::changed)) => {}
+            () = await_or_pending(monitor.as_mut().map(TableMonitor::changed)) => {}
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
     }

@@ -9,7 +9,7 @@ use kube::api::DynamicObject;
 use svcnet_model::metallb::CONFIG_MAP_NAME;
 use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::controller::changes;
-use svcnet_runtime::{Change, Context, Scope, if_any};
+use svcnet_runtime::{Change, Context, Scope, await_or_pending};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -104,7 +104,7 @@ impl Watches {
             let mut next = tokio::select! {
                 Some(input) = self.inputs.next() => Some(input),
                 () = &mut timeout, if !timeout.is_elapsed() => None,
-                () = if_any(layer2.deadline().map(sleep_until)) => None,
+                () = await_or_pending(layer2.deadline().map(sleep_until)) => None,
             };
 
             // In a burst of events, an intermediate state would be outdated immediately.

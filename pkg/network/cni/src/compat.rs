@@ -7,8 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
 use svcnet_netlink::probe_source::ProbeSource;
-use tokio::sync::watch;
+use svcnet_runtime::{Change, Context};
+use tokio::sync::{mpsc, watch};
+
+use crate::Config;
 
 #[deprecated = "replaced by `anyhow::Error`"]
 pub type Error = anyhow::Error;
@@ -26,6 +30,11 @@ impl crate::CniDaemon {
     pub fn vantage(&self) -> watch::Receiver<Option<ProbeSource>> {
         self.probe_source()
     }
+
+    #[deprecated = "renamed to `with_node_events`"]
+    pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
+        Self::with_node_events(config, ctx, nodes)
+    }
 }
 
 pub(crate) mod bridge {
@@ -34,8 +43,15 @@ pub(crate) mod bridge {
 }
 
 pub(crate) mod conflist {
+    use std::path::{Path, PathBuf};
+
     #[deprecated = "replaced by `anyhow::Error`"]
     pub type Error = anyhow::Error;
+
+    #[deprecated = "renamed to `disabled_configs`"]
+    pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
+        crate::conflist::disabled_configs(dir)
+    }
 }
 
 pub(crate) mod hostport {
@@ -44,8 +60,17 @@ pub(crate) mod hostport {
 }
 
 pub(crate) mod ipam {
+    use std::net::IpAddr;
+
+    use svcnet_model::types::PodCidr;
+
     #[deprecated = "replaced by `anyhow::Error`"]
     pub type RangeError = anyhow::Error;
+
+    #[deprecated = "renamed to `is_exhausted`"]
+    pub fn is_used_up(network: PodCidr, is_taken: impl Fn(IpAddr) -> bool) -> bool {
+        crate::ipam::is_exhausted(network, is_taken)
+    }
 }
 
 pub(crate) mod isolation {
@@ -65,7 +90,8 @@ pub(crate) mod link {
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
-        Error as _, Loss as _, bridge::Op as _, conflist::Error as _, hostport::Op as _,
-        ipam::RangeError as _, isolation::Subject as _, link::Made as _, link::Wrong as _, stranded as _,
+        Error as _, Loss as _, bridge::Op as _, conflist::Error as _, conflist::set_aside as _,
+        hostport::Op as _, ipam::RangeError as _, ipam::is_used_up as _, isolation::Subject as _,
+        link::Made as _, link::Wrong as _, stranded as _,
     };
 }

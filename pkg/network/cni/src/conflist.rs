@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use serde_json::{Map, Value, json};
-use svcnet_files::{READABLE, draft, remove, rename};
+use svcnet_files::{READABLE, remove, rename, temporary_path};
 use svcnet_sort::CompactSort as _;
 
 pub use crate::compat::conflist::*;
@@ -91,7 +91,7 @@ fn files_in(dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// The configurations that [`install_config`] has renamed, each with its original name.
-pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
+pub fn disabled_configs(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
     let mut pairs: Vec<_> = files_in(dir)
         .filter_map(|path| {
             let original = path.to_str()?.strip_suffix(DISABLED_SUFFIX)?.into();
@@ -158,7 +158,7 @@ fn link_program(dir: &Path, path: &Path) -> io::Result<()> {
     }
 
     fs::create_dir_all(dir)?;
-    let temp_path = draft(path);
+    let temp_path = temporary_path(path);
     remove(&temp_path)?;
     symlink(program, &temp_path)?;
     rename(&temp_path, path)
@@ -180,7 +180,7 @@ pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
 
 fn copy_program(dir: &Path, path: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let temp_path = draft(path);
+    let temp_path = temporary_path(path);
     remove(&temp_path)?;
 
     // Copying preserves the file mode.
@@ -190,7 +190,7 @@ fn copy_program(dir: &Path, path: &Path) -> io::Result<()> {
 }
 
 fn replace_with_hard_link(original: &Path, link: &Path) -> io::Result<()> {
-    let temp_path = draft(link);
+    let temp_path = temporary_path(link);
     remove(&temp_path)?;
     fs::hard_link(original, &temp_path)?;
     rename(&temp_path, link)
@@ -234,9 +234,9 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
     let loopback = bin_dir.join(loopback::NAME);
     let temp_paths = [
         conf_dir.join(LEGACY_TEMP_FILE),
-        draft(&conf_dir.join(FILE_NAME)),
-        draft(&program),
-        draft(&loopback),
+        temporary_path(&conf_dir.join(FILE_NAME)),
+        temporary_path(&program),
+        temporary_path(&loopback),
         bin_dir.join(format!(".{PLUGIN}")),
         bin_dir.join(format!(".{}", loopback::NAME)),
     ];
@@ -291,7 +291,7 @@ mod tests {
             let path = dir.path().join(name);
             (dir.path().join(format!("{name}.svcnet-off")), path)
         });
-        assert_eq!(set_aside(dir.path()), disabled);
+        assert_eq!(disabled_configs(dir.path()), disabled);
         assert!(disabled.iter().all(|(_, original)| !original.exists()));
         assert!(
             files[..2]
@@ -304,7 +304,7 @@ mod tests {
         fs::write(&disabled[1].1, files[3].1).unwrap();
         assert_eq!(competing_configs(dir.path()), [disabled[1].1.clone()]);
         install(dir.path());
-        assert_eq!(set_aside(dir.path()), disabled);
+        assert_eq!(disabled_configs(dir.path()), disabled);
         assert!(competing_configs(dir.path()).is_empty());
     }
 
@@ -336,11 +336,11 @@ mod tests {
         assert_eq!(fs::read_dir(&conf).unwrap().count(), 1);
 
         let read_by_libcni = [".conf", ".conflist", ".json"];
-        assert!(
-            !read_by_libcni
-                .iter()
-                .any(|end| draft(Path::new(FILE_NAME)).to_string_lossy().ends_with(end))
-        );
+        assert!(!read_by_libcni.iter().any(|end| {
+            temporary_path(Path::new(FILE_NAME))
+                .to_string_lossy()
+                .ends_with(end)
+        }));
 
         install_plugin(dir.path()).unwrap();
         install_plugin(dir.path()).unwrap();

@@ -5,7 +5,7 @@
 //! bridge filter. Ports of the bridge are isolated from each other; otherwise a pod could bypass that.
 //!
 //! A port is created down, then isolated and set up in one step, without a link-local address
-//! (`Rtnl::open_port`). The bridge never has a port that is not isolated, and a new pod does not trigger a
+//! (`Rtnl::set_port_up`). The bridge never has a port that is not isolated, and a new pod does not trigger a
 //! reconciliation of links or addresses in any role.
 
 use std::fmt;
@@ -265,7 +265,7 @@ fn add_pair(rt: &mut Rtnl, netns: &NetNs, link: &PodLink, bridge: &Link) -> Resu
         master: None,
         netns: Some(netns),
     };
-    rt.add_closed_veth(host_end, pod_end, Some(link.mtu))
+    rt.add_veth_down(host_end, pod_end, Some(link.mtu))
 }
 
 fn configure_pair(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<(), Error> {
@@ -273,7 +273,7 @@ fn configure_pair(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) 
         isolated: true,
         hairpin: false,
     };
-    rt.open_port(&link.host_name, isolated)?;
+    rt.set_port_up(&link.host_name, isolated)?;
 
     let Some(end) = pod.link(&link.ifname)? else {
         return Err(netns::Error::NotANamespace(netns.path().to_path_buf()).into());

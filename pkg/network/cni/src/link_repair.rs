@@ -39,7 +39,7 @@ pub(crate) fn repair_host_end(rt: &mut Rtnl, host: &Link) -> Result<bool, Error>
         isolated: true,
         hairpin: false,
     };
-    rt.open_port(&host.name, isolated)?;
+    rt.set_port_up(&host.name, isolated)?;
     Ok(true)
 }
 

@@ -47,7 +47,7 @@ pub(crate) async fn preserve_filters(
     rt: &mut Rtnl<Shared>,
     sysctls: &Sysctls,
 ) -> anyhow::Result<Vec<Operation>> {
-    let families = families(&sysctls.former(), is_enabled);
+    let families = families(&sysctls.previous_values(), is_enabled);
     if families.is_empty() {
         return Ok(Vec::new());
     }

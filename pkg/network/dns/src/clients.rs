@@ -174,7 +174,7 @@ impl KernelLookup {
             none => none.insert(Rtnl::open()?),
         };
 
-        let link = match rtnl.way_of(Packet::to(client))? {
+        let link = match rtnl.lookup_route(Packet::to(client))? {
             RouteLookup::Here => return Ok(true),
             RouteLookup::Along(route) => route.link,
             RouteLookup::NoRoute | RouteLookup::Refused => return Ok(false),

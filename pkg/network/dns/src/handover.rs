@@ -88,7 +88,7 @@ impl Handover {
 }
 
 /// Closes the sockets that a stopped process still holds: another DNS server could not listen otherwise.
-pub fn close_kept(run_dir: &Path) {
+pub fn close_held_sockets(run_dir: &Path) {
     if let Some(inherited) = Keeper::new(run_dir, HOLDER_TIMEOUTS).handover(Part::Dns).take() {
         inherited.wait_until_stopped();
     }
@@ -210,7 +210,7 @@ mod tests {
         drop(listener);
         assert!(TcpListener::bind(port).is_err());
 
-        close_kept(dir.path());
+        close_held_sockets(dir.path());
         holder.join().unwrap();
         TcpListener::bind(port).unwrap();
     }

@@ -7,6 +7,7 @@
 //! `custom` follows the ConfigMap with custom `entries`, which take precedence over both.
 
 mod clients;
+mod compat;
 pub mod config;
 mod custom;
 mod entries;
@@ -24,8 +25,9 @@ mod vip;
 pub mod wire;
 pub mod zone;
 
+pub use compat::*;
 pub use config::{Config, PodRecords};
-pub use handover::{Handover, close_kept, keep};
+pub use handover::{Handover, close_held_sockets, keep};
 pub use server::{NFT_TABLE, Publisher, Server};
 
 use k8s_openapi::api::core::v1::Node;
@@ -70,7 +72,7 @@ impl Dns {
         };
 
         let component = ctx.health.component("dns");
-        component.tell(serde_json::json!({
+        component.set_facts(serde_json::json!({
             "addresses": config.addresses,
             "domain": config.cluster_domain.to_string().trim_end_matches('.'),
         }));

@@ -45,6 +45,13 @@ impl crate::report::Item {
     }
 }
 
+impl crate::view::gateway::Listener {
+    #[deprecated = "renamed to `is_proxied`"]
+    pub fn is_served_here(&self) -> bool {
+        self.is_proxied()
+    }
+}
+
 pub(crate) mod gateway_attach {
     #[deprecated = "renamed to `GatewayListener`"]
     pub type Bound<'v> = crate::gateway::attach::GatewayListener<'v>;

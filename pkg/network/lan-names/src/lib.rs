@@ -19,7 +19,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use svcnet_handover::{Handover, Part};
 use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;
-use svcnet_runtime::{Context, if_any};
+use svcnet_runtime::{Context, await_or_pending};
 use tokio::sync::watch;
 
 use crate::view::{Event, NameService, Names, View};
@@ -85,8 +85,8 @@ impl LanNames {
             tokio::join!(
                 watch_names(events, &config, &context.node_name, &recorder, &names),
                 event_queue.write(context.client.clone(), Some(context.node_name.clone())),
-                if_any(mdns),
-                if_any(zone)
+                await_or_pending(mdns),
+                await_or_pending(zone)
             )
         };
         context.shutdown.run_until_cancelled(all).await;

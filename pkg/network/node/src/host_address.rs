@@ -16,8 +16,10 @@ use svcnet_netlink::rt::Shared;
 use svcnet_netlink::underlay::{self, Choice};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::Component;
-use svcnet_runtime::backoff::{Backoff, keep_trying};
+use svcnet_runtime::backoff::{Backoff, retry};
 use svcnet_runtime::lenient::Lenient as _;
+
+pub use crate::compat::host_address::*;
 
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -29,7 +31,7 @@ pub async fn node_ips(start: &Component, configured: Option<NodeIps>, choice: &C
         return ips;
     }
 
-    keep_trying(
+    retry(
         "waiting for this node's address (--node-ip)",
         start,
         backoff(),
@@ -88,8 +90,8 @@ async fn is_on_another_link(rt: &mut Rtnl<Shared>, server: IpAddr, own: IpAddr) 
 }
 
 /// Waits until this host has all of these addresses, so that it can listen on them.
-pub async fn has_addresses(start: &Component, addresses: &[IpAddr]) {
-    keep_trying(
+pub async fn wait_for_addresses(start: &Component, addresses: &[IpAddr]) {
+    retry(
         "waiting for an address to listen on",
         start,
         backoff(),
@@ -144,11 +146,11 @@ mod tests {
     async fn waits_for_an_address_that_no_interface_has() {
         let health = svcnet_runtime::Health::default();
         let start = health.component("start");
-        has_addresses(&start, &["127.0.0.1".parse().unwrap()]).await;
+        wait_for_addresses(&start, &["127.0.0.1".parse().unwrap()]).await;
 
         // Documentation only (RFC 5737): no host has it.
         let absent = ["203.0.113.1".parse().unwrap()];
-        let wait = has_addresses(&start, &absent);
+        let wait = wait_for_addresses(&start, &absent);
         assert!(
             tokio::time::timeout(Duration::from_millis(100), wait)
                 .await

@@ -127,7 +127,7 @@ impl Scan {
     async fn read(cluster_dns: &[IpAddr]) -> anyhow::Result<Self> {
         let mut rtnl = Rtnl::shared()?;
         let all = rtnl.addresses(None).await?;
-        let permanent = rtnl.lasting_addresses().await?;
+        let permanent = rtnl.stable_addresses().await?;
 
         // Read the links after the addresses, so that the link of every address is known.
         let mut cluster_links = Vec::new();

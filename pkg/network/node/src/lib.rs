@@ -3,7 +3,7 @@
 //! The role registers the Node and corrects differences ([`desired`], [`plan`], [`apply`]), annotates the
 //! ports that other programs use ([`host_ports`]), and renews the node's Lease ([`heartbeat`]). If two hosts
 //! use the same name, one of them waits ([`node_ownership`], [`clone_guard`]). The role does not run where
-//! another program registers the node, such as the kubelet of an existing cluster. There, [`RolesNote`]
+//! another program registers the node, such as the kubelet of an existing cluster. There, [`RolesAnnotation`]
 //! annotates the roles that svcnet provides. [`HostAddresses`] reports the host's other addresses in both cases.
 //! [`volumes`] maintains the directories of `local-path` volumes.
 //!
@@ -38,5 +38,5 @@ pub use host_addresses::HostAddresses;
 pub use load_balancer_ports::LoadBalancerPorts;
 pub use node_name::NodeName;
 pub use role::{Config, Facts, NodeRole};
-pub use roles::RolesNote;
+pub use roles::RolesAnnotation;
 pub use server_label::ServerLabel;

@@ -18,7 +18,7 @@ use svcnet_netlink::underlay::Choice;
 use svcnet_ports::Arbiter;
 use svcnet_runtime::shared_address::AddressHolders;
 use svcnet_runtime::{
-    Change, Component, Context, HostId, NameTaken, Reconciler, Scope, SyncError, Trigger, if_any,
+    Change, Component, Context, HostId, NameTaken, Reconciler, Scope, SyncError, Trigger, await_or_pending,
     is_policy_denial, reconcile,
 };
 use tokio::sync::{mpsc, watch};
@@ -82,7 +82,7 @@ impl NodeRole {
             has_ready_kubelet: false,
         };
         let component = context.health.component("node");
-        component.tell(&facts);
+        component.set_facts(&facts);
 
         Ok(Self {
             context: context.clone(),
@@ -214,7 +214,7 @@ impl Reconciler for Registration {
         tokio::select! {
             change = self.changes.recv() => Some(self.observe(change?)),
             Ok(()) = self.owner.changed() => Some(Trigger::SyncWithin(Duration::ZERO)),
-            address = if_any(self.follow.as_mut().map(Follow::next)) => {
+            address = await_or_pending(self.follow.as_mut().map(Follow::next)) => {
                 let desired = desired(&self.desired.name, &[address], &self.desired.machine);
                 if desired.addresses == self.desired.addresses {
                     return Some(Trigger::Nothing);
@@ -335,7 +335,7 @@ impl Registration {
             has_ready_kubelet: node.is_some_and(|node| node::has_kubelet(node) && node::is_ready(node)),
         };
         if self.facts != facts {
-            self.component.tell(&facts);
+            self.component.set_facts(&facts);
             self.facts = facts;
         }
     }

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use crate::plan::annotation;
 
 /// Maintains the annotation `svcnet.io/roles` on this machine's Node.
-pub struct RolesNote {
+pub struct RolesAnnotation {
     context: Context,
     changes: mpsc::Receiver<Change<Node>>,
     roles: String,
@@ -20,7 +20,7 @@ pub struct RolesNote {
     keeps_existing: bool,
 }
 
-impl RolesNote {
+impl RolesAnnotation {
     /// Subscribes to the Nodes.
     pub fn new(context: &Context, roles: &[&str]) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl RolesNote {
     /// Keeps an existing annotation. Use it for a role that runs in its own process, perhaps next to an
     /// agent.
     #[must_use]
-    pub fn unless_noted(mut self) -> Self {
+    pub fn keep_existing(mut self) -> Self {
         self.keeps_existing = true;
         self
     }

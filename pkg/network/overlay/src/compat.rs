@@ -5,6 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::Node;
+use svcnet_runtime::{Change, Context};
+use tokio::sync::mpsc;
+
 use crate::Config;
 use crate::desired::{Desired, Facts};
 use crate::plan::Plan;
@@ -41,6 +45,13 @@ impl View {
     #[deprecated = "renamed to `set_path_mtu`"]
     pub fn set_path(&mut self, name: &str, mtu: Option<u32>) {
         self.set_path_mtu(name, mtu);
+    }
+}
+
+impl crate::Overlay {
+    #[deprecated = "renamed to `with_node_events`"]
+    pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
+        Self::with_node_events(config, ctx, nodes)
     }
 }
 

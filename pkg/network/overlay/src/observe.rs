@@ -24,7 +24,7 @@ const PROTOCOL_ADVERTISED: u8 = 9;
 /// deliberately.
 pub fn is_router(sysctls: &Sysctls) -> bool {
     let forwards = sysctl::read(IPV6_FORWARD).is_ok_and(|value| value == "1");
-    forwards && !sysctls.former().contains_key(IPV6_FORWARD)
+    forwards && !sysctls.previous_values().contains_key(IPV6_FORWARD)
 }
 
 /// Reads the state that the overlay depends on, on a host that is not a router itself.
@@ -275,7 +275,7 @@ pub fn holds_masquerade(nft: &mut nft::Socket, desired: &Desired) -> Result<bool
 /// Whether the chains in iptables' table `filter` are as desired. True if there is no such table.
 pub fn holds_shared_filter(nft: &mut nft::Socket, desired: &Desired) -> Result<bool, nft::Error> {
     for chain in desired.shared_filter.chains() {
-        if !nft.holds_guest(&chain)? {
+        if !nft.is_guest_applied(&chain)? {
             return Ok(false);
         }
     }

@@ -22,8 +22,8 @@ use svcnet_netlink::monitor::Group;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_runtime::{
-    Change, Component, Context, Index, NodePart, Reconciler, Scope, SyncError, Trigger, if_any, one_node,
-    reconcile,
+    Change, Component, Context, Index, NodePart, Reconciler, Scope, SyncError, Trigger, await_or_pending,
+    one_node, reconcile,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -103,11 +103,15 @@ struct SyncedState {
 impl Overlay {
     /// Subscribes to Nodes and ServiceCIDRs.
     pub fn new(config: Config, ctx: &Context) -> anyhow::Result<Self> {
-        Self::fed(config, ctx, ctx.informers.subscribe(Scope::default()))
+        Self::with_node_events(config, ctx, ctx.informers.subscribe(Scope::default()))
     }
 
     /// Like [`new`](Self::new), but takes Node events from the given channel.
-    pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
+    pub fn with_node_events(
+        config: Config,
+        ctx: &Context,
+        nodes: mpsc::Receiver<Change<Node>>,
+    ) -> anyhow::Result<Self> {
         Ok(Self {
             mesh: Mesh::new(config.mode, ctx)?.map(Box::new),
             config,
@@ -194,7 +198,7 @@ impl Reconciler for Overlay {
         tokio::select! {
             () = self.service_cidr_wait.expired() => Some(Trigger::Nothing),
             change = self.node_changes.recv() => Some(self.observe_nodes(change?)),
-            needs_sync = if_any(self.mesh.as_deref_mut().map(Mesh::next)) => {
+            needs_sync = await_or_pending(self.mesh.as_deref_mut().map(Mesh::next)) => {
                 Some(if needs_sync { Trigger::Sync } else { Trigger::Nothing })
             }
             // APIs before Kubernetes 1.33 have no ServiceCIDRs; only the flag applies.

@@ -30,7 +30,7 @@ impl NodeNet {
             pod_cidrs: node::pod_cidrs(node),
             announced: Announcement::of(node).filter(|announced| {
                 let name = node.metadata.name.as_deref().unwrap_or_default();
-                !announced.is_of_flannel(name) || !has_legacy_agent(node)
+                !announced.is_managed_by_flannel(name) || !has_legacy_agent(node)
             }),
         }
     }
@@ -39,7 +39,7 @@ impl NodeNet {
     pub(crate) fn flannel(&self, name: &str) -> Option<&Announcement> {
         self.announced
             .as_ref()
-            .filter(|announced| announced.is_of_flannel(name))
+            .filter(|announced| announced.is_managed_by_flannel(name))
     }
 
     /// The addresses that the node may send VXLAN packets from.

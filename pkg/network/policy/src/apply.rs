@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use svcnet_netlink::nft::{
     Batch, Chain, Concat, Data, Element as NftElement, Error, Family, Fields, Rule, Socket, Table, Verdict,
-    comment_kept,
+    truncate_comment,
 };
 
 use crate::desired::{Content, Element, Entry};
@@ -268,7 +268,7 @@ impl<'a> Contents<'a> {
 fn comments(rules: impl IntoIterator<Item = Rule>) -> Vec<Option<String>> {
     rules
         .into_iter()
-        .map(|rule| rule.comment.as_deref().map(comment_kept).map(str::to_string))
+        .map(|rule| rule.comment.as_deref().map(truncate_comment).map(str::to_string))
         .collect()
 }
 

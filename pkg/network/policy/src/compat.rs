@@ -5,9 +5,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use svcnet_model::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
-use tokio::sync::watch;
+use svcnet_model::types::Pod;
+use svcnet_runtime::{Change, Context};
+use tokio::sync::{mpsc, watch};
 
+use crate::Config;
 use crate::model::{ObjectKey, Protocol};
 use crate::view::PodFacts;
 
@@ -51,6 +56,19 @@ pub mod evaluate {
 
     #[deprecated = "replaced by `svcnet_model::connection_policy::PolicyDecision`"]
     pub type Decision = svcnet_model::connection_policy::PolicyDecision;
+}
+
+impl crate::PolicyRole {
+    #[deprecated = "renamed to `from_channels`"]
+    pub fn fed(
+        config: &Config,
+        ctx: &Context,
+        namespaces: mpsc::Receiver<Change<Namespace>>,
+        pods: mpsc::Receiver<Change<Pod>>,
+        policies: mpsc::Receiver<Change<NetworkPolicy>>,
+    ) -> anyhow::Result<Self> {
+        Self::from_channels(config, ctx, namespaces, pods, policies)
+    }
 }
 
 pub(crate) mod manifests {

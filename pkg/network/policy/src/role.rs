@@ -15,7 +15,7 @@ use svcnet_model::types::{CidrList, ObjectKey, Pod, PodCidr};
 use svcnet_netlink::nft::{self, Family, Socket};
 use svcnet_runtime::telemetry::milliseconds;
 use svcnet_runtime::{
-    Change, Component, Context, Index, Reconciler, Scope, SyncError, Trigger, if_any, reconcile,
+    Change, Component, Context, Index, Reconciler, Scope, SyncError, Trigger, await_or_pending, reconcile,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -94,7 +94,7 @@ impl PolicyRole {
         let pods = informers.subscribe(Scope::default());
         let policies = informers.subscribe(Scope::default());
 
-        let mut role = Self::fed(config, ctx, namespaces, pods, policies)?;
+        let mut role = Self::from_channels(config, ctx, namespaces, pods, policies)?;
         if config.relays {
             role.node_changes = Some(informers.subscribe(Scope::default()));
         }
@@ -109,7 +109,7 @@ impl PolicyRole {
     }
 
     /// Like [`new`](Self::new), with the given watch events and without nodes.
-    pub fn fed(
+    pub fn from_channels(
         config: &Config,
         ctx: &Context,
         namespaces: mpsc::Receiver<Change<Namespace>>,
@@ -214,12 +214,12 @@ impl Reconciler for PolicyRole {
             Some(change) = self.namespace_changes.recv() => self.observe_namespaces(change),
             Some(change) = self.pod_changes.recv() => self.pods.observe(&mut self.engine, change, &self.node),
             Some(change) = self.policy_changes.recv() => self.observe_policies(change),
-            Some(change) = if_any(self.node_changes.as_mut().map(mpsc::Receiver::recv)) => {
+            Some(change) = await_or_pending(self.node_changes.as_mut().map(mpsc::Receiver::recv)) => {
                 self.observe_nodes(change);
             }
             Some(request) = self.requests.recv() => self.handle_request(request),
             () = self.ruleset_changed.notified(), if is_listed => return Some(self.check()),
-            () = if_any(deadline.map(sleep_until)) => {
+            () = await_or_pending(deadline.map(sleep_until)) => {
                 self.expire_attaches();
                 return Some(Trigger::Nothing);
             }
@@ -434,7 +434,7 @@ impl PolicyRole {
             metrics::gauge!("svcnet_policy_policies").set(facts.policies as f64);
             metrics::gauge!("svcnet_policy_isolated_addresses").set(facts.isolated as f64);
         }
-        self.component.tell(&facts);
+        self.component.set_facts(&facts);
     }
 
     /// Fails the start of pods that have waited too long.

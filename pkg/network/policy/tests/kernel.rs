@@ -79,7 +79,8 @@ impl RunningRole {
                 };
 
                 let role =
-                    PolicyRole::fed(&config, &context, from_namespaces, from_pods, from_policies).unwrap();
+                    PolicyRole::from_channels(&config, &context, from_namespaces, from_pods, from_policies)
+                        .unwrap();
                 sender.send((role.attacher(), role.evaluator())).unwrap();
                 role.run().await.unwrap();
             });

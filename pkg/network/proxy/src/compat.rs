@@ -3,6 +3,7 @@
 
 #![allow(deprecated)]
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use svcnet_model::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use tokio::sync::watch;
 
-use crate::Protocol;
+use crate::{Protocol, Report};
 
 #[deprecated = "replaced by `anyhow::Error`"]
 pub type Error = anyhow::Error;
@@ -71,7 +72,49 @@ impl crate::Proxy {
     }
 }
 
+impl crate::Sysctls {
+    #[deprecated = "renamed to `previous_values`"]
+    pub fn former(&self) -> BTreeMap<String, String> {
+        self.previous_values()
+    }
+}
+
+impl crate::Engine {
+    #[deprecated = "renamed to `collect_garbage`"]
+    pub fn tidy(&mut self) -> Result<Report, crate::BackendError> {
+        self.collect_garbage()
+    }
+}
+
+impl crate::ipvs::State {
+    #[deprecated = "renamed to `collect_garbage`"]
+    pub fn tidy(&mut self) -> crate::ipvs::Plan {
+        self.collect_garbage()
+    }
+}
+
+pub(crate) mod answers {
+    /// The former name of [`crate::inspect::answers::ServicesQuery`].
+    pub use crate::inspect::answers::ServicesQuery as ServicesQuestion;
+
+    /// The former name of [`crate::inspect::answers::RulesetQuery`].
+    pub use crate::inspect::answers::RulesetQuery as RulesetQuestion;
+}
+
+pub(crate) mod inspect {
+    /// The former name of [`crate::inspect::ServiceSummary`].
+    pub use crate::inspect::ServiceSummary as ServiceShown;
+
+    /// The former name of [`crate::inspect::FrontendSummary`].
+    pub use crate::inspect::FrontendSummary as FrontendShown;
+
+    /// The former name of [`crate::inspect::EndpointSummary`].
+    pub use crate::inspect::EndpointSummary as EndpointShown;
+}
+
 pub(crate) mod ipvs {
+    use crate::ipvs::Error;
+
     #[deprecated = "renamed to `ObservedService`"]
     pub type Held = crate::ipvs::ObservedService;
 
@@ -86,6 +129,11 @@ pub(crate) mod ipvs {
 
     #[deprecated = "renamed to `DesiredService`"]
     pub type Wanted = crate::ipvs::DesiredService;
+
+    #[deprecated = "renamed to `exists`"]
+    pub fn is_there() -> Result<bool, Error> {
+        crate::ipvs::exists()
+    }
 }
 
 pub(crate) mod nftables {
@@ -105,13 +153,22 @@ pub(crate) mod nftables {
     pub type Stays = crate::nftables::AffinityTimeouts;
 }
 
+pub(crate) mod uplinks {
+    #[deprecated = "renamed to `exists`"]
+    pub fn is_there() -> anyhow::Result<bool> {
+        crate::uplinks::exists()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
-        Admission as _, Admitted as _, Error as _, Lack as _, ipvs::Held as _, ipvs::Listed as _,
-        ipvs::Slot as _, ipvs::Step as _, ipvs::Wanted as _, nftables::Place as _, nftables::Shape as _,
-        nftables::ShapeAt as _, nftables::Slot as _, nftables::Stays as _,
+        Admission as _, Admitted as _, Error as _, Lack as _, inspect::EndpointShown as _,
+        inspect::FrontendShown as _, inspect::ServiceShown as _, inspect::answers::RulesetQuestion as _,
+        inspect::answers::ServicesQuestion as _, ipvs::Held as _, ipvs::Listed as _, ipvs::Slot as _,
+        ipvs::Step as _, ipvs::Wanted as _, ipvs::is_there as _, nftables::Place as _, nftables::Shape as _,
+        nftables::ShapeAt as _, nftables::Slot as _, nftables::Stays as _, uplinks::is_there as _,
     };
 
     use super::*;

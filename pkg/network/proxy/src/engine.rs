@@ -251,13 +251,13 @@ impl Engine {
         }
     }
 
-    /// Whether [`Self::tidy`] has something to do, now or next time.
+    /// Whether [`Self::collect_garbage`] has something to do, now or next time.
     pub fn needs_cleanup(&self) -> bool {
         self.sync_state == SyncState::Synced && self.backend.is_untidy()
     }
 
     /// See [`Backend::tidy`]. After an error, the next [`Self::sync`] reads the kernel's state.
-    pub fn tidy(&mut self) -> Result<Report, Error> {
+    pub fn collect_garbage(&mut self) -> Result<Report, Error> {
         if self.sync_state != SyncState::Synced {
             return Ok(Report::default());
         }

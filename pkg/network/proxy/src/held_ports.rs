@@ -9,8 +9,8 @@ use std::time::Duration;
 use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_ports::{Holder, Ledger, Port, Role};
+use svcnet_runtime::await_or_pending;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::if_any;
 use tokio::sync::watch;
 
 use crate::ipvs;
@@ -125,8 +125,8 @@ impl HeldPortsWatch {
         loop {
             let events = tokio::select! {
                 Ok(()) = self.decisions.changed() => return,
-                () = if_any(self.retry.map(tokio::time::sleep)) => return,
-                events = if_any(self.monitor.as_mut().map(Monitor::next)) => events,
+                () = await_or_pending(self.retry.map(tokio::time::sleep)) => return,
+                events = await_or_pending(self.monitor.as_mut().map(Monitor::next)) => events,
             };
 
             match events {

@@ -38,8 +38,8 @@ impl Sysctls {
     }
 
     /// The original values. A damaged file counts as empty.
-    pub fn former(&self) -> BTreeMap<String, String> {
-        self.store.former()
+    pub fn previous_values(&self) -> BTreeMap<String, String> {
+        self.store.previous_values()
     }
 
     /// Records the parameters that a mode needs, regardless of who has set them.
@@ -56,7 +56,7 @@ impl Sysctls {
 
     /// The changed parameters that no mode needs any more.
     pub(crate) fn unneeded(&self, names: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
-        let previous = self.former();
+        let previous = self.previous_values();
         let needs = self.needs.lock();
         names
             .filter(|name| previous.contains_key(*name) && !is_needed(&needs, name))
@@ -77,7 +77,7 @@ impl Sysctls {
 
     /// Deletes a record.
     pub(crate) fn delete_record(&self, name: &str) -> Result<(), Error> {
-        self.store.strike(name)
+        self.store.remove_record(name)
     }
 
     /// Restores the parameters of a mode, except for those that another mode needs. Returns whether any

@@ -54,7 +54,7 @@ impl Cause {
     }
 
     /// Whether the cause is on this host.
-    pub fn is_here(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         match self {
             Self::Route { .. } | Self::Leftover { .. } | Self::Firewall { .. } => true,
             Self::SharedAddress { .. } | Self::AddressHere { .. } => false,
@@ -194,7 +194,7 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
 async fn find_conflicting_route(context: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
     let mut rt = Rtnl::shared()?;
     for address in context.probe_source.addresses() {
-        let RouteLookup::Along(route) = rt.way_of(Packet::to(*address)).await? else {
+        let RouteLookup::Along(route) = rt.lookup_route(Packet::to(*address)).await? else {
             continue;
         };
         let Some(link) = rt.link_at(route.link).await? else {

@@ -121,7 +121,7 @@ enum ProbeSelection {
 impl Prober {
     /// Subscribes to Nodes.
     pub fn new(config: Config, ctx: &Context) -> Self {
-        Self::fed(config, ctx, ctx.informers.subscribe(Scope::default()))
+        Self::with_node_events(config, ctx, ctx.informers.subscribe(Scope::default()))
     }
 
     /// Skips pod CIDRs outside of this verified cluster CIDR.
@@ -139,7 +139,7 @@ impl Prober {
     }
 
     /// Like [`new`](Self::new), but takes Node events from the given channel.
-    pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> Self {
+    pub fn with_node_events(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> Self {
         Self {
             node_changes: nodes,
             state: State {

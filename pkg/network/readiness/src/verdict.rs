@@ -119,7 +119,7 @@ pub(crate) fn verdict(
 
 /// Whether this host is at fault. An unresponsive node may itself be the cause.
 fn is_local(fault: &Fault) -> bool {
-    fault.cause.as_ref().is_some_and(Cause::is_here) || fault.nodes().len() < fault.subjects.len()
+    fault.cause.as_ref().is_some_and(Cause::is_local) || fault.nodes().len() < fault.subjects.len()
 }
 
 /// Whether a peer has not replied for [`ISOLATION_TIMEOUT`].

@@ -120,7 +120,7 @@ fn peer(node: &Node, range: Option<&CidrList>) -> Option<Peer> {
     }
     addresses.push(cidr.gateway());
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    if Announcement::of(node).is_some_and(|announced| announced.is_of_flannel(name)) {
+    if Announcement::of(node).is_some_and(|announced| announced.is_managed_by_flannel(name)) {
         addresses.push(cidr.net().network());
     }
 

@@ -34,7 +34,7 @@ pub struct User {
     pub groups: Vec<String>,
     pub role: Role,
     /// The token that the caller authenticated with, if any.
-    pub token: Option<HeldToken>,
+    pub token: Option<TokenInfo>,
     /// The certificate that the caller authenticated with, if any.
     pub(crate) certificate: Option<Certificate>,
     /// Details of the ServiceAccount, if the caller used a ServiceAccount token.
@@ -101,14 +101,14 @@ impl Account {
 /// A caller's token. When it expires, the caller's watches are closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct HeldToken {
+pub struct TokenInfo {
     pub id: String,
     pub expires: Option<Timestamp>,
     /// The claims of a ServiceAccount's token. `None` for a token that the server keeps a record of.
     pub claims: Option<Arc<Value>>,
 }
 
-impl HeldToken {
+impl TokenInfo {
     pub fn of_account(id: String, expires: Option<Timestamp>, claims: Arc<Value>) -> Self {
         Self {
             id,

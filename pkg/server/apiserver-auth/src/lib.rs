@@ -25,7 +25,7 @@ pub use attributes::{Attributes, LOG, PROXY, TOKEN, agent_of, is_long_running, i
 pub use authenticate::{Caller, authenticate};
 pub use authorizer::Authorizer;
 pub use identity::{
-    Account, CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, HeldToken, Issue, NODE_PREFIX, Role,
+    Account, CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, Issue, NODE_PREFIX, Role, TokenInfo,
     User, account_user, from_certificate, is_reserved_group,
 };
 pub use node::{IngressSecrets, has_identity};

@@ -20,8 +20,8 @@ use svcnet_sync::RwLock;
 use tokio::time::sleep;
 
 use super::identity::{
-    CertificateSubject, GROUP_ADMINS, GROUP_NODES, GROUP_VIEWERS, HeldToken, NODE_PREFIX,
-    SERVER_TOKEN_HOLDER, User,
+    CertificateSubject, GROUP_ADMINS, GROUP_NODES, GROUP_VIEWERS, NODE_PREFIX, SERVER_TOKEN_HOLDER,
+    TokenInfo, User,
 };
 use crate::pki::{self, Authority, ClusterKeys, hex};
 
@@ -251,7 +251,7 @@ impl Tokens {
     }
 
     /// Returns once the token has expired or is revoked.
-    pub async fn invalidated(&self, credential: &HeldToken) {
+    pub async fn invalidated(&self, credential: &TokenInfo) {
         let Some(mut changes) = self.changes() else { return };
         while credential.claims.is_some() || self.records.get::<Token>(&credential.id).is_some() {
             let remaining = credential.expires.map_or(WAIT_MAX, time_until);
@@ -301,7 +301,7 @@ impl Tokens {
 
 impl Token {
     fn holder(&self) -> User {
-        let credential = HeldToken {
+        let credential = TokenInfo {
             id: self.id.clone(),
             expires: self.expires,
             claims: None,

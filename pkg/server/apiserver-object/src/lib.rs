@@ -61,11 +61,11 @@ pub fn parse(entry: &Entry) -> Result<Value, ApiError> {
 }
 
 pub fn parse_bytes(stored: &[u8]) -> Result<Value, ApiError> {
-    serde_json::from_slice(stored).map_err(damaged)
+    serde_json::from_slice(stored).map_err(corrupt_object_error)
 }
 
 /// The error for a stored object that cannot be decoded.
-pub fn damaged(error: serde_json::Error) -> ApiError {
+pub fn corrupt_object_error(error: serde_json::Error) -> ApiError {
     ApiError::internal(format!("a stored object is damaged: {error}"))
 }
 
@@ -163,7 +163,7 @@ pub fn generated_name(base: &str) -> String {
 
 /// Whether a finalizer in `metadata` (or in `spec`, for kinds that have them there) blocks the object's
 /// deletion.
-pub fn is_held(object: &Value, spec_too: bool) -> bool {
+pub fn has_finalizers(object: &Value, spec_too: bool) -> bool {
     let has_finalizers = !object["metadata"].list("finalizers").is_empty();
     has_finalizers || (spec_too && !object["spec"].list("finalizers").is_empty())
 }

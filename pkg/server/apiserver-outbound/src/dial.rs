@@ -19,7 +19,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// Connects to the first address that accepts. Fails with the last address that was tried and the reason, or
 /// with `None` if there is no address.
-pub async fn first(
+pub async fn connect_any(
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, TcpStream), Option<(SocketAddr, String)>> {
     let mut last_failure = None;

@@ -210,12 +210,14 @@ impl Outbound {
                 .await
                 .map_err(|error| Error(format!("dial tcp: lookup {host}: {error}")))?,
         };
-        let (peer, stream) = dial::first(&addresses).await.map_err(|failure| match failure {
-            Some((address, message)) => {
-                Error(self.with_hint(target, format!("dial tcp {address}: {message}")))
-            }
-            None => Error::new("dial tcp: the host has no address"),
-        })?;
+        let (peer, stream) = dial::connect_any(&addresses)
+            .await
+            .map_err(|failure| match failure {
+                Some((address, message)) => {
+                    Error(self.with_hint(target, format!("dial tcp {address}: {message}")))
+                }
+                None => Error::new("dial tcp: the host has no address"),
+            })?;
 
         let tls_stream = TlsConnector::from(config)
             .connect(name, stream)

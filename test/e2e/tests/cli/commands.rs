@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use svcnet_e2e::{Lab, Ran, until};
+use svcnet_e2e::{CommandOutput, Lab, until};
 
 /// A person at a shell of the server's node.
 struct Shell<'a> {
@@ -31,7 +31,7 @@ impl<'a> Shell<'a> {
         )
     }
 
-    fn run(&self, line: &str) -> Ran {
+    fn run(&self, line: &str) -> CommandOutput {
         self.lab.exec("n1", &["bash", "-c", &self.script(line)])
     }
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const POOL: &str = "
 {apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: pool, namespace: metallb-system}, spec: {addresses: [172.30.0.200/32]}}
@@ -15,7 +15,7 @@ const POOL: &str = "
 ";
 
 /// Runs on the machine outside the cluster.
-fn run_test(lab: &Lab, arguments: &[&str]) -> Ran {
+fn run_test(lab: &Lab, arguments: &[&str]) -> CommandOutput {
     lab.exec(
         "client",
         &[&[&*binary().to_string_lossy(), "test"], arguments].concat(),

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use svcnet_e2e::{Lab, Ran, until};
+use svcnet_e2e::{CommandOutput, Lab, until};
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
 
-fn run(lab: &Lab, name: &str, args: &[&str]) -> Ran {
+fn run(lab: &Lab, name: &str, args: &[&str]) -> CommandOutput {
     lab.lab(&["pod", "run"], &[&[name, "--node", "n1"], args].concat())
 }
 

@@ -1,9 +1,9 @@
 //! Invalid input is rejected with a message that names the mistake and the fix.
 
-use svcnet_e2e::{Lab, Ran, svcnet};
+use svcnet_e2e::{CommandOutput, Lab, svcnet};
 
 #[track_caller]
-fn assert_refused(ran: &Ran, words: &[&str]) {
+fn assert_refused(ran: &CommandOutput, words: &[&str]) {
     assert!(!ran.ok, "accepted: {ran:?}");
     for word in words {
         assert!(ran.err.contains(word), "{word:?} is not in: {}", ran.err);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use svcnet_e2e::{LabGuard, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, LabGuard, binary, until};
 
 /// A command and the output that the page shows for it.
 struct Step {
@@ -74,7 +74,7 @@ fn run(steps: &[Step]) {
             .args(["-c", &in_lab(&script), &in_lab(command)])
             .current_dir(dir.path())
             .env("PATH", &path);
-        Ran::from(shell.output().unwrap())
+        CommandOutput::from(shell.output().unwrap())
     };
 
     // The node on which the tour has opened a shell.
@@ -93,7 +93,7 @@ fn run(steps: &[Step]) {
             _ => {}
         }
 
-        let has_expected_output = |ran: &Ran| {
+        let has_expected_output = |ran: &CommandOutput| {
             let output = normalize_spaces(&ran.out);
             let mut fixed = expected.iter().filter(|line| is_constant(line));
             // `svcnet why` fails if the connection would.

@@ -2,7 +2,7 @@
 //! cluster that is then broken step by step.
 
 use serde_json::Value;
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -35,17 +35,17 @@ kind: L2Advertisement
 metadata: {name: all, namespace: metallb-system}
 ";
 
-fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> Ran {
+fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> CommandOutput {
     let binary = binary().to_string_lossy().into_owned();
     lab.exec(node, &[&[binary.as_str()], arguments].concat())
 }
 
-fn why(lab: &Lab, node: &str, source: &str, target: &str) -> Ran {
+fn why(lab: &Lab, node: &str, source: &str, target: &str) -> CommandOutput {
     svcnet_on(lab, node, &["why", source, target])
 }
 
 /// The last lines of the output, from the verdict on.
-fn verdict(ran: &Ran) -> &str {
+fn verdict(ran: &CommandOutput) -> &str {
     ran.out
         .split_once("\n\n")
         .and_then(|(_, rest)| rest.split_once("\n\n"))

@@ -27,7 +27,7 @@ fn get_api_version() -> Output {
 /// capture those to the API.
 #[test]
 fn host_ports_do_not_capture_services_in_userspace_mode() {
-    let lab = Lab::up_in("userspace", &["--nodes", "1"]);
+    let lab = Lab::up_with_proxy_mode("userspace", &["--nodes", "1"]);
     let chain = Chain::of(&lab, "n1", "1.0.0");
     let namespaces = ["ingress", "client"].map(|name| OwnedNetNs::unique(&format!("e2e-{name}")).unwrap());
     let [ingress, client] = &namespaces;

@@ -1,6 +1,6 @@
 //! The other commands that query agents, and their authorization.
 
-use svcnet_e2e::{Lab, Ran, binary};
+use svcnet_e2e::{CommandOutput, Lab, binary};
 
 use crate::Observers;
 
@@ -55,7 +55,7 @@ pub(crate) fn inspection_requires_authorization(lab: &Lab) {
         "$1" token create --role viewer -o kubeconfig > "$config"
         "$@" --kubeconfig "$config""#;
     let binary = binary().to_string_lossy().into_owned();
-    let as_viewer = |words: &[&str]| -> Ran {
+    let as_viewer = |words: &[&str]| -> CommandOutput {
         lab.exec("client", &[&["sh", "-ec", script, "sh", &binary], words].concat())
     };
 

@@ -9,7 +9,7 @@ mod random;
 
 use std::thread;
 
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 /// The hosts that run the commands: the nodes, each with its agent's credentials, and one outside the cluster.
 struct Observers<'a> {
@@ -33,7 +33,7 @@ impl<'a> Observers<'a> {
     }
 
     /// What a command prints on each host.
-    fn run(&self, arguments: &str) -> Vec<Ran> {
+    fn run(&self, arguments: &str) -> Vec<CommandOutput> {
         let binary = binary().to_string_lossy().into_owned();
         let run = |member, kubeconfig: &Option<String>| {
             let mut words = vec![binary.as_str()];
@@ -56,7 +56,12 @@ impl<'a> Observers<'a> {
 
     /// Waits until all hosts print the same, and `is_expected` accepts it.
     #[track_caller]
-    fn expect_agreement(&self, arguments: &str, expected: &str, is_expected: impl Fn(&Ran) -> bool) -> Ran {
+    fn expect_agreement(
+        &self,
+        arguments: &str,
+        expected: &str,
+        is_expected: impl Fn(&CommandOutput) -> bool,
+    ) -> CommandOutput {
         let mut previous = Vec::new();
         until(&format!("svcnet {arguments} says everywhere: {expected}"), || {
             let mut outputs = self.run(arguments);
@@ -93,12 +98,12 @@ impl<'a> Observers<'a> {
 }
 
 /// The last paragraph of the output of `svcnet why`.
-fn verdict(ran: &Ran) -> &str {
+fn verdict(ran: &CommandOutput) -> &str {
     ran.out.rsplit("\n\n").next().unwrap_or_default()
 }
 
 /// The output without the lines about connections of this moment.
-fn stable_lines(ran: &Ran) -> Vec<&str> {
+fn stable_lines(ran: &CommandOutput) -> Vec<&str> {
     let lines = ran.out.lines().chain(ran.err.lines());
     lines
         .filter(|line| {

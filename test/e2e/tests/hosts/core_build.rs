@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use svcnet_e2e::{Lab, Machine, Ran, binary, svcnet, until};
+use svcnet_e2e::{CommandOutput, Lab, Machine, binary, svcnet, until};
 
 use crate::host::Host;
 use crate::{AGENT, SERVER, connect, create_cluster};
@@ -27,7 +27,7 @@ fn core_host(name: &'static str, root: &tempfile::TempDir) -> Host {
 }
 
 /// Runs kubectl on a server's host.
-fn kubectl(host: &Host, line: &str) -> Ran {
+fn kubectl(host: &Host, line: &str) -> CommandOutput {
     let kubeconfig = host.path("kubeconfig.yaml");
     let words: Vec<&str> = ["--kubeconfig", &kubeconfig]
         .into_iter()
@@ -44,13 +44,13 @@ fn value(host: &Host, object: &str, path: &str) -> String {
 }
 
 /// Runs a diagnostic command on a server's host.
-fn diagnose(host: &Host, line: &str) -> Ran {
+fn diagnose(host: &Host, line: &str) -> CommandOutput {
     let kubeconfig = host.path("kubeconfig.yaml");
     let words: Vec<&str> = line.split(' ').chain(["--kubeconfig", &kubeconfig]).collect();
     host.svcnet(&words)
 }
 
-fn in_pod(host: &Host, pod: &str, line: &str) -> Ran {
+fn in_pod(host: &Host, pod: &str, line: &str) -> CommandOutput {
     let netns = format!("{}-{pod}", host.ns.name());
     let words: Vec<&str> = ["netns", "exec", &netns]
         .into_iter()

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use svcnet_e2e::{Ran, binary};
+use svcnet_e2e::{CommandOutput, binary};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::OwnedNetNs;
 
@@ -47,7 +47,7 @@ impl Host {
     }
 
     /// Runs a command in the host's network namespace and returns its output.
-    pub(crate) fn run(&self, program: &str, arguments: &[&str]) -> Ran {
+    pub(crate) fn run(&self, program: &str, arguments: &[&str]) -> CommandOutput {
         let mut command = Command::new(program);
         command
             .args(arguments)
@@ -71,7 +71,7 @@ impl Host {
         self.run("ip", &["address", "add", &again, "dev", "eth0"]);
     }
 
-    pub(crate) fn svcnet(&self, arguments: &[&str]) -> Ran {
+    pub(crate) fn svcnet(&self, arguments: &[&str]) -> CommandOutput {
         self.run(&self.binary.to_string_lossy(), arguments)
     }
 
@@ -159,7 +159,7 @@ impl Host {
     }
 
     /// Calls the plugin with the network configuration that the agent wrote for runtimes.
-    pub(crate) fn plugin(&self, verb: &str, container: &OwnedNetNs) -> Ran {
+    pub(crate) fn plugin(&self, verb: &str, container: &OwnedNetNs) -> CommandOutput {
         let list: Value =
             serde_json::from_slice(&fs::read(self.dir.join("net.d/10-svcnet.conflist")).unwrap()).unwrap();
         let mut config = list["plugins"][0].clone();
@@ -193,11 +193,15 @@ impl Host {
 
     /// Runs `svcnet cleanup` with the settings the host ran with, or with changed ones: then svcnet must rely
     /// on the locations it recorded.
-    pub(crate) fn try_cleanup(&self, settings_changed: bool) -> Ran {
+    pub(crate) fn try_cleanup(&self, settings_changed: bool) -> CommandOutput {
         self.cleanup_with(settings_changed, |words| self.svcnet(words))
     }
 
-    fn cleanup_with(&self, settings_changed: bool, start: impl FnOnce(&[&str]) -> Ran) -> Ran {
+    fn cleanup_with(
+        &self,
+        settings_changed: bool,
+        start: impl FnOnce(&[&str]) -> CommandOutput,
+    ) -> CommandOutput {
         let paths = ["data", "run", "net.d", "bin", "kubeconfig.yaml"].map(|part| match part {
             "data" => self.path(part),
             _ if settings_changed => self.path("elsewhere"),

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 use sha2::{Digest as _, Sha256};
-use svcnet_e2e::{Ran, binary, until};
+use svcnet_e2e::{CommandOutput, binary, until};
 use svcnet_programs::Server;
 
 use crate::host::Host;
@@ -21,7 +21,7 @@ const OTHER_ARCH: [&str; 2] = if cfg!(target_arch = "aarch64") {
 };
 const STAND_IN: &str = "#!/bin/sh\necho \"${SVCNET_SERVER:-} ${SVCNET_TOKEN:-} $*\"\n";
 
-fn start_server(host: &mut Host, name: &str) -> Ran {
+fn start_server(host: &mut Host, name: &str) -> CommandOutput {
     let kubeconfig = host.path("kubeconfig.yaml");
     let flags = [
         "--disable-agent",
@@ -79,7 +79,7 @@ fn install_tools(host: &Host) {
 }
 
 /// Runs a line where the first choice of a temporary directory is mounted with noexec.
-fn paste(host: &Host, line: &str) -> Ran {
+fn paste(host: &Host, line: &str) -> CommandOutput {
     fs::write(host.path("line"), line).unwrap();
     let script = format!(
         "cd {} && mount -t tmpfs -o noexec tmpfs home && TMPDIR=$PWD/home PATH=$PWD/bin sh line",

@@ -3,7 +3,7 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
-use svcnet_e2e::{Ran, until};
+use svcnet_e2e::{CommandOutput, until};
 
 use crate::host::Host;
 use crate::{SERVER, connect};
@@ -15,7 +15,7 @@ metadata: {name: api}
 spec: {type: LoadBalancer, loadBalancerClass: svcnet.io/node, ports: [{port: 6443}]}
 ";
 
-fn kubectl(host: &Host, arguments: &[&str]) -> Ran {
+fn kubectl(host: &Host, arguments: &[&str]) -> CommandOutput {
     host.run(
         "kubectl",
         &[&["--kubeconfig", &host.path("kubeconfig.yaml")], arguments].concat(),

@@ -23,15 +23,15 @@ mod ports;
 mod reboot;
 mod volumes;
 
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
-fn svcnet(lab: &Lab, arguments: &[&str]) -> Ran {
+fn svcnet(lab: &Lab, arguments: &[&str]) -> CommandOutput {
     lab.exec("n1", &[&[&*binary().to_string_lossy()], arguments].concat())
 }
 
 /// Waits until the output of a svcnet command on `n1` contains all of `parts`.
 #[track_caller]
-fn await_output(lab: &Lab, arguments: &[&str], parts: &[&str]) -> Ran {
+fn await_output(lab: &Lab, arguments: &[&str], parts: &[&str]) -> CommandOutput {
     until(&format!("svcnet {arguments:?} shows {parts:?}"), || {
         let ran = svcnet(lab, arguments);
         eprintln!("{}{}", ran.out, ran.err);

@@ -54,7 +54,7 @@ fn assert_all_paths_work(lab: &Lab) {
         });
         lab.reaches(pod, &format!("http://{service}/"), &["web1", "web2"]);
         until(&format!("{pod} resolves names"), || {
-            (lab.cluster_ip_of_dns(pod, "nginx") == service).then_some(())
+            (lab.resolve_service(pod, "nginx") == service).then_some(())
         });
         until(&format!("{pod} reaches the outside"), || {
             lab.exec(pod, &["ping", "-c1", "-W1", "172.30.0.100"])

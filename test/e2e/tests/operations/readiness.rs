@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use svcnet_e2e::{Lab, Ran, binary, svcnet, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, svcnet, until};
 use svcnet_netlink::netns::OwnedNetNs;
 
-fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> Ran {
+fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> CommandOutput {
     let binary = binary().to_string_lossy().into_owned();
     lab.exec(node, &[&[binary.as_str()], arguments].concat())
 }

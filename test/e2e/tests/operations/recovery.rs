@@ -131,7 +131,7 @@ fn a_killed_server_loses_nothing() {
             "n3 keeps working without the server"
         );
     }
-    let ip = lab.cluster_ip_of_dns("n3", "nginx");
+    let ip = lab.resolve_service("n3", "nginx");
     assert!(url.contains(&ip), "names still resolve");
 
     // An agent that starts while the server is down works from its last known state.
@@ -142,7 +142,7 @@ fn a_killed_server_loses_nothing() {
     let start = lab.lab(&["node", "start"], &["n2", "--no-wait"]);
     assert!(start.ok, "{start:?}");
     until("the name resolves on n2", || {
-        (lab.cluster_ip_of_dns("n2", "nginx") == ip).then_some(())
+        (lab.resolve_service("n2", "nginx") == ip).then_some(())
     });
 
     // It reports the failure without repeating itself, although it retries dozens of times meanwhile.

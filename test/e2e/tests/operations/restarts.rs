@@ -35,7 +35,7 @@ spec: {defaultBackend: {service: {name: echo, port: {number: 80}}}}
 fn lab_with(mode: &str, flags: &[&str]) -> Lab {
     let flags: Vec<String> = flags.iter().map(|flag| format!("--agent-arg={flag}")).collect();
     let args: Vec<&str> = flags.iter().map(String::as_str).chain(["--nodes", "2"]).collect();
-    let lab = Lab::up_in(mode, &args);
+    let lab = Lab::up_with_proxy_mode(mode, &args);
     lab.pod("echo", "n2", "app=echo");
 
     let netns = NetNs::open(&lab.namespace("echo")).unwrap();

@@ -19,7 +19,7 @@ fn now() -> u64 {
 }
 
 /// `svcnet token …` on the server's node.
-fn token(lab: &Lab, args: &[&str]) -> svcnet_e2e::Ran {
+fn token(lab: &Lab, args: &[&str]) -> svcnet_e2e::CommandOutput {
     let binary = binary();
     lab.exec("n1", &[&[binary.to_str().unwrap(), "token"], args].concat())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use svcnet_cni::ipam::leases_of;
-use svcnet_e2e::{Lab, Ran};
+use svcnet_e2e::{CommandOutput, Lab};
 use svcnet_netlink::netns::NetNs;
 
 /// A lost SYN is not worth waiting for: callers poll.
@@ -45,7 +45,7 @@ pub(crate) const WG_QUICK: &str = "for f in -4 -6; do
   ip $f rule add not fwmark 51820 table 51820; ip $f rule add table main suppress_prefixlength 0
 done";
 
-pub(crate) fn try_shell(namespace: &str, script: &str) -> Ran {
+pub(crate) fn try_shell(namespace: &str, script: &str) -> CommandOutput {
     let run = || Command::new("sh").args(["-ec", script]).output().unwrap();
     NetNs::open(namespace).unwrap().run(run).unwrap().into()
 }

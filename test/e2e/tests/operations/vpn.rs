@@ -37,7 +37,7 @@ done";
 
 #[test]
 fn replies_leave_through_the_link_of_the_request() {
-    let lab = Lab::up_in(
+    let lab = Lab::up_with_proxy_mode(
         "nftables",
         &[
             "--nodes",

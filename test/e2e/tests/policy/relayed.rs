@@ -31,7 +31,7 @@ fn service(key: &ObjectKey) -> Value {
 
 /// Nine pods, each behind a Service of the same name.
 fn relayed_fixture() -> Fixture {
-    let mut fixture = Fixture::new(Lab::up_in("userspace", &["--dual-stack"]));
+    let mut fixture = Fixture::new(Lab::up_with_proxy_mode("userspace", &["--dual-stack"]));
     let services: Vec<Value> = fixture.pods.iter().map(|(key, _)| service(key)).collect();
     fixture
         .lab
@@ -87,7 +87,7 @@ fn deny(policy_types: &str) -> String {
 /// As in the kernel: an established connection stalls while it is denied, and resumes when allowed.
 #[test]
 fn a_relayed_connection_follows_a_change_of_policies() {
-    let lab = Lab::up_in("userspace", &[]);
+    let lab = Lab::up_with_proxy_mode("userspace", &[]);
     for (name, node, label) in [
         ("web", "n1", "app=web"),
         ("near", "n1", "app=near"),

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use prost::Message;
 use svcnet_cni::cri::Runtime;
-use svcnet_e2e::{Ran, until};
+use svcnet_e2e::{CommandOutput, until};
 
 use crate::image;
 use crate::messages::SandboxList;
@@ -77,7 +77,7 @@ impl<'a> Containerd<'a> {
         command
     }
 
-    pub(crate) fn ctr(&self, args: &[&str]) -> Ran {
+    pub(crate) fn ctr(&self, args: &[&str]) -> CommandOutput {
         self.site.run(self.ctr_command().args(args))
     }
 

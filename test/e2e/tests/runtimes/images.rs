@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use svcnet_e2e::{Ran, binary, until};
+use svcnet_e2e::{CommandOutput, binary, until};
 
 use crate::containerd::Containerd;
 use crate::ctr::ctr_run;
@@ -30,8 +30,8 @@ fn build(site: &TestNode, folder: &str) -> PathBuf {
     folder
 }
 
-fn run_checked(command: &mut Command) -> Ran {
-    let ran = Ran::from(command.output().unwrap());
+fn run_checked(command: &mut Command) -> CommandOutput {
+    let ran = CommandOutput::from(command.output().unwrap());
     assert!(ran.ok, "{command:?}: {ran:?}");
     ran
 }
@@ -81,7 +81,7 @@ fn images_are_reproducible_and_run_in_containerd() {
     )
     .output()
     .unwrap();
-    let version = Ran::from(run);
+    let version = CommandOutput::from(run);
     assert!(version.text().starts_with("svcnet "), "{version:?}");
 
     // The image's own command, as its unprivileged user.
@@ -148,7 +148,7 @@ impl<'a> Host<'a> {
         }
     }
 
-    fn svcnet(&self, args: &[&str]) -> Ran {
+    fn svcnet(&self, args: &[&str]) -> CommandOutput {
         let exec = ["task", "exec", "--exec-id", "one", self.name, "/svcnet"];
         self.containerd.ctr(&[&exec[..], args].concat())
     }

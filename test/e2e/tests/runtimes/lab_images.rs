@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{Lab, Ran, until};
+use svcnet_e2e::{CommandOutput, Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::image;
@@ -28,13 +28,13 @@ impl Engine {
         }
     }
 
-    fn run(&self, command: &mut Command) -> Ran {
+    fn run(&self, command: &mut Command) -> CommandOutput {
         command.envs(self.variables.iter().cloned());
         self.network.run(|| command.output()).unwrap().unwrap().into()
     }
 
     fn lab(&self, flag: &str) -> Lab {
-        Lab::up_by(&["--nodes", "2", flag], |command| self.run(command))
+        Lab::up_with_runner(&["--nodes", "2", flag], |command| self.run(command))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use svcnet_e2e::{Ran, until};
+use svcnet_e2e::{CommandOutput, until};
 
 use crate::image;
 use crate::site::TestNode;
@@ -40,7 +40,7 @@ impl<'a> Podman<'a> {
         podman
     }
 
-    fn run(&self, args: &[&str]) -> Ran {
+    fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new("podman");
         command.env("CONTAINERS_CONF", self.site.path("containers.conf"));
         let directories = [

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use svcnet_e2e::chain::dir;
-use svcnet_e2e::{Lab, Ran, until};
+use svcnet_e2e::{CommandOutput, Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 pub(crate) struct TestNode {
@@ -60,7 +60,7 @@ impl TestNode {
     }
 
     /// Runs a program in the node's network namespace, but with the cgroups that `ip netns exec` would hide.
-    pub(crate) fn run(&self, command: &mut Command) -> Ran {
+    pub(crate) fn run(&self, command: &mut Command) -> CommandOutput {
         let output = self.node.run(|| command.output()).unwrap();
         output
             .unwrap_or_else(|error| panic!("{command:?}: {error}"))

@@ -3,7 +3,7 @@
 use std::fs;
 
 use futures::future::join_all;
-use svcnet_agent_api::{Agents, AskError, NoParameters, Routes, stand_by};
+use svcnet_agent_api::{Agents, NoParameters, QueryError, Routes, serve_standby};
 use svcnet_runtime::{Context, Health, Informers, connect};
 
 use crate::etcd::Etcd;
@@ -55,7 +55,7 @@ async fn every_server_leads_to_an_agent() {
     let body = "n1".repeat(200_000);
     let served_body = body.clone();
     routes.add("/inspect/name", move |NoParameters {}| Ok(served_body.clone()));
-    let agent = tokio::spawn(stand_by(context, routes));
+    let agent = tokio::spawn(serve_standby(context, routes));
 
     let query = async |agents: &Agents| agents.get::<String>("n1", "/inspect/name").await;
     until("the other server finds the agent", async || {
@@ -68,7 +68,7 @@ async fn every_server_leads_to_an_agent() {
 
     agent.abort();
     for agents in &servers {
-        let is_gone = async || matches!(query(agents).await, Err(AskError::NoAgent { .. }));
+        let is_gone = async || matches!(query(agents).await, Err(QueryError::NoAgent { .. }));
         until("the agent is reported as gone", is_gone).await;
     }
 }

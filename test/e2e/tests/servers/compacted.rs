@@ -15,7 +15,7 @@ use kube::runtime::watcher::{self, Event, watcher};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use svcnet_e2e::Ran;
+use svcnet_e2e::CommandOutput;
 
 use crate::etcd::{Etcd, SOON};
 use crate::process::Server;
@@ -80,7 +80,7 @@ fn compact(etcd: &Etcd, revision: &str) {
     curl.arg("--insecure");
     curl.args(["--cert", &file("client.crt"), "--key", &file("client.key")]);
     curl.args(["-d", &json!({"revision": revision, "physical": true}).to_string()]);
-    let ran: Ran = curl
+    let ran: CommandOutput = curl
         .arg(format!("{}/v3/kv/compaction", etcd.url()))
         .output()
         .unwrap()

@@ -12,7 +12,7 @@ use std::process::Command;
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::Value;
 use svcnet_api::Fields as _;
-use svcnet_e2e::{Ran, svcnet, until};
+use svcnet_e2e::{CommandOutput, svcnet, until};
 use svcnet_runtime::{Scope, last_known};
 
 use crate::process::Server;
@@ -139,7 +139,7 @@ fn permissions(role: &Value) -> BTreeSet<String> {
 }
 
 /// Runs kubectl with the token in a file.
-fn kubectl_with(server: &Server, token: &Path, args: &str) -> Ran {
+fn kubectl_with(server: &Server, token: &Path, args: &str) -> CommandOutput {
     let token = fs::read_to_string(token).unwrap();
     let mut command = Command::new("kubectl");
     command.args([
@@ -323,7 +323,7 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
         let mut command = Command::new("kubectl");
         command.args(["--kubeconfig", &config, "--cache-dir"]);
         command.arg(dir.path().join("kubectl")).args(args.split(' '));
-        Ran::from(command.output().unwrap())
+        CommandOutput::from(command.output().unwrap())
     };
     let address = |service: &str| {
         let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";

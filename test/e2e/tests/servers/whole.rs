@@ -9,12 +9,12 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use serde_json::json;
-use svcnet_e2e::Ran;
+use svcnet_e2e::CommandOutput;
 
 use crate::etcd::Etcd;
 use crate::process::Server;
 
-fn store(args: &[&str], data_dir: &Path, kubeconfig: &Path) -> Ran {
+fn store(args: &[&str], data_dir: &Path, kubeconfig: &Path) -> CommandOutput {
     let mut command = svcnet_e2e::command();
     command.arg("store").args(args);
     if args[0] != "snapshot" {
@@ -230,7 +230,7 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         ])
         .arg(&kubeconfig)
         .output();
-    let viewer = Ran::from(created.unwrap()).text().to_string();
+    let viewer = CommandOutput::from(created.unwrap()).text().to_string();
     let with_token = etcd.file("token.snapshot").display().to_string();
     run(&["snapshot", &with_token]).text();
 
@@ -266,7 +266,7 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
             "name",
         ])
         .output();
-    assert_eq!(Ran::from(viewing.unwrap()).text(), "configmap/a");
+    assert_eq!(CommandOutput::from(viewing.unwrap()).text(), "configmap/a");
 
     let refused = restore(&from_sled, &["--force"]);
     assert!(

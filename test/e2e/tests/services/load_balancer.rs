@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const SERVICE: &str = "
 apiVersion: v1
@@ -214,7 +214,7 @@ spec:
   preferredNodeSelectors: [{weight: 100, preference: {matchLabels: {role: edge}}}]
 ";
 
-fn svcnet_on_n1(lab: &Lab, arguments: &[&str]) -> Ran {
+fn svcnet_on_n1(lab: &Lab, arguments: &[&str]) -> CommandOutput {
     let binary = binary().to_string_lossy().into_owned();
     lab.exec("n1", &[&[binary.as_str()], arguments].concat())
 }

@@ -5,10 +5,10 @@ mod claims;
 mod lived_in;
 mod without_api;
 
-use svcnet_e2e::{Lab, Ran, binary};
+use svcnet_e2e::{CommandOutput, Lab, binary};
 
 /// Runs svcnet on a member of the lab, with arguments that contain no spaces.
-fn svcnet(lab: &Lab, member: &str, arguments: &str) -> Ran {
+fn svcnet(lab: &Lab, member: &str, arguments: &str) -> CommandOutput {
     let program = binary().display().to_string();
     let mut words = vec![program.as_str()];
     words.extend(arguments.split_whitespace());
@@ -16,7 +16,7 @@ fn svcnet(lab: &Lab, member: &str, arguments: &str) -> Ran {
 }
 
 /// Runs kubectl with arguments that contain no spaces.
-fn kubectl(lab: &Lab, arguments: &str) -> Ran {
+fn kubectl(lab: &Lab, arguments: &str) -> CommandOutput {
     let words: Vec<&str> = arguments.split_whitespace().collect();
     lab.kubectl(&words)
 }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use serde_json::Value;
-use svcnet_e2e::{Lab, Ran, until};
+use svcnet_e2e::{CommandOutput, Lab, until};
 use svcnet_netlink::netns::OwnedNetNs;
 
 use crate::Background;
@@ -211,7 +211,7 @@ fn the_host_reaches_the_lab_until_it_is_removed(lab: &Lab) {
         shell
             .current_dir(dir.path())
             .env("KUBECONFIG", dir.path().join("lab.yaml"));
-        Ran::from(host.run(|| shell.output()).unwrap().unwrap())
+        CommandOutput::from(host.run(|| shell.output()).unwrap().unwrap())
     };
 
     on_host(r#"ip link set lo up; "$0" lab ui --lab "$1" >first & "$0" lab kubeconfig --lab "$1" >lab.yaml && wait $!"#).text();

@@ -30,7 +30,7 @@ fn cluster_addresses() {
 
 #[test]
 fn cluster_addresses_by_relays() {
-    check_tables(&Fixture::up_in("userspace", &[]));
+    check_tables(&Fixture::up_with_proxy_mode("userspace", &[]));
 }
 
 fn check_tables(fixture: &Fixture) {

@@ -41,7 +41,7 @@ fn node_ports() {
 
 #[test]
 fn node_ports_by_relays() {
-    check_tables(&Fixture::up_in("userspace", &[]));
+    check_tables(&Fixture::up_with_proxy_mode("userspace", &[]));
 }
 
 fn check_tables(fixture: &Fixture) {

@@ -100,11 +100,11 @@ impl Fixture {
     /// Brings the lab up in the proxy mode from the environment; `args` are additional arguments to `lab up`.
     pub(crate) fn up(args: &[&str]) -> Self {
         let requested = svcnet_e2e::proxy_mode();
-        Self::up_in(requested.as_deref().unwrap_or("nftables"), args)
+        Self::up_with_proxy_mode(requested.as_deref().unwrap_or("nftables"), args)
     }
 
-    pub(crate) fn up_in(mode: &str, args: &[&str]) -> Self {
-        let lab = Lab::up_in(mode, &[&["--dual-stack"], args].concat());
+    pub(crate) fn up_with_proxy_mode(mode: &str, args: &[&str]) -> Self {
+        let lab = Lab::up_with_proxy_mode(mode, &[&["--dual-stack"], args].concat());
         let mode = Mode::named(mode).unwrap();
 
         for (pod, node) in [("web2", "n2"), ("web3", "n3")] {

@@ -15,7 +15,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use serde_json::Value;
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 const WIREGUARD: [&str; 2] = [
@@ -26,7 +26,7 @@ const SERVICE_ADDRESS: (&str, u16) = ("10.96.0.80", 80);
 const SERVICE: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {type: NodePort, clusterIP: 10.96.0.80, \
                        selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}\n";
 
-fn svcnet_on(lab: &Lab, node: &str, args: &[&str]) -> Ran {
+fn svcnet_on(lab: &Lab, node: &str, args: &[&str]) -> CommandOutput {
     lab.exec(node, &[&[binary().to_str().unwrap()], args].concat())
 }
 
@@ -77,7 +77,7 @@ fn await_path(lab: &Lab, from: &str, to: &str, kind: &str) -> Value {
 
 /// Waits until `svcnet status` on a node prints a text.
 #[track_caller]
-fn await_status_text(lab: &Lab, node: &str, text: &str) -> Ran {
+fn await_status_text(lab: &Lab, node: &str, text: &str) -> CommandOutput {
     until(&format!("svcnet status on {node} says {text:?}"), || {
         let status = svcnet_on(lab, node, &["status"]);
         status.out.contains(text).then_some(status)
@@ -114,7 +114,7 @@ fn assert_matrix(lab: &Lab, pods: &[String]) {
         reaches(lab, &from, SERVICE_ADDRESS, pods);
     }
     assert_eq!(
-        lab.cluster_ip_of_dns(pods.last().unwrap(), "web"),
+        lab.resolve_service(pods.last().unwrap(), "web"),
         SERVICE_ADDRESS.0
     );
 }

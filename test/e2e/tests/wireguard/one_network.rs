@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Connection, Stream, assert_transfer};
@@ -84,7 +84,7 @@ fn upgrade(lab: &Lab, node: &str, is_in_kernel: bool) {
     let mut start = Command::new("unshare");
     start.args(["--mount", "--propagation=unchanged"]).arg(binary());
     start.args(["lab", "node", "start", "--name", lab.name(), node]);
-    Ran::from(start.output().unwrap()).text();
+    CommandOutput::from(start.output().unwrap()).text();
     assert_eq!(holders() == before, is_in_kernel);
 }
 

@@ -123,7 +123,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
 
     connect(&lab, &start_device(&lab, "vpn"), &config);
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
-    assert_eq!(lab.cluster_ip_of_dns("client", "web"), "10.96.0.80");
+    assert_eq!(lab.resolve_service("client", "web"), "10.96.0.80");
     assert_transfer(&lab, "client", "web2", &lab.pod_ip("web2"));
     await_status_text(&lab, "n1", "VPN client anna: from 172.30.0.100:");
 
@@ -229,7 +229,7 @@ fn a_laptop_reaches_no_port_of_a_node() {
         for address in values("pod/web2", "{.status.podIPs[*].ip}") {
             reaches(&lab, "client", (&address, 80), &["web2"]);
         }
-        assert_eq!(lab.cluster_ip_of_dns("client", "web"), SERVICE_ADDRESS.0);
+        assert_eq!(lab.resolve_service("client", "web"), SERVICE_ADDRESS.0);
 
         std::thread::scope(|threads| {
             for address in node_addresses.iter().chain(&cluster_ips) {

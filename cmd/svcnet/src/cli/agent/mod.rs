@@ -8,11 +8,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use svcnet_api::types::NodeIps;
-use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
+use svcnet_check::cluster_ranges::{NodeStart, RangeSource};
 use svcnet_join::{LeftoverToken, Member, Membership, TokenSettings, remove_token};
 use svcnet_netlink::underlay::Choice;
 use svcnet_node::host_address;
-use svcnet_runtime::join::{JoinToken, TokenReach};
+use svcnet_runtime::join::{JoinToken, TokenScope};
 use svcnet_runtime::{Context, renew, servers};
 
 pub(super) use self::flags::{AgentFlags, AgentRole, ProcessKind};
@@ -109,7 +109,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
         if let Some((id, reach)) = member.as_ref().and_then(|member| member.unneeded_token.as_ref())
             && let Some(leftover) = remove_join_token(sources, id, reach.as_ref())
         {
-            process.start.tell(leftover);
+            process.start.set_facts(leftover);
         }
 
         let cluster = args.cluster_settings(sources, member.as_ref())?;
@@ -141,7 +141,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             cluster: &cluster,
             ips,
             underlay: &underlay,
-            range_source: RangesOf::OtherServer,
+            range_source: RangeSource::OtherServer,
             registers_node: args.register_node.unwrap_or(manages_kubeconfig),
             kubeconfig: &membership.kubeconfig,
             joined_kubeconfig: if manages_kubeconfig {
@@ -184,7 +184,7 @@ async fn choose_address(
 fn remove_join_token(
     sources: &SettingSources,
     id: &str,
-    reach: Option<&TokenReach>,
+    reach: Option<&TokenScope>,
 ) -> Option<LeftoverToken> {
     let flag = if sources.is_set("token") {
         "token"

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use svcnet_agent_api::NoParameters;
 use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_MDNS, ROLE_SERVER, ROLE_VOLUMES};
-use svcnet_check::cluster_ranges::{RangesOf, gateways_stay_reachable};
+use svcnet_check::cluster_ranges::{RangeSource, watch_gateway_conflicts};
 use svcnet_cleanup::HostRecord;
 use svcnet_cni::CniDaemon;
 use svcnet_cni::isolation::Isolation;
@@ -20,7 +20,7 @@ use svcnet_netlink::nft::Family;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::underlay::Choice;
 use svcnet_node::volumes::VolumeDirectories;
-use svcnet_node::{HostAddresses, LoadBalancerPorts, Machine, NodeRole, RolesNote};
+use svcnet_node::{HostAddresses, LoadBalancerPorts, Machine, NodeRole, RolesAnnotation};
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
@@ -45,7 +45,7 @@ pub(crate) struct Agent<'a> {
     pub(crate) ips: NodeIps,
     /// How to select the underlay interface. It has an address only if `--node-ip` was given.
     pub(crate) underlay: &'a Choice,
-    pub(crate) range_source: RangesOf,
+    pub(crate) range_source: RangeSource,
     /// Whether the agent registers the Node; false where a kubelet does.
     pub(crate) registers_node: bool,
     pub(crate) kubeconfig: &'a Path,
@@ -96,17 +96,17 @@ impl Agent<'_> {
             self.start_node(process, ctx, &arbiter)?;
         }
 
-        process.spawn("roles", RolesNote::new(ctx, &self.roles()).run());
+        process.spawn("roles", RolesAnnotation::new(ctx, &self.roles()).run());
         self.start_volumes(process, ctx);
         process.spawn("host-addresses", HostAddresses::new(ctx, cluster.dns()).run());
-        if self.joined_kubeconfig.is_some() || self.range_source == RangesOf::ThisServer {
+        if self.joined_kubeconfig.is_some() || self.range_source == RangeSource::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
         }
 
         if flags.runs(AgentRole::Overlay) {
-            let gateways = gateways_stay_reachable(cluster.ranges(), self.range_source, ctx.shutdown.clone());
+            let gateways = watch_gateway_conflicts(cluster.ranges(), self.range_source, ctx.shutdown.clone());
             process.spawn("gateways", gateways);
-            let is_server = self.range_source == RangesOf::ThisServer;
+            let is_server = self.range_source == RangeSource::ThisServer;
             let wireguard = flags.network.wireguard(cluster, self.kubeconfig, is_server);
             overlay::start(process, ctx, cluster, &flags.network, self.underlay, wireguard)?;
         }
@@ -170,7 +170,7 @@ impl Agent<'_> {
             }
         }
 
-        if self.range_source == RangesOf::ThisServer {
+        if self.range_source == RangeSource::ThisServer {
             roles.push(ROLE_SERVER);
         }
         if flags.lan_names.lan_zone.is_some() {
@@ -262,7 +262,7 @@ impl Agent<'_> {
 
         // Under another Kubernetes, the kubelet forwards requests to the agent instead.
         if self.joined_kubeconfig.is_some() || self.registers_node {
-            let standby = svcnet_agent_api::stand_by(ctx.clone(), process.routes.clone());
+            let standby = svcnet_agent_api::serve_standby(ctx.clone(), process.routes.clone());
             process.spawn("standby", standby);
         }
     }

@@ -90,7 +90,7 @@ pub(crate) fn run_helper(args: &[OsString]) -> Option<ExitCode> {
 
 /// Adds the dashboard.
 pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
-    server.with_page(svcnet_ui::respond)
+    server.with_dashboard(svcnet_ui::respond)
 }
 
 /// Adds the ACME controller. `server` is the CA's directory URL.

@@ -70,7 +70,7 @@ pub(crate) fn run_helper(_: &[OsString]) -> Option<ExitCode> {
 /// Makes the API server report what this build lacks.
 pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
     server
-        .with_page(dashboard_not_found)
+        .with_dashboard(dashboard_not_found)
         .with_kind_warning(missing_controller_warning)
 }
 

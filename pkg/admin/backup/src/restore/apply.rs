@@ -237,7 +237,7 @@ impl Restore<'_> {
                 Change::CreatedDirectory(path) => (path, fs::remove_dir(path)),
                 Change::CreatedStagingDir(path) => (path, fs::remove_dir_all(path)),
                 Change::WroteMarker(path) => {
-                    _ = fs::remove_file(svcnet_files::draft(path));
+                    _ = fs::remove_file(svcnet_files::temporary_path(path));
                     (path, svcnet_files::remove(path))
                 }
                 Change::RemovedEmptyDirectory(path, permissions) => {

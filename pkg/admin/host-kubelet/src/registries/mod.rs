@@ -309,7 +309,7 @@ fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, Vec<String>
             let message = error
                 .without_snippet()
                 .render_with_formatter(&serde_saphyr::UserMessageFormatter);
-            let whitespace_hint = svcnet_text::odd_blank(text);
+            let whitespace_hint = svcnet_text::unusual_space_hint(text);
             let remedy = whitespace_hint
                 .as_deref()
                 .unwrap_or("check the indentation, and put \"*\" and passwords in quotes");

@@ -36,7 +36,7 @@ impl DesiredFile {
             svcnet_files::replace(&self.path, &self.content, self.mode)
         };
         if written.is_err() {
-            _ = fs::remove_file(svcnet_files::draft(&self.path));
+            _ = fs::remove_file(svcnet_files::temporary_path(&self.path));
         }
         written.map_err(|error| write_error(error, &self.path))
     }
@@ -110,7 +110,7 @@ fn compare(first: &Path, second: &Path) -> io::Result<bool> {
 
 /// Copies a program into place. A running process keeps the file that it was started from.
 pub(crate) fn replace_program(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let temp_path = svcnet_files::draft(to);
+    let temp_path = svcnet_files::temporary_path(to);
     let replaced = copy_synced(from, &temp_path).and_then(|()| svcnet_files::rename(&temp_path, to));
     if replaced.is_err() {
         _ = fs::remove_file(&temp_path);
@@ -137,7 +137,7 @@ fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Atomically makes `to` a hard link to `from`, which needs no space.
 pub(crate) fn replace_with_link(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let temp_path = svcnet_files::draft(to);
+    let temp_path = svcnet_files::temporary_path(to);
     let linked = svcnet_files::remove(&temp_path)
         .and_then(|()| fs::hard_link(from, &temp_path))
         .and_then(|()| svcnet_files::rename(&temp_path, to));

@@ -261,7 +261,7 @@ pub(super) async fn check_membership(
         // The name may be this host's own. The server recognizes a rejoining host by its address, which only the
         // agent knows.
         Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(RangeSource::Unknown),
-        Err(error) if error.is_passing() => {
+        Err(error) if error.is_transient() => {
             print_line(format_args!("{}; the agent will keep trying", reason(&error)));
             Ok(RangeSource::Unknown)
         }

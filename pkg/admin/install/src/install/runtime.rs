@@ -36,7 +36,8 @@ pub(super) async fn select(
     let mut desired = managed.clone();
     if request.with_kubelet {
         let missing =
-            host_programs::lacking(settings.path("kubelet-path"), settings.path("cri-socket")).await?;
+            host_programs::missing_components(settings.path("kubelet-path"), settings.path("cri-socket"))
+                .await?;
         desired.extend(missing);
     }
     if desired.is_empty() {

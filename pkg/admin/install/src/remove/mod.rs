@@ -185,7 +185,7 @@ fn program_files(host: &Host, settings: &Settings) -> anyhow::Result<Vec<PathBuf
     for unit in Unit::ALL {
         files.push(unit.logrotate_file());
         if let Some(file) = host.init.unit_file(unit) {
-            files.push(svcnet_files::draft(&file));
+            files.push(svcnet_files::temporary_path(&file));
         }
     }
     for completion in &user_files::COMPLETIONS {
@@ -210,7 +210,7 @@ fn program_files(host: &Host, settings: &Settings) -> anyhow::Result<Vec<PathBuf
     files.push(paths.old_binary());
     files.push(paths.downloaded_binary());
     for path in [paths.binary(), paths.old_binary(), paths.downloaded_binary()] {
-        files.push(svcnet_files::draft(&path));
+        files.push(svcnet_files::temporary_path(&path));
     }
 
     Ok(files)

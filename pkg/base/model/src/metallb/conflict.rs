@@ -10,7 +10,7 @@ use super::AddressRange;
 
 /// The addresses that a pool must not contain.
 #[derive(Debug, Clone, Default)]
-pub struct Neighbours {
+pub struct ReservedRanges {
     /// The other pools, by name.
     pub pools: Vec<(String, Vec<AddressRange>)>,
     /// The nodes' internal addresses, by node.
@@ -51,7 +51,7 @@ pub enum Conflict {
     Pods { range: AddressRange, net: IpNet },
 }
 
-impl Neighbours {
+impl ReservedRanges {
     /// The first conflict of a range in the pool with this name.
     pub fn conflict(&self, pool: &str, range: AddressRange) -> Option<Conflict> {
         for (other, ranges) in &self.pools {
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn conflicts_name_both_sides() {
-        let neighbours = Neighbours {
+        let neighbours = ReservedRanges {
             pools: vec![(
                 "first".to_string(),
                 vec!["172.30.0.220-172.30.0.229".parse().unwrap()],

@@ -75,7 +75,7 @@ impl Pool {
     /// `None` if the object has no effect.
     pub fn read(pool: &IPAddressPool) -> Result<Option<Self>, Invalid> {
         let rank = Rank::of(&pool.metadata);
-        if rank.standing() == NamespaceEffect::Ignored {
+        if rank.namespace_effect() == NamespaceEffect::Ignored {
             return Ok(None);
         }
 

@@ -10,7 +10,7 @@ mod rank;
 mod special;
 
 pub use crate::compat::metallb::*;
-pub use conflict::{Conflict, Neighbours};
+pub use conflict::{Conflict, ReservedRanges};
 pub use legacy::{CONFIG_MAP_KEY, CONFIG_MAP_NAME, LegacyConfig, LegacyError};
 pub use range::{AddressRange, RangeError};
 pub use rank::{ANNOTATION_IGNORED, NamespaceEffect, Rank};

@@ -64,7 +64,7 @@ impl Rank {
         }
     }
 
-    pub fn standing(&self) -> NamespaceEffect {
+    pub fn namespace_effect(&self) -> NamespaceEffect {
         self.effect
     }
 
@@ -108,7 +108,7 @@ mod tests {
         let names: Vec<&str> = ranks.iter().map(Rank::name).collect();
         assert_eq!(names, ["z", "a", "b", "elsewhere", "ignored"]);
 
-        let effects = ranks.map(|rank| rank.standing());
+        let effects = ranks.map(|rank| rank.namespace_effect());
         assert_eq!(
             effects[2..],
             [
@@ -123,6 +123,6 @@ mod tests {
     fn the_annotation_has_no_effect_in_metallb_system() {
         let annotated =
             json!({"namespace": "metallb-system", "name": "a", "annotations": {ANNOTATION_IGNORED: "x"}});
-        assert_eq!(rank(annotated).standing(), NamespaceEffect::Home);
+        assert_eq!(rank(annotated).namespace_effect(), NamespaceEffect::Home);
     }
 }

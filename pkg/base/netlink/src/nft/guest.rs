@@ -29,7 +29,7 @@ fn jumps_to(rule: &ObservedRule, chain: &str) -> bool {
 
 impl Socket {
     /// Whether the chain exists with its rules and a jump to it, or the base chain does not exist.
-    pub fn holds_guest(&mut self, guest: &GuestChain) -> Result<bool, Error> {
+    pub fn is_guest_applied(&mut self, guest: &GuestChain) -> Result<bool, Error> {
         let chains = self.chains(&guest.table)?;
         if !chains
             .iter()
@@ -55,7 +55,7 @@ impl Socket {
     /// Creates or corrects the chain, and inserts a jump at the top of the base chain unless it has one.
     /// Returns whether anything changed.
     pub fn ensure_guest(&mut self, guest: &GuestChain) -> Result<bool, Error> {
-        if self.holds_guest(guest)? {
+        if self.is_guest_applied(guest)? {
             return Ok(false);
         }
 

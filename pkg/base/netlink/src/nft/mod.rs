@@ -61,5 +61,5 @@ pub use ruleset::Ruleset;
 pub use socket::{Error, Socket};
 pub use table_monitor::TableMonitor;
 pub use trace::{Decision, Packet, TraceEvent, Tracer};
-pub use userdata::{TypeOf, comment_kept};
+pub use userdata::{TypeOf, truncate_comment};
 pub use watch::{Event, Watch};

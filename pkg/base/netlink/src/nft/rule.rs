@@ -59,7 +59,7 @@ impl Rule {
     }
 
     /// Whether it jumps or goes to a chain.
-    pub fn leads_to(&self, chain: &str) -> bool {
+    pub fn jumps_to(&self, chain: &str) -> bool {
         listing::target(&listing::rule_text(NfFamily::IP, &self.exprs)) == Some(chain)
     }
 

@@ -202,7 +202,7 @@ pub(crate) fn comment(text: &str) -> Vec<u8> {
 }
 
 fn put_comment(bytes: &mut Vec<u8>, kind: u8, text: &str) {
-    let text = comment_kept(text);
+    let text = truncate_comment(text);
     bytes.push(kind);
     bytes.push(u8::try_from(text.len() + 1).unwrap_or(u8::MAX));
     bytes.extend_from_slice(text.as_bytes());
@@ -210,7 +210,7 @@ fn put_comment(bytes: &mut Vec<u8>, kind: u8, text: &str) {
 }
 
 /// The part of a comment that fits: its first 127 bytes.
-pub fn comment_kept(text: &str) -> &str {
+pub fn truncate_comment(text: &str) -> &str {
     let mut end = text.len().min(COMMENT_LEN_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;

@@ -10,6 +10,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::{ICMPV6, checksum, icmpv6_checksum};
+pub use crate::compat::echo::*;
 
 /// Length of an ICMP header.
 pub const ICMP_LENGTH: usize = 8;
@@ -136,7 +137,7 @@ impl EchoSocket {
 }
 
 /// A UDP socket whose datagrams are never fragmented.
-pub fn uncut_udp(from: IpAddr) -> io::Result<Socket> {
+pub fn udp_without_fragmentation(from: IpAddr) -> io::Result<Socket> {
     let from = SocketAddr::new(from, 0);
     let socket = Socket::new(
         Domain::for_address(from),

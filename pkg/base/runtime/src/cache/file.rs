@@ -131,7 +131,7 @@ impl CacheFile {
         let path = &self.0.path;
         self.0.cache.prepare(path)?;
 
-        let draft = svcnet_files::draft(path);
+        let draft = svcnet_files::temporary_path(path);
         let replaced = write_draft(&draft, write).and_then(|file| {
             fs::rename(&draft, path)?;
             path.parent().map_or(Ok(()), sync_directory)?;
@@ -150,7 +150,7 @@ impl CacheFile {
     /// Tests whether the file could be written. Blocks.
     pub(crate) fn probe(&self) -> io::Result<()> {
         self.0.cache.prepare(&self.0.path)?;
-        let draft = svcnet_files::draft(&self.0.path);
+        let draft = svcnet_files::temporary_path(&self.0.path);
         let written = write_draft(&draft, |out| out.write_all(&[b'\n'; PROBE_BYTES]));
         _ = fs::remove_file(&draft);
         written.map(drop)

@@ -217,7 +217,7 @@ impl Cache {
         let drafts: BTreeSet<PathBuf> = state
             .in_use
             .keys()
-            .map(|path| svcnet_files::draft(path))
+            .map(|path| svcnet_files::temporary_path(path))
             .collect();
         let mut has_discarded = false;
         for path in self.0.layout.files() {

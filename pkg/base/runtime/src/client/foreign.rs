@@ -6,7 +6,8 @@ use std::time::Duration;
 use svcnet_model::wellknown::VERSION_SUFFIX;
 use tokio::time::timeout;
 
-use crate::backoff::{Backoff, keep_trying};
+use crate::backoff::{Backoff, retry};
+pub use crate::compat::foreign::*;
 use crate::{Component, reason};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,8 +24,8 @@ pub async fn is_foreign(client: &kube::Client) -> Result<bool, String> {
 }
 
 /// Retries until the server responds.
-pub async fn until_known(client: &kube::Client, start: &Component) -> bool {
-    keep_trying(
+pub async fn wait_for_server_kind(client: &kube::Client, start: &Component) -> bool {
+    retry(
         "waiting for the API server",
         start,
         Backoff::default(),

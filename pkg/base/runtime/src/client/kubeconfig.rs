@@ -42,10 +42,11 @@ pub fn read(path: &Path) -> Result<Kubeconfig, Error> {
 }
 
 fn parse(text: &str, dir: &Path) -> Result<Kubeconfig, Error> {
-    let mut config = Kubeconfig::from_yaml(text).map_err(|error| match svcnet_text::odd_blank(text) {
-        Some(hint) => Error::Blank(hint),
-        None => Box::new(error).into(),
-    })?;
+    let mut config =
+        Kubeconfig::from_yaml(text).map_err(|error| match svcnet_text::unusual_space_hint(text) {
+            Some(hint) => Error::Blank(hint),
+            None => Box::new(error).into(),
+        })?;
     if config.clusters.is_empty() && config.contexts.is_empty() {
         return Err(Error::Empty);
     }

@@ -9,7 +9,7 @@ use crate::client::causes::tls_error;
 use crate::client::clock;
 
 /// Returns instructions for rejoining a node whose certificate is rejected. `node` may be a placeholder.
-pub fn join_again(node: &str) -> String {
+pub fn rejoin_instructions(node: &str) -> String {
     format!(
         "create a token on the server (svcnet token create --role join --node {node}) and start the agent with it (--token-file)"
     )
@@ -53,7 +53,7 @@ fn server_rejection(reason: &CertificateError) -> Option<String> {
         CertificateError::UnknownIssuer => format!(
             "the server's certificate is signed by the CA of another cluster: correct the server's address, \
                 or, if the cluster was recreated, {}",
-            join_again("NAME")
+            rejoin_instructions("NAME")
         ),
         _ => return None,
     })
@@ -70,7 +70,7 @@ fn client_rejection(alert: AlertDescription) -> Option<String> {
     };
     Some(format!(
         "the server refuses the certificate of this client, which {reason}: {}",
-        join_again("NAME")
+        rejoin_instructions("NAME")
     ))
 }
 

@@ -3,6 +3,8 @@
 
 #![allow(deprecated)]
 
+use serde::Serialize;
+
 mod watch_json;
 
 pub use self::watch_json::watch_json;
@@ -44,6 +46,30 @@ pub mod private {
     }
 }
 
+#[deprecated = "renamed to `await_or_pending`"]
+pub async fn if_any<F: Future>(future: Option<F>) -> F::Output {
+    crate::await_or_pending(future).await
+}
+
+#[deprecated = "renamed to `rejoin_instructions`"]
+pub fn join_again(node: &str) -> String {
+    crate::rejoin_instructions(node)
+}
+
+impl crate::Component {
+    #[deprecated = "renamed to `set_facts`"]
+    pub fn tell(&self, facts: impl Serialize) {
+        self.set_facts(facts);
+    }
+}
+
+impl crate::join::JoinError {
+    #[deprecated = "renamed to `is_transient`"]
+    pub fn is_passing(&self) -> bool {
+        self.is_transient()
+    }
+}
+
 pub(crate) mod any_certificate {
     /// Returns a client configuration that trusts any server.
     #[deprecated = "replaced by `svcnet_tls::unverified_config`"]
@@ -52,9 +78,54 @@ pub(crate) mod any_certificate {
     }
 }
 
+pub(crate) mod backoff {
+    use crate::Component;
+    use crate::backoff::Backoff;
+
+    #[deprecated = "renamed to `retry`"]
+    pub async fn keep_trying<T>(
+        what: &str,
+        component: &Component,
+        backoff: Backoff,
+        operation: impl AsyncFnMut() -> Result<T, String>,
+    ) -> T {
+        crate::backoff::retry(what, component, backoff, operation).await
+    }
+}
+
+pub(crate) mod foreign {
+    use crate::Component;
+
+    #[deprecated = "renamed to `wait_for_server_kind`"]
+    pub async fn until_known(client: &kube::Client, start: &Component) -> bool {
+        crate::foreign::wait_for_server_kind(client, start).await
+    }
+}
+
 pub(crate) mod health {
     #[deprecated = "renamed to `ComponentStatus`"]
     pub type Part = crate::health::ComponentStatus;
+}
+
+pub(crate) mod join {
+    /// The former name of [`crate::join::TokenScope`].
+    pub use crate::join::TokenScope as TokenReach;
+}
+
+pub(crate) mod memory {
+    use tokio_util::sync::CancellationToken;
+
+    #[deprecated = "renamed to `trim_periodically`"]
+    pub async fn give_back(shutdown: CancellationToken) {
+        crate::memory::trim_periodically(shutdown).await;
+    }
+}
+
+pub(crate) mod output {
+    #[deprecated = "renamed to `print_line`"]
+    pub fn say(text: impl Into<String>) {
+        crate::output::print_line(text);
+    }
 }
 
 pub(crate) mod renew {
@@ -66,9 +137,10 @@ pub(crate) mod renew {
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
-        Part as _, any_certificate::client_config as _, health::Part as _, nodes::internal_ips as _,
-        nodes::pod_cidrs as _, private::directory as _, private::replace as _, private::write as _,
-        renew::RenewError as _,
+        Part as _, any_certificate::client_config as _, backoff::keep_trying as _, foreign::until_known as _,
+        health::Part as _, if_any as _, join::TokenReach as _, join_again as _, memory::give_back as _,
+        nodes::internal_ips as _, nodes::pod_cidrs as _, output::say as _, private::directory as _,
+        private::replace as _, private::write as _, renew::RenewError as _,
     };
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::client::servers;
-use crate::{Change, Context, Scope, if_any};
+use crate::{Change, Context, Scope, await_or_pending};
 
 /// Subscribes to EndpointSlices, and returns the task that stores the servers for a node's kubeconfig until
 /// shutdown.
@@ -33,7 +33,7 @@ pub fn discover_servers(
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => break,
-                () = if_any(retry_at.map(sleep_until)) => {}
+                () = await_or_pending(retry_at.map(sleep_until)) => {}
                 change = changes.recv() => {
                     let Some(change) = change else { break };
                     let Some(found) = changed_servers(&change) else { continue };

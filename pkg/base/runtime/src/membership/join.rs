@@ -30,6 +30,7 @@ use crate::client::clock::ServerVerifier;
 use crate::client::node_kubeconfig::NodeKubeconfig;
 use crate::client::servers;
 use crate::client::transport::Connector;
+pub use crate::compat::join::*;
 use crate::digest::hex;
 
 /// The timeout of one attempt.
@@ -106,7 +107,7 @@ pub struct ClusterFacts {
 
 /// The remaining permissions of the token after the node has joined.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenReach {
+pub struct TokenScope {
     /// The only node that may join with it; `None` for any.
     pub node: Option<String>,
     pub expires: Option<jiff::Timestamp>,
@@ -118,7 +119,7 @@ struct JoinResponse {
     certificate: String,
     /// The token's remaining permissions. Earlier releases do not send them.
     #[serde(default)]
-    token: Option<TokenReach>,
+    token: Option<TokenScope>,
     #[serde(flatten)]
     facts: ClusterFacts,
 }
@@ -131,7 +132,7 @@ pub struct Joined {
     /// The node's private key, which never leaves the node.
     pub key: String,
     pub facts: ClusterFacts,
-    pub token: Option<TokenReach>,
+    pub token: Option<TokenScope>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +170,7 @@ pub enum JoinError {
 
 impl JoinError {
     /// Whether a retry may succeed.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Refused { code, .. } => *code >= 500,
@@ -199,7 +200,7 @@ pub async fn join_as(
         let server = servers.next().ok_or_else(|| JoinError::Url(server.to_string()))?;
         let response = tokio::time::timeout(TIMEOUT, post(server, token, body.clone())).await;
         match response.unwrap_or_else(|elapsed| Err(unreachable(server, elapsed))) {
-            Err(error) if error.is_passing() && servers.peek().is_some() => {}
+            Err(error) if error.is_transient() && servers.peek().is_some() => {}
             response => break response?,
         }
     };
@@ -368,7 +369,7 @@ mod tests {
             .await
             .unwrap_err();
         assert!(matches!(error, JoinError::OtherCa(_)), "{error:?}");
-        assert!(!error.is_passing());
+        assert!(!error.is_transient());
     }
 
     #[tokio::test]
@@ -378,7 +379,7 @@ mod tests {
             join("https://127.0.0.1:9", &token, "n1")
                 .await
                 .unwrap_err()
-                .is_passing()
+                .is_transient()
         );
         assert!(matches!(
             join("box:6443", &token, "n1").await,

@@ -153,7 +153,7 @@ impl Component {
     }
 
     /// Replaces the component's facts in `/status`.
-    pub fn tell(&self, facts: impl Serialize) {
+    pub fn set_facts(&self, facts: impl Serialize) {
         match serde_json::to_value(facts) {
             Ok(facts) => self.update(|status| status.facts = facts),
             Err(error) => tracing::warn!(component = self.name, %error, "cannot serialize the status"),
@@ -211,7 +211,7 @@ mod tests {
         let dns = health.component("dns");
         let proxy = health.component("proxy");
 
-        proxy.tell(serde_json::json!({"mode": "nftables"}));
+        proxy.set_facts(serde_json::json!({"mode": "nftables"}));
         proxy.ready();
         dns.not_ready("no address yet");
 

@@ -12,6 +12,8 @@ use svcnet_netlink::memory;
 pub use svcnet_netlink::memory::configure_allocator;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::compat::memory::*;
+
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum growth before memory is returned: this much, and at least a quarter.
 const GROWTH_KIB: u64 = 16 << 10;
@@ -28,7 +30,7 @@ const FREED_KIB: u64 = 128;
 const FOLLOW_UP_TRIMS: u32 = 20;
 
 /// Periodically returns free memory to the kernel, until shutdown.
-pub async fn give_back(shutdown: CancellationToken) {
+pub async fn trim_periodically(shutdown: CancellationToken) {
     let mut memory_use = MemoryUse::default();
     let mut heap = Heap::default();
     let mut checks = crate::ticks::every(CHECK_INTERVAL);
@@ -38,7 +40,9 @@ pub async fn give_back(shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             _ = checks.tick() => {}
         }
-        let Some(rss) = memory::held_kib() else { continue };
+        let Some(rss) = memory::rss_anon_kib() else {
+            continue;
+        };
 
         if memory_use.should_trim(rss) {
             let trimmed = crate::task::spawn_blocking(|| {
@@ -46,8 +50,8 @@ pub async fn give_back(shutdown: CancellationToken) {
                 memory::drop_code_pages();
             });
             if trimmed.await.is_ok() {
-                memory_use.reset_baseline(memory::held_kib());
-                heap.record_initial(memory::held_kib());
+                memory_use.reset_baseline(memory::rss_anon_kib());
+                heap.record_initial(memory::rss_anon_kib());
             }
         } else if heap.should_inspect(rss) {
             let inspected = crate::task::spawn_blocking(move || heap.inspect(rss));
@@ -87,7 +91,7 @@ impl Heap {
             && self.should_trim(rss, allocated)
         {
             memory::trim_heap();
-            self.trimmed = memory::held_kib().unwrap_or(rss);
+            self.trimmed = memory::rss_anon_kib().unwrap_or(rss);
             self.allocated_max = allocated;
         }
         self

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use svcnet_sync::Mutex;
 use svcnet_text::terminal::Escaping;
 
+pub use crate::compat::output::*;
+
 /// The name of the thread that writes the lines.
 pub const THREAD: &str = "output";
 
@@ -138,7 +140,7 @@ pub fn blocked_for() -> Duration {
 }
 
 /// Prints a line to standard output.
-pub fn say(text: impl Into<String>) {
+pub fn print_line(text: impl Into<String>) {
     send(Message::Stdout(text.into()));
 }
 

@@ -47,7 +47,7 @@ impl ForbiddenWatches {
 
         if let Some(health) = &self.health {
             let component = health.component(COMPONENT);
-            component.tell(&*refused);
+            component.set_facts(&*refused);
             component.ready();
         }
     }

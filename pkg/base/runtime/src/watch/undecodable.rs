@@ -99,7 +99,7 @@ impl Registry {
             .collect();
 
         let component = health.component(COMPONENT);
-        component.tell(Undecodable(reported));
+        component.set_facts(Undecodable(reported));
         component.ready();
     }
 }

@@ -17,7 +17,7 @@ use svcnet_api::registry::by_kind;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use svcnet_store::Watcher;
 
-use crate::auth::{self, Account, CertificateSubject, HeldToken, Issue, TokenCheck, User, has_identity};
+use crate::auth::{self, Account, CertificateSubject, Issue, TokenCheck, TokenInfo, User, has_identity};
 use crate::http::{RequestInfo, response};
 use crate::object::{self, meta_text};
 use crate::server::Server;
@@ -170,7 +170,7 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
         name_and_uid(&objects["node"]),
     );
     let mut user = User::account(namespace, account.text("name"), identity);
-    user.token = Some(HeldToken::of_account(id, expires_at, claims.clone()));
+    user.token = Some(TokenInfo::of_account(id, expires_at, claims.clone()));
     TokenCheck::Valid(Box::new(user))
 }
 
@@ -222,7 +222,7 @@ fn is_node_revoked(server: &Server, claims: &Value, pod: &Value) -> bool {
 }
 
 /// Returns once the token of a ServiceAccount is no longer valid. Never returns for other tokens.
-pub(super) async fn invalidated(server: &Server, token: &HeldToken) {
+pub(super) async fn invalidated(server: &Server, token: &TokenInfo) {
     let Some(claims) = &token.claims else {
         return std::future::pending().await;
     };

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
-use svcnet_api::metallb::{AddressRange, IPAddressPool, NamespaceEffect, Neighbours, Rank};
+use svcnet_api::metallb::{AddressRange, IPAddressPool, NamespaceEffect, Rank, ReservedRanges};
 use svcnet_api::registry::by_resource;
 use svcnet_api::reserved_addresses::{self, Reserved};
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
@@ -34,7 +34,7 @@ pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -
     // Searching all pools for each range is quadratic, so they are searched only for a range that overlaps
     // one.
     let pooled = Coverage::of(neighbours.pools.iter().flat_map(|(_, ranges)| ranges));
-    let others = Neighbours {
+    let others = ReservedRanges {
         pools: Vec::new(),
         ..neighbours.clone()
     };
@@ -92,12 +92,12 @@ impl Coverage {
     }
 }
 
-fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {
-    let mut neighbours = Neighbours {
+fn neighbours(registry: &Registry, pool: &IPAddressPool) -> ReservedRanges {
+    let mut neighbours = ReservedRanges {
         pools: competing_pools(registry, pool),
         nodes: node_addresses(registry),
         servers: registry.servers.all(0).iter().map(SocketAddr::ip).collect(),
-        ..Neighbours::default()
+        ..ReservedRanges::default()
     };
 
     // With an invalid entry, the allocator assigns no address from any pool.
@@ -125,7 +125,8 @@ fn competing_pools(registry: &Registry, pool: &IPAddressPool) -> Vec<(String, Ve
         // right namespace.
         let rank = Rank::of(&other.metadata);
         let is_same_pool = rank.namespace() == own.namespace() && rank.name() == own.name();
-        let competes = rank.standing() != NamespaceEffect::Ignored && rank.standing() <= own.standing();
+        let competes = rank.namespace_effect() != NamespaceEffect::Ignored
+            && rank.namespace_effect() <= own.namespace_effect();
         if competes
             && !is_same_pool
             && let Ok(ranges) = other.ranges()

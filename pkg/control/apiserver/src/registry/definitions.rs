@@ -244,6 +244,6 @@ async fn wait_for_change(changes: Option<Watcher>, timeout: Option<Duration>) {
         changed = changes.next() => if changed.is_err() {
             sleep(RETRY_INTERVAL).await;
         },
-        () = svcnet_runtime::if_any(timeout.map(sleep)) => {}
+        () = svcnet_runtime::await_or_pending(timeout.map(sleep)) => {}
     }
 }

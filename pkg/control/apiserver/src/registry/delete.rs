@@ -84,7 +84,9 @@ pub(super) fn grace_period(object: &Value) -> i64 {
 
 /// Whether a terminating object can be removed: it has no finalizers and no pending grace period.
 pub(super) fn is_removable(object: &Value, kind: &Kind) -> bool {
-    object::is_terminating(object) && grace_period(object) == 0 && !object::is_held(object, kind.finalize)
+    object::is_terminating(object)
+        && grace_period(object) == 0
+        && !object::has_finalizers(object, kind.finalize)
 }
 
 pub(super) fn deletion_time(object: &Value) -> Option<Timestamp> {
@@ -268,7 +270,7 @@ impl Registry {
             options.propagation.mark(&mut stored.object);
             rules::add_cleanup_finalizer(kind, &mut stored.object);
         }
-        if grace == GracePeriod::Elapsed && !object::is_held(&stored.object, kind.finalize) {
+        if grace == GracePeriod::Elapsed && !object::has_finalizers(&stored.object, kind.finalize) {
             return self.remove(request, attempt, stored).await;
         }
 
@@ -325,7 +327,9 @@ impl Registry {
             return Ok(None);
         };
 
-        let node = NODE_FIELDS.decode(&entry.value).map_err(object::damaged)?;
+        let node = NODE_FIELDS
+            .decode(&entry.value)
+            .map_err(object::corrupt_object_error)?;
         Ok(Some(node))
     }
 
@@ -494,7 +498,7 @@ mod tests {
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
         let with_finalizers =
             json!({"metadata": {"name": "a", "finalizers": ["example.com/a", "example.com/b"]}});
-        assert!(object::is_held(&with_finalizers, false));
+        assert!(object::has_finalizers(&with_finalizers, false));
         assert!(!is_removable(&with_finalizers, kind), "nobody has deleted it");
 
         let mut terminating = mark_for_deletion(with_finalizers, kind, &GracePeriod::Elapsed, now);

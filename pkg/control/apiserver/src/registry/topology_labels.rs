@@ -32,7 +32,9 @@ pub(super) fn set(
     let Some(entry) = nodes.and_then(|kind| registry.get(kind, "", name)) else {
         return Ok(());
     };
-    let node = NODE_LABELS.decode(&entry.value).map_err(object::damaged)?;
+    let node = NODE_LABELS
+        .decode(&entry.value)
+        .map_err(object::corrupt_object_error)?;
     for label in LABELS {
         if let Some(value) = node["metadata"]["labels"].get(label) {
             new["metadata"]["labels"][label] = value.clone();

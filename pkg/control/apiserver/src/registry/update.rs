@@ -166,7 +166,7 @@ fn check_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError
 /// Whether a change increments `metadata.generation`.
 pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let is_relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
-    let is_reannotated = request.kind.annotations_count()
+    let is_reannotated = request.kind.generation_tracks_annotations()
         && request.subresource.is_empty()
         && annotations_of(old) != annotations_of(new);
 

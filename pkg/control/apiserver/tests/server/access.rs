@@ -295,7 +295,7 @@ async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
     };
     let text = refused.to_string();
     assert!(
-        !refused.is_passing() && text.contains("another host (192.0.2.11) runs as node \"vm\""),
+        !refused.is_transient() && text.contains("another host (192.0.2.11) runs as node \"vm\""),
         "{text}"
     );
     assert!(text.contains("--node-name"), "{text}");

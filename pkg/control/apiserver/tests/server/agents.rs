@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use svcnet_agent_api::{Agents, AskError, NoParameters, Routes, stand_by};
+use svcnet_agent_api::{Agents, NoParameters, QueryError, Routes, serve_standby};
 use svcnet_runtime::{Context, Health, Informers};
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +37,7 @@ async fn nodes_query_agents_but_only_administrators_make_them_act() {
         data_dir: server.path("data"),
         run_dir: server.path("run"),
     };
-    tokio::spawn(stand_by(context, routes));
+    tokio::spawn(serve_standby(context, routes));
 
     let node = Agents::new(node);
     let admin = Agents::new(admin);
@@ -49,7 +49,7 @@ async fn nodes_query_agents_but_only_administrators_make_them_act() {
 
     let refused = node.get::<u8>("n1", "/inspect/act").await;
     assert!(
-        matches!(&refused, Err(AskError::Failed { why, .. }) if why.contains("only administrators")),
+        matches!(&refused, Err(QueryError::Failed { why, .. }) if why.contains("only administrators")),
         "{refused:?}"
     );
     assert_eq!(admin.get::<u8>("n1", "/inspect/act").await, Ok(2));

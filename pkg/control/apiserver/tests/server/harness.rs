@@ -10,7 +10,9 @@ use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use svcnet_api::Admission;
-use svcnet_apiserver::{ApiServer, AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Limits};
+use svcnet_apiserver::{
+    ApiServer, AuditConfig, Config, DEFAULT_CERTIFICATE_LIFETIME, IngressSecrets, Limits,
+};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
@@ -52,7 +54,7 @@ pub fn config(dir: &Path) -> Config {
         admissions: Vec::new(),
         limits: Limits::default(),
         audit: None,
-        certificates_last: CERTIFICATES_LAST,
+        certificates_last: DEFAULT_CERTIFICATE_LIFETIME,
         ingress_secrets: IngressSecrets::default(),
         metrics: Some(Arc::new(|| "svcnet_up 1\n".to_string())),
     }

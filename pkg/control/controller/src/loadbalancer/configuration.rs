@@ -97,7 +97,7 @@ impl Configuration {
         let legacy = config_map.iter().flat_map(|map| map.valid.iter().flatten());
         let pools: Vec<&Pool> = objects
             .chain(legacy)
-            .filter(|pool| pool.rank.standing() != NamespaceEffect::Ignored)
+            .filter(|pool| pool.rank.namespace_effect() != NamespaceEffect::Ignored)
             .collect();
 
         let reservations = Reservations::new(self.reserved_by_servers(), &self.nodes, &pools);

@@ -128,7 +128,7 @@ impl PoolSet {
 
     fn add(&mut self, pool: &Pool, object: ReportedObject) {
         let disabled_reason = self.conflict(pool).or_else(|| self.reservations.conflict(pool));
-        let namespace_effect = pool.rank.standing();
+        let namespace_effect = pool.rank.namespace_effect();
 
         let warning = match (namespace_effect, &disabled_reason) {
             (NamespaceEffect::Ignored, _) => Some((WarningReason::WrongNamespace, ignored_warning())),
@@ -476,7 +476,7 @@ mod tests {
                 .unwrap()
                 .pool
                 .rank
-                .standing(),
+                .namespace_effect(),
             NamespaceEffect::Home
         );
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_model::metallb::Neighbours;
+use svcnet_model::metallb::ReservedRanges;
 use svcnet_model::reserved_addresses::Reserved;
 use svcnet_runtime::Index;
 
@@ -31,7 +31,7 @@ pub(super) struct Reservations {
     /// For each node that exceeds [`POOLED_PER_NODE_MAX`], the addresses that are not reserved.
     excess: BTreeMap<String, Vec<IpAddr>>,
     /// The Service and pod ranges.
-    ranges: Neighbours,
+    ranges: ReservedRanges,
     /// Why the servers' reservations are not known.
     unknown: Option<ConfigError>,
 }
@@ -70,10 +70,10 @@ impl Reservations {
         }
         holders.extend(reserved.api.into_iter().map(|address| (address, Holder::Api)));
 
-        let ranges = Neighbours {
+        let ranges = ReservedRanges {
             services: reserved.services.into_iter().collect(),
             pods: reserved.pods.into_iter().collect(),
-            ..Neighbours::default()
+            ..ReservedRanges::default()
         };
         Self {
             holders,

@@ -245,7 +245,7 @@ fn server_config(dir: &Path) -> svcnet_apiserver::Config {
         tls_sans: Vec::new(),
         limits: svcnet_apiserver::Limits::default(),
         audit: None,
-        certificates_last: svcnet_apiserver::CERTIFICATES_LAST,
+        certificates_last: svcnet_apiserver::DEFAULT_CERTIFICATE_LIFETIME,
         ingress_secrets: svcnet_apiserver::IngressSecrets::default(),
         admissions: vec![Arc::new(allocator)],
         metrics: None,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_agent_api::AskError;
+use svcnet_agent_api::QueryError;
 use svcnet_model::Fields as _;
 use svcnet_model::read::{node, pod};
 use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
@@ -76,8 +76,8 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
 }
 
 /// Describes a failed query without the node's name, so that nodes with the same cause share one finding.
-fn query_failure_text(view: &ClusterView, error: &AskError) -> String {
-    let AskError::Failed { why, .. } = error else {
+fn query_failure_text(view: &ClusterView, error: &QueryError) -> String {
+    let QueryError::Failed { why, .. } = error else {
         return error.to_string();
     };
 
@@ -132,14 +132,14 @@ fn condition_findings(view: &ClusterView, node: &Node) -> Vec<Finding> {
 }
 
 /// Whether a failed request shows that the agent does not work, rather than that it cannot be queried.
-fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
+fn is_down(cluster: &Cluster, name: &str, error: &QueryError) -> bool {
     let is_unresponsive = match error {
-        AskError::NoAgent { .. } => true,
+        QueryError::NoAgent { .. } => true,
         // The response of another release may not decode.
-        AskError::Silent { .. } => !error.is_undecodable(),
+        QueryError::Silent { .. } => !error.is_undecodable(),
         // In another Kubernetes, the agent's Pod shows its state without a query.
-        AskError::Failed { .. } => has_external_api_server(cluster),
-        AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } => false,
+        QueryError::Failed { .. } => has_external_api_server(cluster),
+        QueryError::Forbidden | QueryError::NotRoot | QueryError::TooOld { .. } => false,
     };
     if !is_unresponsive {
         return false;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use svcnet_agent_api::AskError;
+use svcnet_agent_api::QueryError;
 use svcnet_ingress::gateway_view::RouteKind;
 use svcnet_model::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, LABEL_SERVICE_NAME};
 use svcnet_policy::view::View;
@@ -182,12 +182,12 @@ impl World {
         for node in NODES.map(str::to_string) {
             let agent = &world[&node];
             let report = match agent.as_str() {
-                Some("forbidden") => Err(AskError::Forbidden),
-                Some("rejected") => Err(AskError::Failed {
+                Some("forbidden") => Err(QueryError::Forbidden),
+                Some("rejected") => Err(QueryError::Failed {
                     node: node.clone(),
                     why: "the API server rejected it".to_string(),
                 }),
-                Some(_) => Err(AskError::NoAgent { node: node.clone() }),
+                Some(_) => Err(QueryError::NoAgent { node: node.clone() }),
                 None => Ok(parse(&json!({"roles": agent["roles"], "missingResources": []}))),
             };
 

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
-use svcnet_agent_api::{Agents, AskError};
+use svcnet_agent_api::{Agents, QueryError};
 use svcnet_model::gateway;
 use svcnet_runtime::ResourceName;
 use svcnet_runtime::lenient::Lenient as _;
@@ -70,6 +70,6 @@ async fn may_exist(client: &kube::Client, name: ResourceName) -> bool {
 /// The core build does not read the responses of an ingress.
 pub(crate) type RecentResponses = ();
 
-pub(crate) async fn recent_responses(_: &Agents, _: &str) -> Result<RecentResponses, AskError> {
+pub(crate) async fn recent_responses(_: &Agents, _: &str) -> Result<RecentResponses, QueryError> {
     Ok(())
 }

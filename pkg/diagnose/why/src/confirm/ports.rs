@@ -11,7 +11,7 @@ use svcnet_proxy::FrontendKey;
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
 use crate::explain::{Mark, Outcome};
-use crate::node_ports::{Waiting, Withheld, is_ingress};
+use crate::node_ports::{PortConflicts, Waiting, is_ingress};
 use crate::reason::{Reason, ReasonKind, reason};
 use crate::report::Report;
 use crate::trace::{Plan, TraceResult};
@@ -25,7 +25,13 @@ pub(crate) struct NodePort<'a> {
 
 impl NodePort<'_> {
     /// Fails the report if the object that the plan expects on the port does not hold it.
-    pub(crate) fn confirm(&self, cluster: &Cluster, plan: &Plan, withheld: &Withheld, report: &mut Report) {
+    pub(crate) fn confirm(
+        &self,
+        cluster: &Cluster,
+        plan: &Plan,
+        withheld: &PortConflicts,
+        report: &mut Report,
+    ) {
         let Some(holder) = expected_holder(plan) else {
             self.confirm_host(withheld, report);
             return;
@@ -44,7 +50,7 @@ impl NodePort<'_> {
     }
 
     /// Fails the report of a URL, and returns true, if the ingress does not have the port.
-    pub(crate) fn confirm_ingress(&self, withheld: &Withheld, report: &mut Report) -> bool {
+    pub(crate) fn confirm_ingress(&self, withheld: &PortConflicts, report: &mut Report) -> bool {
         let Some(waiting) = self
             .pending_claims(withheld)
             .find(|waiting| is_ingress(&waiting.claim.holder) && !waiting.is_within_ingress())
@@ -56,7 +62,7 @@ impl NodePort<'_> {
     }
 
     /// Handles a port that no object holds according to the API. An object may still be waiting for it.
-    fn confirm_host(&self, withheld: &Withheld, report: &mut Report) {
+    fn confirm_host(&self, withheld: &PortConflicts, report: &mut Report) {
         let Some(waiting) = self.pending_claims(withheld).next() else {
             return;
         };
@@ -72,7 +78,7 @@ impl NodePort<'_> {
         }
     }
 
-    fn pending_claims<'w>(&self, withheld: &'w Withheld) -> impl Iterator<Item = &'w Waiting> {
+    fn pending_claims<'w>(&self, withheld: &'w PortConflicts) -> impl Iterator<Item = &'w Waiting> {
         withheld
             .waiting
             .iter()
@@ -91,7 +97,7 @@ impl NodePort<'_> {
     }
 
     /// Why a LoadBalancer Service that holds the port does not answer on an address that the Node does not list.
-    fn omitted_address(&self, cluster: &Cluster, service: &str, withheld: &Withheld) -> Option<Reason> {
+    fn omitted_address(&self, cluster: &Cluster, service: &str, withheld: &PortConflicts) -> Option<Reason> {
         let Self { node, address, port } = *self;
         if node::addresses(cluster.node(node)?).any(|listed| listed == address) {
             return None;

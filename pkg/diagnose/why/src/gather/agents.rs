@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use svcnet_agent_api::{Agents, AskError};
+use svcnet_agent_api::{Agents, QueryError};
 use svcnet_fast_path::inspect::{CachedFlow, FLOWS, Query};
 use svcnet_firewall::Obstacle;
 use svcnet_proxy::Protocol;
@@ -172,7 +172,7 @@ impl Collector<'_> {
     }
 
     /// The client's connections that the fast path forwards.
-    async fn cached_flows(&self, query: &NodeQuery) -> Result<BTreeSet<SocketAddr>, AskError> {
+    async fn cached_flows(&self, query: &NodeQuery) -> Result<BTreeSet<SocketAddr>, QueryError> {
         let status = self.status(&query.node).await;
         if !status.is_ok_and(|roles| roles.contains_key(svcnet_fast_path::ROLE)) {
             return Ok(BTreeSet::new());
@@ -240,7 +240,7 @@ impl Collector<'_> {
         cluster: &Cluster,
         node: &str,
         query: &NodeQuery,
-    ) -> Result<Observations, AskError> {
+    ) -> Result<Observations, QueryError> {
         let error = match self.post(node, OBSERVE, query).await {
             Ok(observed) => return Ok(observed),
             Err(error) => error,
@@ -326,7 +326,7 @@ fn forwarding_node(trace: &Trace) -> Option<String> {
 }
 
 /// Merges the observations of the client's node and the endpoints' nodes into those of the forwarding node.
-fn merge(query: &NodeQuery, mut responses: BTreeMap<&str, Result<Observations, AskError>>) -> Observations {
+fn merge(query: &NodeQuery, mut responses: BTreeMap<&str, Result<Observations, QueryError>>) -> Observations {
     let first = query.first_node();
     let errors: BTreeMap<String, String> = responses
         .iter()

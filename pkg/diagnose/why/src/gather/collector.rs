@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use svcnet_agent_api::{Agents, AskError};
+use svcnet_agent_api::{Agents, QueryError};
 use svcnet_announcer::inspect::{self, STATE, State};
 use svcnet_runtime::Status;
 use tokio::sync::OnceCell;
@@ -38,7 +38,7 @@ pub(super) struct Collector<'a> {
     pub(super) client: Option<Arc<ClientHost>>,
     /// The nodes that have each address. It is set once the agents have been queried.
     pub(super) host_addresses: OnceCell<BTreeMap<IpAddr, Vec<String>>>,
-    statuses: BTreeMap<String, OnceCell<Result<Status, AskError>>>,
+    statuses: BTreeMap<String, OnceCell<Result<Status, QueryError>>>,
 }
 
 impl<'a> Collector<'a> {
@@ -61,9 +61,9 @@ impl<'a> Collector<'a> {
         }
     }
 
-    pub(super) async fn status(&self, node: &str) -> Result<&Status, AskError> {
+    pub(super) async fn status(&self, node: &str) -> Result<&Status, QueryError> {
         let Some(status) = self.statuses.get(node) else {
-            return Err(AskError::NoAgent {
+            return Err(QueryError::NoAgent {
                 node: node.to_string(),
             });
         };
@@ -100,7 +100,7 @@ impl<'a> Collector<'a> {
         node: &str,
         path: &str,
         parameters: &impl Serialize,
-    ) -> Result<T, AskError> {
+    ) -> Result<T, QueryError> {
         self.status(node).await?;
         with_timeout(REQUEST_TIMEOUT, node, self.agents.post(node, path, parameters)).await
     }
@@ -108,7 +108,7 @@ impl<'a> Collector<'a> {
     /// Queries the node that announces the address according to the API, and the other nodes unless it
     /// confirms. With BGP, any number of nodes may advertise the address too.
     pub(super) async fn announcers(&self, address: IpAddr, expected: Option<&String>) -> Announcers {
-        let query = inspect::Question {
+        let query = inspect::Query {
             addresses: vec![address],
         };
         let others = self.statuses.keys().filter(|node| Some(*node) != expected);
@@ -156,10 +156,10 @@ impl<'a> Collector<'a> {
 async fn with_timeout<T>(
     limit: Duration,
     node: &str,
-    request: impl Future<Output = Result<T, AskError>>,
-) -> Result<T, AskError> {
+    request: impl Future<Output = Result<T, QueryError>>,
+) -> Result<T, QueryError> {
     timeout(limit, request).await.unwrap_or_else(|_| {
-        Err(AskError::Silent {
+        Err(QueryError::Silent {
             node: node.to_string(),
             why: format!("timed out after {} s", limit.as_secs()),
         })
@@ -167,14 +167,13 @@ async fn with_timeout<T>(
 }
 
 /// Converts a failed request to an agent into the reason why its node was not checked.
-pub(super) fn not_queried(node: &str, error: &AskError) -> Reason {
+pub(super) fn not_queried(node: &str, error: &QueryError) -> Reason {
     match error {
-        AskError::Silent { .. } | AskError::NoAgent { .. } => {
-            reason!(AgentSilent, { node }, "{error}").hint(format!(
+        QueryError::Silent { .. } | QueryError::NoAgent { .. } => reason!(AgentSilent, { node }, "{error}")
+            .hint(format!(
                 "check the svcnet agent on {node}. Without it the node keeps forwarding, but applies no \
              changes and does not serve DNS, the ingress or LoadBalancer addresses"
-            ))
-        }
+            )),
         _ => reason!(NotChecked, { node }, "{node} was not checked: {error}"),
     }
 }

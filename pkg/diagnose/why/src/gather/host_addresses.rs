@@ -160,7 +160,7 @@ impl Collector<'_> {
                     .hint(&problem.remedy)
                     .mark_suspected();
                 checks.push(Check::failed(Stage::Announce, &reason));
-                if report.outcome.is_well() {
+                if report.outcome.is_healthy() {
                     report.outcome = Outcome::NotReached(reason);
                 }
             }

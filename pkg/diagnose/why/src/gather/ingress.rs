@@ -236,7 +236,7 @@ impl Collector<'_> {
 
         match &mut report.outcome {
             Outcome::NotReached(found) if is_client => *found = found.clone().mark_confirmed(),
-            outcome if outcome.is_well() => *outcome = Outcome::NotReached(reason),
+            outcome if outcome.is_healthy() => *outcome = Outcome::NotReached(reason),
             _ => {}
         }
     }

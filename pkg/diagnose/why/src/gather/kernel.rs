@@ -53,7 +53,7 @@ pub(super) fn inspect(
     };
 
     if matches!(origin, Some(Origin::Node { name, .. }) if *name == local_node.node) {
-        observed.own_source = match rtnl.way_of(Packet::to(connection.to.ip())) {
+        observed.own_source = match rtnl.lookup_route(Packet::to(connection.to.ip())) {
             Ok(RouteLookup::Along(route)) => route.source,
             _ => None,
         };
@@ -206,7 +206,7 @@ fn link_state(link: &Link) -> LinkState {
 }
 
 fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Error> {
-    let found = match rtnl.way_of(packet)? {
+    let found = match rtnl.lookup_route(packet)? {
         RouteLookup::Here => return Ok(Route::Here),
         RouteLookup::NoRoute => return Ok(Route::NoRoute),
         RouteLookup::Refused => return Ok(Route::Refused),
@@ -220,7 +220,7 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
     let resolution = resolution(rtnl, &link, next)?;
     let source = match (found.source, packet.in_link) {
         // For forwarded packets, the kernel does not return its own source address.
-        (None, Some(_)) => match rtnl.way_of(Packet::to(packet.destination))? {
+        (None, Some(_)) => match rtnl.lookup_route(Packet::to(packet.destination))? {
             RouteLookup::Along(own) => own.source,
             _ => None,
         },
@@ -320,7 +320,7 @@ fn reply_route(
         Some(link) => Packet::through(uplink_source.unwrap_or(endpoint.at.ip()), link.index, client),
         None => Packet::to(client),
     };
-    let RouteLookup::Along(route) = rtnl.way_of(packet).ok()? else {
+    let RouteLookup::Along(route) = rtnl.lookup_route(packet).ok()? else {
         return None;
     };
 

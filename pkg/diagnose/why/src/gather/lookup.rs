@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use futures::future::join_all;
-use svcnet_agent_api::AskError;
+use svcnet_agent_api::QueryError;
 use svcnet_proxy::Protocol;
 
 use super::collector::Collector;
@@ -28,7 +28,7 @@ const ENTRIES_COMPONENT: &str = "dns-entries";
 const QUERIERS_MAX: usize = 8;
 
 /// The result of [`LanQuery::send`] on one node.
-type LanResponse = Result<Option<BTreeSet<IpAddr>>, AskError>;
+type LanResponse = Result<Option<BTreeSet<IpAddr>>, QueryError>;
 
 pub(super) enum Lookup {
     Found {
@@ -262,8 +262,8 @@ fn resolver_text(node: &str) -> String {
 mod tests {
     use super::*;
 
-    fn too_old<T>() -> Result<T, AskError> {
-        Err(AskError::TooOld {
+    fn too_old<T>() -> Result<T, QueryError> {
+        Err(QueryError::TooOld {
             node: "n1".to_string(),
         })
     }

@@ -248,7 +248,7 @@ fn add_probe(report: &mut Report, probe_report: Report) {
         .into_iter()
         .filter(|check| check.stage == Stage::Probe);
     report.checks.extend(probe_checks);
-    if report.outcome.is_well() && !probe_report.outcome.is_well() {
+    if report.outcome.is_healthy() && !probe_report.outcome.is_healthy() {
         report.outcome = probe_report.outcome;
     }
 }

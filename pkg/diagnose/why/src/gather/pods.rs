@@ -119,7 +119,7 @@ fn network_fault(netns: &NetNs, address: IpAddr, peer: Option<IpAddr>) -> Option
         return Some(PodFault::AddressMissing { address });
     }
     if let Some(to) = peer
-        && let Ok(RouteLookup::NoRoute | RouteLookup::Refused) = rtnl.way_of(Packet::to(to))
+        && let Ok(RouteLookup::NoRoute | RouteLookup::Refused) = rtnl.lookup_route(Packet::to(to))
     {
         return Some(PodFault::RouteMissing { to });
     }

@@ -7,7 +7,7 @@ use super::collector::{Collector, not_queried};
 use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, name_of};
 use crate::confirm::ports::NodePort;
-use crate::node_ports::{PORTS, PortsQuestion, Withheld};
+use crate::node_ports::{PORTS, PortConflicts, PortsQuery};
 use crate::report::Report;
 use crate::trace::{Origin, Plan, TraceResult};
 
@@ -67,13 +67,13 @@ impl Collector<'_> {
 
     /// Queries the node's arbiter. On failure, returns the unchecked step, or `None` if the agent does not
     /// respond at all, which other steps report.
-    async fn query_arbiter(&self, target: &NodePort<'_>) -> Result<Withheld, Option<Check>> {
+    async fn query_arbiter(&self, target: &NodePort<'_>) -> Result<PortConflicts, Option<Check>> {
         let NodePort { node, port, .. } = *target;
         if self.status(node).await.is_err() {
             return Err(None);
         }
 
-        let query = PortsQuestion { port: Some(port) };
+        let query = PortsQuery { port: Some(port) };
         self.post(node, PORTS, &query).await.map_err(|error| {
             let mut reason = not_queried(node, &error);
             reason.text = format!("the holder of port {port} on {node} was not checked: {error}");

@@ -78,7 +78,7 @@ fn an_open_connection_to_an_endpoint_that_is_gone() {
         (socket("10.244.2.3:40001"), socket("10.244.1.9:8080")),
     ];
     let explanation = world.explain("visitor", "web:80");
-    assert!(!explanation.outcome.is_well());
+    assert!(!explanation.outcome.is_healthy());
 
     let text = explanation.to_string();
     assert!(

@@ -119,7 +119,7 @@ impl PodFiles {
 
 /// Replaces a file atomically. It need not survive a power failure, so nothing is synced.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let draft = svcnet_files::draft(path);
+    let draft = svcnet_files::temporary_path(path);
     fs::write(&draft, content)?;
     fs::rename(&draft, path)
 }

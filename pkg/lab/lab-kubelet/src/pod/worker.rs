@@ -146,7 +146,7 @@ impl Worker {
                 self.status_writer.accepted = None;
                 return;
             }
-            () = svcnet_runtime::if_any(deadline.map(tokio::time::sleep_until)) => return,
+            () = svcnet_runtime::await_or_pending(deadline.map(tokio::time::sleep_until)) => return,
         };
 
         self.observe(observation);

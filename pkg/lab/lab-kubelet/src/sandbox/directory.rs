@@ -174,7 +174,7 @@ impl Directory {
     /// Writes a file atomically.
     fn write(&self, name: &str, value: &impl Serialize) -> anyhow::Result<()> {
         let path = self.0.join(name);
-        let draft = svcnet_files::draft(&path);
+        let draft = svcnet_files::temporary_path(&path);
         fs::write(&draft, serde_json::to_vec(value)?)
             .and_then(|()| fs::rename(&draft, &path))
             .with_context(|| format!("write {}", path.display()))

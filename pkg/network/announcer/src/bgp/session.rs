@@ -19,7 +19,7 @@ use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::ops::series::Counter;
-use svcnet_runtime::{Context, ResourceName, if_any};
+use svcnet_runtime::{Context, ResourceName, await_or_pending};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -299,15 +299,15 @@ impl Session {
                     expires_at = deadline_after(hold_time);
                 }
                 () = self.routes.changed() => self.update(connection, negotiated, &mut sent).await?,
-                () = if_any(refresh_at.map(sleep_until)) => {
+                () = await_or_pending(refresh_at.map(sleep_until)) => {
                     refresh_at = None;
                     connection.send(&sent.values().flatten().copied().collect::<Vec<u8>>()).await?;
                 }
-                () = if_any(keepalive_at.map(sleep_until)) => {
+                () = await_or_pending(keepalive_at.map(sleep_until)) => {
                     keepalive_at = deadline_after(interval);
                     connection.send(&message::keepalive()).await?;
                 }
-                () = if_any(expires_at.map(sleep_until)) => return Err(hold_timer_expired("the hold timer expired")),
+                () = await_or_pending(expires_at.map(sleep_until)) => return Err(hold_timer_expired("the hold timer expired")),
             }
         }
     }

@@ -75,11 +75,15 @@ impl CniDaemon {
     /// Reads the leases and subscribes to the nodes.
     pub fn new(config: Config, ctx: &Context) -> anyhow::Result<Self> {
         // Shares the overlay's watch.
-        Self::fed(config, ctx, ctx.informers.subscribe(Scope::default()))
+        Self::with_node_events(config, ctx, ctx.informers.subscribe(Scope::default()))
     }
 
     /// Creates a daemon that takes Node events from the given channel.
-    pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
+    pub fn with_node_events(
+        config: Config,
+        ctx: &Context,
+        nodes: mpsc::Receiver<Change<Node>>,
+    ) -> anyhow::Result<Self> {
         let ipam = open_leases(&leases_dir(&ctx.data_dir))?;
         let component = ctx.health.component("cni");
         let server = Arc::new(Server::new(ipam, &config, ctx.client.clone(), component.clone()));

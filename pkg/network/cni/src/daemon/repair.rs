@@ -13,8 +13,8 @@ use svcnet_netlink::link::Change;
 use svcnet_netlink::monitor::{ChangeKind, Event};
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::TableMonitor;
+use svcnet_runtime::await_or_pending;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::if_any;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -110,7 +110,7 @@ impl LinkRepairer {
             self.next_run
         };
         tokio::select! {
-            deletion = if_any(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
+            deletion = await_or_pending(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
                 Ok(PeerDeletion::In(netns)) => {
                     self.dirty.namespaces.insert(netns);
                     self.schedule(DEBOUNCE);
@@ -121,13 +121,13 @@ impl LinkRepairer {
                     self.peers = None;
                 }
             },
-            () = if_any(next_run.map(sleep_until)) => {
+            () = await_or_pending(next_run.map(sleep_until)) => {
                 let server = Arc::clone(&self.server);
                 let dirty = std::mem::take(&mut self.dirty);
                 self.next_run = None;
                 self.running = Some(spawn_blocking(move || server.repair_links(&dirty)));
             }
-            result = if_any(self.running.as_mut()) => {
+            result = await_or_pending(self.running.as_mut()) => {
                 self.running = None;
                 self.retry(result.unwrap_or_else(|error| Err(error.into())));
             }

@@ -289,7 +289,7 @@ impl Server {
     fn report_exhausted(&self, reason: Option<String>) {
         let mut exhausted = self.exhausted.lock();
         if *exhausted != reason {
-            self.component.tell(Facts {
+            self.component.set_facts(Facts {
                 exhausted: reason.clone(),
             });
             *exhausted = reason;

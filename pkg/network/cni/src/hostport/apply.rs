@@ -352,7 +352,7 @@ fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
         for entry in entries {
             // Flows that are only forwarded by this host are not ours.
             let packet = Packet::to(entry.original.destination.ip());
-            if Rtnl::open()?.way_of(packet)? == RouteLookup::Here {
+            if Rtnl::open()?.lookup_route(packet)? == RouteLookup::Here {
                 conntrack::delete(socket, &entry)?;
             }
         }

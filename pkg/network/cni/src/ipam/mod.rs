@@ -44,7 +44,7 @@ pub use crate::compat::ipam::*;
 use crate::link;
 use crate::protocol::{Attachment, PodRef, RuntimeConfig};
 pub use ring::RangeSet;
-pub use used_up::is_used_up;
+pub use used_up::is_exhausted;
 
 /// How many released addresses are remembered.
 const RELEASED_MAX: usize = 4096;

@@ -389,7 +389,7 @@ impl Node {
                     .send(Change::Reset(vec![local_node(pod_cidrs)]))
                     .await
                     .unwrap();
-                CniDaemon::fed(config, &context, receiver)
+                CniDaemon::with_node_events(config, &context, receiver)
                     .unwrap()
                     .run()
                     .await

@@ -157,7 +157,7 @@ impl Forwarder {
 
     /// Waits until no query is pending.
     pub(crate) async fn wait_until_idle(&self) {
-        self.0.pending.all_free().await;
+        self.0.pending.wait_until_idle().await;
     }
 
     /// Whether a query is a loop probe from this or another server; such queries are never forwarded. If this

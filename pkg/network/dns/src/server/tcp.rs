@@ -25,7 +25,7 @@ pub(super) struct Connections(ClientQuota);
 impl Connections {
     /// Waits until the clients have their answers and all connections are closed.
     pub(super) async fn closed(&self) {
-        self.0.all_free().await;
+        self.0.wait_until_idle().await;
     }
 }
 

@@ -181,7 +181,7 @@ impl ServingNode {
             .find(|forwarded| forwarded.protocol == protocol && forwarded.port == port)
             .map(|holder| holder.service == service_key(gateway_listener.gateway));
 
-        if gateway_listener.listener.is_served_here() {
+        if gateway_listener.listener.is_proxied() {
             // Nodes of earlier releases do not report the holder.
             self.ports.contains(&port) && is_holder != Some(false)
         } else {

@@ -63,7 +63,7 @@ pub(crate) fn for_gateway(view: &View, attached: &Attachments<'_>, gateway: &Obj
     for (index, gateway_listener) in attached.listeners.iter().enumerate() {
         if gateway_listener.gateway != gateway
             || !gateway_listener.has_port()
-            || gateway_listener.listener.is_served_here()
+            || gateway_listener.listener.is_proxied()
         {
             continue;
         }

@@ -181,7 +181,7 @@ fn assign<'v>(
         let uses_node_addresses = service.is_some_and(|service| uses_nodes(view, service));
         for GatewayListener { listener, .. } in ports(attached, key) {
             let (protocol, port) = listener.socket();
-            if !listener.is_served_here() {
+            if !listener.is_proxied() {
                 if uses_node_addresses && assigned.claim(key, listener) {
                     assigned.forwarded.push(ForwardedPort {
                         port,
@@ -356,7 +356,7 @@ impl Listener {
     fn port_use(&self) -> PortUse {
         if self.matches_ingress_port() {
             PortUse::Shared
-        } else if self.is_served_here() {
+        } else if self.is_proxied() {
             PortUse::Listener
         } else {
             PortUse::Forwarded
@@ -372,7 +372,7 @@ impl Listener {
     }
 
     /// Whether svcnet accepts the listener's connections. TCP and UDP traffic goes directly to the pods.
-    pub fn is_served_here(&self) -> bool {
+    pub fn is_proxied(&self) -> bool {
         matches!(
             self.protocol,
             Protocol::Http | Protocol::Https | Protocol::Passthrough | Protocol::Tls

@@ -145,7 +145,7 @@ pub fn objects(
 /// The ports of a Gateway at which svcnet accepts the connections.
 fn served_ports<'a>(attached: &'a Attachments<'a>, gateway: &'a ObjectKey) -> impl Iterator<Item = i64> {
     ports::ports(attached, gateway)
-        .filter(|gateway_listener| gateway_listener.listener.is_served_here())
+        .filter(|gateway_listener| gateway_listener.listener.is_proxied())
         .map(|gateway_listener| gateway_listener.listener.port)
 }
 

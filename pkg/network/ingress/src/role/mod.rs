@@ -16,7 +16,7 @@ use svcnet_model::connection_policy::{ConnectionPolicy, HostNetworkPod};
 use svcnet_model::types::ObjectKey;
 use svcnet_ports::{Arbiter, Ledger, Role, WaitingEvents};
 use svcnet_runtime::ops::series::{Gauge, Labels};
-use svcnet_runtime::{Component, Context, if_any};
+use svcnet_runtime::{Component, Context, await_or_pending};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, reconcile};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -346,9 +346,9 @@ impl Reconciler for IngressRole {
             Ok(()) = self.decisions.changed() => {
                 self.decisions.borrow().entries_of(Role::Ingress) != self.applied_ledger.entries_of(Role::Ingress)
             }
-            Ok(()) = if_any(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
-            changed = if_any(self.registration.as_mut().map(Registration::next)) => changed,
-            changed = if_any(self.sources.as_mut().map(|sources| sources.condition.next())) => changed,
+            Ok(()) = await_or_pending(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
+            changed = await_or_pending(self.registration.as_mut().map(Registration::next)) => changed,
+            changed = await_or_pending(self.sources.as_mut().map(|sources| sources.condition.next())) => changed,
         };
         Some(if changed { Trigger::Sync } else { Trigger::Nothing })
     }
@@ -403,7 +403,7 @@ impl Reconciler for IngressRole {
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
         let opened = self.listen(&granted);
         let ports = self.ports.named_ports();
-        self.component.tell(serde_json::json!({
+        self.component.set_facts(serde_json::json!({
             "ingresses": served,
             "certificateProblems": certificate_problems(&self.desired, &self.watches),
             "defaultCertificate": default_certificate(&self.watches),

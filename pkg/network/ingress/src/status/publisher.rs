@@ -17,7 +17,7 @@ use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
 use svcnet_runtime::events::{Notices, Recorder, reference};
 use svcnet_runtime::{Component, Context, Health, Scope, leader, lenient};
-use svcnet_runtime::{Reconciler, SyncError, Trigger, if_any, reconcile};
+use svcnet_runtime::{Reconciler, SyncError, Trigger, await_or_pending, reconcile};
 use svcnet_sort::CompactSort as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -139,8 +139,8 @@ impl Publisher {
 
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
-            () = if_any(writing) => {}
-            () = if_any(events) => {}
+            () = await_or_pending(writing) => {}
+            () = await_or_pending(events) => {}
         }
         Ok(())
     }
@@ -388,7 +388,7 @@ impl Reconciler for Publisher {
         let changed = tokio::select! {
             changed = self.watches.next() => changed?,
             changed = self.nodes.next() => changed,
-            Ok(()) = if_any(self.is_leader.as_mut().map(watch::Receiver::changed)) => true,
+            Ok(()) = await_or_pending(self.is_leader.as_mut().map(watch::Receiver::changed)) => true,
             changed = self.pods.next() => changed,
             Ok(()) = self.writer_handle.rejections.changed() => true,
             () = self.built_in.until_due() => true,

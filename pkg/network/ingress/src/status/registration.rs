@@ -21,7 +21,7 @@ use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::types::{self, ObjectKey, Protocol};
 use svcnet_model::wellknown::ANNOTATION_INGRESS_PORTS;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::{Change, Context, NodePart, Scope, foreign, if_any, one_node, reason};
+use svcnet_runtime::{Change, Context, NodePart, Scope, await_or_pending, foreign, one_node, reason};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -114,7 +114,7 @@ impl Registration {
                 self.observed = observed;
                 is_changed
             }
-            () = if_any(self.retry_at.map(sleep_until)) => {
+            () = await_or_pending(self.retry_at.map(sleep_until)) => {
                 self.retry_at = None;
                 true
             }

@@ -11,7 +11,7 @@ use kube::api::DynamicObject;
 use svcnet_model::acme;
 use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
-use svcnet_runtime::{Change, Context, Index, Scope, if_any};
+use svcnet_runtime::{Change, Context, Index, Scope, await_or_pending};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until};
 
@@ -150,7 +150,7 @@ impl Watches {
                 self.claims_deadline = None;
                 all_changes_if(has_gateways && (was_awaited || !updates.is_empty()))
             }
-            () = if_any(self.claims_deadline.map(sleep_until)) => {
+            () = await_or_pending(self.claims_deadline.map(sleep_until)) => {
                 self.awaits_claims = false;
                 self.claims_deadline = None;
                 Changes::all()

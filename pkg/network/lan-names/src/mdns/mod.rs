@@ -15,7 +15,7 @@ use svcnet_netlink::addr::Address;
 use svcnet_netlink::monitor::{Event, Group, Monitor};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
-use svcnet_runtime::{Context, if_any};
+use svcnet_runtime::{Context, await_or_pending};
 use tokio::sync::{mpsc, watch};
 
 use self::responder::{Addresses, Responder};
@@ -104,7 +104,7 @@ pub(crate) async fn run(
             }
             Ok(()) = names.changed() => mdns.names = names.borrow_and_update().clone().unwrap_or_default(),
             Ok(()) = announced.changed() => {}
-            () = if_any(monitor.as_mut().map(wait_for_link_change)) => {}
+            () = await_or_pending(monitor.as_mut().map(wait_for_link_change)) => {}
             () = sleep_until_deadline(retry_at) => {}
         }
 
@@ -124,7 +124,7 @@ pub(crate) async fn run(
 
 /// Sleeps until the deadline, or forever.
 async fn sleep_until_deadline(deadline: Option<Instant>) {
-    if_any(deadline.map(|at| tokio::time::sleep_until(at.into()))).await;
+    await_or_pending(deadline.map(|at| tokio::time::sleep_until(at.into()))).await;
 }
 
 /// Whether an event is about a bridge port, such as the link of a pod.

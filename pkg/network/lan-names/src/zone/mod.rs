@@ -11,7 +11,7 @@ use svcnet_model::wellknown::LAN_ZONE_PORT;
 use svcnet_names::is_host;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
-use svcnet_runtime::{Context, if_any};
+use svcnet_runtime::{Context, await_or_pending};
 use tokio::sync::watch;
 
 use self::answer::{Zone, is_within};
@@ -59,7 +59,7 @@ pub(crate) async fn run(
     loop {
         tokio::select! {
             Ok(()) = names.changed() => {}
-            () = if_any(retry.map(tokio::time::sleep)) => {}
+            () = await_or_pending(retry.map(tokio::time::sleep)) => {}
         }
 
         let Some(names) = names.borrow_and_update().clone() else {

@@ -18,7 +18,7 @@ use svcnet_files::PRIVATE;
 use svcnet_model::read::node;
 use svcnet_model::wellknown::ANNOTATION_KUBELET_CERTIFICATE;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::{Change, Context, Scope, connect, if_any, kubeconfig, one_node, reason};
+use svcnet_runtime::{Change, Context, Scope, await_or_pending, connect, kubeconfig, one_node, reason};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -154,7 +154,7 @@ impl Renewer {
             };
             tokio::select! {
                 _ = desired.changed() => {}
-                () = if_any(delay.map(sleep)) => {}
+                () = await_or_pending(delay.map(sleep)) => {}
             }
         }
     }

@@ -12,7 +12,7 @@ use serde_json::json;
 use svcnet_model::node_addresses::{self, ANNOTATION_PORTS, Grants};
 use svcnet_model::types::Pod;
 use svcnet_ports::{Arbiter, Config, Role, WaitingEvents};
-use svcnet_runtime::{Change, Context, NodePart, Scope, if_any, one_node};
+use svcnet_runtime::{Change, Context, NodePart, Scope, await_or_pending, one_node};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -113,7 +113,7 @@ impl LoadBalancerPorts {
             let is_changed = tokio::select! {
                 is_changed = self.observe() => is_changed,
                 Ok(()) = decisions.changed() => true,
-                () = if_any(due.map(tokio::time::sleep_until)) => {
+                () = await_or_pending(due.map(tokio::time::sleep_until)) => {
                     self.sync(arbiter, desired);
                     let ledger = arbiter.ledger();
                     let waiting = self.view.waiting(&ledger);
@@ -155,7 +155,7 @@ impl LoadBalancerPorts {
         tokio::select! {
             Some(change) = self.services.recv() => self.view.observe_services(change, self.has_load_balancers),
             Some(change) = self.slices.recv() => self.view.observe_slices(change, name),
-            Some(change) = if_any(self.pods.as_mut().map(mpsc::Receiver::recv)) => {
+            Some(change) = await_or_pending(self.pods.as_mut().map(mpsc::Receiver::recv)) => {
                 self.view.observe_pods(change, name)
             }
             Some(change) = self.nodes.recv() => {

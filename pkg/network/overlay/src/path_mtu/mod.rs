@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use socket2::Socket;
 use svcnet_netlink::ethtool::Ethtool;
-use svcnet_netlink::packet::echo::{EchoSocket, TOKEN_LENGTH, uncut_udp};
-use svcnet_runtime::if_any;
+use svcnet_netlink::packet::echo::{EchoSocket, TOKEN_LENGTH, udp_without_fragmentation};
+use svcnet_runtime::await_or_pending;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
@@ -140,7 +140,7 @@ impl Prober {
         let (targets, receiver) = watch::channel(BTreeMap::new());
         let (sender, results) = mpsc::channel(16);
         let task = Task {
-            udp: uncut_udp(from.address)?,
+            udp: udp_without_fragmentation(from.address)?,
             v4: EchoSocket::open(false, id)?,
             // Fails on a kernel without IPv6, which has no IPv6 peers.
             v6: EchoSocket::open(true, id).ok(),
@@ -204,8 +204,8 @@ impl Task {
                     self.set_targets(targets);
                 }
                 reply = self.v4.receive() => self.handle_reply(reply),
-                reply = if_any(self.v6.as_ref().map(EchoSocket::receive)) => self.handle_reply(reply),
-                () = if_any(due) => {
+                reply = await_or_pending(self.v6.as_ref().map(EchoSocket::receive)) => self.handle_reply(reply),
+                () = await_or_pending(due) => {
                     self.probe().await;
                     sleep(PAUSE).await;
                 }

@@ -80,7 +80,7 @@ impl Overlay {
         }
 
         if status != self.status {
-            self.component.tell(&status);
+            self.component.set_facts(&status);
             self.status = status;
         }
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 use svcnet_netlink::underlay::vxlan_overhead;
 use svcnet_netlink::{Rtnl, rt};
+use svcnet_runtime::await_or_pending;
 use svcnet_runtime::cache::Cache;
-use svcnet_runtime::if_any;
 use tokio::time::{Instant, sleep_until};
 
 use super::Overlay;
@@ -63,7 +63,7 @@ impl ServiceCidrWait {
         } else {
             None
         };
-        if_any(deadline.map(sleep_until)).await;
+        await_or_pending(deadline.map(sleep_until)).await;
         *self = Self::Done;
     }
 }

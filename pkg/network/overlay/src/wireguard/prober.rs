@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use svcnet_netlink::packet::echo::{self, EchoSocket};
-use svcnet_runtime::if_any;
+use svcnet_runtime::await_or_pending;
 
 use super::Channel;
 
@@ -74,7 +74,7 @@ impl Prober {
     pub(super) async fn receive(&self) -> io::Result<Reply> {
         let token = tokio::select! {
             token = self.v4.receive() => token,
-            token = if_any(self.v6.as_ref().map(EchoSocket::receive)) => token,
+            token = await_or_pending(self.v6.as_ref().map(EchoSocket::receive)) => token,
         };
 
         let token = u64::from_be_bytes(token?);

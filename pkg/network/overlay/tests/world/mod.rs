@@ -89,7 +89,7 @@ impl OverlayThread {
                     mtu: None,
                     verify_every: Duration::from_secs(2),
                 };
-                Overlay::fed(config, &context, receiver)
+                Overlay::with_node_events(config, &context, receiver)
                     .unwrap()
                     .run()
                     .await

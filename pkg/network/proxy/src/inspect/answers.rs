@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use svcnet_model::read::endpoint_slice::Target;
 
 use super::show::{Kinds, show_with};
-use super::{Comparison, EndpointConnections, Inspector, Ruleset, ServiceShown, count};
+use super::{Comparison, EndpointConnections, Inspector, Ruleset, ServiceSummary, count};
+pub use crate::compat::answers::*;
 use crate::proxy_mode::Mode;
 
 pub const SERVICES: &str = "/inspect/services";
@@ -14,7 +15,7 @@ pub const DIFF: &str = "/inspect/diff";
 pub const RULESET: &str = "/inspect/ruleset";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct ServicesQuestion {
+pub struct ServicesQuery {
     /// Restricts the result to this `namespace/name`.
     pub service: Option<String>,
 }
@@ -26,14 +27,14 @@ pub struct Services {
     pub mode: Mode,
     /// Number of frontends across all Services.
     pub frontends: usize,
-    pub services: Vec<ServiceShown>,
+    pub services: Vec<ServiceSummary>,
     /// Number of operations needed to correct the kernel, if the comparison succeeded.
     pub missing_operations: Option<usize>,
     /// Explains which parts of the result could not be determined.
     pub warnings: Vec<String>,
 }
 
-pub fn services(proxy: &Inspector, query: &ServicesQuestion) -> anyhow::Result<Services> {
+pub fn services(proxy: &Inspector, query: &ServicesQuery) -> anyhow::Result<Services> {
     let Comparison {
         mut snapshot,
         difference,
@@ -118,12 +119,12 @@ pub fn diff(proxy: &Inspector) -> anyhow::Result<Diff> {
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RulesetQuestion {
+pub struct RulesetQuery {
     pub json: bool,
 }
 
 /// The kernel's rules as text; `None` if there are none. Does not need a running proxy.
-pub fn ruleset(query: RulesetQuestion) -> anyhow::Result<Option<String>> {
+pub fn ruleset(query: RulesetQuery) -> anyhow::Result<Option<String>> {
     let ruleset = Ruleset::read()?;
     if ruleset.is_empty() {
         return Ok(None);

@@ -22,13 +22,14 @@ use svcnet_runtime::Change;
 use svcnet_sort::CompactSort as _;
 
 pub use crate::backend::Difference;
+pub use crate::compat::inspect::*;
 pub use client::{affinity_of_client, connections_of_client};
 pub use connections::{Connections, EndpointConnections, RECENT, count};
 pub(crate) use inspector::Reply;
 pub use inspector::{Comparison, Inspector, Snapshot};
 pub use kernel::Kernel;
 pub use ruleset::Ruleset;
-pub use show::{EndpointShown, FrontendShown, Kind, ServiceShown, Traffic, name_pods, show};
+pub use show::{EndpointSummary, FrontendSummary, Kind, ServiceSummary, Traffic, name_pods, show};
 
 use crate::backend::{Backend, Report};
 use crate::config::Config;

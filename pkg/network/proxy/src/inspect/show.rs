@@ -23,21 +23,21 @@ use crate::view::Service;
 /// One port of a Service, in one address family.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ServiceShown {
+pub struct ServiceSummary {
     /// `namespace/service`, with `:port` where ports have names.
     pub name: String,
     pub scheduler: Scheduler,
     /// Timeout of session affinity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity_seconds: Option<u32>,
-    pub frontends: Vec<FrontendShown>,
+    pub frontends: Vec<FrontendSummary>,
     /// Sorted by pod name.
-    pub endpoints: Vec<EndpointShown>,
+    pub endpoints: Vec<EndpointSummary>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct FrontendShown {
+pub struct FrontendSummary {
     /// For example `10.96.0.1:443/tcp`, or `*:30080/tcp` for a node port.
     pub address: String,
     pub kind: Kind,
@@ -113,7 +113,7 @@ impl fmt::Display for Traffic {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct EndpointShown {
+pub struct EndpointSummary {
     pub at: SocketAddr,
     /// Whether the endpoint is on this node.
     pub local: bool,
@@ -135,7 +135,7 @@ pub fn show(
     slices: &[Arc<EndpointSlice>],
     connections: Option<&Connections>,
     is_programmed: impl Fn(FrontendKey) -> Option<bool>,
-) -> Vec<ServiceShown> {
+) -> Vec<ServiceSummary> {
     let targets = endpoint_slice::targets(slices.iter().map(AsRef::as_ref));
     show_with(
         frontends,
@@ -153,7 +153,7 @@ pub(super) fn show_with<'a>(
     target: &dyn Fn(IpAddr) -> Target<'a>,
     connections: Option<&Connections>,
     is_programmed: &dyn Fn(FrontendKey) -> Option<bool>,
-) -> Vec<ServiceShown> {
+) -> Vec<ServiceSummary> {
     let mut ports: BTreeMap<(&str, Family), Vec<&Frontend>> = BTreeMap::new();
     for frontend in frontends {
         ports
@@ -168,13 +168,13 @@ pub(super) fn show_with<'a>(
         let endpoints = show_endpoints(&frontends, target, connections);
         let endpoint_count = endpoints.len();
 
-        services.push(ServiceShown {
+        services.push(ServiceSummary {
             name: name.to_string(),
             scheduler: first.scheduler,
             affinity_seconds: first.affinity_seconds,
             frontends: frontends
                 .iter()
-                .map(|frontend| FrontendShown {
+                .map(|frontend| FrontendSummary {
                     address: address(frontend.key),
                     kind: kinds.kind(frontend),
                     traffic: Traffic::of(&frontend.action, endpoint_count),
@@ -197,12 +197,12 @@ fn show_endpoints<'a>(
     frontends: &[&Frontend],
     target: &dyn Fn(IpAddr) -> Target<'a>,
     connections: Option<&Connections>,
-) -> Vec<EndpointShown> {
-    let mut endpoints: BTreeMap<SocketAddr, EndpointShown> = BTreeMap::new();
+) -> Vec<EndpointSummary> {
+    let mut endpoints: BTreeMap<SocketAddr, EndpointSummary> = BTreeMap::new();
     for frontend in frontends {
         for endpoint in frontend.endpoints() {
             let target = target(endpoint.at.ip());
-            let shown = endpoints.entry(endpoint.at).or_insert(EndpointShown {
+            let shown = endpoints.entry(endpoint.at).or_insert(EndpointSummary {
                 at: endpoint.at,
                 local: endpoint.local,
                 weight: endpoint.weight,
@@ -222,7 +222,7 @@ fn show_endpoints<'a>(
         }
     }
 
-    let mut endpoints: Vec<EndpointShown> = endpoints.into_values().collect();
+    let mut endpoints: Vec<EndpointSummary> = endpoints.into_values().collect();
     endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
     endpoints
 }
@@ -260,7 +260,7 @@ impl Kinds {
 }
 
 /// Adds the pod names that are missing in slices.
-pub fn name_pods(shown: &mut [ServiceShown], pods: &[Pod]) {
+pub fn name_pods(shown: &mut [ServiceSummary], pods: &[Pod]) {
     let mut by_address: HashMap<IpAddr, &Pod> = HashMap::new();
     for pod in pods.iter().filter(|pod| !pod::is_on_host_network(pod)) {
         by_address.extend(pod::addresses(pod).into_iter().map(|address| (address, pod)));
@@ -278,7 +278,7 @@ pub fn name_pods(shown: &mut [ServiceShown], pods: &[Pod]) {
     }
 }
 
-impl fmt::Display for ServiceShown {
+impl fmt::Display for ServiceSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)?;
         if self.scheduler != Scheduler::Random {
@@ -310,7 +310,7 @@ impl fmt::Display for ServiceShown {
             writeln!(f, "{}", line.trim_end())?;
         }
 
-        let locations: Vec<String> = self.endpoints.iter().map(EndpointShown::location).collect();
+        let locations: Vec<String> = self.endpoints.iter().map(EndpointSummary::location).collect();
         let location_width = locations.iter().map(String::len).max().unwrap_or_default();
         for (endpoint, location) in self.endpoints.iter().zip(&locations) {
             endpoint.write(f, width, &format!("{location:location_width$}"))?;
@@ -320,7 +320,7 @@ impl fmt::Display for ServiceShown {
     }
 }
 
-impl ServiceShown {
+impl ServiceSummary {
     fn width(&self) -> usize {
         let frontends = self.frontends.iter().map(|frontend| frontend.address.len());
         let endpoints = self
@@ -331,7 +331,7 @@ impl ServiceShown {
     }
 }
 
-impl EndpointShown {
+impl EndpointSummary {
     fn location(&self) -> String {
         let here = if self.local { " (here)" } else { "" };
         match (&self.pod, &self.node) {

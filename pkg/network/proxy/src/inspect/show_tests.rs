@@ -136,7 +136,7 @@ fn manual_slices_do_not_hide_pods() {
         name_pods(&mut shown, &[serde_json::from_value(pod).unwrap()]);
 
         let endpoints = shown.iter().flat_map(|service| &service.endpoints);
-        let mut locations: Vec<String> = endpoints.map(EndpointShown::location).collect();
+        let mut locations: Vec<String> = endpoints.map(EndpointSummary::location).collect();
         locations.sort();
         locations.dedup();
         assert_eq!(locations, ["web1 on n1", "web2 on n3"]);

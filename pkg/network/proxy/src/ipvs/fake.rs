@@ -240,7 +240,7 @@ impl Fake {
 
     /// Deletes expired elements and drained endpoints, like the periodic cleanup.
     pub(super) fn collect_garbage(&mut self, state: &mut State) -> Plan {
-        let mut plan = state.tidy();
+        let mut plan = state.collect_garbage();
         for service in state.draining().collect::<Vec<_>>() {
             let observed = self
                 .services

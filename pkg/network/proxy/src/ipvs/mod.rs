@@ -50,7 +50,7 @@ pub use drain::{DrainResult, Drained, drain};
 pub(crate) use inspect::describe;
 pub use inspect::{ServiceListing, listed, listings};
 pub use plan::{Balancer, Elements, ObservedService, Plan, State, Tables};
-pub use support::{cleanup, is_there, probe};
+pub use support::{cleanup, exists, probe};
 pub(crate) use tuning::restore as restore_timeouts;
 pub use tuning::{NOTE as TIMEOUTS_NOTE, SetTimeouts, put_back_timeouts};
 
@@ -238,7 +238,7 @@ impl Ipvs {
 
     /// Deletes endpoints whose last connection has closed, and elements whose grace period has expired.
     fn remove_drained(&mut self) -> Result<Report, Error> {
-        let mut plan = self.state.tidy();
+        let mut plan = self.state.collect_garbage();
         for at in self.state.draining().collect::<Vec<_>>() {
             let observed = self.kernel.balancer.destinations(Identity::Address(at))?;
             plan.ops.extend(self.state.drained(at, &observed));
@@ -366,7 +366,7 @@ impl Backend for Ipvs {
     fn tidy(&mut self) -> Result<Report, BackendError> {
         match self.verify_at {
             Some(at) if at <= Instant::now() => {
-                let plan = self.state.tidy();
+                let plan = self.state.collect_garbage();
                 self.apply(&plan, &StaleConnections::default())?;
                 Ok(self.verify()?)
             }

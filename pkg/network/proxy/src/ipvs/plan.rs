@@ -17,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use svcnet_netlink::ipvs::{Connections, Destination, Identity, Operation, Service, Virtual};
-use svcnet_netlink::nft::{Family, comment_kept};
+use svcnet_netlink::nft::{Family, truncate_comment};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::compare::{
@@ -247,7 +247,7 @@ impl Tables {
         adds: &mut Vec<(ElementKey, Arc<str>)>,
     ) {
         match self.elements.remove(&element_key) {
-            Some(comment) if comment.as_deref().unwrap_or_default() == comment_kept(name) => {}
+            Some(comment) if comment.as_deref().unwrap_or_default() == truncate_comment(name) => {}
             Some(_) => {
                 deletes.push(element_key);
                 adds.push((element_key, name.clone()));
@@ -500,7 +500,7 @@ impl State {
 
     /// The plan that deletes hairpin elements after their grace period, which covers packets that IPVS has
     /// sent back to their pod but that are not masqueraded yet.
-    pub fn tidy(&mut self) -> Plan {
+    pub fn collect_garbage(&mut self) -> Plan {
         let mut plan = Plan::default();
         plan.after.deletes = self.unused_hairpins.expire();
         plan

@@ -55,7 +55,7 @@ fn unavailable(error: impl Into<Error>) -> Unavailable {
 }
 
 /// Whether [`cleanup`] has anything to delete.
-pub fn is_there() -> Result<bool, Error> {
+pub fn exists() -> Result<bool, Error> {
     if Rtnl::open()?.link(LINK)?.is_some() {
         return Ok(true);
     }

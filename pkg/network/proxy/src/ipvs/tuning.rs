@@ -77,7 +77,7 @@ fn format_record(timeouts: kernel::Timeouts) -> String {
 }
 
 fn recorded(sysctls: &Sysctls) -> Option<kernel::Timeouts> {
-    parse_record(sysctls.former().get(NOTE)?)
+    parse_record(sysctls.previous_values().get(NOTE)?)
 }
 
 fn parse_record(record: &str) -> Option<kernel::Timeouts> {

@@ -160,7 +160,7 @@ fn base_chains() -> [Chain; 6] {
 /// a packet in flight may have passed the DNAT chains while they were empty, and must not be rejected for
 /// that reason.
 pub(crate) fn is_refusal(rule: &Rule) -> bool {
-    rule.leads_to(REFUSE)
+    rule.jumps_to(REFUSE)
 }
 
 pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {

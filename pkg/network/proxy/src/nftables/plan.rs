@@ -14,7 +14,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use svcnet_netlink::nft::{Family, comment_kept};
+use svcnet_netlink::nft::{Family, truncate_comment};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::affinity::KnownClient;
@@ -436,7 +436,7 @@ fn plan_element(
 ) {
     match observed.elements.remove(&element_key) {
         Some((current, comment))
-            if current == value && comment.as_deref().unwrap_or_default() == comment_kept(name) =>
+            if current == value && comment.as_deref().unwrap_or_default() == truncate_comment(name) =>
         {
             return;
         }

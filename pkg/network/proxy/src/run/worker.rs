@@ -28,7 +28,7 @@ use crate::{tracking, uplinks};
 /// Initial and maximum backoff after the kernel rejects a change.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// Interval of [`Engine::tidy`] while there is something to delete.
+/// Interval of [`Engine::collect_garbage`] while there is something to delete.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const START: &str = "start the proxy's thread";
 
@@ -165,7 +165,7 @@ impl Worker {
             }
             self.report_choice(None);
 
-            match self.engine.tidy() {
+            match self.engine.collect_garbage() {
                 Ok(report) if report.operations > 0 => {
                     tracing::debug!(plan.ops = report.operations, "deleted unused objects");
                 }
@@ -296,7 +296,7 @@ impl Worker {
         self.facts.services = self.engine.service_count();
         self.facts.frontends = self.engine.frontend_count();
         self.facts.last_sync = Some(now);
-        self.outputs.health.tell(&self.facts);
+        self.outputs.health.set_facts(&self.facts);
 
         let relayed = if self.facts.mode == Mode::Userspace {
             self.engine.desired().map(|frontend| frontend.key).collect()

@@ -244,7 +244,7 @@ fn apply_table(
 }
 
 /// Whether [`cleanup`] has anything to delete.
-pub fn is_there() -> anyhow::Result<bool> {
+pub fn exists() -> anyhow::Result<bool> {
     let mut rtnl = Rtnl::open()?;
     let routes = read_routes(&mut rtnl)?;
     if observe(&mut rtnl, &routes)? != Routing::default() {

@@ -34,14 +34,15 @@ use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_netlink::nft::{Family, TableMonitor};
 use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_SVCNET};
 use svcnet_netlink::sysctls::Sysctls;
-use svcnet_runtime::if_any;
+use svcnet_runtime::await_or_pending;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use desired::source;
 use kernel::UplinkState;
-pub use kernel::{cleanup, is_there};
+pub use kernel::{cleanup, exists};
 
+pub use crate::compat::uplinks::*;
 use crate::model::{FrontendKey, Protocol};
 
 /// Links and routes often change in bursts.
@@ -169,7 +170,7 @@ async fn reconcile(
         tokio::select! {
             Ok(()) = relays.changed(), if has_tables => {}
             Ok(()) = ingress.changed(), if has_tables => {}
-            () = if_any(tables.as_mut().map(TableMonitor::changed)) => {}
+            () = await_or_pending(tables.as_mut().map(TableMonitor::changed)) => {}
             () = change => {}
         }
     }

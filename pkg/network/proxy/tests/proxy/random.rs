@@ -309,8 +309,8 @@ proptest! {
             let (mut fresh_engine, _) = cluster.start(&fresh);
             for engine in [&mut engine, &mut fresh_engine] {
                 // Entries kept for packets in flight are deleted after two seconds.
-                engine.tidy().unwrap();
-                engine.tidy().unwrap();
+                engine.collect_garbage().unwrap();
+                engine.collect_garbage().unwrap();
             }
 
             prop_assert_eq!(kernel_state(&ns, cluster.node.as_ref()), kernel_state(&fresh, cluster.node.as_ref()), "after {:?}", step);

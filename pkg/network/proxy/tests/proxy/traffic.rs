@@ -633,7 +633,7 @@ fn answers_leave_by_the_uplink_of_the_request() {
     let node_ip = |command: &str| world::ip(&world.node, command);
     node_ip("route add default via 172.31.0.2 dev far");
     let program = || world.node.run(|| uplinks::program().unwrap()).unwrap();
-    let is_programmed = || world.node.run(|| uplinks::is_there().unwrap()).unwrap();
+    let is_programmed = || world.node.run(|| uplinks::exists().unwrap()).unwrap();
     assert_eq!((program(), is_programmed()), (String::new(), false), "one uplink");
 
     // The client's own namespace is the router.

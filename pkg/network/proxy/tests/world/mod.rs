@@ -232,7 +232,7 @@ impl World {
     pub(crate) fn collect_garbage(&mut self) {
         for _ in 0..2 {
             let engine = self.engine.as_mut().unwrap();
-            let result = self.node.run(|| engine.tidy()).unwrap();
+            let result = self.node.run(|| engine.collect_garbage()).unwrap();
             result.unwrap_or_else(|error| panic!("{error}"));
         }
     }

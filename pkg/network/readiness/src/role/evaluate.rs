@@ -257,7 +257,7 @@ impl State {
         }
 
         if facts != self.reported || self.condition.borrow().is_none() {
-            self.component.tell(&facts);
+            self.component.set_facts(&facts);
             self.reported = facts;
         }
         if *self.condition.borrow() != condition {

@@ -31,7 +31,7 @@ use x509_parser::certificate::{Validity, X509Certificate};
 use x509_parser::x509::X509Name;
 
 use super::clock::{self, Clock, PLAUSIBLE_TIME_MIN, Reading, TimeSource};
-use super::{files, hex, lost_ca};
+use super::{ca_file_error, files, hex};
 
 /// Error context for failures to generate a key or a signature.
 pub(super) const CREATE_FAILED: &str = "cannot create a certificate";
@@ -351,9 +351,9 @@ fn load(dir: &Path) -> anyhow::Result<CaFiles> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid_ca(&cert_path))?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|_| invalid_ca(&cert_path))?;
     let key = KeyPair::from_pem(&key_pem)
-        .map_err(|_| lost_ca(&key_path, "does not contain a valid private key"))?;
+        .map_err(|_| ca_file_error(&key_path, "does not contain a valid private key"))?;
     if !key_matches(&certificate, &key_pem) {
-        return Err(lost_ca(&key_path, "is not the key of ca.crt"));
+        return Err(ca_file_error(&key_path, "is not the key of ca.crt"));
     }
 
     let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid_ca(&cert_path))?;
@@ -361,11 +361,11 @@ fn load(dir: &Path) -> anyhow::Result<CaFiles> {
 }
 
 fn read_ca_file(path: &Path) -> anyhow::Result<String> {
-    files::read(path)?.ok_or_else(|| lost_ca(path, "is missing"))
+    files::read(path)?.ok_or_else(|| ca_file_error(path, "is missing"))
 }
 
 fn invalid_ca(path: &Path) -> anyhow::Error {
-    lost_ca(path, "does not contain a valid certificate")
+    ca_file_error(path, "does not contain a valid certificate")
 }
 
 fn client_params(name: ClientName<'_>, revocation: Option<i64>, period: ValidityPeriod) -> CertificateParams {
@@ -440,7 +440,7 @@ mod tests {
     #[test]
     fn a_damaged_client_key_is_replaced_with_its_certificate() {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::open(dir.path(), crate::pki::CERTIFICATES_LAST).unwrap();
+        let authority = Authority::open(dir.path(), crate::pki::DEFAULT_CERTIFICATE_LIFETIME).unwrap();
         let name = ClientName {
             user: "u",
             group: "g",

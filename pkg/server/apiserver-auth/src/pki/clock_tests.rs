@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use super::clock::PLAUSIBLE_TIME_MIN;
 use super::{Authority, ClientName, KUBELET_CLIENT, Serving};
 use crate::from_certificate;
-use crate::pki::CERTIFICATES_LAST;
+use crate::pki::DEFAULT_CERTIFICATE_LIFETIME;
 
 const DAY: i64 = 24 * 60 * 60;
 const YEAR: i64 = 365 * DAY;
@@ -51,7 +51,8 @@ impl Host {
         let time = Arc::new(Mutex::new((now, Instant::now())));
         let source = time.clone();
         let source = Box::new(move || *source.lock().unwrap());
-        let authority = Arc::new(Authority::open_with(dir.path(), CERTIFICATES_LAST, source).unwrap());
+        let authority =
+            Arc::new(Authority::open_with(dir.path(), DEFAULT_CERTIFICATE_LIFETIME, source).unwrap());
         authority.clock.read();
         Self { dir, time, authority }
     }

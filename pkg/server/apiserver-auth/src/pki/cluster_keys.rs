@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use svcnet_store::passphrase::{self, PassphraseError};
 use svcnet_store::{EtcdConfig, Keyring, SharedValues};
 
-use super::{Authority, Token, files, hex, lost_ca};
-use crate::pki::CERTIFICATES_LAST;
+use super::{Authority, Token, ca_file_error, files, hex};
+use crate::pki::DEFAULT_CERTIFICATE_LIFETIME;
 
 /// Name of the keys in the datastore.
 const NAME: &str = "keys";
@@ -191,7 +191,7 @@ impl ClusterKeys {
         }
 
         keys.write(&self.data_dir)?;
-        let authority = Authority::open(&self.data_dir.join("pki"), CERTIFICATES_LAST)?;
+        let authority = Authority::open(&self.data_dir.join("pki"), DEFAULT_CERTIFICATE_LIFETIME)?;
         Token::set(&self.data_dir.join("token"), secret, &authority)?;
         if self.values.get(SECRETS).await?.is_none() {
             self.share_secrets(&[secret]).await?;
@@ -227,7 +227,7 @@ impl ClusterKeys {
         if !paths.ca_certificate.exists() || !paths.ca_key.exists() {
             return Ok(None);
         }
-        let authority = Authority::open(&self.data_dir.join("pki"), CERTIFICATES_LAST)?;
+        let authority = Authority::open(&self.data_dir.join("pki"), DEFAULT_CERTIFICATE_LIFETIME)?;
         Ok(Some(hex(&authority.derived_secret("datastore"))))
     }
 
@@ -238,7 +238,7 @@ impl ClusterKeys {
         let has_keys = Authority::exists(&self.data_dir.join("pki"))?;
         // The cluster is being moved from the embedded store.
         if !has_keys && self.data_dir.join("store/FORMAT").exists() {
-            return Err(lost_ca(
+            return Err(ca_file_error(
                 &paths.ca_certificate,
                 "is missing, but the data directory contains a cluster",
             ));
@@ -250,13 +250,13 @@ impl ClusterKeys {
         } else {
             self.data_dir.join("founding")
         };
-        let authority = Authority::open(&dir.join("pki"), CERTIFICATES_LAST)?;
+        let authority = Authority::open(&dir.join("pki"), DEFAULT_CERTIFICATE_LIFETIME)?;
 
         // Restored Secrets need the existing encryption key.
         if !has_keys && let Some(keys) = files::read(&paths.encryption_keys)? {
             files::write_private(&dir.join("encryption.key"), &keys)?;
         }
-        Keyring::open_or_make(&dir.join("encryption.key"))?;
+        Keyring::open_or_create(&dir.join("encryption.key"))?;
 
         if let Some(configured_token) = configured_token {
             Token::set(

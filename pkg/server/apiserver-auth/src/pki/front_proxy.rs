@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     fn ca_pem(dir: &tempfile::TempDir) -> String {
-        let authority = Authority::open(dir.path(), crate::pki::CERTIFICATES_LAST).unwrap();
+        let authority = Authority::open(dir.path(), crate::pki::DEFAULT_CERTIFICATE_LIFETIME).unwrap();
         FrontProxy::derive(&authority).unwrap().pem
     }
 

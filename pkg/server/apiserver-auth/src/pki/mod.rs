@@ -28,7 +28,7 @@ pub use serving::Serving;
 pub use token::Token;
 
 /// Default lifetime of certificates (the default of kube-controller-manager's `--cluster-signing-duration`).
-pub const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+pub const DEFAULT_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The error for a file with invalid content.
 fn invalid_file(path: &Path, what: &str) -> anyhow::Error {
@@ -39,7 +39,7 @@ fn invalid_file(path: &Path, what: &str) -> anyhow::Error {
 }
 
 /// The error for a file of the CA that is missing or invalid.
-pub fn lost_ca(path: &Path, problem: &str) -> anyhow::Error {
+pub fn ca_file_error(path: &Path, problem: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{} {problem}: restore the directory pki from a backup. If it is lost, `svcnet store new-ca` creates a new CA; all nodes \
          must then join again, and all kubeconfigs and ServiceAccount tokens become invalid",

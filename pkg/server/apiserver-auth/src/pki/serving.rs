@@ -222,7 +222,7 @@ mod tests {
     use x509_parser::prelude::{FromDer as _, X509Certificate};
 
     use super::*;
-    use crate::pki::CERTIFICATES_LAST;
+    use crate::pki::DEFAULT_CERTIFICATE_LIFETIME;
 
     fn current_names(serving: &Serving) -> BTreeSet<String> {
         let key = serving.current.read().clone();
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn the_certificate_learns_the_addresses_that_clients_connect_to() {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Arc::new(Authority::open(dir.path(), CERTIFICATES_LAST).unwrap());
+        let authority = Arc::new(Authority::open(dir.path(), DEFAULT_CERTIFICATE_LIFETIME).unwrap());
         let configured: BTreeSet<String> = ["n1".to_string(), "192.0.2.1".to_string()].into();
         let serving = Serving::open(authority, configured.clone()).unwrap();
 

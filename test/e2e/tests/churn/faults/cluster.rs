@@ -18,7 +18,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use svcnet_e2e::lived_in::LivedIn;
-use svcnet_e2e::{Ran, until};
+use svcnet_e2e::{CommandOutput, until};
 use svcnet_netlink::netns::NetNs;
 
 use super::release::Release;
@@ -98,7 +98,7 @@ fn svcnet(host: &str) -> Command {
 }
 
 /// Runs a command of svcnet on a host, as the cluster's administrator.
-pub(crate) fn run_svcnet(host: &str, args: &[&str]) -> Ran {
+pub(crate) fn run_svcnet(host: &str, args: &[&str]) -> CommandOutput {
     let output = NetNs::open(host)
         .unwrap()
         .run(|| svcnet(host).args(args).output());

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use svcnet_e2e::Ran;
+use svcnet_e2e::CommandOutput;
 use svcnet_e2e::lived_in::{LivedIn, Variant};
 use svcnet_netlink::netns::NetNs;
 
@@ -82,7 +82,7 @@ pub(crate) fn install(cluster: &mut Cluster, api: &Api) {
         .arg(format!("--router-node={BGP_NODE}"))
         .env("KUBECONFIG", kubeconfig("n1"))
         .output();
-    Ran::from(installed.unwrap()).text();
+    CommandOutput::from(installed.unwrap()).text();
 
     let nodes = cluster.topology.nodes();
     for node in &nodes {

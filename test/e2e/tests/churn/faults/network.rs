@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use svcnet_e2e::Ran;
+use svcnet_e2e::CommandOutput;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::packet::Mac;
 
@@ -22,7 +22,7 @@ pub(crate) fn mac(number: u8) -> Mac {
 }
 
 /// Runs a shell script on a host, or in the test's own namespace.
-pub(crate) fn try_shell(host: Option<&str>, script: &str) -> Ran {
+pub(crate) fn try_shell(host: Option<&str>, script: &str) -> CommandOutput {
     let run = || Command::new("sh").args(["-ec", script]).output().unwrap().into();
     match host {
         Some(host) => NetNs::open(host).unwrap().run(run).unwrap(),

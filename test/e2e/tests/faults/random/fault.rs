@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 use super::world::{Fixture, Node};
@@ -135,7 +135,7 @@ fn await_port_state(lab: &Lab, node: Node, port: u16, state: &str) {
 }
 
 /// Runs `svcnet ports` on a node.
-fn ports(lab: &Lab, node: Node, arguments: &[&str]) -> Ran {
+fn ports(lab: &Lab, node: Node, arguments: &[&str]) -> CommandOutput {
     let binary = binary().to_string_lossy().into_owned();
     let node = node.name();
     let directory = format!("--data-dir={}", crate::data_dir(lab, &node));

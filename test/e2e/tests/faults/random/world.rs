@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use svcnet_e2e::lived_in::Variant;
-use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 use super::tls::Authority;
 
@@ -332,7 +332,7 @@ impl Fixture {
     }
 
     /// Runs a command on the server's node, whose connection to the API no fault affects.
-    pub(super) fn svcnet(&self, arguments: &[&str]) -> (Ran, Value) {
+    pub(super) fn svcnet(&self, arguments: &[&str]) -> (CommandOutput, Value) {
         let binary = binary().to_string_lossy().into_owned();
         let ran = self
             .lab

@@ -51,7 +51,7 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
 
         connect_vpn_client(&lab, &release);
         lab.reaches("client", "http://10.96.7.7/", &["web1", "web2"]);
-        assert_eq!(lab.cluster_ip_of_dns("client", "web"), "10.96.7.7");
+        assert_eq!(lab.resolve_service("client", "web"), "10.96.7.7");
 
         assert_listed(&release.join("json-keys.txt"), || json_keys(&lab));
         assert_listed(&release.join("metrics.txt"), || metrics(&lab));

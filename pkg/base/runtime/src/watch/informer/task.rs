@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::settling::DeferredChanges;
 use super::{Change, Informers, Scope, Watched};
-use crate::if_any;
+use crate::await_or_pending;
 use crate::watch::encoded::{self, Encoded};
 use crate::watch::failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_recovered};
 use crate::watch::journal::Journal;
@@ -167,8 +167,8 @@ impl<K: Watched> Task<K> {
         loop {
             tokio::select! {
                 biased;
-                () = if_any(self.deferred.deadline().map(tokio::time::sleep_until)) => {}
-                () = if_any(self.journal.as_mut().map(Journal::maintain)) => return Some(Next::Relist),
+                () = await_or_pending(self.deferred.deadline().map(tokio::time::sleep_until)) => {}
+                () = await_or_pending(self.journal.as_mut().map(Journal::maintain)) => return Some(Next::Relist),
                 event = events.next() => return event.map(Next::Event),
             }
             for object in self.deferred.release() {

@@ -252,7 +252,7 @@ impl Job {
     /// Waits for the deadline, and then for the work. Cancel-safe: started work is awaited by the next call.
     async fn run(&mut self, work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         if self.running.is_none() {
-            crate::if_any(self.due.map(sleep_until)).await;
+            crate::await_or_pending(self.due.map(sleep_until)).await;
             self.due = None;
         }
 

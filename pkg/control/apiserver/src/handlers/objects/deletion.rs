@@ -64,7 +64,7 @@ impl Call {
         let mut deleted = Vec::new();
         for entry in page.entries {
             job.prepare_read(&entry.value).await?;
-            let identity = projection::identity(&entry.value).map_err(object::damaged)?;
+            let identity = projection::identity(&entry.value).map_err(object::corrupt_object_error)?;
             let request = WriteRequest {
                 name: object::meta_text(&identity, "name").to_string(),
                 ..request.clone()

@@ -350,7 +350,7 @@ fn with_cutoff(
             () = watch::invalidated(&server, &user) => {}
             () = server.shutdown.cancelled(), if timeout.is_none() => {}
             () = connection.closing.started.cancelled(), if timeout.is_none() => {}
-            () = svcnet_runtime::if_any(timeout.map(tokio::time::sleep)) => {}
+            () = svcnet_runtime::await_or_pending(timeout.map(tokio::time::sleep)) => {}
         }
     });
 

@@ -74,7 +74,7 @@ fn allowed_ports(pod: &Value, node: &Value) -> Vec<u16> {
 
 async fn connect(ports: &Ports, port: u16) -> Result<TcpStream, String> {
     let addresses = ports.get(&port).map_or(&[][..], Vec::as_slice);
-    match dial::first(addresses).await {
+    match dial::connect_any(addresses).await {
         Ok((_, stream)) => Ok(stream),
         Err(Some((address, why))) => Err(format!("{address}: {why}")),
         Err(None) => Err(format!(

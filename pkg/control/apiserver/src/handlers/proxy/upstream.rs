@@ -103,7 +103,7 @@ impl Upstream {
     }
 
     async fn connect(&self) -> Result<(SocketAddr, TcpStream), ApiError> {
-        dial::first(&self.addresses)
+        dial::connect_any(&self.addresses)
             .await
             .map_err(|failure| match failure {
                 Some((address, why)) => self.unreachable(address, &why),

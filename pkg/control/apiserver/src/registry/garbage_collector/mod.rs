@@ -126,7 +126,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
                 None => return,
             },
             Some(change) = changes.recv() => collector.update_aggregated(change),
-            () = svcnet_runtime::if_any(collector.queue.next_retry().map(sleep_until)) => {}
+            () = svcnet_runtime::await_or_pending(collector.queue.next_retry().map(sleep_until)) => {}
             () = shutdown.cancelled() => {}
         }
     }

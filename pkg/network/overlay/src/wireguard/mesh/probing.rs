@@ -8,7 +8,7 @@ use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Peer;
-use svcnet_runtime::if_any;
+use svcnet_runtime::await_or_pending;
 
 use super::{Mesh, PeerAttempt, PreviousTransport, SyncedState, Tick};
 use crate::desired::vxlan_address;
@@ -57,7 +57,7 @@ impl Mesh {
         tokio::select! {
             reply = self.prober.receive() => reply.is_ok_and(|reply| self.handle_reply(&reply)),
             result = self.path_mtu.next() => self.handle_probe_result(result),
-            Ok(()) = if_any(api) => true,
+            Ok(()) = await_or_pending(api) => true,
             Some(change) = self.service_changes.recv() => {
                 let updates = self.frontends.take(change, |service| Some(frontends(service)));
                 !updates.is_empty() && self.handles.contains_key(&Channel::Vpn)
