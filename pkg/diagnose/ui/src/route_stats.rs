@@ -53,7 +53,7 @@ struct LastError {
 }
 
 /// Computes the statistics, keyed by `SERVICE COUNTER`, or by `ORIGIN COUNTER` if no backend was chosen; see
-/// [`EntryPoint`](crate::entry_points::Entrance).
+/// [`EntryPoint`](crate::entry_points::EntryPoint).
 pub(crate) fn route_stats<'a>(
     nodes: impl Iterator<Item = &'a RecentResponses>,
 ) -> BTreeMap<String, RouteStats> {
