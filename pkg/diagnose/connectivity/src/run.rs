@@ -252,7 +252,7 @@ impl TestRun<'_> {
     }
 
     async fn targets(&self, test_nodes: Vec<TestNode>, roles: &Status) -> anyhow::Result<Targets> {
-        let server = self.fixture.service(SERVICE).await?;
+        let test_service = self.fixture.service(SERVICE).await?;
         let mut dns_servers = LocalNode::of_roles("", "".as_ref(), roles.clone()).dns;
         if dns_servers.is_empty() {
             let services = Api::<Service>::namespaced(self.agents.client().clone(), NAMESPACE_SYSTEM);
@@ -268,10 +268,10 @@ impl TestRun<'_> {
         let domain = domain(roles).unwrap_or_else(|| DEFAULT_CLUSTER_DOMAIN.to_string());
         Ok(Targets {
             test_nodes,
-            cluster_ips: service::cluster_ips(&server).collect(),
+            cluster_ips: service::cluster_ips(&test_service).collect(),
             name: format!("{SERVICE}.{}.svc.{domain}", self.fixture.namespace),
             dns_servers,
-            node_port: service::ports(&server).find_map(|port| port.node_port),
+            node_port: service::ports(&test_service).find_map(|port| port.node_port),
             load_balancer: LoadBalancer::default(),
         })
     }
