@@ -10,6 +10,7 @@ use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 
 use crate::kube_apiserver::KubeApiserver;
 use crate::memory::SETTLE;
@@ -208,7 +209,7 @@ async fn exercise_kind(client: &Client, spec: &Value) -> Result<()> {
     } else {
         ""
     };
-    let versions = spec["versions"].as_array().into_iter().flatten();
+    let versions = spec.list("versions").iter();
     for version in versions.filter(|version| version["storage"] == true && version["served"] == true) {
         let api_version = format!("{}/{}", text(&spec["group"]), text(&version["name"]));
         let path = format!(

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 use svcnet_netlink::netns::NetNs;
 
 use crate::{Lab, binary};
@@ -116,13 +117,17 @@ impl Chain {
         config["name"] = json!(self.name);
         if let Some(capabilities) = plugin["capabilities"].as_object() {
             let mut runtime_config = serde_json::Map::new();
-            for (key, value) in container.runtime.as_object().into_iter().flatten() {
-                if capabilities.get(key) == Some(&Value::Bool(true)) {
-                    runtime_config.insert(key.clone(), value.clone());
+            if let Some(offered) = container.runtime.as_object() {
+                for (key, value) in offered {
+                    if capabilities.get(key) == Some(&Value::Bool(true)) {
+                        runtime_config.insert(key.clone(), value.clone());
+                    }
                 }
             }
             config["runtimeConfig"] = runtime_config.into();
-            config.as_object_mut().map(|c| c.remove("capabilities"));
+            if let Some(fields) = config.as_object_mut() {
+                fields.remove("capabilities");
+            }
         }
         if !previous.is_null() {
             config["prevResult"] = previous.clone();
@@ -179,7 +184,7 @@ impl Chain {
 #[track_caller]
 pub fn dir(lab: &Lab, node: &str, key: &str) -> PathBuf {
     let state = lab.state();
-    let mut members = state["members"].as_array().into_iter().flatten();
+    let mut members = state.list("members").iter();
     let member = members.find(|m| m["name"] == node);
     let dir = member.and_then(|m| m[key].as_str()).map(PathBuf::from);
     dir.unwrap_or_else(|| panic!("{node} has no {key}"))

@@ -243,7 +243,9 @@ impl Lab {
     pub fn lived_in(variant: Variant, args: &[&str]) -> Self {
         let mode = proxy_mode().map(|mode| format!("--agent-arg=--proxy-mode={mode}"));
         let mut args = args.to_vec();
-        args.extend(mode.as_deref());
+        if let Some(mode) = &mode {
+            args.push(mode);
+        }
         Self::start_lived_in(variant, &args, run)
     }
 

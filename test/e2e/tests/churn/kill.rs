@@ -64,10 +64,31 @@ fn make_change(api: &Api, writer: u64, random: &mut Random) {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServiceType {
+    ClusterIp,
+    NodePort,
+    LoadBalancer,
+}
+
+impl ServiceType {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::ClusterIp => "ClusterIP",
+            Self::NodePort => "NodePort",
+            Self::LoadBalancer => "LoadBalancer",
+        }
+    }
+}
+
 fn service(name: &str, random: &mut Random) -> Value {
-    let kind = random.pick(&["ClusterIP", "NodePort", "LoadBalancer"]);
+    let kind = random.pick(&[
+        ServiceType::ClusterIp,
+        ServiceType::NodePort,
+        ServiceType::LoadBalancer,
+    ]);
     let mut spec = json!({
-        "type": kind, "ipFamilyPolicy": "RequireDualStack",
+        "type": kind.as_str(), "ipFamilyPolicy": "RequireDualStack",
         "internalTrafficPolicy": random.pick(&["Cluster", "Local"]),
         "sessionAffinity": random.pick(&["None", "None", "ClientIP"]),
         "ports": [
@@ -75,7 +96,7 @@ fn service(name: &str, random: &mut Random) -> Value {
             { "name": "udp", "port": 53, "protocol": "UDP" },
         ],
     });
-    if kind != "ClusterIP" {
+    if kind != ServiceType::ClusterIp {
         spec["externalTrafficPolicy"] = random.pick(&["Cluster", "Local"]).into();
     }
     json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": name }, "spec": spec })

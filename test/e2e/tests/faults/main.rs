@@ -38,7 +38,9 @@ impl<'a> Observers<'a> {
         let run = |member, kubeconfig: &Option<String>| {
             let mut words = vec![binary.as_str()];
             words.extend(arguments.split(' '));
-            words.extend(kubeconfig.iter().flat_map(|path| ["--kubeconfig", path]));
+            if let Some(path) = kubeconfig {
+                words.extend(["--kubeconfig", path]);
+            }
             self.lab.exec(member, &words)
         };
         thread::scope(|scope| {

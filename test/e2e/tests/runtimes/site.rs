@@ -89,8 +89,10 @@ impl TestNode {
             let path = entry.unwrap().path();
             // Lease files may disappear while they are read.
             let lease = fs::read(&path).ok().and_then(|b| serde_json::from_slice(&b).ok());
-            if !path.ends_with("last") {
-                found.extend(lease);
+            if !path.ends_with("last")
+                && let Some(lease) = lease
+            {
+                found.push(lease);
             }
         }
         found

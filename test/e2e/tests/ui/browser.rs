@@ -89,8 +89,9 @@ impl Browser {
                     self.errors.push(event.to_string())
                 }
                 Some("Network.requestWillBeSent") => {
-                    self.requested_urls
-                        .extend(event["request"]["url"].as_str().map(str::to_string));
+                    if let Some(url) = event["request"]["url"].as_str() {
+                        self.requested_urls.push(url.to_string());
+                    }
                 }
                 None if message["id"] == self.last_id => return message["result"].take(),
                 _ => {}

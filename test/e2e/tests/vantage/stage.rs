@@ -92,8 +92,13 @@ pub(crate) struct Service {
 }
 
 fn ip_list(value: &serde_json::Value) -> Vec<IpAddr> {
-    let texts = value.as_array().into_iter().flatten();
-    texts.map(|ip| ip.as_str().unwrap().parse().unwrap()).collect()
+    let Some(texts) = value.as_array() else {
+        return Vec::new();
+    };
+    texts
+        .iter()
+        .map(|ip| ip.as_str().unwrap().parse().unwrap())
+        .collect()
 }
 
 impl Fixture {
@@ -163,7 +168,9 @@ impl Fixture {
             };
             let relay = cidr.parse::<PodCidr>().unwrap().relay();
             addresses.extend([network, gateway]);
-            addresses.extend(relay);
+            if let Some(relay) = relay {
+                addresses.push(relay);
+            }
         }
         addresses
     }

@@ -134,11 +134,10 @@ impl Fixture {
             Some(outcome) => (outcome, false),
             None => (outcome, true),
         };
-        if outcome == "refused" {
-            return Expected::Refused;
-        }
-        if outcome == "dropped" {
-            return Expected::Dropped;
+        match outcome {
+            "refused" => return Expected::Refused,
+            "dropped" => return Expected::Dropped,
+            _ => {}
         }
 
         let only = |mut addresses: Vec<IpAddr>| {

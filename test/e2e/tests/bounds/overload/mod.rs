@@ -185,7 +185,9 @@ fn expensive_requests_do_not_exhaust_a_small_server() {
         // All requests to a dead server fail, which explains nothing.
         failures.extend(trial.statistics.failures(result.is_ok()));
     }
-    failures.extend(result.err().map(|error| format!("{error:#}")));
+    if let Err(error) = result {
+        failures.push(format!("{error:#}"));
+    }
     failures.extend(observations.failures);
     let log = trial.server.log();
     let symptoms = ["panicked", "lost the controllers' Lease"];

@@ -47,7 +47,7 @@ impl Schemas {
             definitions.append(&mut serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap());
         }
 
-        // References hide the names, by which these types are told from other strings and objects.
+        // References hide the names, which distinguish these types from other strings and objects.
         for (name, definition) in &mut definitions {
             definition["title"] = json!(name.rsplit('.').next());
         }
@@ -89,10 +89,13 @@ impl Schemas {
     }
 
     fn children<'a>(&'a self, schema: &'a Value) -> Vec<(&'a str, &'a Value)> {
-        let fields = schema["properties"].as_object().into_iter().flatten();
-        let mut children: Vec<(&str, &Value)> =
-            fields.map(|(name, schema)| (name.as_str(), schema)).collect();
-        children.extend(schema.get("items").map(|items| (ITEM, items)));
+        let mut children: Vec<(&str, &Value)> = Vec::new();
+        if let Some(fields) = schema["properties"].as_object() {
+            children.extend(fields.iter().map(|(name, schema)| (name.as_str(), schema)));
+        }
+        if let Some(items) = schema.get("items") {
+            children.push((ITEM, items));
+        }
         if let Some(values) = schema
             .get("additionalProperties")
             .filter(|values| values.is_object())
@@ -244,7 +247,7 @@ impl Case<'_> {
     }
 }
 
-/// The innermost field of a path: items of a list go by the name of the list.
+/// The innermost field of a path: items of a list use the name of the list.
 fn field_name<'a>(path: &[(&'a str, &Value)]) -> &'a str {
     path.iter()
         .map(|(step, _)| *step)

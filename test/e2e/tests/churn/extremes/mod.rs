@@ -286,7 +286,9 @@ fn no_extreme_object_hurts_the_cluster() {
             eprint!("{}: ", case.name());
             let created = cluster.create(&schemas.object(case), kind_of(case.base));
             eprintln!("{:.250}", created.as_deref().unwrap_or_else(String::as_str));
-            batch.extend(created);
+            if let Ok(path) = created {
+                batch.push(path);
+            }
         }
 
         cluster.check();

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 use svcnet_e2e::until;
 use tokio::runtime::Handle;
 
 use super::cluster::kubeconfig;
-use super::topology::{Host, Name, Topology};
+use super::topology::{FIRST_SERVER, Host, Name, Topology};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// An expired request proves nothing; callers poll.
@@ -114,14 +115,17 @@ impl Api {
     }
 
     pub(crate) fn get(&self, path: &str) -> Result<Value, String> {
-        self.runtime.block_on(send("n1", "GET", path, &Value::Null))
+        self.runtime
+            .block_on(send(FIRST_SERVER, "GET", path, &Value::Null))
     }
 
     /// Repeats the request until the object exists.
     pub(crate) fn create(&self, collection: &str, object: &Value) {
         let path = format!("{collection}/{}", object["metadata"]["name"].as_str().unwrap());
         until(&format!("{path} exists"), || {
-            let created = self.runtime.block_on(send("n1", "POST", collection, object));
+            let created = self
+                .runtime
+                .block_on(send(FIRST_SERVER, "POST", collection, object));
             created
                 .or_else(|error| self.get(&path).inspect_err(|_| eprintln!("{error}")))
                 .ok()
@@ -157,7 +161,7 @@ impl Api {
         let mut since = BTreeMap::new();
         for item in self.get(collection)?["items"].as_array().unwrap() {
             let name = item["metadata"]["name"].as_str().unwrap();
-            let mut conditions = item["status"]["conditions"].as_array().into_iter().flatten();
+            let mut conditions = item["status"].list("conditions").iter();
             match conditions.find(|condition| condition["type"] == "Ready") {
                 Some(ready) if ready["status"] == "True" => {
                     since.insert(name.to_string(), ready["lastTransitionTime"].to_string());

@@ -1,7 +1,7 @@
 //! The processes of a topology: etcd, servers, agents, and the supervisors of pods.
 //!
-//! A lab has one server and one binary for all nodes. Here each host has its own binary, and the test takes
-//! the place of the service manager.
+//! A lab has one server and one binary for all nodes. Here each host has its own binary, and the test acts
+//! as the service manager.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -22,7 +22,7 @@ use svcnet_e2e::{CommandOutput, until};
 use svcnet_netlink::netns::NetNs;
 
 use super::release::Release;
-use super::topology::{Host, Name, Role, Topology};
+use super::topology::{FIRST_SERVER, Host, Name, Role, Topology};
 use super::{lived_in, network};
 
 /// On the sandbox's tmpfs.
@@ -61,7 +61,7 @@ pub(crate) fn kubeconfig(server: &str) -> PathBuf {
 
 /// The certificate of the authority that signs those of all servers.
 pub(crate) fn ca_certificate_path() -> PathBuf {
-    directory("n1").join("data/pki/ca.crt")
+    directory(FIRST_SERVER).join("data/pki/ca.crt")
 }
 
 /// The kubeconfig that a server writes has the API address, which any server may hold.
@@ -93,7 +93,7 @@ fn svcnet(host: &str) -> Command {
         }
     }
     command.env("SVCNET_CONFIG", "/dev/null");
-    command.env("KUBECONFIG", kubeconfig("n1"));
+    command.env("KUBECONFIG", kubeconfig(FIRST_SERVER));
     command
 }
 
@@ -196,20 +196,20 @@ impl Cluster {
         }
 
         cluster.start_all(Host::is_etcd);
-        cluster.start_all(|host| host.name == "n1");
+        cluster.start_all(|host| host.name == FIRST_SERVER);
         for host in cluster
             .topology
-            .select(|host| host.runs_svcnet() && host.name != "n1")
+            .select(|host| host.runs_svcnet() && host.name != FIRST_SERVER)
         {
             let token = if host.is_server() || !release.has_join_tokens {
-                fs::read_to_string(directory("n1").join("data/token")).unwrap()
+                fs::read_to_string(directory(FIRST_SERVER).join("data/token")).unwrap()
             } else {
                 let create = ["token", "create", "--role", "join", "--node", host.name];
-                run_svcnet("n1", &create).text().to_string()
+                run_svcnet(FIRST_SERVER, &create).text().to_string()
             };
             fs::write(directory(host.name).join("token"), token).unwrap();
         }
-        cluster.start_all(|host| host.is_server() && host.name != "n1");
+        cluster.start_all(|host| host.is_server() && host.name != FIRST_SERVER);
         cluster.start_all(|host| host.role == Role::Agent);
         cluster
     }
@@ -249,7 +249,7 @@ impl Cluster {
         if self.topology.wireguard {
             set("overlay", "wireguard");
         }
-        if host.name != "n1" {
+        if host.name != FIRST_SERVER {
             set("token-file", &file("token"));
         }
         if host.role == Role::ControlPlane {
@@ -339,7 +339,7 @@ impl Cluster {
             .args(["--node-ip", &node.address().to_string(), "--run-dir"])
             .arg(directory(node.name).join("run"))
             .arg("--kubeconfig")
-            .arg(kubeconfig("n1"))
+            .arg(kubeconfig(FIRST_SERVER))
             .args(labels.iter().flat_map(|label| ["--label", label]))
             .args(["--", "sleep", "infinity"]);
         let child = self.launch(node.name, pod, command);

@@ -13,7 +13,7 @@ use super::api::Api;
 use super::backend::PORT;
 use super::cluster::{Cluster, kubeconfig};
 use super::network::OBSERVER_ADDRESS;
-use super::topology::{Host, Name, Role};
+use super::topology::{FIRST_SERVER, Host, Name, Role};
 use super::workload::{SERVICES, pod_name, service};
 
 /// The fixture's `--api-address`.
@@ -80,7 +80,7 @@ pub(crate) fn install(cluster: &mut Cluster, api: &Api) {
         .args(&words[1..])
         .arg(format!("--router={router}"))
         .arg(format!("--router-node={BGP_NODE}"))
-        .env("KUBECONFIG", kubeconfig("n1"))
+        .env("KUBECONFIG", kubeconfig(FIRST_SERVER))
         .output();
     CommandOutput::from(installed.unwrap()).text();
 

@@ -99,7 +99,9 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
         }
         if route.via == Via::Mdns {
             parts.insert(Component::Host(backend));
-            parts.extend(topology.host(backend).site.map(Component::Host));
+            if let Some(router) = topology.host(backend).site {
+                parts.insert(Component::Host(router));
+            }
             continue;
         }
 

@@ -5,6 +5,9 @@ use std::net::Ipv4Addr;
 /// The name of a host, which is also that of its network namespace.
 pub(crate) type Name = &'static str;
 
+/// The server that initializes the cluster in every topology.
+pub(crate) const FIRST_SERVER: Name = "n1";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// `svcnet server` with its agent.
@@ -62,6 +65,18 @@ impl Host {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Overlay {
+    Vxlan,
+    WireGuard,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Datastore {
+    Embedded,
+    Etcd,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Topology {
     pub(crate) name: Name,
@@ -73,11 +88,18 @@ impl Topology {
     pub(crate) const NAMES: [Name; 4] = ["vxlan", "vxlan-etcd", "wireguard", "wireguard-etcd"];
 
     pub(crate) fn named(name: &str) -> Self {
-        let Some(name) = Self::NAMES.into_iter().find(|known| *known == name) else {
-            panic!("{name:?} is not one of the topologies {:?}", Self::NAMES);
-        };
-        let wireguard = name.starts_with("wireguard");
-        let etcd = name.ends_with("etcd");
+        match name {
+            "vxlan" => Self::new("vxlan", Overlay::Vxlan, Datastore::Embedded),
+            "vxlan-etcd" => Self::new("vxlan-etcd", Overlay::Vxlan, Datastore::Etcd),
+            "wireguard" => Self::new("wireguard", Overlay::WireGuard, Datastore::Embedded),
+            "wireguard-etcd" => Self::new("wireguard-etcd", Overlay::WireGuard, Datastore::Etcd),
+            _ => panic!("{name:?} is not one of the topologies {:?}", Self::NAMES),
+        }
+    }
+
+    fn new(name: Name, overlay: Overlay, datastore: Datastore) -> Self {
+        let wireguard = overlay == Overlay::WireGuard;
+        let etcd = datastore == Datastore::Etcd;
         let mut hosts = Vec::new();
         let mut add = |name, role, number, site| {
             hosts.push(Host {
@@ -88,7 +110,7 @@ impl Topology {
             });
         };
 
-        add("n1", Role::ServerNode, 11, None);
+        add(FIRST_SERVER, Role::ServerNode, 11, None);
         add("n2", if etcd { Role::ServerNode } else { Role::Agent }, 12, None);
         add("client", Role::Client, 100, None);
         if etcd {

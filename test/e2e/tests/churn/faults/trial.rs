@@ -82,7 +82,9 @@ impl Trial {
             backend::start(&runtime, &workload::pod_name(node), node.name);
         }
         let mut addresses: Vec<Ipv4Addr> = nodes.iter().map(workload::load_balancer_ip).collect();
-        addresses.extend(workload.ingress_ip);
+        if let Some(ingress_ip) = workload.ingress_ip {
+            addresses.push(ingress_ip);
+        }
         if workload.is_lived_in {
             addresses.extend([lived_in::GATEWAY_ADDRESS, lived_in::API_ADDRESS]);
         }
@@ -165,7 +167,9 @@ impl Trial {
         let mut exempt_parts = BTreeSet::new();
         let mut findings = self.check_nodes(fault, tolerance, &mut exempt_parts);
         findings.extend(self.check_addresses(fault, tolerance, &before, mark, &mut exempt_parts));
-        findings.extend(self.check_writes());
+        if let Some(finding) = self.check_writes() {
+            findings.push(finding);
+        }
         findings.extend(self.check_flows(fault, &paths, &exempt_parts));
         if !findings.is_empty() {
             self.report(&findings);

@@ -5,18 +5,19 @@ use std::time::{Duration, Instant};
 
 use rand::SeedableRng as _;
 use serde_json::Value;
+use svcnet_api::Fields as _;
 
 use super::Random;
 use super::catalog::random_faults;
 use super::connection::Connection;
-use super::fault::{Fault, Impact, perform};
+use super::fault::{Class, Fault, Impact, perform};
 use super::world::Fixture;
 
-/// A connection without an answer by then has probably failed.
+/// A connection without a response within this time has probably failed.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
-/// Before a verdict counts as wrong, since the machine may be slow.
+/// Timeout for rechecking a wrong verdict, since the machine may be slow.
 const LONG_TIMEOUT: Duration = Duration::from_secs(4);
-/// For the agents to apply a change of the API, or to repair a link.
+/// Time for the agents to apply a change of the API, or to repair a link.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(400);
 /// Generous: the probes of the nodes take several rounds to change their result.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -59,7 +60,7 @@ struct Comparison {
 struct Case<'a> {
     fixture: &'a Fixture,
     connection: Connection,
-    /// Those that are in effect.
+    /// The active faults.
     faults: Vec<Fault>,
     report: String,
 }
@@ -145,7 +146,7 @@ impl Case<'_> {
 
     fn record(&mut self, comparison: &Comparison) {
         _ = writeln!(self.report, "  connection: {:?}", comparison.connection);
-        for step in comparison.why["checks"].as_array().into_iter().flatten() {
+        for step in comparison.why.list("checks") {
             let [mark, kind, text] =
                 ["mark", "name", "text"].map(|key| step[key].as_str().unwrap_or_default());
             _ = writeln!(self.report, "    {mark:6} {kind:9} {text}");
@@ -186,7 +187,7 @@ impl Case<'_> {
         let needs_agent = self
             .faults
             .iter()
-            .any(|fault| fault.class == "link" && fault.is_named_in(cause));
+            .any(|fault| fault.class == Class::Link && fault.is_named_in(cause));
         self.retain_faults(|fault| fault.is_named_in(cause) || (needs_agent && fault.stops_agent()));
         std::thread::sleep(PROPAGATION_DELAY * 2);
         self.connection.attempt(self.fixture, SHORT_TIMEOUT).is_err()

@@ -2,6 +2,9 @@
 
 mod features;
 
+use std::fmt;
+use std::net::Ipv4Addr;
+
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
@@ -10,11 +13,57 @@ use svcnet_e2e::lived_in::OPERATOR_PORT;
 
 use super::Random;
 use super::connection::{Connection, Source, Target};
-use super::fault::{Action, Fault, Impact};
+use super::fault::{Action, Class, Fault, Impact};
 use super::world::{FIXTURE_POOL, Fixture, NODES, Node, OWN_POOL, Site, advertisement};
 
 /// An address on the LAN that no host has.
 const ABSENT_GATEWAY: &str = "172.30.0.99";
+
+/// The addresses that a route or a rule matches.
+#[derive(Clone, Copy)]
+enum Prefix {
+    Host(Ipv4Addr),
+    /// The lower half of a node's pod network.
+    HalfPodNetwork(Ipv4Addr),
+}
+
+impl fmt::Display for Prefix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Host(address) => write!(f, "{address}"),
+            Self::HalfPodNetwork(network) => write!(f, "{network}/25"),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum RouteKind {
+    /// A route type that discards packets, by its name in `ip route`.
+    Discard(&'static str),
+    ViaAbsentGateway,
+}
+
+/// A netfilter hook.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Hook {
+    Prerouting,
+    Input,
+    Forward,
+    Output,
+    Postrouting,
+}
+
+impl Hook {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Prerouting => "prerouting",
+            Self::Input => "input",
+            Self::Forward => "forward",
+            Self::Output => "output",
+            Self::Postrouting => "postrouting",
+        }
+    }
+}
 
 struct FaultGenerator<'a> {
     random: &'a mut Random,
@@ -94,20 +143,21 @@ impl FaultGenerator<'_> {
     }
 
     /// An address at either end, or the lower half of the backend's pod network.
-    fn prefix(&mut self) -> String {
+    fn prefix(&mut self) -> Prefix {
         let backend = self.fixture.pod_ips[&self.connection.backend_pod()];
         let [a, b, c, _] = backend.octets();
-        let mut prefixes = vec![backend.to_string(), format!("{a}.{b}.{c}.0/25")];
-        prefixes.extend(
-            self.connection
-                .source_address(self.fixture)
-                .map(|a| a.to_string()),
-        );
+        let mut prefixes = vec![
+            Prefix::Host(backend),
+            Prefix::HalfPodNetwork(Ipv4Addr::new(a, b, c, 0)),
+        ];
+        if let Some(source) = self.connection.source_address(self.fixture) {
+            prefixes.push(Prefix::Host(source));
+        }
         self.pick(&prefixes)
     }
 
     fn on_host(
-        class: &'static str,
+        class: Class,
         node: Node,
         subject: &str,
         [inject, revert]: [String; 2],
@@ -116,7 +166,7 @@ impl FaultGenerator<'_> {
         let node = node.name();
         Fault {
             class,
-            subject: format!("{node} {class} {subject}"),
+            subject: format!("{node} {} {subject}", class.as_str()),
             inject: vec![Action::Shell(node.clone(), inject)],
             revert: vec![Action::Shell(node.clone(), revert)],
             names: words
@@ -130,19 +180,24 @@ impl FaultGenerator<'_> {
     fn route(&mut self) -> Fault {
         let node = self.node();
         let prefix = self.prefix();
-        let kind = self.pick(&["blackhole", "unreachable", "prohibit", ABSENT_GATEWAY]);
-        let route = match kind {
-            ABSENT_GATEWAY => format!("{prefix} via {kind}"),
-            _ => format!("{kind} {prefix}"),
+        let kind = self.pick(&[
+            RouteKind::Discard("blackhole"),
+            RouteKind::Discard("unreachable"),
+            RouteKind::Discard("prohibit"),
+            RouteKind::ViaAbsentGateway,
+        ]);
+        let (route, word) = match kind {
+            RouteKind::Discard(name) => (format!("{name} {prefix}"), name),
+            RouteKind::ViaAbsentGateway => (format!("{prefix} via {ABSENT_GATEWAY}"), ABSENT_GATEWAY),
         };
+
         let scripts = ["add", "delete"].map(|verb| format!("ip route {verb} {route}"));
         Fault {
-            impact: if prefix.contains('/') {
-                Impact::Broken
-            } else {
-                Impact::Partial
+            impact: match prefix {
+                Prefix::HalfPodNetwork(_) => Impact::Broken,
+                Prefix::Host(_) => Impact::Partial,
             },
-            ..Self::on_host("route", node, &prefix, scripts, &[kind])
+            ..Self::on_host(Class::Route, node, &prefix.to_string(), scripts, &[word])
         }
     }
 
@@ -168,31 +223,27 @@ impl FaultGenerator<'_> {
         ]);
 
         let scripts = ["add", "delete"].map(|verb| {
-            let route = table
-                .iter()
-                .map(|route| format!("ip route {verb} {route} table {number}"));
             let rule = format!("ip rule {verb} priority {number} {selector} {prefix} {action}");
-            Vec::from_iter(route.chain([rule])).join("\n")
+            match &table {
+                Some(route) => format!("ip route {verb} {route} table {number}\n{rule}"),
+                None => rule,
+            }
         });
         let number = number.to_string();
-        Self::on_host("rule", node, &number, scripts, &[&number])
+        Self::on_host(Class::Rule, node, &number, scripts, &[&number])
     }
 
     fn sysctl(&mut self) -> Fault {
-        let (key, value, word) = self.pick(&[
-            ("ip_forward", 0, "forward"),
-            ("conf/eth0/forwarding", 0, "forward"),
-            ("conf/svcnet0/forwarding", 0, "forward"),
-            ("conf/all/rp_filter", 1, "rp_filter"),
+        let (key, value, word, impact) = self.pick(&[
+            ("ip_forward", 0, "forward", Impact::Broken),
+            ("conf/eth0/forwarding", 0, "forward", Impact::Partial),
+            ("conf/svcnet0/forwarding", 0, "forward", Impact::Partial),
+            ("conf/all/rp_filter", 1, "rp_filter", Impact::Partial),
         ]);
         let scripts = [value, 1 - value].map(|value| format!("echo {value} >/proc/sys/net/ipv4/{key}"));
         Fault {
-            impact: if key == "ip_forward" {
-                Impact::Broken
-            } else {
-                Impact::Partial
-            },
-            ..Self::on_host("sysctl", self.node(), word, scripts, &[word])
+            impact,
+            ..Self::on_host(Class::Sysctl, self.node(), word, scripts, &[word])
         }
     }
 
@@ -200,7 +251,7 @@ impl FaultGenerator<'_> {
     fn link(&mut self) -> Fault {
         let link = self.pick(&["svcnet.1", "svcnet0"]);
         let scripts = ["down", "up"].map(|state| format!("ip link set {link} {state}"));
-        Self::on_host("link", self.node(), link, scripts, &[link])
+        Self::on_host(Class::Link, self.node(), link, scripts, &[link])
     }
 
     fn nftables(&mut self) -> Fault {
@@ -208,12 +259,12 @@ impl FaultGenerator<'_> {
         let prefix = self.prefix();
         let table = format!("guard{}", self.index);
         let hook = self.pick(&[
-            "prerouting",
-            "input",
-            "forward",
-            "forward",
-            "output",
-            "postrouting",
+            Hook::Prerouting,
+            Hook::Input,
+            Hook::Forward,
+            Hook::Forward,
+            Hook::Output,
+            Hook::Postrouting,
         ]);
         let matches = self.pick(&[
             format!("ip daddr {prefix}"),
@@ -225,27 +276,27 @@ impl FaultGenerator<'_> {
             "tcp sport 80".to_string(),
             "udp dport 8472".to_string(),
         ]);
-        let verdict = if hook == "postrouting" {
+        let verdict = if hook == Hook::Postrouting {
             "drop"
         } else {
             self.pick(&["drop", "drop", "reject"])
         };
 
-        let mut body = self
-            .pick(&[
-                "",
-                "",
-                "ct state established accept;",
-                "ip daddr 10.244.0.0/16 accept;",
-            ])
-            .to_string();
-        let is_closed = hook == "forward" && self.random.random_bool(0.3);
-        body = if is_closed {
-            format!("policy drop; {body}")
+        let exception = self.pick(&[
+            None,
+            None,
+            Some("ct state established accept;"),
+            Some("ip daddr 10.244.0.0/16 accept;"),
+        ]);
+        let accept_rule = exception.unwrap_or_default();
+        let is_closed = hook == Hook::Forward && self.random.random_bool(0.3);
+        let body = if is_closed {
+            format!("policy drop; {accept_rule}")
         } else {
-            format!("{body} {matches} {verdict};")
+            format!("{accept_rule} {matches} {verdict};")
         };
 
+        let hook = hook.as_str();
         let family = self.pick(&["ip", "inet"]);
         let priority = self.pick(&[-300, 0, 0, 200]);
         let scripts = [
@@ -255,12 +306,12 @@ impl FaultGenerator<'_> {
             format!("nft delete table {family} {table}"),
         ];
         Fault {
-            impact: if is_closed && !body.contains("accept") {
+            impact: if is_closed && exception.is_none() {
                 Impact::Broken
             } else {
                 Impact::Partial
             },
-            ..Self::on_host("nftables", node, &table, scripts, &[&table])
+            ..Self::on_host(Class::Nftables, node, &table, scripts, &[&table])
         }
     }
 
@@ -275,7 +326,7 @@ impl FaultGenerator<'_> {
         ]);
         let target = self.pick(&["DROP", "REJECT"]);
         let scripts = ["-I", "-D"].map(|verb| format!("iptables {verb} {chain} {matches} -j {target}"));
-        Self::on_host("iptables", node, "", scripts, &[chain])
+        Self::on_host(Class::Iptables, node, "", scripts, &[chain])
     }
 
     fn policy(&mut self) -> Fault {
@@ -296,7 +347,7 @@ impl FaultGenerator<'_> {
             "spec": {"podSelector": {"matchLabels": {"pod": pod}}, "policyTypes": [direction], direction.to_lowercase(): rules},
         });
         Fault {
-            class: "policy",
+            class: Class::Policy,
             subject: format!("{pod} {direction}"),
             inject: vec![Action::Apply(policy.to_string())],
             revert: vec![Action::Delete(format!("networkpolicy {name}"))],
@@ -306,7 +357,7 @@ impl FaultGenerator<'_> {
     }
 
     fn edit(
-        class: &'static str,
+        class: Class,
         object: &Value,
         pointer: &str,
         value: Value,
@@ -318,7 +369,7 @@ impl FaultGenerator<'_> {
         edited.pointer_mut(parent).unwrap()[key] = value;
         Fault {
             class,
-            subject: class.to_string(),
+            subject: class.as_str().to_string(),
             inject: vec![Action::Apply(edited.to_string())],
             revert: vec![Action::Apply(object.to_string())],
             names: names(words),
@@ -328,8 +379,9 @@ impl FaultGenerator<'_> {
 
     fn service(&mut self) -> Fault {
         let service = self.connection.service_manifest();
-        let edit =
-            |pointer, value, words, impact| Self::edit("service", &service, pointer, value, words, impact);
+        let edit = |pointer, value, words, impact| {
+            Self::edit(Class::Service, &service, pointer, value, words, impact)
+        };
         match self.random.random_range(0..6) {
             0 => edit(
                 "/spec/selector",
@@ -378,7 +430,7 @@ impl FaultGenerator<'_> {
             ("/spec/ingressClassName".to_string(), json!("ngnix"), "ngnix"),
         ]);
         Self::edit(
-            "ingress",
+            Class::Ingress,
             &self.connection.service.ingress(site),
             &pointer,
             value,
@@ -394,12 +446,19 @@ impl FaultGenerator<'_> {
             (format!("{BACKEND}/port"), json!(8099), "8099"),
         ]);
         let route = self.connection.service.route();
-        Self::edit("HTTPRoute", &route, &pointer, value, &[&[word]], Impact::Broken)
+        Self::edit(
+            Class::HttpRoute,
+            &route,
+            &pointer,
+            value,
+            &[&[word]],
+            Impact::Broken,
+        )
     }
 
     fn without_advertisement(kind: &str, name: &str, pool: &str) -> Fault {
         Fault {
-            class: "advertisement",
+            class: Class::Advertisement,
             subject: "advertisement".to_string(),
             inject: vec![Action::Delete(format!("{kind} {name} -n metallb-system"))],
             revert: vec![Action::Apply(advertisement(kind, name, pool).to_string())],
@@ -417,7 +476,7 @@ impl FaultGenerator<'_> {
             ),
             "nft delete table ip operator".to_string(),
         ];
-        Self::on_host("operator", NODES[0], "", scripts, &[])
+        Self::on_host(Class::Operator, NODES[0], "", scripts, &[])
     }
 
     fn lan(&mut self) -> Fault {
@@ -430,7 +489,7 @@ impl FaultGenerator<'_> {
             return unadvertised;
         }
 
-        // The switch itself plays a device that has the address.
+        // The lab's switch simulates another device with the same address.
         let address = self.connection.address(self.fixture).ip();
         let [add, delete] = ["add", "delete"].map(|verb| {
             Action::Shell(
@@ -440,11 +499,11 @@ impl FaultGenerator<'_> {
         });
         let mut inject = vec![add];
         if self.random.random_bool(0.6) {
-            // Then it had the address first.
+            // Announce the address again, so that the device is its first holder.
             inject.extend([unadvertised.inject, unadvertised.revert].concat());
         }
         Fault {
-            class: "device",
+            class: Class::Device,
             subject: unadvertised.subject,
             inject,
             revert: vec![delete],
@@ -453,7 +512,7 @@ impl FaultGenerator<'_> {
         }
     }
 
-    /// What other programs add to a host without getting in the way.
+    /// Routes and rules of other programs that do not affect the connection.
     fn harmless(&mut self) -> Fault {
         let scripts = self.pick(&[
             ["ip route add blackhole 192.0.2.0/24", "ip route delete blackhole 192.0.2.0/24"],
@@ -466,16 +525,16 @@ impl FaultGenerator<'_> {
         ]);
         Fault {
             impact: Impact::Harmless,
-            ..Self::on_host("harmless", self.node(), "", scripts.map(str::to_string), &[])
+            ..Self::on_host(Class::Harmless, self.node(), "", scripts.map(str::to_string), &[])
         }
     }
 
-    /// Not the server, without which there is nothing to ask.
+    /// Never stops the server, because `why` and `status` need its API.
     fn stopped_agent(&mut self) -> Fault {
         let node = self.pick(&NODES[1..]);
         let name = node.name();
         Fault {
-            class: "agent",
+            class: Class::Agent,
             subject: "agent".to_string(),
             inject: vec![Action::Signal(node, Signal::SIGSTOP)],
             revert: vec![Action::Signal(node, Signal::SIGCONT)],

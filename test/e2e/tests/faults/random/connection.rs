@@ -1,4 +1,4 @@
-//! The connection of a case: as a query for `svcnet why`, and for real.
+//! The connection of a case: as a query for `svcnet why`, and as real traffic.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -198,7 +198,9 @@ impl Connection {
         if let Source::Pod(node) | Source::Node(node) = self.source {
             nodes.push(node);
         }
-        nodes.extend(self.entry());
+        if let Some(entry) = self.entry() {
+            nodes.push(entry);
+        }
         nodes
     }
 
@@ -270,7 +272,7 @@ impl Connection {
 
     /// Makes new connections with an HTTP request each, and returns the first error.
     pub(super) fn attempt(&self, fixture: &Fixture, timeout: Duration) -> Result<(), String> {
-        // `why` answers for any client, whatever its ARP cache holds.
+        // The verdict of `why` does not depend on the client's ARP cache.
         if self.source == Source::Client {
             crate::shell(&fixture.lab, "client", "ip neighbour flush dev eth0");
         }

@@ -1,4 +1,4 @@
-//! A fault: how it starts and ends, and how a diagnosis must name it.
+//! A fault: how it is injected and reverted, and how a diagnosis must identify it.
 
 use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
@@ -18,7 +18,7 @@ pub(super) enum Action {
     /// The arguments of `kubectl delete`.
     Delete(String),
     Signal(Node, Signal),
-    /// A program of the host listens on a port until it has it, and then exits.
+    /// A host process listens on a port until svcnet has reserved the port, and then exits.
     Reserve(Node, u16),
     Release(Node, u16),
     /// Waits until the controllers have recorded the claim of a namespace to a name.
@@ -28,7 +28,59 @@ pub(super) enum Action {
     },
 }
 
-/// What `svcnet status` has to make of a fault.
+/// The kind of object or component that a fault changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    Advertisement,
+    Agent,
+    Certificate,
+    Device,
+    DnsEntry,
+    Harmless,
+    HttpRoute,
+    Ingress,
+    Iptables,
+    Link,
+    Name,
+    Nftables,
+    Operator,
+    Order,
+    Policy,
+    Port,
+    Route,
+    Rule,
+    Service,
+    Sysctl,
+}
+
+impl Class {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Advertisement => "advertisement",
+            Self::Agent => "agent",
+            Self::Certificate => "certificate",
+            Self::Device => "device",
+            Self::DnsEntry => "DNS entry",
+            Self::Harmless => "harmless",
+            Self::HttpRoute => "HTTPRoute",
+            Self::Ingress => "ingress",
+            Self::Iptables => "iptables",
+            Self::Link => "link",
+            Self::Name => "name",
+            Self::Nftables => "nftables",
+            Self::Operator => "operator",
+            Self::Order => "order",
+            Self::Policy => "policy",
+            Self::Port => "port",
+            Self::Route => "route",
+            Self::Rule => "rule",
+            Self::Service => "service",
+            Self::Sysctl => "sysctl",
+        }
+    }
+}
+
+/// The expected effect of a fault on `svcnet status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Impact {
     /// It breaks nothing, so `status` succeeds.
@@ -41,7 +93,7 @@ pub(super) enum Impact {
 
 #[derive(Debug, Clone)]
 pub(super) struct Fault {
-    pub(super) class: &'static str,
+    pub(super) class: Class,
     /// What it changes. Two faults of a case never change the same thing.
     pub(super) subject: String,
     pub(super) inject: Vec<Action>,
@@ -64,11 +116,12 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let class = self.class.as_str();
         // The keys of Secrets would fill the report.
-        if self.class == "certificate" {
-            return write!(f, "{}: {:?}", self.class, self.names);
+        if self.class == Class::Certificate {
+            return write!(f, "{class}: {:?}", self.names);
         }
-        write!(f, "{}: {:?}", self.class, self.inject)
+        write!(f, "{class}: {:?}", self.inject)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use svcnet_api::Fields as _;
 
 use crate::traffic::shell;
 
@@ -10,11 +11,45 @@ use crate::traffic::shell;
 const FOREIGN_LINKS: [&str; 4] = ["lo", "eth0", "tun0", "void"];
 /// The routing protocols of svcnet's routes and rules.
 const PROTOCOLS: std::ops::RangeInclusive<u64> = 115..=120;
+/// The protocol of the routes that the kernel creates, as `ip -N` prints it.
+const RTPROT_KERNEL: &str = "2";
+
+/// The object or attribute that a fault removes. Faults are applied in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum FaultKind {
+    FdbEntry,
+    Address,
+    BridgePort,
+    ImplicitRoute,
+    Link,
+    LinkState,
+    Neighbour,
+    Route,
+    Rule,
+    Table,
+}
+
+impl FaultKind {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::FdbEntry => "FDB entry",
+            Self::Address => "address",
+            Self::BridgePort => "bridge port",
+            Self::ImplicitRoute => "implicit route",
+            Self::Link => "link",
+            Self::LinkState => "link state",
+            Self::Neighbour => "neighbour",
+            Self::Route => "route",
+            Self::Rule => "rule",
+            Self::Table => "table",
+        }
+    }
+}
 
 /// A way to damage one object. It is listed only while the object is intact.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fault {
-    pub(super) kind: &'static str,
+    pub(super) kind: FaultKind,
     pub(super) namespace: String,
     pub(super) command: String,
 }
@@ -56,7 +91,7 @@ pub(super) fn faults(namespace: &str, is_pod: bool) -> BTreeSet<Fault> {
     inventory.add_neighbours(neighbours, fdb);
     if !is_pod {
         for table in shell(namespace, "nft list tables").lines() {
-            inventory.add("table", format!("nft delete {table}"));
+            inventory.add(FaultKind::Table, format!("nft delete {table}"));
         }
     }
     inventory.faults
@@ -73,7 +108,7 @@ fn has_own_protocol(object: &Value) -> bool {
 }
 
 impl Inventory<'_> {
-    fn add(&mut self, kind: &'static str, command: String) {
+    fn add(&mut self, kind: FaultKind, command: String) {
         self.faults.insert(Fault {
             kind,
             namespace: self.namespace.to_string(),
@@ -97,10 +132,10 @@ impl Inventory<'_> {
     fn add_links(&mut self) {
         for link in self.links.clone() {
             let name = text(&link, "ifname");
-            self.add("link", format!("ip link delete {name}"));
-            self.add("link state", format!("ip link set {name} down"));
+            self.add(FaultKind::Link, format!("ip link delete {name}"));
+            self.add(FaultKind::LinkState, format!("ip link set {name} down"));
             if link["master"].is_string() {
-                self.add("bridge port", format!("ip link set {name} nomaster"));
+                self.add(FaultKind::BridgePort, format!("ip link set {name} nomaster"));
             }
         }
     }
@@ -108,12 +143,12 @@ impl Inventory<'_> {
     fn add_addresses(&mut self, links: &[Value]) {
         for link in links {
             let name = text(link, "ifname");
-            for address in link["addr_info"].as_array().into_iter().flatten() {
+            for address in link.list("addr_info") {
                 let local = text(address, "local");
                 let length = &address["prefixlen"];
                 if self.owns(name, local) {
                     self.add(
-                        "address",
+                        FaultKind::Address,
                         format!("ip address delete {local}/{length} dev {name}"),
                     );
                 }
@@ -146,14 +181,12 @@ impl Inventory<'_> {
             if !protocol.is_empty() {
                 command += &format!(" proto {protocol}");
             }
-            self.add(
-                if protocol == "2" {
-                    "implicit route"
-                } else {
-                    "route"
-                },
-                command,
-            );
+            let fault_kind = if protocol == RTPROT_KERNEL {
+                FaultKind::ImplicitRoute
+            } else {
+                FaultKind::Route
+            };
+            self.add(fault_kind, command);
         }
     }
 
@@ -165,7 +198,7 @@ impl Inventory<'_> {
             let table = text(rule, "table");
             let length = length.unwrap_or_default();
             self.add(
-                "rule",
+                FaultKind::Rule,
                 format!("ip {family} rule delete from {from}{length} table {table}"),
             );
         }
@@ -175,7 +208,10 @@ impl Inventory<'_> {
         for entry in neighbours {
             let address = text(entry, "dst");
             let link = text(entry, "dev");
-            self.add("neighbour", format!("ip neigh delete {address} dev {link}"));
+            self.add(
+                FaultKind::Neighbour,
+                format!("ip neigh delete {address} dev {link}"),
+            );
         }
 
         for entry in fdb {
@@ -183,7 +219,10 @@ impl Inventory<'_> {
             let link = text(entry, "ifname");
             let is_bridge_entry = entry["master"] == link && entry["vlan"].is_null();
             if entry["dst"].is_string() || is_bridge_entry {
-                self.add("FDB entry", format!("bridge fdb delete {mac} dev {link} self"));
+                self.add(
+                    FaultKind::FdbEntry,
+                    format!("bridge fdb delete {mac} dev {link} self"),
+                );
             }
         }
     }

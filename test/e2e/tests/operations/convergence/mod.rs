@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 
-use inventory::Fault;
+use inventory::{Fault, FaultKind};
 use svcnet_e2e::{Lab, proxy_mode, until};
 use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
 use svcnet_netlink::monitor::{ChangeKind, Event, Group};
@@ -183,7 +183,7 @@ impl Node {
         // A deleted link would hide the loss of everything on it.
         let (links, others) = samples
             .into_iter()
-            .partition(|fault| fault.kind.starts_with("link"));
+            .partition(|fault| matches!(fault.kind, FaultKind::Link | FaultKind::LinkState));
         let batches = if applies_all_faults {
             kinds.into_values().collect()
         } else {
@@ -250,6 +250,6 @@ impl Node {
 
 fn sample<'a>(faults: &[&'a Fault]) -> &'a Fault {
     let mut hasher = DefaultHasher::new();
-    (std::env::var("SVCNET_E2E_SEED").ok(), faults[0].kind).hash(&mut hasher);
+    (std::env::var("SVCNET_E2E_SEED").ok(), faults[0].kind.as_str()).hash(&mut hasher);
     faults[usize::try_from(hasher.finish() % faults.len() as u64).unwrap()]
 }

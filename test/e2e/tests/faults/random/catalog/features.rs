@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{FaultGenerator, names};
 use crate::random::connection::{Source, Target};
-use crate::random::fault::{Action, Fault, Impact};
+use crate::random::fault::{Action, Class, Fault, Impact};
 use crate::random::world::{
     API_ADDRESS, FIXTURE_POOL, GATEWAY_HOSTS, GATEWAY_SECRET, Lan, NODES, Node, Site, dns_entries,
 };
@@ -65,7 +65,7 @@ impl FaultGenerator<'_> {
         };
         let pointer = format!("/data/{}.override", service.name());
         Self::edit(
-            "DNS entry",
+            Class::DnsEntry,
             &dns_entries(),
             &pointer,
             json!(entry),
@@ -94,7 +94,7 @@ impl FaultGenerator<'_> {
         let words: &[&[&str]] = &[&["NameNotResolved"], &["IngressUnknownHost"]];
         if let Target::Ingress(site) = self.connection.target {
             return Self::edit(
-                "ingress",
+                Class::Ingress,
                 &service.ingress(site),
                 "/spec/rules/0/host",
                 json!(wrong),
@@ -104,7 +104,7 @@ impl FaultGenerator<'_> {
         }
         let annotations = json!({"svcnet.io/hostname": wrong});
         Self::edit(
-            "service",
+            Class::Service,
             &service.manifest(),
             "/metadata/annotations",
             annotations,
@@ -134,7 +134,7 @@ impl FaultGenerator<'_> {
             causes.extend(names(&[&["NameNotResolved"]]));
         }
         Fault {
-            class: "name",
+            class: Class::Name,
             subject: release.subject,
             inject: [release.inject, claim, release.revert].concat(),
             revert: vec![Action::Delete("service rival -n kube-system".to_string())],
@@ -151,7 +151,7 @@ impl FaultGenerator<'_> {
             ),
             format!("nft delete table ip {table}"),
         ];
-        Self::on_host("nftables", node, &table, scripts, &[&table])
+        Self::on_host(Class::Nftables, node, &table, scripts, &[&table])
     }
 
     fn certificate(&mut self, secret: &str, host: &str) -> Fault {
@@ -168,7 +168,7 @@ impl FaultGenerator<'_> {
             ),
         };
         Fault {
-            class: "certificate",
+            class: Class::Certificate,
             subject: "certificate".to_string(),
             inject: vec![inject],
             revert: vec![Action::Apply(authority.secret(secret, host).to_string())],
@@ -186,7 +186,7 @@ impl FaultGenerator<'_> {
             "nft delete table ip acme".to_string(),
         ];
 
-        let mut fault = Self::on_host("order", NODES[0], "", scripts, &[]);
+        let mut fault = Self::on_host(Class::Order, NODES[0], "", scripts, &[]);
         fault
             .inject
             .push(Action::Delete(format!("secret {secret} --ignore-not-found")));
@@ -195,12 +195,12 @@ impl FaultGenerator<'_> {
         fault
     }
 
-    /// A program of the host has used the Service's port.
+    /// A host process has used the Service's port.
     fn reserved_port(&self) -> Option<Fault> {
         let node = self.connection.entry()?;
         let port = self.connection.service.node_address_port();
         Some(Fault {
-            class: "port",
+            class: Class::Port,
             // A stopped agent would not notice the program.
             subject: "agent".to_string(),
             inject: vec![Action::Reserve(node, port)],
@@ -210,7 +210,7 @@ impl FaultGenerator<'_> {
         })
     }
 
-    /// The switch itself plays a device that has the address.
+    /// The lab's switch simulates another device with the same address.
     fn device_with_api_address() -> Fault {
         let [add, delete] = ["add", "delete"].map(|verb| {
             Action::Shell(
@@ -219,7 +219,7 @@ impl FaultGenerator<'_> {
             )
         });
         Fault {
-            class: "device",
+            class: Class::Device,
             subject: "device".to_string(),
             inject: vec![add],
             revert: vec![delete],
