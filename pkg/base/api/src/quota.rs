@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::kind::Kind;
 use crate::rules::Fields;
-use crate::types::{ResizeStatus, Total, Usage, is_pod_level};
+use crate::types::{ResizeStatus, Total, Usage, is_pod_level, is_sidecar};
 
 /// The quota resources that each container must specify if a quota limits them. A name without a prefix refers to
 /// requests.
@@ -18,6 +18,27 @@ const REQUIRED: [&str; 6] = [
     "requests.cpu",
     "requests.memory",
 ];
+
+/// The operator of a term of a scope selector.
+#[derive(Clone, Copy)]
+enum Operator {
+    In,
+    NotIn,
+    Exists,
+    DoesNotExist,
+}
+
+impl Operator {
+    /// Treats an unknown operator as `Exists`.
+    fn of(term: &Value) -> Self {
+        match term.text("operator") {
+            "In" => Self::In,
+            "NotIn" => Self::NotIn,
+            "DoesNotExist" => Self::DoesNotExist,
+            _ => Self::Exists,
+        }
+    }
+}
 
 /// The quota usage of an object.
 pub fn usage(kind: &Kind, object: &Value) -> Usage {
@@ -58,15 +79,15 @@ pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
     scopes
         .iter()
         .filter_map(Value::as_str)
-        .all(|scope| is_in_scope(object, scope, "Exists", &[]))
+        .all(|scope| is_in_scope(object, scope, Operator::Exists, &[]))
         && selectors.iter().all(|term| {
             let scope = term.text("scopeName");
-            is_in_scope(object, scope, term.text("operator"), term.list("values"))
+            is_in_scope(object, scope, Operator::of(term), term.list("values"))
         })
 }
 
 /// While its class changes, a claim counts for the old class and for the new one.
-fn is_claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+fn is_claim_in_scope(claim: &Value, scope: &str, operator: Operator, values: &[Value]) -> bool {
     let status = &claim["status"];
     let mut classes = vec![
         claim["spec"].text("volumeAttributesClassName"),
@@ -81,15 +102,15 @@ fn is_claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value
         .count();
 
     match (scope, operator) {
-        ("VolumeAttributesClass", "In") => selected > 0,
-        ("VolumeAttributesClass", "NotIn") => classes.is_empty() || selected < classes.len(),
-        ("VolumeAttributesClass", "DoesNotExist") => classes.is_empty(),
-        ("VolumeAttributesClass", _) => !classes.is_empty(),
+        ("VolumeAttributesClass", Operator::In) => selected > 0,
+        ("VolumeAttributesClass", Operator::NotIn) => classes.is_empty() || selected < classes.len(),
+        ("VolumeAttributesClass", Operator::DoesNotExist) => classes.is_empty(),
+        ("VolumeAttributesClass", Operator::Exists) => !classes.is_empty(),
         _ => false,
     }
 }
 
-fn is_pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+fn is_pod_in_scope(pod: &Value, scope: &str, operator: Operator, values: &[Value]) -> bool {
     let spec = &pod["spec"];
     let is_terminating = spec.has("activeDeadlineSeconds");
     let class = spec.text("priorityClassName");
@@ -100,10 +121,10 @@ fn is_pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -
         ("BestEffort", _) => is_best_effort(pod),
         ("NotBestEffort", _) => !is_best_effort(pod),
         ("CrossNamespacePodAffinity", _) => is_cross_namespace(&spec["affinity"]),
-        ("PriorityClass", "In") => values.iter().any(|value| value == class),
-        ("PriorityClass", "NotIn") => values.iter().all(|value| value != class),
-        ("PriorityClass", "DoesNotExist") => class.is_empty(),
-        ("PriorityClass", _) => !class.is_empty(),
+        ("PriorityClass", Operator::In) => values.iter().any(|value| value == class),
+        ("PriorityClass", Operator::NotIn) => values.iter().all(|value| value != class),
+        ("PriorityClass", Operator::DoesNotExist) => class.is_empty(),
+        ("PriorityClass", Operator::Exists) => !class.is_empty(),
         _ => false,
     }
 }
@@ -217,7 +238,7 @@ pub(crate) fn peak_resources(spec: &Value, amounts_of: &dyn Fn(&Value) -> Usage)
         for (name, amount) in &mut running {
             *amount = sidecars.get(name).copied().unwrap_or_default().plus(*amount);
         }
-        if container.text("restartPolicy") == "Always" {
+        if is_sidecar(container) {
             sidecars.extend(running.clone());
         }
         maximum = merge_usage(maximum, running, Total::max);

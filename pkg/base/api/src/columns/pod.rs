@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{AGE, NAME, age_since, column, or_none, wide};
 use crate::kind::Column;
 use crate::rules::Fields;
+use crate::types::is_sidecar;
 
 pub(crate) const POD: [Column; 9] = [
     NAME,
@@ -74,7 +75,7 @@ fn sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
     pod["spec"]
         .list("initContainers")
         .iter()
-        .filter(|container| container.text("restartPolicy") == "Always")
+        .filter(|container| is_sidecar(container))
 }
 
 /// The statuses of the running sidecars.

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{AGE, NAME, NONE, column, format_labels, or_none, wide};
 use crate::kind::Column;
 use crate::rules::Fields;
+use crate::types::ServiceType;
 
 pub(crate) const SERVICE: [Column; 7] = [
     NAME,
@@ -46,10 +47,10 @@ fn external_ip(service: &Value) -> String {
         .filter_map(Value::as_str)
         .collect();
 
-    match spec.text("type") {
-        "ClusterIP" | "NodePort" if external_ips.is_empty() => NONE.to_string(),
-        "ClusterIP" | "NodePort" => external_ips.join(","),
-        "LoadBalancer" => {
+    match ServiceType::of(spec) {
+        Some(ServiceType::ClusterIp | ServiceType::NodePort) if external_ips.is_empty() => NONE.to_string(),
+        Some(ServiceType::ClusterIp | ServiceType::NodePort) => external_ips.join(","),
+        Some(ServiceType::LoadBalancer) => {
             let assigned: BTreeSet<&str> = service["status"]["loadBalancer"]
                 .list("ingress")
                 .iter()
@@ -64,8 +65,8 @@ fn external_ip(service: &Value) -> String {
                 all.join(",")
             }
         }
-        "ExternalName" => spec.text("externalName").to_string(),
-        _ => "<unknown>".to_string(),
+        Some(ServiceType::ExternalName) => spec.text("externalName").to_string(),
+        None => "<unknown>".to_string(),
     }
 }
 

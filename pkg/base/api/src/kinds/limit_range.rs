@@ -14,8 +14,6 @@ use crate::names;
 use crate::rules::{Checks as _, Field, Fields, check_text, objects, without_preexisting};
 use crate::types::nano_quantity;
 
-const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
-
 pub(crate) const KIND: Kind = Kind {
     kind: "LimitRange",
     plural: "limitranges",
@@ -30,11 +28,31 @@ pub(crate) const KIND: Kind = Kind {
 
 const COLUMNS: [Column; 2] = [NAME, CREATED_AT];
 
+/// The standard types of limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LimitType {
+    Container,
+    PersistentVolumeClaim,
+    Pod,
+}
+
+impl LimitType {
+    /// Returns `None` if the type is missing or unknown.
+    fn of(type_: &Value) -> Option<Self> {
+        match type_.as_str()? {
+            "Container" => Some(Self::Container),
+            "PersistentVolumeClaim" => Some(Self::PersistentVolumeClaim),
+            "Pod" => Some(Self::Pod),
+            _ => None,
+        }
+    }
+}
+
 /// A container's limit defaults to the maximum, and its request to the limit.
 fn default(new: &mut Value, _old: Option<&Value>) {
     let limits = new.get_mut("spec").and_then(|spec| spec.get_mut("limits"));
     for limit in objects(limits) {
-        if limit.get("type").is_some_and(|kind| kind == "Container") {
+        if limit.get("type").and_then(LimitType::of) == Some(LimitType::Container) {
             default_from(limit, "default", "max");
             default_from(limit, "defaultRequest", "default");
             default_from(limit, "defaultRequest", "min");
@@ -74,7 +92,7 @@ fn validate_limits(range: &Value) -> Vec<FieldError> {
     for limit in Field::of(range, "spec").get("limits").items() {
         let type_ = limit.get("type");
         let mut type_errors = type_.check(names::qualified_name);
-        if type_errors.is_empty() && !type_.text().contains('/') && !TYPES.contains(&type_.text()) {
+        if type_errors.is_empty() && !type_.text().contains('/') && LimitType::of(type_.value).is_none() {
             type_errors.push(type_.invalid("must be a standard limit type or fully qualified"));
         }
         errors.extend(type_errors);
@@ -90,8 +108,8 @@ fn validate_limits(range: &Value) -> Vec<FieldError> {
 
 fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_names(limit);
-    match limit.value.text("type") {
-        "Pod" => {
+    match LimitType::of(&limit.value["type"]) {
+        Some(LimitType::Pod) => {
             for name in ["default", "defaultRequest"] {
                 let amounts = limit.get(name);
                 if amounts.is_set() {
@@ -99,7 +117,9 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
                 }
             }
         }
-        "PersistentVolumeClaim" if !["min", "max"].iter().any(|name| limit.value[name].has("storage")) => {
+        Some(LimitType::PersistentVolumeClaim)
+            if !["min", "max"].iter().any(|name| limit.value[name].has("storage")) =>
+        {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
             errors.push(limit.get("limits").required(detail));
         }
@@ -148,7 +168,8 @@ fn nano_or_zero(quantity: &str) -> f64 {
 
 /// Validates the resource names. A default with an invalid name would make every new pod invalid.
 fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
-    let is_container_limit = matches!(limit.value.text("type"), "Container" | "Pod");
+    let type_ = LimitType::of(&limit.value["type"]);
+    let is_container_limit = matches!(type_, Some(LimitType::Container | LimitType::Pod));
     let mut errors = Vec::new();
     for field in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
         for (name, _) in limit.value.entries(field) {

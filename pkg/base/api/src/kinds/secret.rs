@@ -39,6 +39,32 @@ const COLUMNS: [Column; 4] = [
     AGE,
 ];
 
+/// The types of Secret that have their own validation rules.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SecretType {
+    BasicAuth,
+    Dockercfg,
+    DockerConfigJson,
+    ServiceAccountToken,
+    SshAuth,
+    Tls,
+}
+
+impl SecretType {
+    /// Returns `None` for `Opaque` and for custom types.
+    fn of(secret: &Value) -> Option<Self> {
+        match secret.text("type") {
+            "kubernetes.io/basic-auth" => Some(Self::BasicAuth),
+            "kubernetes.io/dockercfg" => Some(Self::Dockercfg),
+            "kubernetes.io/dockerconfigjson" => Some(Self::DockerConfigJson),
+            "kubernetes.io/service-account-token" => Some(Self::ServiceAccountToken),
+            "kubernetes.io/ssh-auth" => Some(Self::SshAuth),
+            "kubernetes.io/tls" => Some(Self::Tls),
+            _ => None,
+        }
+    }
+}
+
 fn default(new: &mut Value, _old: Option<&Value>) {
     let Value::Object(fields) = &mut *new else { return };
     set_default(fields, "type", "Opaque");
@@ -88,14 +114,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// Whether the Secret is a ServiceAccount token that does not specify its ServiceAccount.
 fn is_missing_service_account(secret: &Value) -> bool {
     let account = &secret["metadata"]["annotations"][ANNOTATION_SERVICE_ACCOUNT];
-    secret.text("type") == "kubernetes.io/service-account-token" && account.as_str().is_none_or(str::is_empty)
+    SecretType::of(secret) == Some(SecretType::ServiceAccountToken)
+        && account.as_str().is_none_or(str::is_empty)
 }
 
 /// Validates the JSON of a docker configuration (`ValidateSecret`), without revealing it.
 fn validate_docker_config(secret: &Value) -> Option<FieldError> {
-    let key = match secret.text("type") {
-        "kubernetes.io/dockercfg" => ".dockercfg",
-        "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
+    let key = match SecretType::of(secret) {
+        Some(SecretType::Dockercfg) => ".dockercfg",
+        Some(SecretType::DockerConfigJson) => ".dockerconfigjson",
         _ => return None,
     };
 
@@ -115,13 +142,13 @@ fn validate_docker_config(secret: &Value) -> Option<FieldError> {
 
 /// Keys that the type requires.
 fn missing_keys(secret: &Value) -> Vec<&'static str> {
-    let required: &[&str] = match secret.text("type") {
-        "kubernetes.io/tls" => &["tls.crt", "tls.key"],
-        "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
-        "kubernetes.io/dockercfg" => &[".dockercfg"],
-        "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
+    let required: &[&str] = match SecretType::of(secret) {
+        Some(SecretType::Tls) => &["tls.crt", "tls.key"],
+        Some(SecretType::SshAuth) => &["ssh-privatekey"],
+        Some(SecretType::Dockercfg) => &[".dockercfg"],
+        Some(SecretType::DockerConfigJson) => &[".dockerconfigjson"],
         // Basic authentication needs only one of the two keys.
-        "kubernetes.io/basic-auth" if !secret["data"].has("username") && !secret["data"].has("password") => {
+        Some(SecretType::BasicAuth) if !secret["data"].has("username") && !secret["data"].has("password") => {
             &["username", "password"]
         }
         _ => &[],

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::is_windows;
 use crate::rules::{Fields, objects};
 
 /// The annotation prefix, which the container name follows.
@@ -13,7 +14,7 @@ pub(super) fn copy_annotations(pod: &mut Value) {
     let is_annotated = pod["metadata"]
         .entries("annotations")
         .any(|(key, _)| key.starts_with(ANNOTATION_PREFIX));
-    if !is_annotated || pod["spec"]["os"]["name"] == "windows" {
+    if !is_annotated || is_windows(&pod["spec"]) {
         return;
     }
 

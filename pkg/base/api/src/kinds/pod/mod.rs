@@ -54,3 +54,7 @@ impl Kind {
         validate::validate_resize(new, old)
     }
 }
+
+fn is_windows(spec: &Value) -> bool {
+    spec["os"]["name"] == "windows"
+}

@@ -7,9 +7,11 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value, json};
 
 use super::{
-    allocates_node_ports, is_externally_accessible, needs_cluster_ip, needs_health_check, needs_node_port,
+    allocates_node_ports, is_externally_accessible, is_load_balancer, needs_cluster_ip, needs_health_check,
+    needs_node_port,
 };
 use crate::rules::{Fields, ensure_object, is_unset, objects, set_default};
+use crate::types::ServiceType;
 
 /// The default timeout of session affinity: 3 hours.
 const AFFINITY_TIMEOUT_S: u32 = 10_800;
@@ -30,8 +32,8 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 
     ensure_object(new, "status");
-    let load_balancer = new["spec"].text("type") == "LoadBalancer";
-    let was_load_balancer = old.is_some_and(|old| old["spec"].text("type") == "LoadBalancer");
+    let load_balancer = is_load_balancer(&new["spec"]);
+    let was_load_balancer = old.is_some_and(|old| is_load_balancer(&old["spec"]));
     if was_load_balancer && !load_balancer {
         // The controller releases the address a moment later (`dropTypeDependentFields`).
         new["status"]["loadBalancer"] = json!({});
@@ -81,22 +83,22 @@ fn set_defaults(spec: &mut Value) {
     default_affinity(fields);
 
     let accessible = is_externally_accessible(spec);
-    let type_ = spec.text("type").to_string();
+    let type_ = ServiceType::of(spec);
     let Value::Object(fields) = spec else { return };
 
     if accessible {
         set_default(fields, "externalTrafficPolicy", "Cluster");
     }
-    if matches!(type_.as_str(), "ClusterIP" | "NodePort" | "LoadBalancer") {
+    if type_.is_some_and(ServiceType::has_cluster_ip) {
         set_default(fields, "internalTrafficPolicy", "Cluster");
-    } else if type_ == "ExternalName" {
+    } else if type_ == Some(ServiceType::ExternalName) {
         // For this type, kube-apiserver validates `internalTrafficPolicy`, and removes it on read.
         let policy = fields.get("internalTrafficPolicy").and_then(Value::as_str);
         if matches!(policy, Some("Cluster" | "Local")) {
             fields.remove("internalTrafficPolicy");
         }
     }
-    if type_ == "LoadBalancer" {
+    if type_ == Some(ServiceType::LoadBalancer) {
         set_default(fields, "allocateLoadBalancerNodePorts", true);
     }
 }
@@ -195,7 +197,7 @@ fn drop_type_dependent_fields(spec: &mut Value, old: &Value) {
     if needs_health_check(old) && !needs_health_check(spec) {
         unused.push("healthCheckNodePort");
     }
-    if old.text("type") == "LoadBalancer" && spec.text("type") != "LoadBalancer" {
+    if is_load_balancer(old) && !is_load_balancer(spec) {
         unused.extend(["allocateLoadBalancerNodePorts", "loadBalancerClass"]);
     }
     if is_externally_accessible(old) && !is_externally_accessible(spec) {

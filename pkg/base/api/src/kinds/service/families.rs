@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use super::is_headless;
+use super::{is_external_name, is_headless};
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
@@ -14,7 +14,7 @@ use crate::rules::{Checks as _, Field, Fields};
 /// ValidateServiceClusterIPsRelatedFields. The allocator checks whether the cluster has the families.
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     // An ExternalName Service has none of these fields, which the rules for its type ensure.
-    if spec.value.text("type") == "ExternalName" {
+    if is_external_name(spec.value) {
         return Vec::new();
     }
 
@@ -88,7 +88,7 @@ fn validate_addresses(ips: &Field<'_>) -> Vec<FieldError> {
 /// validateUpgradeDowngradeClusterIPs and validateUpgradeDowngradeIPFamilies: the first address never
 /// changes.
 pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
-    let is_external = spec.value.text("type") == "ExternalName" || old.text("type") == "ExternalName";
+    let is_external = is_external_name(spec.value) || is_external_name(old);
     let headless = is_headless(spec.value);
     let was_headless = is_headless(old);
     if is_external || (headless && was_headless) {

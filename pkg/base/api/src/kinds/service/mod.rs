@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::columns;
 use crate::kind::{Kind, NameRule};
 use crate::rules::Fields;
-use crate::types::{Total, Usage};
+use crate::types::{ServiceType, Total, Usage};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "Service",
@@ -40,7 +40,7 @@ fn usage(service: &Value) -> Usage {
     let mut usage = Usage::new();
     usage.insert("services".to_string(), Total::count(1));
 
-    if spec.text("type") == "LoadBalancer" {
+    if is_load_balancer(spec) {
         usage.insert("services.loadbalancers".to_string(), Total::count(1));
     }
 
@@ -55,10 +55,19 @@ fn usage(service: &Value) -> Usage {
 /// Whether the server allocates node ports. A LoadBalancer that opts out keeps only those that it specifies,
 /// and the others are released.
 fn allocates_node_ports(spec: &Value) -> bool {
-    match spec.text("type") {
-        "LoadBalancer" => spec["allocateLoadBalancerNodePorts"] != false,
-        type_ => type_ == "NodePort",
+    match ServiceType::of(spec) {
+        Some(ServiceType::LoadBalancer) => spec["allocateLoadBalancerNodePorts"] != false,
+        Some(ServiceType::NodePort) => true,
+        Some(ServiceType::ClusterIp | ServiceType::ExternalName) | None => false,
     }
+}
+
+fn is_load_balancer(spec: &Value) -> bool {
+    ServiceType::of(spec) == Some(ServiceType::LoadBalancer)
+}
+
+fn is_external_name(spec: &Value) -> bool {
+    ServiceType::of(spec) == Some(ServiceType::ExternalName)
 }
 
 fn is_headless(spec: &Value) -> bool {
@@ -66,18 +75,22 @@ fn is_headless(spec: &Value) -> bool {
 }
 
 fn needs_cluster_ip(spec: &Value) -> bool {
-    spec.text("type") != "ExternalName"
+    !is_external_name(spec)
 }
 
 fn needs_node_port(spec: &Value) -> bool {
-    matches!(spec.text("type"), "NodePort" | "LoadBalancer")
+    matches!(
+        ServiceType::of(spec),
+        Some(ServiceType::NodePort | ServiceType::LoadBalancer)
+    )
 }
 
 /// `ExternallyAccessible`
 fn is_externally_accessible(spec: &Value) -> bool {
-    needs_node_port(spec) || (spec.text("type") == "ClusterIP" && !spec.list("externalIPs").is_empty())
+    needs_node_port(spec)
+        || (ServiceType::of(spec) == Some(ServiceType::ClusterIp) && !spec.list("externalIPs").is_empty())
 }
 
 fn needs_health_check(spec: &Value) -> bool {
-    spec.text("type") == "LoadBalancer" && spec.text("externalTrafficPolicy") == "Local"
+    is_load_balancer(spec) && spec.text("externalTrafficPolicy") == "Local"
 }

@@ -5,11 +5,15 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{families, is_externally_accessible, is_headless, needs_health_check};
+use super::{
+    families, is_external_name, is_externally_accessible, is_headless, is_load_balancer, needs_health_check,
+    needs_node_port,
+};
 use crate::field::{FieldError, FieldPath, Problem};
 use crate::meta;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, check_text};
+use crate::types::ServiceType;
 
 /// Two annotations for the same setting.
 const TOPOLOGY_ANNOTATIONS: [&str; 2] = [
@@ -29,7 +33,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
     let type_ = spec.get("type");
     let ports = spec.get("ports");
-    if ports.is_empty() && !is_headless(spec.value) && type_.text() != "ExternalName" {
+    if ports.is_empty() && !is_headless(spec.value) && !is_external_name(spec.value) {
         errors.push(ports.required(""));
     }
 
@@ -45,7 +49,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             .flat_map(|ip| ip.check_legacy_endpoint_address()),
     );
     errors.extend(type_.check_required_one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]));
-    errors.extend(validate_conflicting_ports(&ports, type_.text()));
+    errors.extend(validate_conflicting_ports(&ports, ServiceType::of(spec.value)));
 
     errors.extend(validate_source_ranges(new, &spec));
     errors.extend(validate_load_balancer(&spec));
@@ -76,7 +80,7 @@ fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let mut errors = families::validate_change(spec, old);
 
     let class = spec.get("loadBalancerClass");
-    let stays_load_balancer = spec.value.text("type") == "LoadBalancer" && old.text("type") == "LoadBalancer";
+    let stays_load_balancer = is_load_balancer(spec.value) && is_load_balancer(old);
     if stays_load_balancer && *class.value != old["loadBalancerClass"] {
         errors.push(class.invalid("may not change once set"));
     }
@@ -93,8 +97,8 @@ fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
 /// Rules for one type of Service.
 fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let type_ = spec.value.text("type");
-    if matches!(type_, "LoadBalancer" | "NodePort") && is_headless(spec.value) {
+    if needs_node_port(spec.value) && is_headless(spec.value) {
+        let type_ = spec.value.text("type");
         let detail = format!("may not be set to 'None' for {type_} services");
         errors.push(FieldError::invalid(
             spec.path.child("clusterIPs").index(0),
@@ -103,7 +107,7 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
         ));
     }
 
-    if type_ == "ExternalName" {
+    if is_external_name(spec.value) {
         for name in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             let field = spec.get(name);
             if field.is_set() && *field.value != Value::Array(Vec::new()) {
@@ -150,7 +154,7 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError> {
+fn validate_conflicting_ports(ports: &Field<'_>, type_: Option<ServiceType>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut numbers = HashSet::new();
     let mut node_ports = HashSet::new();
@@ -158,7 +162,7 @@ fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError>
         let number = port.value.number("port");
         let protocol = port.value.text("protocol");
         let node_port = port.get("nodePort");
-        if node_port.number() != 0 && type_ == "ClusterIP" {
+        if node_port.number() != 0 && type_ == Some(ServiceType::ClusterIp) {
             errors.push(node_port.forbidden("may not be used when `type` is 'ClusterIP'"));
         }
         if node_port.number() != 0 && !node_ports.insert((protocol, node_port.number())) {
@@ -226,7 +230,7 @@ fn validate_source_ranges(service: &Value, spec: &Field<'_>) -> Vec<FieldError> 
     };
 
     let mut errors = Vec::new();
-    if spec.value.text("type") != "LoadBalancer" {
+    if !is_load_balancer(spec.value) {
         errors.push(FieldError::forbidden(path, ONLY_LOAD_BALANCER));
     }
     errors.extend(range_errors);
@@ -238,7 +242,7 @@ fn validate_load_balancer(spec: &Field<'_>) -> Vec<FieldError> {
     let class = spec.get("loadBalancerClass");
     let mut errors = Vec::new();
 
-    if spec.value.text("type") == "LoadBalancer" {
+    if is_load_balancer(spec.value) {
         if !allocate.is_set() {
             errors.push(FieldError::required(
                 FieldPath::new("allocateLoadBalancerNodePorts"),
@@ -280,7 +284,7 @@ fn validate_traffic_policies(spec: &Field<'_>) -> Vec<FieldError> {
     }
 
     let internal = spec.get("internalTrafficPolicy");
-    let has_cluster_ip = matches!(spec.value.text("type"), "ClusterIP" | "NodePort" | "LoadBalancer");
+    let has_cluster_ip = ServiceType::of(spec.value).is_some_and(ServiceType::has_cluster_ip);
     if has_cluster_ip || !internal.is_empty() {
         errors.extend(internal.check_required_one_of(&policies));
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, SELECTOR, int_or_percent_value, validate_at_most_100_percent,
+    CONTAINERS, IMAGES, SELECTOR, Strategy, int_or_percent_value, validate_at_most_100_percent,
     validate_int_or_percent, validate_not_negative, validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column, format_labels, integer};
@@ -73,7 +73,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
 
     let strategy = ensure_object(&mut new["spec"], "updateStrategy");
     set_default(strategy, "type", "RollingUpdate");
-    if strategy.get("type").is_some_and(|kind| kind == "RollingUpdate") {
+    if Strategy::of(&new["spec"]["updateStrategy"]) == Some(Strategy::RollingUpdate) {
         let rolling = ensure_object(&mut new["spec"]["updateStrategy"], "rollingUpdate");
         set_default(rolling, "maxUnavailable", 1);
         set_default(rolling, "maxSurge", 0);
@@ -139,13 +139,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// `ValidateDaemonSetUpdateStrategy`
 fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
-    match strategy.value.text("type") {
-        "OnDelete" => return Vec::new(),
-        "RollingUpdate" => {}
-        other => {
+    match Strategy::of(strategy.value) {
+        Some(Strategy::OnDelete) => return Vec::new(),
+        Some(Strategy::RollingUpdate) => {}
+        Some(Strategy::Recreate) | None => {
             return vec![FieldError::not_supported(
                 strategy.path.clone(),
-                other,
+                strategy.value.text("type"),
                 &STRATEGIES,
             )];
         }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, INVALID_SELECTOR, READY, SELECTOR, int_or_percent_value,
+    CONTAINERS, IMAGES, INVALID_SELECTOR, READY, SELECTOR, Strategy, int_or_percent_value,
     validate_at_most_100_percent, validate_int_or_percent, validate_not_negative, validate_selector,
     validate_template, validate_template_labels,
 };
@@ -55,7 +55,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 
     let strategy = ensure_object(&mut new["spec"], "strategy");
     set_default(strategy, "type", "RollingUpdate");
-    if strategy.get("type").is_some_and(|kind| kind == "RollingUpdate") {
+    if Strategy::of(&new["spec"]["strategy"]) == Some(Strategy::RollingUpdate) {
         let rolling = ensure_object(&mut new["spec"]["strategy"], "rollingUpdate");
         set_default(rolling, "maxUnavailable", "25%");
         set_default(rolling, "maxSurge", "25%");
@@ -93,12 +93,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// `ValidateDeploymentStrategy`
 fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
     let rolling = strategy.get("rollingUpdate");
-    match strategy.value.text("type") {
-        "Recreate" if rolling.is_set() => {
+    match Strategy::of(strategy.value) {
+        Some(Strategy::Recreate) if rolling.is_set() => {
             vec![rolling.forbidden("may not be specified when strategy `type` is 'Recreate'")]
         }
-        "Recreate" => Vec::new(),
-        "RollingUpdate" => {
+        Some(Strategy::Recreate) => Vec::new(),
+        Some(Strategy::RollingUpdate) => {
             let unavailable = rolling.get("maxUnavailable");
             let surge = rolling.get("maxSurge");
 
@@ -113,9 +113,9 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
             errors.extend(validate_at_most_100_percent(&unavailable));
             errors
         }
-        other => vec![FieldError::not_supported(
+        Some(Strategy::OnDelete) | None => vec![FieldError::not_supported(
             strategy.path.clone(),
-            other,
+            strategy.value.text("type"),
             &STRATEGIES,
         )],
     }

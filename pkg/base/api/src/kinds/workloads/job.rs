@@ -196,7 +196,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// The pods of an Indexed Job have the hostname `NAME-INDEX`.
 fn validate_hostnames(job: &Value) -> Option<FieldError> {
     let completions = job["spec"].number("completions");
-    if job["spec"].text("completionMode") != "Indexed" || completions <= 0 {
+    if !job_spec::is_indexed(&job["spec"]) || completions <= 0 {
         return None;
     }
 
@@ -272,7 +272,7 @@ fn validate_change(spec: &Field<'_>, old_job: &Value) -> Vec<FieldError> {
         .collect();
 
     let completions = spec.get("completions");
-    if spec.value.text("completionMode") != "Indexed" {
+    if !job_spec::is_indexed(spec.value) {
         errors.extend(completions.check_unchanged(&old["completions"]));
     } else if completions.is_set()
         && ![&old["completions"], &spec.value["parallelism"]].contains(&completions.value)

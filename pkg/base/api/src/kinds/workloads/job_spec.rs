@@ -1,5 +1,7 @@
 //! The spec of a Job, which a CronJob contains as a template.
 
+use serde_json::Value;
+
 use super::{job_policies, validate_not_negative};
 use crate::field::FieldError;
 use crate::kinds::pod::template;
@@ -75,7 +77,7 @@ fn validate_mode(spec: &Field<'_>) -> Vec<FieldError> {
         errors.push(per_index.required("when maxFailedIndexes is specified"));
     }
 
-    if mode.text() == "Indexed" {
+    if is_indexed(spec.value) {
         errors.extend(validate_indexed(spec));
     } else {
         for field in [per_index, failed, spec.get("successPolicy")] {
@@ -86,6 +88,11 @@ fn validate_mode(spec: &Field<'_>) -> Vec<FieldError> {
     }
 
     errors
+}
+
+/// Whether each Pod of a Job has a completion index.
+pub(super) fn is_indexed(spec: &Value) -> bool {
+    spec.text("completionMode") == "Indexed"
 }
 
 fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::job_spec::is_indexed;
 use super::{job_indexes, validate_not_negative};
 use crate::field::FieldError;
 use crate::rules::{Checks as _, Field, Fields, without_preexisting};
@@ -172,7 +173,7 @@ fn validate_indexes(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
     let failed = status.get("failedIndexes");
     let is_per_index = spec.has("backoffLimitPerIndex");
     let mut errors = Vec::new();
-    if !completed.is_empty() && spec.text("completionMode") != "Indexed" {
+    if !completed.is_empty() && !is_indexed(spec) {
         errors.push(
             completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode"),
         );
@@ -222,7 +223,7 @@ fn validate_transition(spec: &Value, status: &Field<'_>, old: &Field<'_>) -> Vec
     }
 
     // Scaling down an elastic Job removes indexes that have succeeded.
-    let is_elastic = spec.text("completionMode") == "Indexed" && spec["completions"] == spec["parallelism"];
+    let is_elastic = is_indexed(spec) && spec["completions"] == spec["parallelism"];
     for (name, may_decrease) in [("failed", false), ("succeeded", is_elastic)] {
         let count = status.value.number(name);
         if count < old.value.number(name) && !may_decrease {

@@ -53,6 +53,26 @@ const SELECTOR: Column = wide(column(
     |workload, _| json!(format_selector(&workload["spec"]["selector"])),
 ));
 
+/// How a workload replaces its Pods. Each kind supports two of the strategies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Strategy {
+    OnDelete,
+    Recreate,
+    RollingUpdate,
+}
+
+impl Strategy {
+    /// Returns `None` if the type is missing or unknown.
+    fn of(strategy: &Value) -> Option<Self> {
+        match strategy.text("type") {
+            "OnDelete" => Some(Self::OnDelete),
+            "Recreate" => Some(Self::Recreate),
+            "RollingUpdate" => Some(Self::RollingUpdate),
+            _ => None,
+        }
+    }
+}
+
 /// One field of each container in the template, separated by commas.
 fn from_containers(workload: &Value, field: &str) -> Value {
     let template = match &workload["spec"]["jobTemplate"] {

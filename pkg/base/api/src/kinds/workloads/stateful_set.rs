@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, READY, validate_at_most_100_percent, validate_int_or_percent, validate_not_negative,
-    validate_selector, validate_template, validate_template_labels,
+    CONTAINERS, IMAGES, READY, Strategy, validate_at_most_100_percent, validate_int_or_percent,
+    validate_not_negative, validate_selector, validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME};
 use crate::field::FieldError;
@@ -51,8 +51,10 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     let strategy = ensure_object(&mut new["spec"], "updateStrategy");
     let has_no_type = is_unset(strategy.get("type"));
     set_default(strategy, "type", "RollingUpdate");
-    let is_rolling = strategy.get("type").is_some_and(|kind| kind == "RollingUpdate");
-    if has_no_type || (is_rolling && strategy.get("rollingUpdate").is_some_and(Value::is_object)) {
+
+    let strategy = &new["spec"]["updateStrategy"];
+    let is_rolling = Strategy::of(strategy) == Some(Strategy::RollingUpdate);
+    if has_no_type || (is_rolling && strategy["rollingUpdate"].is_object()) {
         let rolling = ensure_object(&mut new["spec"]["updateStrategy"], "rollingUpdate");
         set_default(rolling, "partition", 0);
     }
@@ -152,12 +154,12 @@ fn immutable_fields(spec: &Value) -> Vec<(&String, &Value)> {
 
 fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
     let rolling = strategy.get("rollingUpdate");
-    match strategy.value.text("type") {
-        "OnDelete" if rolling.is_set() => {
+    match Strategy::of(strategy.value) {
+        Some(Strategy::OnDelete) if rolling.is_set() => {
             vec![rolling.invalid("only allowed for updateStrategy 'RollingUpdate'")]
         }
-        "OnDelete" => Vec::new(),
-        "RollingUpdate" => {
+        Some(Strategy::OnDelete) => Vec::new(),
+        Some(Strategy::RollingUpdate) => {
             let mut errors: Vec<FieldError> = rolling
                 .get("partition")
                 .check_not_negative()

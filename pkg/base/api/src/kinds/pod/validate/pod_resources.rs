@@ -2,6 +2,7 @@
 
 use super::containers::validate_resources;
 use crate::field::FieldError;
+use crate::kinds::pod::is_windows;
 use crate::quota::{listed, peak_resources};
 use crate::rules::{Field, Fields};
 use crate::types::is_pod_level;
@@ -11,7 +12,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     if !resources.is_set() {
         return Vec::new();
     }
-    if spec.value["os"]["name"] == "windows" {
+    if is_windows(spec.value) {
         return vec![resources.forbidden("may not be set for a windows pod")];
     }
 

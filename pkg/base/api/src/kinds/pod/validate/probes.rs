@@ -3,31 +3,73 @@
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
+use crate::types::is_sidecar;
 
 const HOOKS: [&str; 2] = ["postStart", "preStop"];
-const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
+const HOOK_HANDLERS: [Handler; 4] = [
+    Handler::Exec,
+    Handler::HttpGet,
+    Handler::TcpSocket,
+    Handler::Sleep,
+];
+const PROBES: [Probe; 3] = [Probe::Liveness, Probe::Readiness, Probe::Startup];
+const PROBE_HANDLERS: [Handler; 4] = [Handler::Exec, Handler::HttpGet, Handler::TcpSocket, Handler::Grpc];
+
+/// The purpose of a probe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Probe {
+    Liveness,
+    Readiness,
+    Startup,
+}
+
+impl Probe {
+    fn field_name(self) -> &'static str {
+        match self {
+            Self::Liveness => "livenessProbe",
+            Self::Readiness => "readinessProbe",
+            Self::Startup => "startupProbe",
+        }
+    }
+}
+
+/// The action of a probe or hook.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Handler {
+    Exec,
+    HttpGet,
+    TcpSocket,
+    Grpc,
+    Sleep,
+}
+
+impl Handler {
+    fn field_name(self) -> &'static str {
+        match self {
+            Self::Exec => "exec",
+            Self::HttpGet => "httpGet",
+            Self::TcpSocket => "tcpSocket",
+            Self::Grpc => "grpc",
+            Self::Sleep => "sleep",
+        }
+    }
+}
 
 pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for hook in HOOKS.map(|name| container.get("lifecycle").get(name)) {
         if hook.is_set() {
-            errors.extend(validate_handler(
-                &hook,
-                &["exec", "httpGet", "tcpSocket", "sleep"],
-            ));
+            errors.extend(validate_handler(&hook, &HOOK_HANDLERS));
         }
     }
 
-    for name in PROBES {
-        let probe = container.get(name);
+    for kind in PROBES {
+        let probe = container.get(kind.field_name());
         if !probe.is_set() {
             continue;
         }
 
-        errors.extend(validate_handler(
-            &probe,
-            &["exec", "httpGet", "tcpSocket", "grpc"],
-        ));
+        errors.extend(validate_handler(&probe, &PROBE_HANDLERS));
 
         let numbers = [
             "initialDelaySeconds",
@@ -41,7 +83,7 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
         }
 
         let successes = probe.get("successThreshold");
-        if name != "readinessProbe" && successes.number() > 1 {
+        if kind != Probe::Readiness && successes.number() > 1 {
             errors.push(successes.invalid("must be 1"));
         }
 
@@ -49,7 +91,7 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
         if grace.is_set() && grace.number() <= 0 {
             errors.push(grace.invalid("must be greater than 0"));
         }
-        if grace.is_set() && name == "readinessProbe" {
+        if grace.is_set() && kind == Probe::Readiness {
             errors.push(grace.invalid("must not be set for readinessProbes"));
         }
     }
@@ -81,31 +123,31 @@ pub(super) fn validate_sleeps(container: &Field<'_>, spec: &Field<'_>) -> Vec<Fi
 
 /// An init container exits before it could be probed, unless it is a sidecar.
 pub(super) fn validate_init(container: &Field<'_>) -> Vec<FieldError> {
-    if container.value.text("restartPolicy") == "Always" {
+    if is_sidecar(container.value) {
         return Vec::new();
     }
 
     let detail = "may not be set for init containers without restartPolicy=Always";
     ["lifecycle"]
-        .iter()
-        .chain(&PROBES)
+        .into_iter()
+        .chain(PROBES.map(Probe::field_name))
         .map(|name| container.get(name))
         .filter(Field::is_set)
         .map(|field| field.forbidden(detail))
         .collect()
 }
 
-fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
+fn validate_handler(owner: &Field<'_>, kinds: &[Handler]) -> Vec<FieldError> {
     let mut handlers = kinds
         .iter()
-        .map(|kind| (*kind, owner.get(kind)))
+        .map(|kind| (*kind, owner.get(kind.field_name())))
         .filter(|(_, action)| action.is_set());
     let Some((kind, action)) = handlers.next() else {
         return vec![owner.required("must specify a handler type")];
     };
 
     let mut errors = match kind {
-        "exec" => {
+        Handler::Exec => {
             let command = action.get("command");
             if command.is_empty() {
                 vec![command.required("")]
@@ -113,14 +155,14 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
                 Vec::new()
             }
         }
-        "httpGet" => {
+        Handler::HttpGet => {
             let mut errors = validate_port(&action.get("port"));
             errors.extend(action.get("scheme").check_optional_one_of(&["HTTP", "HTTPS"]));
             errors.extend(validate_header_names(&action.get("httpHeaders")));
             errors
         }
-        "tcpSocket" | "grpc" => validate_port(&action.get("port")),
-        _ => Vec::new(),
+        Handler::TcpSocket | Handler::Grpc => validate_port(&action.get("port")),
+        Handler::Sleep => Vec::new(),
     };
 
     errors.extend(handlers.map(|(_, action)| action.forbidden("may not specify more than 1 handler type")));

@@ -7,8 +7,9 @@ use serde_json::Value;
 
 use super::super::resources::qos_class;
 use crate::field::{FieldError, FieldPath};
+use crate::kinds::pod::is_windows;
 use crate::rules::{Field, Fields};
-use crate::types::nano_quantity;
+use crate::types::{is_sidecar, nano_quantity};
 use crate::wellknown::ANNOTATION_MIRROR;
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -51,7 +52,7 @@ pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Ve
 pub(super) fn validate_pod(old: &Value) -> Option<FieldError> {
     let detail = if old["metadata"]["annotations"].has(ANNOTATION_MIRROR) {
         "static pods cannot be resized"
-    } else if old["spec"]["os"]["name"] == "windows" {
+    } else if is_windows(&old["spec"]) {
         "windows pods cannot be resized"
     } else {
         return None;
@@ -169,10 +170,6 @@ fn without_resources(spec: &Value) -> Value {
     }
 
     spec
-}
-
-fn is_sidecar(container: &Value) -> bool {
-    container["restartPolicy"] == "Always"
 }
 
 fn validate_order(spec: &Field<'_>, old: &Value, list: &str) -> Vec<FieldError> {
