@@ -236,6 +236,15 @@ impl JsonType {
         Self::String,
     ];
 
+    /// Returns `Unspecified` if the type is missing or unknown.
+    pub(crate) fn of(schema: &Value) -> Self {
+        let name = schema.text("type");
+        Self::NAMED
+            .into_iter()
+            .find(|type_| type_.name() == name)
+            .unwrap_or_default()
+    }
+
     pub(crate) fn names() -> [&'static str; 6] {
         Self::NAMED.map(Self::name)
     }
@@ -249,6 +258,18 @@ impl JsonType {
             Self::Number => "number",
             Self::Object => "object",
             Self::String => "string",
+        }
+    }
+}
+
+impl ListType {
+    /// Returns `None` if the list type is missing or unknown.
+    pub(crate) fn of(schema: &Value) -> Option<Self> {
+        match schema.text(LIST_TYPE) {
+            "atomic" => Some(Self::Atomic),
+            "set" => Some(Self::Set),
+            "map" => Some(Self::Map),
+            _ => None,
         }
     }
 }
@@ -509,6 +530,10 @@ impl<'a> Builder<'a> {
     }
 }
 
+pub(crate) fn is_atomic_map(schema: &Value) -> bool {
+    schema.text(MAP_TYPE) == "atomic"
+}
+
 fn build_structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Host) -> Shape {
     let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
     for child in children {
@@ -521,23 +546,15 @@ fn build_structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Ho
     properties.compact_sort_by(|(a, _), (b, _)| a.cmp(b));
 
     let allowed = schema["additionalProperties"].as_bool();
-    let type_ = JsonType::NAMED
-        .into_iter()
-        .find(|type_| type_.name() == schema.text("type"));
 
     Shape {
         host,
-        type_: type_.unwrap_or_default(),
-        list_type: match schema.text(LIST_TYPE) {
-            "atomic" => Some(ListType::Atomic),
-            "set" => Some(ListType::Set),
-            "map" => Some(ListType::Map),
-            _ => None,
-        },
+        type_: JsonType::of(schema),
+        list_type: ListType::of(schema),
         is_nullable: schema.flag("nullable"),
         is_int_or_string: schema.flag(INT_OR_STRING),
         is_embedded: schema.flag(EMBEDDED),
-        is_atomic_map: schema.text(MAP_TYPE) == "atomic",
+        is_atomic_map: is_atomic_map(schema),
         preserves_unknown: schema.flag(PRESERVE),
         properties: properties.into(),
         additional: match shapes_of(children, Keyword::AdditionalProperties).next() {

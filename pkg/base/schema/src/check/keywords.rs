@@ -9,8 +9,8 @@ use super::expressions::{self, Costs, Placement};
 use super::structural::is_set;
 use crate::report::{Location, Report};
 use crate::shape::{
-    EMBEDDED, JsonType, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, META_FIELDS, PRESERVE, Shape, Slot,
-    subschemas,
+    EMBEDDED, JsonType, Keyword, LIST_KEYS, LIST_TYPE, ListType, MAP_TYPE, META_FIELDS, PRESERVE, Shape,
+    Slot, is_atomic_map, subschemas,
 };
 
 /// Checks the keywords of all schemas. Rules are compiled only if `costs` is set, and their errors are reported
@@ -98,7 +98,7 @@ impl Checker<'_> {
                     shape.and_then(Shape::values)
                 }
                 (Keyword::Items, _) => {
-                    if schema.text(LIST_TYPE) != "map" {
+                    if ListType::of(schema) != Some(ListType::Map) {
                         inner.placement.uncorrelatable.get_or_insert(location);
                     }
                     shape.and_then(|shape| shape.items.as_deref())
@@ -115,7 +115,7 @@ impl Checker<'_> {
         }
 
         check_topology(schema, location, self.report);
-        if schema.text(LIST_TYPE) == "map" {
+        if ListType::of(schema) == Some(ListType::Map) {
             check_map_list(schema, location, self.report);
         }
 
@@ -133,9 +133,9 @@ impl Checker<'_> {
 
 /// How often the children of a schema can occur in one object.
 fn cardinality_below(schema: &Value, cardinality: Option<u64>) -> Option<u64> {
-    let count = match schema.text("type") {
-        "array" => schema["maxItems"].as_i64()?,
-        "object" if schema.has("additionalProperties") => schema["maxProperties"].as_i64()?,
+    let count = match JsonType::of(schema) {
+        JsonType::Array => schema["maxItems"].as_i64()?,
+        JsonType::Object if schema.has("additionalProperties") => schema["maxProperties"].as_i64()?,
         _ => 1,
     };
     Some(cardinality?.saturating_mul(u64::try_from(count).unwrap_or_default()))
@@ -209,7 +209,7 @@ fn check_topology(schema: &Value, location: &Location<'_>, report: &mut Report) 
     check_topology_keyword(
         schema,
         MAP_TYPE,
-        "object",
+        JsonType::Object,
         &["atomic", "granular"],
         location,
         report,
@@ -217,30 +217,30 @@ fn check_topology(schema: &Value, location: &Location<'_>, report: &mut Report) 
     check_topology_keyword(
         schema,
         LIST_TYPE,
-        "array",
+        JsonType::Array,
         &["atomic", "set", "map"],
         location,
         report,
     );
 
-    let type_ = schema.text("type");
-
     let items = &schema["items"];
-    let not_atomic = match items.text("type") {
-        "array" if items.has(LIST_TYPE) && items[LIST_TYPE] != "atomic" => Some(LIST_TYPE),
-        "object" if items[MAP_TYPE] != "atomic" => Some(MAP_TYPE),
+    let not_atomic = match JsonType::of(items) {
+        JsonType::Array if items.has(LIST_TYPE) && ListType::of(items) != Some(ListType::Atomic) => {
+            Some(LIST_TYPE)
+        }
+        JsonType::Object if !is_atomic_map(items) => Some(MAP_TYPE),
         _ => None,
     };
     if let Some(keyword) = not_atomic
-        && type_ == "array"
-        && schema[LIST_TYPE] == "set"
+        && JsonType::of(schema) == JsonType::Array
+        && ListType::of(schema) == Some(ListType::Set)
     {
         // Kubernetes prints the list type in both cases.
         let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
         report.invalid(location.child("items").child(keyword), &items[LIST_TYPE], detail);
     }
 
-    if is_set(schema, LIST_KEYS) && schema[LIST_TYPE] != "map" {
+    if is_set(schema, LIST_KEYS) && ListType::of(schema) != Some(ListType::Map) {
         let detail = format!("must be map if {LIST_KEYS} is non-empty");
         report.required_or_invalid(location.child(LIST_TYPE), schema.text(LIST_TYPE), &detail);
     }
@@ -250,7 +250,7 @@ fn check_topology(schema: &Value, location: &Location<'_>, report: &mut Report) 
 fn check_topology_keyword(
     schema: &Value,
     keyword: &str,
-    required_type: &str,
+    required_type: JsonType,
     known: &[&str],
     location: &Location<'_>,
     report: &mut Report,
@@ -259,10 +259,9 @@ fn check_topology_keyword(
         return;
     };
 
-    let type_ = schema.text("type");
-    if type_ != required_type {
-        let detail = format!("must be {required_type} if {keyword} is specified");
-        report.required_or_invalid(location.child("type"), type_, &detail);
+    if JsonType::of(schema) != required_type {
+        let detail = format!("must be {} if {keyword} is specified", required_type.name());
+        report.required_or_invalid(location.child("type"), schema.text("type"), &detail);
     }
     if !known.contains(&value) {
         report.push(FieldError::not_supported(location.child(keyword), value, known));
@@ -292,7 +291,7 @@ fn check_map_list(schema: &Value, location: &Location<'_>, report: &mut Report) 
             format!("must only have a single schema if {condition}"),
         );
     }
-    if items["type"] != "object" {
+    if JsonType::of(items) != JsonType::Object {
         let detail = format!("must be object if parent array's {condition}");
         return report.invalid(
             location.child("items").child("type"),
@@ -304,8 +303,8 @@ fn check_map_list(schema: &Value, location: &Location<'_>, report: &mut Report) 
     let keys = &schema[LIST_KEYS];
     let mut seen = HashSet::new();
     for key in schema.list(LIST_KEYS).iter().filter_map(Value::as_str) {
-        match items["properties"].get(key).map(|property| property.text("type")) {
-            Some("array" | "object") => {
+        match items["properties"].get(key).map(JsonType::of) {
+            Some(JsonType::Array | JsonType::Object) => {
                 let path = location.child("items").child("properties").key(key).child("type");
                 report.invalid(
                     path,
@@ -333,13 +332,16 @@ fn check_map_list(schema: &Value, location: &Location<'_>, report: &mut Report) 
 
 /// Requires that the items of a set, and the keys of a map list, can never be missing or null.
 fn check_identities(schema: &Value, location: &Location<'_>, report: &mut Report) {
-    let list_type = schema.text(LIST_TYPE);
+    let list_type = ListType::of(schema);
     let items = &schema["items"];
-    if matches!(list_type, "set" | "map") && items.flag("nullable") {
-        let detail = format!("cannot be nullable when {LIST_TYPE} is {list_type}");
+    if matches!(list_type, Some(ListType::Set | ListType::Map)) && items.flag("nullable") {
+        let detail = format!(
+            "cannot be nullable when {LIST_TYPE} is {}",
+            schema.text(LIST_TYPE)
+        );
         report.forbidden(location.child("items").child("nullable"), &detail);
     }
-    if list_type != "map" {
+    if list_type != Some(ListType::Map) {
         return;
     }
 

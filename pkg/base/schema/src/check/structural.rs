@@ -9,7 +9,8 @@ use svcnet_model::Fields;
 use crate::limits::{FAILED_REGEX_BYTES, RegexBudget};
 use crate::report::{Location, Report};
 use crate::shape::{
-    EMBEDDED, INT_OR_STRING, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot, subschemas,
+    EMBEDDED, INT_OR_STRING, JsonType, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot,
+    subschemas,
 };
 
 /// The keywords that may not appear within a junctor, with the value that they must have there.
@@ -157,16 +158,17 @@ impl<'a> Checker<'a> {
     }
 
     fn check_type(&mut self, schema: &Value, level: Level, location: &Location<'_>) {
-        let type_ = schema.text("type");
-        if type_ == "array" && !schema["items"].is_object() {
+        let name = schema.text("type");
+        let type_ = JsonType::of(schema);
+        if type_ == JsonType::Array && !schema["items"].is_object() {
             self.report.required(location.child("items"), "must be specified");
         }
 
-        if schema.flag(EMBEDDED) && type_ != "object" {
+        if schema.flag(EMBEDDED) && type_ != JsonType::Object {
             let detail = format!("must be object if {EMBEDDED} is true");
             self.report
-                .required_or_invalid(location.child("type"), type_, &detail);
-        } else if type_.is_empty() && !schema.flag(INT_OR_STRING) && !schema.flag(PRESERVE) {
+                .required_or_invalid(location.child("type"), name, &detail);
+        } else if name.is_empty() && !schema.flag(INT_OR_STRING) && !schema.flag(PRESERVE) {
             let detail = match level {
                 Level::Root => "must not be empty at the root",
                 Level::Item => "must not be empty for specified array items",
@@ -175,7 +177,7 @@ impl<'a> Checker<'a> {
             self.report.required(location.child("type"), detail);
         }
 
-        if level == Level::Root && !type_.is_empty() && type_ != "object" {
+        if level == Level::Root && !name.is_empty() && type_ != JsonType::Object {
             self.report.invalid(
                 location.child("type"),
                 &schema["type"],
