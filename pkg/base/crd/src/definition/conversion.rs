@@ -10,20 +10,39 @@ use super::parsed::is_established;
 
 const REVIEW_VERSIONS_MAX: usize = 64;
 
+/// How objects are converted between versions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Strategy {
+    None,
+    Webhook,
+}
+
+impl Strategy {
+    /// Parses `spec.conversion.strategy`, which may be missing or unknown.
+    pub(super) fn of(conversion: &Value) -> Option<Self> {
+        match conversion.text("strategy") {
+            "None" => Some(Self::None),
+            "Webhook" => Some(Self::Webhook),
+            _ => None,
+        }
+    }
+}
+
 pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let path = FieldPath::new("spec.conversion");
-    let strategy = spec["conversion"].text("strategy");
-    if strategy != "None" && spec.flag("preserveUnknownFields") {
+    let name = spec["conversion"].text("strategy");
+    let strategy = Strategy::of(&spec["conversion"]);
+    if strategy != Some(Strategy::None) && spec.flag("preserveUnknownFields") {
         let detail = "must be None if spec.preserveUnknownFields is true";
-        errors.push(FieldError::invalid(path.child("strategy"), strategy, detail));
+        errors.push(FieldError::invalid(path.child("strategy"), name, detail));
     }
 
     match strategy {
-        "None" | "Webhook" => {}
-        "" => errors.push(FieldError::required(path.child("strategy"), "")),
-        other => errors.push(FieldError::not_supported(
+        Some(_) => {}
+        None if name.is_empty() => errors.push(FieldError::required(path.child("strategy"), "")),
+        None => errors.push(FieldError::not_supported(
             path.child("strategy"),
-            other,
+            name,
             &["None", "Webhook"],
         )),
     }
@@ -32,7 +51,7 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<Field
     let versions_path = path.child("conversionReviewVersions");
     let webhook = &spec["conversion"]["webhook"];
     let versions = webhook.list("conversionReviewVersions");
-    if strategy != "Webhook" {
+    if strategy != Some(Strategy::Webhook) {
         let detail = "should not be set when strategy is not set to Webhook";
         if webhook.has("clientConfig") {
             errors.push(FieldError::forbidden(config_path, detail));

@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use svcnet_api::Fields;
 
+use super::conversion::Strategy;
 use super::pick::{Segment, pick};
 use crate::columns::Column;
 
@@ -112,9 +113,9 @@ impl Definition {
             status,
         } = decode(stored).map_err(|error| decode_error(&error))?;
         let versions = spec.versions.iter().map(|version| version.parse(&spec)).collect();
-        let conversion = match spec.conversion.text("strategy") {
-            "Webhook" => Some(spec.conversion["webhook"].clone()),
-            _ => None,
+        let conversion = match Strategy::of(&spec.conversion) {
+            Some(Strategy::Webhook) => Some(spec.conversion["webhook"].clone()),
+            Some(Strategy::None) | None => None,
         };
 
         Ok(Self {
