@@ -3,17 +3,20 @@
 use serde_json::{Value, json};
 use svcnet_api::Kind;
 
+use crate::kind::AdmissionKind;
+
 /// Fills in the missing fields of a webhook configuration, policy or binding. Other kinds are left alone.
 pub fn default(kind: &Kind, new: &mut Value) {
     if kind.group != crate::GROUP {
         return;
     }
 
+    let kind = AdmissionKind::from_name(kind.kind);
     for webhook in items(new, "webhooks") {
         default_criteria(webhook);
         set_default(webhook, "failurePolicy", json!("Fail"));
         set_default(webhook, "timeoutSeconds", json!(10));
-        if kind.kind == "MutatingWebhookConfiguration" {
+        if kind == Some(AdmissionKind::MutatingWebhooks) {
             set_default(webhook, "reinvocationPolicy", json!("Never"));
         }
 
@@ -22,7 +25,10 @@ pub fn default(kind: &Kind, new: &mut Value) {
         }
     }
 
-    if matches!(kind.kind, "MutatingAdmissionPolicy" | "ValidatingAdmissionPolicy") {
+    if matches!(
+        kind,
+        Some(AdmissionKind::MutatingPolicy | AdmissionKind::ValidatingPolicy)
+    ) {
         set_default(new, "spec", json!({}));
         if let Some(spec) = new.get_mut("spec") {
             set_default(spec, "failurePolicy", json!("Fail"));

@@ -10,6 +10,7 @@ mod evaluation;
 mod expression;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod kind;
 mod mutation;
 mod policy;
 mod request;

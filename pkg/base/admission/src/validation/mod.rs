@@ -11,6 +11,7 @@ use serde_json::Value;
 use svcnet_api::{FieldError, Kind};
 
 use self::field::Field;
+use crate::kind::AdmissionKind;
 
 /// Validates a webhook configuration, policy or binding that has its defaults. Other kinds have no errors.
 ///
@@ -28,12 +29,12 @@ pub fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError
 
     if is_changed(new, old, "spec") {
         let spec = Field::root(new, "spec", &errors);
-        match kind.kind {
-            "ValidatingAdmissionPolicy" => policy::validate(&new["metadata"], &spec),
-            "ValidatingAdmissionPolicyBinding" => policy::validate_binding(&spec),
-            "MutatingAdmissionPolicy" => mutation::validate(&spec),
-            "MutatingAdmissionPolicyBinding" => mutation::validate_binding(&spec),
-            _ => {}
+        match AdmissionKind::from_name(kind.kind) {
+            Some(AdmissionKind::ValidatingPolicy) => policy::validate(&new["metadata"], &spec),
+            Some(AdmissionKind::ValidatingBinding) => policy::validate_binding(&spec),
+            Some(AdmissionKind::MutatingPolicy) => mutation::validate(&spec),
+            Some(AdmissionKind::MutatingBinding) => mutation::validate_binding(&spec),
+            Some(AdmissionKind::MutatingWebhooks | AdmissionKind::ValidatingWebhooks) | None => {}
         }
     }
 
