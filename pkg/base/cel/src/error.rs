@@ -140,6 +140,8 @@ impl EvalError {
     /// Whether a function or operator was applied to operands of the wrong types. The message may go on to
     /// name the function and the types.
     pub fn is_no_overload(&self) -> bool {
+        // The enum is public and exhaustive, so a new variant would break its users. Only the message can carry
+        // this fact, and every writer begins it with the same constant.
         matches!(self, Self::Failed(message) if message.starts_with(NO_OVERLOAD))
     }
 
