@@ -72,9 +72,8 @@ impl RoutingObjects {
     }
 
     fn note_failure(&mut self, what: &str, error: &kube::Error) {
-        let is_unauthorized = matches!(error, kube::Error::Api(status) if status.code == 401);
         let why = match Failure::of(error) {
-            Failure::Refused(_) if is_unauthorized => CREDENTIALS_REJECTED.to_string(),
+            Failure::Unauthorized(_) => CREDENTIALS_REJECTED.to_string(),
             Failure::Refused(_) => format!("this user may not list {what}"),
             _ => format!("cannot list {what}: {}", svcnet_runtime::reason(error)),
         };

@@ -228,7 +228,7 @@ impl Builder {
 
         let may_list_policies = !matches!(
             snapshot.failure(POLICIES.resource().name),
-            Some(Failure::Refused(_))
+            Some(Failure::Unauthorized(_) | Failure::Refused(_))
         );
         let started_at = Instant::now();
         let mut objects = spawn_blocking(move || {
@@ -347,7 +347,7 @@ fn warnings(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
     for listing in &snapshot.listings {
         let plural = listing.kind.resource.name.plural;
         match (&listing.failure, listing.kind.resource.need) {
-            (Some(Failure::Refused(reason)), Need::Essential) => {
+            (Some(Failure::Unauthorized(reason) | Failure::Refused(reason)), Need::Essential) => {
                 bail!("The API server denied the request to list {plural}: {reason}")
             }
             (Some(Failure::NotServed), Need::Essential) => {
@@ -361,7 +361,7 @@ fn warnings(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
                     format!("This is the last known state. The API server is not responding: {reason}");
                 warnings.entry(String::new()).or_insert(text);
             }
-            (Some(Failure::Refused(reason)), Need::Expected) => {
+            (Some(Failure::Unauthorized(reason) | Failure::Refused(reason)), Need::Expected) => {
                 warnings.insert(plural.to_string(), format!("Not shown: {reason}"));
             }
             _ => {}

@@ -54,8 +54,8 @@ impl Snapshot {
         self.listing(name)?.failure.as_ref()
     }
 
-    /// Converts the snapshot to the results of list requests. Of the failures, only a refusal becomes an
-    /// error.
+    /// Converts the snapshot to the results of list requests. Of the failures, only 401 and 403 become
+    /// errors.
     pub(crate) fn to_listings(&self) -> Listings {
         let mut listings = Listings::default();
         for listing in &self.listings {
@@ -64,6 +64,10 @@ impl Snapshot {
             }
 
             let objects = match &listing.failure {
+                Some(Failure::Unauthorized(reason)) => {
+                    let status = Status::failure(reason, "Unauthorized").with_code(401);
+                    Err(kube::Error::Api(status.boxed()))
+                }
                 Some(Failure::Refused(reason)) => {
                     let status = Status::failure(reason, "Forbidden").with_code(403);
                     Err(kube::Error::Api(status.boxed()))
@@ -338,9 +342,7 @@ mod tests {
         (StatusCode::OK, body)
     }
 
-    #[tokio::test]
-    async fn routes_get_their_kind_from_their_list() {
-        let server: Router = Router::new().fallback(serve_routes);
+    async fn first_snapshot(server: Router) -> Snapshot {
         let watches = Watches::start(&kube::Client::new(server, "default"));
 
         let listed = async {
@@ -351,9 +353,34 @@ mod tests {
                 }
             }
         };
-        let snapshot = tokio::time::timeout(Duration::from_secs(60), listed)
+        tokio::time::timeout(Duration::from_secs(60), listed)
             .await
-            .unwrap();
+            .unwrap()
+    }
+
+    /// Why the Ingresses are unread if the API server responds to every request with `code`.
+    async fn unread(code: StatusCode) -> String {
+        let server = Router::new().fallback((code, status(code.as_u16()).to_string()));
+        let snapshot = first_snapshot(server).await;
+
+        RoutingObjects::take(&mut snapshot.to_listings()).unread.unwrap()
+    }
+
+    #[tokio::test]
+    async fn rejected_credentials_differ_from_a_missing_permission() {
+        let rejected = unread(StatusCode::UNAUTHORIZED).await;
+        assert!(
+            rejected.starts_with("the API server rejected the credentials"),
+            "{rejected}"
+        );
+
+        let forbidden = unread(StatusCode::FORBIDDEN).await;
+        assert_eq!(forbidden, "this user may not list Ingresses");
+    }
+
+    #[tokio::test]
+    async fn routes_get_their_kind_from_their_list() {
+        let snapshot = first_snapshot(Router::new().fallback(serve_routes)).await;
 
         let routes = RoutingObjects::take(&mut snapshot.to_listings()).routes;
         assert!(matches!(routes[..], [(RouteKind::Http, _)]));

@@ -32,6 +32,8 @@ pub enum Need {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
+    /// The API server rejected the credentials.
+    Unauthorized(String),
     /// The user may not read the kind.
     Refused(String),
     NotServed,
@@ -71,9 +73,8 @@ impl Failure {
     pub fn of(error: &kube::Error) -> Self {
         match error {
             kube::Error::Api(status) if status.code == 404 => Self::NotServed,
-            kube::Error::Api(status) if matches!(status.code, 401 | 403) => {
-                Self::Refused(status.message.clone())
-            }
+            kube::Error::Api(status) if status.code == 401 => Self::Unauthorized(status.message.clone()),
+            kube::Error::Api(status) if status.code == 403 => Self::Refused(status.message.clone()),
             error => Self::Unreachable(reason(error)),
         }
     }
