@@ -139,6 +139,23 @@ enum Stage<'t> {
     Nat,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ChainType {
+    Filter,
+    Nat,
+    Route,
+}
+
+impl ChainType {
+    fn of(chain: &BaseChain) -> Self {
+        match chain.kind.as_str() {
+            "nat" => Self::Nat,
+            "route" => Self::Route,
+            _ => Self::Filter,
+        }
+    }
+}
+
 /// The chain and the rule or policy that drop a packet, and the packet at that point.
 struct DropVerdict {
     chain: String,
@@ -187,7 +204,9 @@ impl<'a> Netfilter<'a> {
             .filter(|(table, chain)| is_on_hook(table, chain, hook, skb))
             .collect();
         chains.compact_sort_by_key(|(_, chain)| chain.priority);
-        let (nat, filters): (Vec<_>, Vec<_>) = chains.into_iter().partition(|(_, chain)| chain.kind == "nat");
+        let (nat, filters): (Vec<_>, Vec<_>) = chains
+            .into_iter()
+            .partition(|(_, chain)| ChainType::of(chain) == ChainType::Nat);
 
         let mut stages: Vec<_> = filters
             .into_iter()
@@ -213,7 +232,7 @@ impl<'a> Netfilter<'a> {
                 Stage::Chain(table, chain) => {
                     let before = (skb.packet, skb.mark);
                     self.run_base_chain(table, chain, skb, routing, details)?;
-                    if chain.kind == "route" && before != (skb.packet, skb.mark) {
+                    if ChainType::of(chain) == ChainType::Route && before != (skb.packet, skb.mark) {
                         skb.needs_rerouting = true;
                     }
                 }

@@ -5,6 +5,7 @@
 //! a rule reaches a statement with an effect, the caller's `choices` decide whether it matches, so that the
 //! caller can try both.
 
+mod expression;
 mod loads;
 mod statements;
 mod uapi;
@@ -12,6 +13,7 @@ mod uapi;
 use anyhow::{Context as _, bail};
 use svcnet_netlink::nft::{ActiveTable, Attributes, BaseChain, Decision, ObservedRule, Verdict};
 
+use self::expression::Expression;
 use self::uapi::*;
 use super::hooks::{Rules, Skb};
 use super::routing::Routing;
@@ -155,13 +157,15 @@ impl<'a> Interpreter<'a> {
     ) -> anyhow::Result<Option<Verdict>> {
         let mut is_certain = true;
         for (name, attributes) in rule.expressions() {
-            if !is_certain && statements::has_effect(name, &attributes) {
+            let expression = Expression::parse(name, &attributes);
+            if !is_certain && expression.has_effect() {
                 if !self.assume_match(rule, evaluation) {
                     return Ok(None);
                 }
                 is_certain = true;
             }
-            match self.evaluate_expression(name, &attributes, evaluation)? {
+
+            match self.evaluate_expression(expression, name, &attributes, evaluation)? {
                 Step::Next => {}
                 Step::Uncertain => is_certain = false,
                 Step::Break => return Ok(None),
@@ -185,33 +189,36 @@ impl<'a> Interpreter<'a> {
 
     fn evaluate_expression(
         &mut self,
+        expression: Expression<'_>,
         name: &str,
         attributes: &Attributes<'_>,
         evaluation: &mut Evaluation,
     ) -> anyhow::Result<Step> {
-        let step = match name {
-            "cmp" => self.compare(attributes),
-            "range" => self.range(attributes),
-            "bitwise" => self.bitwise(attributes),
-            "byteorder" => self.byte_order(attributes),
-            "lookup" => return self.lookup(attributes, evaluation),
-            "fib" => return self.fib(attributes, &evaluation.skb),
-            "match" => return Ok(super::xtables::matches(attributes, &evaluation.skb, self.routing).into()),
-            "numgen" => self.load_endpoint_selector(attributes, NFTA_NG_DREG, NFTA_NG_OFFSET),
-            "hash" => self.load_endpoint_selector(attributes, NFTA_HASH_DREG, NFTA_HASH_OFFSET),
-            "counter" | "log" | "last" | "dup" | "flow_offload" => Some(Step::Next),
-            "limit" | "quota" | "connlimit" | "objref" => Some(Step::Uncertain),
-            _ if statements::has_effect(name, attributes) || name == "dynset" => {
-                return self.execute_statement(name, attributes, evaluation);
+        let step = match expression {
+            Expression::Compare => self.compare(attributes),
+            Expression::Range => self.range(attributes),
+            Expression::Bitwise => self.bitwise(attributes),
+            Expression::ByteOrder => self.byte_order(attributes),
+            Expression::Lookup | Expression::VerdictMap => return self.lookup(attributes, evaluation),
+            Expression::Fib => return self.fib(attributes, &evaluation.skb),
+            Expression::Match => {
+                return Ok(super::xtables::matches(attributes, &evaluation.skb, self.routing).into());
             }
-            "target" => Some(Step::Next),
-            "immediate" => {
+            Expression::NumberGenerator => {
+                self.load_endpoint_selector(attributes, NFTA_NG_DREG, NFTA_NG_OFFSET)
+            }
+            Expression::Hash => self.load_endpoint_selector(attributes, NFTA_HASH_DREG, NFTA_HASH_OFFSET),
+            Expression::Passive => Some(Step::Next),
+            Expression::Stateful => Some(Step::Uncertain),
+            Expression::Statement(statement) => {
+                return self.execute_statement(statement, attributes, evaluation);
+            }
+            Expression::Immediate => {
                 let value = attributes.value(NFTA_IMMEDIATE_DATA).unwrap_or_default();
                 self.store_known(attributes.number(NFTA_IMMEDIATE_DREG), value)
             }
-            "payload" | "meta" | "ct" => self.load(name, attributes, &evaluation.skb),
-            // Other loads: TCP options, sockets, routing metrics, IPsec.
-            _ => {
+            Expression::Load(source) => self.load(source, attributes, &evaluation.skb),
+            Expression::Unknown => {
                 self.registers = [None; REGISTER_BYTES];
                 Some(Step::Uncertain)
             }

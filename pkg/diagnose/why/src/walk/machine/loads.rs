@@ -5,6 +5,7 @@ use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::link::Link;
 use svcnet_netlink::nft::{Attributes, NfFamily};
 
+use super::expression::Load;
 use super::uapi::*;
 use super::{Bytes, Interpreter, Step, address_fields, known, octets};
 use crate::walk::Packet;
@@ -17,23 +18,23 @@ const RTN_UNICAST: u32 = 1;
 const RTN_LOCAL: u32 = 2;
 
 impl Interpreter<'_> {
-    pub(super) fn load(&mut self, name: &str, attributes: &Attributes<'_>, skb: &Skb) -> Option<Step> {
-        let value = match name {
-            "payload" => {
+    pub(super) fn load(&mut self, source: Load, attributes: &Attributes<'_>, skb: &Skb) -> Option<Step> {
+        let value = match source {
+            Load::Payload => {
                 let header = header(&skb.packet, attributes.number(NFTA_PAYLOAD_BASE)?);
                 let start = attributes.number(NFTA_PAYLOAD_OFFSET)? as usize;
                 let length = attributes.number(NFTA_PAYLOAD_LEN)? as usize;
                 let bytes = (start..).take(length.min(super::REGISTER_BYTES));
                 bytes.map(|index| header.get(index).copied().flatten()).collect()
             }
-            "meta" => {
+            Load::Meta => {
                 let key = attributes.number(NFTA_META_KEY)?;
                 // In the bridge family, the links are ports.
                 let is_port = self.table.table.family == NfFamily::Bridge
                     && (NFT_META_IIF..=NFT_META_OIFTYPE).contains(&key);
                 known_or_unknown(if is_port { None } else { meta(skb, key) })
             }
-            _ => match (attributes.number(NFTA_CT_KEY)?, skb.ct_state) {
+            Load::Conntrack => match (attributes.number(NFTA_CT_KEY)?, skb.ct_state) {
                 (NFT_CT_STATE, ct_state) => known(&connection_state(ct_state).to_ne_bytes()),
                 (_, ConntrackState::Invalid | ConntrackState::Untracked) => return Some(Step::Break),
                 (NFT_CT_SRC_IP | NFT_CT_DST_IP, _) if skb.packet.to.is_ipv6() => return Some(Step::Break),

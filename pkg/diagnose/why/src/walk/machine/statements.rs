@@ -5,65 +5,43 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use anyhow::{Context as _, bail};
 use svcnet_netlink::nft::{Attributes, Verdict};
 
+use super::expression::Statement;
 use super::uapi::*;
 use super::{Evaluation, Interpreter, Step, address_fields, all_known};
 use crate::walk::SetChange;
 use crate::walk::hooks::{ConntrackState, Skb};
 
-/// Targets of iptables that leave the path of a packet unchanged.
-const PASSIVE_TARGETS: [&str; 6] = ["LOG", "NFLOG", "TCPMSS", "TRACE", "CHECKSUM", "AUDIT"];
-
-/// Whether an expression can change the path of the packet.
-pub(super) fn has_effect(name: &str, attributes: &Attributes<'_>) -> bool {
-    match name {
-        // These write if they have the verdict register as destination, or a source register.
-        "immediate" => attributes.number(NFTA_IMMEDIATE_DREG) == Some(NFT_REG_VERDICT),
-        "lookup" => attributes.number(NFTA_LOOKUP_DREG) == Some(NFT_REG_VERDICT),
-        "payload" => attributes.number(NFTA_PAYLOAD_SREG).is_some(),
-        "meta" => attributes.number(NFTA_META_SREG).is_some(),
-        "ct" => attributes.number(NFTA_CT_SREG).is_some(),
-        "target" => !PASSIVE_TARGETS.contains(&attributes.text(NFTA_TARGET_NAME).unwrap_or_default()),
-        "reject" | "nat" | "masq" | "redir" | "notrack" | "queue" | "tproxy" | "synproxy" | "fwd" => true,
-        _ => false,
-    }
-}
-
 impl Interpreter<'_> {
     pub(super) fn execute_statement(
         &mut self,
-        name: &str,
+        statement: Statement<'_>,
         attributes: &Attributes<'_>,
         evaluation: &mut Evaluation,
     ) -> anyhow::Result<Step> {
         const UNKNOWN_VALUE: &str = "it writes a value that is not known in advance";
 
         let skb = &mut evaluation.skb;
-        let name = if name == "target" {
-            attributes.text(NFTA_TARGET_NAME).unwrap_or(name)
-        } else {
-            name
-        };
-        let translation = match name {
-            "immediate" => {
+        let translation = match statement {
+            Statement::Verdict => {
                 return Ok(attributes
                     .verdict(NFTA_IMMEDIATE_DATA)
                     .map_or(Step::Break, Step::Verdict));
             }
-            "reject" | "REJECT" => return Ok(Step::Verdict(Verdict::Drop)),
-            "dynset" => return self.update_set(attributes, evaluation),
-            "payload" => return self.write_header(attributes, skb).context(UNKNOWN_VALUE),
-            "meta" => return self.write_meta(attributes, skb).context(UNKNOWN_VALUE),
-            "ct" => return self.write_conntrack(attributes, skb).context(UNKNOWN_VALUE),
-            "notrack" => {
+            Statement::Reject => return Ok(Step::Verdict(Verdict::Drop)),
+            Statement::UpdateSet => return self.update_set(attributes, evaluation),
+            Statement::WritePayload => return self.write_header(attributes, skb).context(UNKNOWN_VALUE),
+            Statement::WriteMeta => return self.write_meta(attributes, skb).context(UNKNOWN_VALUE),
+            Statement::WriteConntrack => return self.write_conntrack(attributes, skb).context(UNKNOWN_VALUE),
+            Statement::NoTrack => {
                 if skb.ct_state == ConntrackState::Invalid {
                     skb.ct_state = ConntrackState::Untracked;
                 }
                 return Ok(Step::Next);
             }
-            "nat" => self.nat(attributes, skb),
-            "masq" | "MASQUERADE" => self.masquerade(skb),
-            "redir" => self.redirect(attributes, skb),
-            _ => bail!("{name} is not simulated"),
+            Statement::Nat => self.nat(attributes, skb),
+            Statement::Masquerade => self.masquerade(skb),
+            Statement::Redirect => self.redirect(attributes, skb),
+            Statement::Unsupported(name) => bail!("{name} is not simulated"),
         };
 
         skb.translation = Some(translation.context(UNKNOWN_VALUE)?);
