@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 use serde_json::Value;
+use svcnet_model::meta;
+use svcnet_model::read::extension::{self, WebhookRule};
 use svcnet_model::types::ObjectKey;
-use svcnet_model::{Fields as _, meta};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Extensions {
@@ -112,13 +113,12 @@ impl Extensions {
 impl Webhook {
     pub(crate) fn all(configuration_kind: &'static str, configuration: &Value) -> Vec<Self> {
         let mut webhooks = Vec::new();
-        for webhook in configuration.list("webhooks") {
-            let rules = webhook.list("rules");
-            let resources: BTreeSet<String> = rules
+        for webhook in extension::admission_webhooks(configuration) {
+            let resources: BTreeSet<String> = webhook
+                .rules
                 .iter()
-                .flat_map(|rule| rule.list("resources"))
-                .filter_map(Value::as_str)
-                .map(str::to_string)
+                .flat_map(|rule| &rule.resources)
+                .map(ToString::to_string)
                 .collect();
             // A webhook without rules is never called.
             if resources.is_empty() {
@@ -128,11 +128,11 @@ impl Webhook {
             webhooks.push(Self {
                 configuration_kind,
                 configuration: meta::name(configuration).to_string(),
-                name: webhook.text("name").to_string(),
-                service: service_of(webhook),
-                ignores_failure: webhook.text("failurePolicy") == "Ignore",
+                name: webhook.name.to_string(),
+                service: webhook.service,
+                ignores_failure: webhook.ignores_failure,
                 resources,
-                intercepts_agent_queries: rules.iter().any(matches_port_forwarding),
+                intercepts_agent_queries: webhook.rules.iter().any(matches_port_forwarding),
             });
         }
         webhooks
@@ -142,22 +142,15 @@ impl Webhook {
 impl Definition {
     /// The message with which the API server reports that it cannot delete the definition's objects.
     pub(crate) fn deletion_failure(&self) -> Option<&str> {
-        let condition = self.status.list("conditions").iter().find(|condition| {
-            condition.text("type") == "Terminating" && condition.text("reason") == "InstanceDeletionFailed"
-        })?;
-        Some(condition.text("message"))
+        extension::instance_deletion_failure(&self.status)
     }
 }
 
 impl Conversion {
     pub(crate) fn of(definition: &Definition) -> Option<Self> {
-        let conversion = &definition.spec.conversion;
-        if conversion.text("strategy") != "Webhook" {
-            return None;
-        }
-
+        let webhook = extension::conversion_webhook(&definition.spec.conversion)?;
         Some(Self {
-            service: conversion.get("webhook").and_then(service_of),
+            service: webhook.service,
             definition: definition.metadata.name.clone(),
         })
     }
@@ -165,39 +158,24 @@ impl Conversion {
 
 impl UnavailableApi {
     pub(crate) fn of(api_service: &Value) -> Option<Self> {
-        let condition = api_service
-            .get("status")?
-            .list("conditions")
-            .iter()
-            .find(|condition| condition.text("type") == "Available" && condition.text("status") == "False")?;
+        let message = extension::unavailable_message(api_service)?;
         Some(Self {
             name: meta::name(api_service).to_string(),
-            message: condition.text("message").to_string(),
+            message: message.to_string(),
         })
     }
 }
 
-fn service_of(webhook: &Value) -> Option<ObjectKey> {
-    let service = webhook
-        .pointer("/clientConfig/service")
-        .filter(|service| service.is_object())?;
-    Some(ObjectKey::new(service.text("namespace"), service.text("name")))
-}
-
 /// Whether a rule matches the port-forwarding through which commands query agents.
-fn matches_port_forwarding(rule: &Value) -> bool {
-    lists_any(rule, "operations", &["*", "CONNECT"])
-        && lists_any(rule, "apiGroups", &["*", ""])
-        && lists_any(
-            rule,
-            "resources",
+fn matches_port_forwarding(rule: &WebhookRule<'_>) -> bool {
+    contains_any(&rule.operations, &["*", "CONNECT"])
+        && contains_any(&rule.api_groups, &["*", ""])
+        && contains_any(
+            &rule.resources,
             &["*/*", "pods/*", "*/portforward", "pods/portforward"],
         )
 }
 
-fn lists_any(rule: &Value, field: &str, values: &[&str]) -> bool {
-    rule.list(field)
-        .iter()
-        .filter_map(Value::as_str)
-        .any(|value| values.contains(&value))
+fn contains_any(list: &[&str], values: &[&str]) -> bool {
+    list.iter().any(|item| values.contains(item))
 }

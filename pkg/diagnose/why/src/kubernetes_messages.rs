@@ -1,6 +1,17 @@
 //! Parses the messages in the statuses and Events of nodes, pods and workloads. Kubernetes has no fields for
 //! their details.
 
+/// Why a container is waiting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitingReason {
+    Starting,
+    ImageNeverPull,
+    /// Any other reason in `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
+    ImageError,
+    CrashLoopBackOff,
+    Other,
+}
+
 /// The message of the condition `PodScheduled`, from kube-scheduler (`FitError`) or from svcnet's scheduler.
 pub(crate) struct SchedulingFailure<'a> {
     /// The first sentence. kube-scheduler adds what preemption would change.
@@ -109,6 +120,19 @@ impl PullFailure {
     }
 }
 
+impl WaitingReason {
+    pub(crate) fn parse(reason: &str) -> Self {
+        match reason {
+            "ContainerCreating" | "PodInitializing" => Self::Starting,
+            "CrashLoopBackOff" => Self::CrashLoopBackOff,
+            "ErrImageNeverPull" => Self::ImageNeverPull,
+            "RegistryUnavailable" => Self::ImageError,
+            _ if reason.contains("Image") => Self::ImageError,
+            _ => Self::Other,
+        }
+    }
+}
+
 impl<'a> ProbeFailure<'a> {
     pub(crate) fn parse(message: &'a str) -> Option<Self> {
         let (probe, rest) = message.split_once(" probe ")?;
@@ -141,11 +165,6 @@ pub(crate) fn is_failure(reason: &str) -> bool {
 /// Whether a kubelet's Event has the container runtime's pull error.
 pub(crate) fn is_pull_failure(message: &str) -> bool {
     message.starts_with("Failed to pull image")
-}
-
-/// Whether a reason is one of those in `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
-pub(crate) fn is_image_error(why: &str) -> bool {
-    why.contains("Image") || why == "RegistryUnavailable"
 }
 
 /// The last part of a container runtime's pull error. Each of the earlier parts repeats the image.

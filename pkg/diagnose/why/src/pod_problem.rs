@@ -1,13 +1,14 @@
 //! Determines why a pod accepts no connections, from its status and from the Events of the scheduler, its
 //! kubelet and others.
 
+use svcnet_model::read::volume::Phase;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::pod::{ContainerStatus, Terminated, Waiting};
 use svcnet_model::types::{ObjectKey, Pod};
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::kubernetes_messages::{
-    ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, is_failure, is_image_error,
+    ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, WaitingReason, is_failure,
     is_pull_failure, missing_object, pull_error, start_error,
 };
 use crate::reason::{Diagnosis, Reason, reason};
@@ -157,7 +158,7 @@ impl<'a> PodCheck<'a> {
                 .unwrap_or(("", "it is not bound to a volume"));
 
             // A claim that waits for its first consumer is bound once its pod has a node.
-            if phase == "Bound" || event_reason == "WaitForFirstConsumer" {
+            if phase == Phase::Bound.as_str() || event_reason == "WaitForFirstConsumer" {
                 continue;
             }
 
@@ -193,14 +194,16 @@ impl<'a> PodCheck<'a> {
     fn diagnose_container(&self, container: &ContainerStatus) -> Option<Diagnosis> {
         let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
         let why = waiting.and_then(|waiting| waiting.reason.as_deref());
-        match why {
-            Some("ContainerCreating" | "PodInitializing") => None,
-            Some(why) if is_image_error(why) => Some(self.diagnose_image_pull(container, waiting?)),
-            Some(why) if why != "CrashLoopBackOff" => Some(
-                self.start_failure(waiting?.message.as_deref().unwrap_or(why))
-                    .into(),
-            ),
-            Some(_) => Some(self.diagnose_crash_loop(container)),
+        match why.map(WaitingReason::parse) {
+            Some(WaitingReason::Starting) => None,
+            Some(WaitingReason::ImageNeverPull | WaitingReason::ImageError) => {
+                Some(self.diagnose_image_pull(container, waiting?))
+            }
+            Some(WaitingReason::CrashLoopBackOff) => Some(self.diagnose_crash_loop(container)),
+            Some(WaitingReason::Other) => {
+                let message = waiting?.message.as_deref().or(why)?;
+                Some(self.start_failure(message).into())
+            }
             None => {
                 // A running container and a completed init container are not problems.
                 let termination = last_termination(container)?;
@@ -241,7 +244,7 @@ impl<'a> PodCheck<'a> {
             {pod: self.key(), container: container.name, image, why},
             "{subject} cannot pull the image {image}{colon}{why}"
         );
-        if waiting.reason.as_deref() == Some("ErrImageNeverPull") {
+        if waiting.reason.as_deref().map(WaitingReason::parse) == Some(WaitingReason::ImageNeverPull) {
             let hint = format!("load it on {node}, or change imagePullPolicy: Never");
             return reason.hint(hint).into();
         }

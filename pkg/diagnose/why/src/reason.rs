@@ -81,6 +81,16 @@ impl Reason {
         self.kind().is_some_and(|kind| kinds.contains(&kind))
     }
 
+    /// The Service that the reason concerns, as `NAMESPACE/NAME`.
+    pub fn service(&self) -> Option<&str> {
+        self.details.get("service")?.as_str()
+    }
+
+    /// The Node that should be deleted, for a result of [`former_nodes`](crate::findings::former_nodes).
+    pub fn former_node(&self) -> Option<&str> {
+        self.details.get("old")?.as_str()
+    }
+
     /// The node on which the fault was found.
     pub(crate) fn node(&self) -> Option<&str> {
         self.details.get("node")?.as_str()

@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::Value;
-use svcnet_model::Fields as _;
+use svcnet_model::read::workload::WorkloadFields;
 use svcnet_runtime::WholeObject;
 
 type Labels = BTreeMap<String, String>;
 
-/// The built-in kinds that create pods, with the short names that kubectl has for them.
-pub(crate) const BUILT_IN_KINDS: [(&str, &str); 7] = [
-    ("Deployment", "deploy"),
-    ("StatefulSet", "sts"),
-    ("DaemonSet", "ds"),
-    ("ReplicaSet", "rs"),
-    ("ReplicationController", "rc"),
-    ("Job", "job"),
-    ("CronJob", "cj"),
-];
-/// The API groups of these kinds.
+/// The built-in kinds that create pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BuiltInKind {
+    Deployment,
+    StatefulSet,
+    DaemonSet,
+    ReplicaSet,
+    ReplicationController,
+    Job,
+    CronJob,
+}
+
+/// The API groups of the built-in kinds.
 pub(crate) const BUILT_IN_GROUPS: [&str; 3] = ["", "apps", "batch"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,6 +59,55 @@ pub enum NoPodsReason {
     SelectsNoNode,
 }
 
+impl BuiltInKind {
+    const ALL: [Self; 7] = [
+        Self::Deployment,
+        Self::StatefulSet,
+        Self::DaemonSet,
+        Self::ReplicaSet,
+        Self::ReplicationController,
+        Self::Job,
+        Self::CronJob,
+    ];
+
+    /// Parses a kind in the form of [`Workload::kind`].
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
+    /// Parses a name that kubectl accepts: singular, plural or short.
+    pub(crate) fn from_alias(alias: &str) -> Option<Self> {
+        let singular = alias.strip_suffix('s').unwrap_or(alias);
+        Self::ALL
+            .into_iter()
+            .find(|kind| kind.short_name() == alias || kind.as_str().eq_ignore_ascii_case(singular))
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Deployment => "Deployment",
+            Self::StatefulSet => "StatefulSet",
+            Self::DaemonSet => "DaemonSet",
+            Self::ReplicaSet => "ReplicaSet",
+            Self::ReplicationController => "ReplicationController",
+            Self::Job => "Job",
+            Self::CronJob => "CronJob",
+        }
+    }
+
+    fn short_name(self) -> &'static str {
+        match self {
+            Self::Deployment => "deploy",
+            Self::StatefulSet => "sts",
+            Self::DaemonSet => "ds",
+            Self::ReplicaSet => "rs",
+            Self::ReplicationController => "rc",
+            Self::Job => "job",
+            Self::CronJob => "cj",
+        }
+    }
+}
+
 impl Controller {
     /// The controller, with its kind as the reference has it.
     pub fn of(metadata: &ObjectMeta) -> Option<Self> {
@@ -86,7 +136,7 @@ impl Controller {
 }
 
 pub(crate) fn is_built_in(kind: &str) -> bool {
-    BUILT_IN_KINDS.iter().any(|(known, _)| *known == kind)
+    BuiltInKind::from_name(kind).is_some()
 }
 
 pub(crate) fn group_of(api_version: &str) -> &str {
@@ -116,16 +166,14 @@ pub(crate) fn display_kind(qualified: &str) -> &str {
 
 impl Workload {
     pub fn of(kind: &'static str, object: &WholeObject) -> Self {
-        let spec = object.fields.get("spec").unwrap_or(&Value::Null);
-        let status = object.fields.get("status").unwrap_or(&Value::Null);
+        let built_in = BuiltInKind::from_name(kind);
+        let fields = WorkloadFields::of(&object.fields);
         let metadata = &object.metadata;
 
-        // The selector of a ReplicationController is a plain map.
-        let selector = match kind {
-            "ReplicationController" => labels_at(spec, "/selector"),
-            _ => labels_at(spec, "/selector/matchLabels"),
+        let selector = match built_in {
+            Some(BuiltInKind::ReplicationController) => fields.plain_selector(),
+            _ => fields.match_labels(),
         };
-        let failure = true_condition(status, "ReplicaFailure");
 
         Self {
             kind,
@@ -133,9 +181,9 @@ impl Workload {
             name: metadata.name.clone().unwrap_or_default(),
             controller: Controller::qualified(metadata),
             selector,
-            labels: labels_at(spec, "/template/metadata/labels"),
-            idle: no_pods_reason(kind, spec, status),
-            refusal: failure.map(|condition| condition.text("message").to_string()),
+            labels: fields.template_labels(),
+            idle: no_pods_reason(built_in, fields),
+            refusal: fields.replica_failure().map(str::to_string),
         }
     }
 
@@ -145,37 +193,14 @@ impl Workload {
     }
 }
 
-fn no_pods_reason(kind: &str, spec: &Value, status: &Value) -> Option<NoPodsReason> {
+/// `kind` is `None` for a custom kind.
+fn no_pods_reason(kind: Option<BuiltInKind>, fields: WorkloadFields<'_>) -> Option<NoPodsReason> {
     match kind {
-        "DaemonSet" if status.has("observedGeneration") && status.number("desiredNumberScheduled") == 0 => {
-            Some(NoPodsReason::SelectsNoNode)
-        }
-        "Job"
-            if true_condition(status, "Complete").is_some() || true_condition(status, "Failed").is_some() =>
-        {
-            Some(NoPodsReason::Finished)
-        }
-        "Job" if spec.flag("suspend") => Some(NoPodsReason::Suspended),
-        "DaemonSet" | "Job" => None,
-        _ if spec.get("replicas").and_then(Value::as_i64) == Some(0) => Some(NoPodsReason::ScaledToZero),
+        Some(BuiltInKind::DaemonSet) if fields.selects_no_node() => Some(NoPodsReason::SelectsNoNode),
+        Some(BuiltInKind::Job) if fields.has_finished() => Some(NoPodsReason::Finished),
+        Some(BuiltInKind::Job) if fields.is_suspended() => Some(NoPodsReason::Suspended),
+        Some(BuiltInKind::DaemonSet | BuiltInKind::Job) => None,
+        _ if fields.is_scaled_to_zero() => Some(NoPodsReason::ScaledToZero),
         _ => None,
     }
-}
-
-fn true_condition<'a>(status: &'a Value, type_: &str) -> Option<&'a Value> {
-    status
-        .list("conditions")
-        .iter()
-        .find(|condition| condition.text("type") == type_ && condition.text("status") == "True")
-}
-
-/// The labels at a JSON pointer. Custom kinds have no common type.
-fn labels_at(spec: &Value, pointer: &str) -> Labels {
-    let Some(Value::Object(labels)) = spec.pointer(pointer) else {
-        return Labels::new();
-    };
-    labels
-        .iter()
-        .map(|(name, value)| (name.clone(), value.as_str().unwrap_or_default().to_string()))
-        .collect()
 }

@@ -4,7 +4,9 @@
 //!
 //! Values that do not parse are skipped, because the API server has rejected them or warned their author.
 
+pub mod aggregated_discovery;
 pub mod endpoint_slice;
+pub mod extension;
 pub mod gateway;
 pub mod ingress;
 pub mod node;
@@ -12,6 +14,7 @@ pub mod pod;
 pub mod pod_template;
 pub mod service;
 pub mod volume;
+pub mod workload;
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_agent_api::QueryError;
-use svcnet_model::Fields as _;
 use svcnet_model::read::{node, pod};
 use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
 use svcnet_why::{Cluster, findings};
@@ -59,7 +58,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
 
     for diagnosis in findings::diagnose_former_nodes(&cluster.nodes) {
         let reason = &diagnosis.reason;
-        let object = ObjectRef::new("Node", reason.details.text("old"));
+        let object = ObjectRef::new("Node", reason.former_node().unwrap_or_default());
         found.push(Finding::new(Id::FormerNode, object, &reason.text).maybe_remedy(Remedy::of(&diagnosis)));
     }
 

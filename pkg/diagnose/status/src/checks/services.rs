@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_model::Fields as _;
 use svcnet_model::read::service::{self, ServicePort, TargetPort};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::NAMESPACE_SYSTEM;
@@ -88,7 +87,7 @@ struct Port<'a> {
 
 /// Converts a reason whose text starts with the Service.
 fn reason_finding(id: Id, reason: Reason) -> Finding {
-    let object = ObjectRef::new("Service", reason.details.text("service"));
+    let object = ObjectRef::new("Service", reason.service().unwrap_or_default());
     Finding::new(id, object, reason.text).maybe_remedy(reason.hint)
 }
 

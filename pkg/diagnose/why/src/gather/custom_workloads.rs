@@ -8,7 +8,8 @@ use futures::future::join_all;
 use kube::Api;
 use kube::api::{ApiResource, GroupVersionKind, ListParams};
 use serde_json::Value;
-use svcnet_model::Fields as _;
+use svcnet_model::read::aggregated_discovery::{self, DiscoveredResource};
+use svcnet_model::read::workload::Scale;
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_sync::Mutex;
@@ -71,24 +72,13 @@ pub(super) async fn kinds(client: &kube::Client) -> Vec<CustomKind> {
     kinds_of(&discovery.ok().flatten().unwrap_or_default())
 }
 
-fn kinds_of(discovery: &Value) -> Vec<CustomKind> {
+fn kinds_of(document: &Value) -> Vec<CustomKind> {
     let mut kinds = BTreeMap::new();
-    for group in discovery.list("items") {
-        let name = group.get("metadata").map_or("", |metadata| metadata.text("name"));
-        if BUILT_IN_GROUPS.contains(&name) {
-            continue;
-        }
-
-        for version in group.list("versions") {
-            // A stale version belongs to an APIService that is down.
-            if version.text("freshness") == "Stale" {
-                continue;
-            }
-            for resource in version.list("resources").iter().map(DiscoveredResource::parse) {
-                kinds
-                    .entry((name, resource.plural))
-                    .or_insert_with(|| CustomKind::of(name, version.text("version"), &resource));
-            }
+    for resource in aggregated_discovery::resources(document) {
+        if !BUILT_IN_GROUPS.contains(&resource.group) {
+            kinds
+                .entry((resource.group, resource.plural))
+                .or_insert_with(|| CustomKind::of(&resource));
         }
     }
 
@@ -102,39 +92,15 @@ fn owner_kinds(cluster: &Cluster, namespaces: &BTreeSet<String>) -> BTreeSet<Str
         .collect()
 }
 
-/// A resource in an aggregated discovery document.
-struct DiscoveredResource<'a> {
-    kind: &'a str,
-    plural: &'a str,
-    short_names: Vec<&'a str>,
-    is_namespaced: bool,
-    has_scale: bool,
-}
-
-impl<'a> DiscoveredResource<'a> {
-    fn parse(resource: &'a Value) -> Self {
-        Self {
-            kind: resource
-                .get("responseKind")
-                .map_or("", |response| response.text("kind")),
-            plural: resource.text("resource"),
-            short_names: resource
-                .list("shortNames")
-                .iter()
-                .filter_map(Value::as_str)
-                .collect(),
-            is_namespaced: resource.text("scope") == "Namespaced",
-            has_scale: resource
-                .list("subresources")
-                .iter()
-                .any(|subresource| subresource.text("subresource") == "scale"),
-        }
-    }
-}
-
 impl CustomKind {
-    fn of(group: &str, version: &str, resource: &DiscoveredResource<'_>) -> Self {
-        let DiscoveredResource { kind, plural, .. } = *resource;
+    fn of(resource: &DiscoveredResource<'_>) -> Self {
+        let DiscoveredResource {
+            group,
+            version,
+            kind,
+            plural,
+            ..
+        } = *resource;
 
         let mut aliases = vec![kind.to_lowercase(), plural.to_string()];
         aliases.extend(resource.short_names.iter().map(ToString::to_string));
@@ -188,12 +154,12 @@ impl CustomKind {
             return;
         };
 
-        if scale.get("spec").is_none_or(|spec| spec.number("replicas") == 0) {
+        let scale = Scale::of(&scale);
+        if scale.replicas == 0 {
             workload.idle = Some(NoPodsReason::ScaledToZero);
         }
         if workload.labels.is_empty() {
-            let selector = scale.get("status").map_or("", |status| status.text("selector"));
-            workload.labels = required_labels(selector);
+            workload.labels = required_labels(scale.selector);
         }
     }
 }

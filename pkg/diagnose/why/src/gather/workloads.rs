@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use svcnet_model::Fields as _;
+use svcnet_model::read::volume::Claim;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{ResourceName, WholeObject};
 use svcnet_sort::CompactSort as _;
@@ -41,13 +41,15 @@ pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
 
 /// Like [`read`], and also for the namespace `extra`.
 pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, extra: Option<&str>) {
-    let namespaces: BTreeSet<String> = cluster
+    let mut namespaces: BTreeSet<String> = cluster
         .without_endpoints()
         .into_iter()
         .map(|service| namespace_of(&service.metadata))
-        .chain(extra)
         .map(str::to_string)
         .collect();
+    if let Some(extra) = extra {
+        namespaces.insert(extra.to_string());
+    }
 
     let namespace = match namespaces.first() {
         None => return,
@@ -84,11 +86,8 @@ pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, extr
 }
 
 fn claim_phase(claim: &WholeObject) -> (ObjectKey, String) {
-    let phase = claim
-        .fields
-        .get("status")
-        .map_or("", |status| status.text("phase"));
-    (ObjectKey::of(&claim.metadata), phase.to_string())
+    let claim = Claim::of(&claim.metadata, &claim.fields);
+    (claim.key, claim.phase.as_str().to_string())
 }
 
 async fn list(

@@ -14,10 +14,31 @@ use crate::cluster::{self, Cluster};
 use crate::names;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, count, reason, suggest};
-use crate::workload::{BUILT_IN_KINDS, Controller, bare_kind, display_kind};
+use crate::workload::{BuiltInKind, Controller, bare_kind, display_kind};
 
 /// An origin and its description.
 type ResolvedSource = Result<(Origin, String), Reason>;
+
+/// The part of a source's name before the first slash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Prefix {
+    Absent,
+    Node,
+    Vpn,
+    /// A namespace or the kind of a workload.
+    Other,
+}
+
+impl Prefix {
+    fn parse(first: Option<&str>) -> Self {
+        match first {
+            None => Self::Absent,
+            Some("node") => Self::Node,
+            Some("vpn") => Self::Vpn,
+            Some(_) => Self::Other,
+        }
+    }
+}
 
 impl Tracer<'_> {
     pub(super) fn origin(&mut self, source: &SourceArg) -> ResolvedSource {
@@ -57,12 +78,14 @@ impl Tracer<'_> {
         if let Some(pod) = cluster.pod(first.unwrap_or(NAMESPACE_DEFAULT), rest) {
             return pod_origin(cluster, pod);
         }
-        if matches!(first, None | Some("node"))
+
+        let prefix = Prefix::parse(first);
+        if matches!(prefix, Prefix::Absent | Prefix::Node)
             && let Some(node) = cluster.node(rest)
         {
             return node_origin(node);
         }
-        if matches!(first, None | Some("vpn"))
+        if matches!(prefix, Prefix::Absent | Prefix::Vpn)
             && let Some(found) = self.vpn_client(|client| client.name == rest)
         {
             return Ok(found);
@@ -75,8 +98,8 @@ impl Tracer<'_> {
         }) = ObjectRef::parse(first, rest)
         {
             let namespace = namespace.unwrap_or(NAMESPACE_DEFAULT);
-            if let Some(kind) = workload_kind(kind) {
-                return self.workload_origin(namespace, kind, name);
+            if let Some(kind) = BuiltInKind::from_alias(kind) {
+                return self.workload_origin(namespace, kind.as_str(), name);
             }
             if let Some(kind) = custom_kind(cluster, namespace, kind, name) {
                 return self.workload_origin(namespace, &kind, name);
@@ -84,7 +107,7 @@ impl Tracer<'_> {
         }
 
         let near = names::similar_sources(cluster, first.unwrap_or(NAMESPACE_DEFAULT), rest);
-        if first == Some("vpn") {
+        if prefix == Prefix::Vpn {
             let reason = reason!(UnknownSource, {name: rest, near}, "there is no VPN client {rest:?}");
             return Err(reason.hint(suggest(&near, "svcnet vpn list")));
         }
@@ -163,14 +186,6 @@ impl Tracer<'_> {
     }
 }
 
-fn workload_kind(word: &str) -> Option<&'static str> {
-    let singular = word.strip_suffix('s').unwrap_or(word);
-    BUILT_IN_KINDS
-        .into_iter()
-        .find(|(kind, short)| *short == word || kind.eq_ignore_ascii_case(singular))
-        .map(|(kind, _)| kind)
-}
-
 /// The qualified kind that `word` names, if an object of it controls a pod or a workload in the namespace.
 /// Among the kinds of several groups, the one that has the object `name` is preferred.
 fn custom_kind(cluster: &Cluster, namespace: &str, word: &str, name: &str) -> Option<String> {
@@ -199,9 +214,13 @@ fn belongs_to(cluster: &Cluster, pod: &Pod, kind: &str, name: &str) -> bool {
     let labels = pod.metadata.labels.as_ref();
     let hash = labels.and_then(|labels| labels.get("pod-template-hash"));
 
-    match (kind, &*owner.kind) {
-        ("Deployment", "ReplicaSet") => suffix.is_some() && suffix == hash.map(String::as_str),
-        ("CronJob", "Job") => suffix.is_some_and(|minutes| minutes.parse::<u64>().is_ok()),
+    match (BuiltInKind::from_name(kind), BuiltInKind::from_name(&owner.kind)) {
+        (Some(BuiltInKind::Deployment), Some(BuiltInKind::ReplicaSet)) => {
+            suffix.is_some() && suffix == hash.map(String::as_str)
+        }
+        (Some(BuiltInKind::CronJob), Some(BuiltInKind::Job)) => {
+            suffix.is_some_and(|minutes| minutes.parse::<u64>().is_ok())
+        }
         _ => {
             let owners = cluster.owners(cluster::namespace_of(&pod.metadata), Some(owner.clone()));
             owners
