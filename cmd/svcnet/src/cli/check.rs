@@ -119,7 +119,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     }
 
     if args.before_install {
-        findings.retain(|finding| finding.what != "kubectl");
+        findings.retain(|finding| finding.what != svcnet_check::KUBECTL);
     }
     if args.quiet {
         findings.retain(|finding| finding.verdict != Verdict::Fine);

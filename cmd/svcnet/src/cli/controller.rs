@@ -49,15 +49,21 @@ pub(crate) struct Args {
     cluster: Cluster,
 }
 
+/// The controller's settings that only the full build uses.
+const FULL_BUILD_SETTINGS: [&str; 4] = [
+    "acme-email",
+    "acme-server",
+    "acme-ca-file",
+    "default-local-storage-path",
+];
+
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let mut problems = Problems::new(sources);
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
     let options = args.features.options(&mut problems);
-    let build_warning = super::build::check_settings(
-        |setting| setting.starts_with("acme-") || setting == "default-local-storage-path",
-        &mut problems,
-    );
+    let build_warning =
+        super::build::check_settings(|setting| FULL_BUILD_SETTINGS.contains(&setting), &mut problems);
     problems.check()?;
 
     let dirs = &args.process.dirs;

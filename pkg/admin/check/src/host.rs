@@ -18,6 +18,9 @@ use svcnet_store::FREE_MIN;
 use crate::finding::{Finding, Verdict};
 use crate::range_overlaps::{Host, Ranges, overlaps};
 
+/// [`Finding::what`] of the check for kubectl. Findings have no other identifier.
+pub const KUBECTL: &str = "kubectl";
+
 pub(crate) fn directories() -> [Finding; 2] {
     let state = match full_disk(Path::new(DEFAULT_DATA_DIR)) {
         Some(reason) => Finding::new("state", Verdict::Missing, reason),
@@ -248,7 +251,7 @@ fn describe_listeners(processes: &[ListeningProcess]) -> String {
 pub(crate) fn programs() -> [Finding; 3] {
     [
         (
-            "kubectl",
+            KUBECTL,
             "needed to use the API: apt-get install kubernetes-client, or see kubernetes.io",
         ),
         ("nft", "shows the proxy's rules: apt-get install nftables"),

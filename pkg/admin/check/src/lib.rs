@@ -25,7 +25,7 @@ use svcnet_runtime::Status;
 
 pub use features::features;
 pub use finding::{Finding, Verdict};
-pub use host::{full_disk, ranges};
+pub use host::{KUBECTL, full_disk, ranges};
 pub use pod_network::pod_network;
 
 /// Checks what `svcnet lab` needs. Labs do not use this host's network.

@@ -58,7 +58,7 @@ impl KubeletRecord {
 
     /// The built-in chains that iptables may have created for the kubelet.
     pub(crate) fn new_chains(&self) -> impl Iterator<Item = (Table, &'static str)> {
-        chains().filter(|(table, chain)| self.absent_chains.contains(&format!("{table} {chain}")))
+        chains().filter(|(table, chain)| self.absent_chains.contains(&chain_key(table, chain)))
     }
 }
 
@@ -70,6 +70,11 @@ pub fn record_kubelet(data_dir: &Path, run_dir: &Path) {
             eprintln!("svcnet: `svcnet cleanup` may not undo all changes of the kubelet: {error:#}");
         }
     }
+}
+
+/// The name of a chain in the record, as in `ip filter INPUT`.
+fn chain_key(table: &Table, chain: &str) -> String {
+    format!("{table} {chain}")
 }
 
 fn record_parameters(run_dir: &Path) -> anyhow::Result<()> {
@@ -114,7 +119,7 @@ fn absent_chains() -> BTreeSet<String> {
         if let Ok(existing) = Socket::open().and_then(|mut socket| socket.chains(&table))
             && existing.iter().all(|chain| chain.name != name)
         {
-            absent.insert(format!("{table} {name}"));
+            absent.insert(chain_key(&table, name));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde_json::Value;
-use svcnet_api::Fields as _;
+use svcnet_api::{Fields as _, meta};
 
 use crate::role::{Role, Roles};
 
@@ -35,11 +35,10 @@ impl Workload {
     pub(crate) fn from_list(kind: &'static str, list: &Value) -> Vec<Self> {
         let mut workloads = Vec::new();
         for item in list.list("items") {
-            let metadata = item.get("metadata").unwrap_or(&Value::Null);
             workloads.push(Self {
                 kind,
-                namespace: metadata.text("namespace").to_string(),
-                name: metadata.text("name").to_string(),
+                namespace: meta::namespace(item).to_string(),
+                name: meta::name(item).to_string(),
             });
         }
         workloads
