@@ -1,12 +1,11 @@
 //! Gateway API definitions that the API server and the ingress share: names and cross-namespace references.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use crate::fields::Fields;
 use crate::read::gateway::{Gateway, Listener};
 
+pub use crate::read::gateway::duration;
 pub use crate::wellknown::GROUP_GATEWAY as GROUP;
 /// `spec.controllerName` of the GatewayClasses that svcnet serves.
 pub const CONTROLLER: &str = "svcnet.io/gateway";
@@ -57,36 +56,6 @@ pub fn certificates(gateway: &Value) -> impl Iterator<Item = (&str, &str)> {
         .chain(gateway.client_certificate())
         .filter(|secret| secret.is("", "Secret"))
         .map(|secret| (secret.namespace, secret.name))
-}
-
-/// `ms` precedes `m`, which is its prefix.
-const DURATION_UNITS_MS: [(&str, u64); 4] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
-
-/// A duration of GEP-2257: up to four numbers of at most five digits, each with its unit, as in `1m30s`.
-pub fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-
-    for _ in 0..4 {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        if digits > 5 {
-            return None;
-        }
-
-        let (number, tail) = rest.split_at(digits);
-        let number: u64 = number.parse().ok()?;
-        let (unit_ms, tail) = DURATION_UNITS_MS
-            .iter()
-            .find_map(|(suffix, unit_ms)| Some((unit_ms, tail.strip_prefix(suffix)?)))?;
-        total += Duration::from_millis(number * unit_ms);
-
-        rest = tail;
-        if rest.is_empty() {
-            return Some(total);
-        }
-    }
-
-    None
 }
 
 #[cfg(test)]

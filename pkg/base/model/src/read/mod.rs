@@ -1,6 +1,6 @@
 //! Interprets the fields of Services, EndpointSlices, Nodes, Pods, Ingresses, Gateways and routes. Each role
 //! builds its compact view from these readers. Other code does not read `spec` and `status`, except that the
-//! ingress compiles the rules of Ingresses and routes itself.
+//! ingress compiles the rules of Ingresses itself.
 //!
 //! Values that do not parse are skipped, because the API server has rejected them or warned their author.
 

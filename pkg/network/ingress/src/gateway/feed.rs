@@ -7,7 +7,7 @@ use tokio::sync::mpsc::Receiver;
 
 use crate::converted::ConvertedWatch;
 use crate::view::gateway::{
-    CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, Route, RouteKind, TLS_POLICIES, View, labels, spec,
+    CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, Route, RouteKind, TLS_POLICIES, View, grant, labels,
 };
 
 /// Watches the kinds of the Gateway API.
@@ -60,7 +60,7 @@ impl Watches {
                 view.listener_sets.take(change, |object| Some(Object::listener_set(object, keep))).is_empty()
             }
             Some(change) = self.grants.recv() => {
-                view.grants.take(change, |object| Some(spec(object).clone())).is_empty()
+                view.grants.take(change, |object| Some(grant(object))).is_empty()
             }
             Some(change) = self.tls_policies.recv() => {
                 view.tls_policies.take(change, |object| Some(Object::tls_policy(object, keep))).is_empty()

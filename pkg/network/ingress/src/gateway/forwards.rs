@@ -330,7 +330,7 @@ impl Forward {
         })
     }
 
-    pub(super) fn port_name(&self) -> String {
+    pub(crate) fn port_name(&self) -> String {
         format!("{}-{}", self.protocol.as_str().to_ascii_lowercase(), self.port)
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ObjectMeta};
 use kube::Api;
 use kube::api::{ApiResource, DeleteParams, DynamicObject, GetParams, Patch, PatchParams};
 use kube::core::Request;
@@ -273,15 +274,22 @@ async fn is_applied(client: &kube::Client, key: &ObjectKey, desired: &Value) -> 
 
 /// Whether an object has labels or annotations that svcnet applied earlier, and no longer desires.
 fn has_stale_metadata(stored: &Value, desired: &Value) -> bool {
-    let managers = stored
-        .get("metadata")
-        .map_or(&[][..], |metadata| metadata.list("managedFields"));
-    let Some(entry) = managers.iter().find(|entry| entry.text("manager") == MANAGER) else {
+    let Ok(metadata) = ObjectMeta::deserialize(stored.get("metadata").unwrap_or(&Value::Null)) else {
         return true;
+    };
+    let managers = metadata.managed_fields.unwrap_or_default();
+    let Some(entry) = managers
+        .iter()
+        .find(|entry| entry.manager.as_deref() == Some(MANAGER))
+    else {
+        return true;
+    };
+    let Some(FieldsV1(fields)) = &entry.fields_v1 else {
+        return false;
     };
 
     for map in ["labels", "annotations"] {
-        let Some(Value::Object(owned)) = entry.pointer(&format!("/fieldsV1/f:metadata/f:{map}")) else {
+        let Some(Value::Object(owned)) = fields.pointer(&format!("/f:metadata/f:{map}")) else {
             continue;
         };
 

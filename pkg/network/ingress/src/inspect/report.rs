@@ -16,7 +16,7 @@ use svcnet_text::terminal::printable;
 
 use crate::desired::desired_with_claims;
 use crate::desired::problem::{Problem, format_rule};
-use crate::nginx::annotations::{Effect, Finding};
+use crate::nginx::annotations::{Effect, Finding, SSL_PASSTHROUGH};
 use crate::routing::defaults::Defaults;
 use crate::routing::path::PathMatch;
 use crate::status::built_in::INGRESS_CLASS;
@@ -204,7 +204,7 @@ impl Objects {
             if !view.defaults.ssl_passthrough && ingress.annotations.settings.ssl_passthrough {
                 let reason = "enable-ssl-passthrough is not set in the controller's ConfigMap";
                 for finding in &mut findings {
-                    if finding.name == "ssl-passthrough" {
+                    if finding.name == SSL_PASSTHROUGH {
                         finding.effect = Effect::WithoutEffect(reason.to_string());
                     }
                 }

@@ -198,17 +198,17 @@ impl Publisher {
 
     /// Adds the ports of `tcp-services` and `udp-services` to the Service of the ingress, and removes former
     /// ones.
-    async fn add_ports(&mut self, ports: Vec<Value>) -> Result<(), kube::Error> {
+    async fn add_ports(&mut self, forwarded: &[Forward]) -> Result<(), kube::Error> {
         let Some(observed) = self.watches.view.services.get(&self.service) else {
             return Ok(());
         };
+
         // A recreated Service lacks the ports.
-        let has_ports = ports.iter().all(|port| {
-            observed
-                .ports
-                .iter()
-                .any(|existing| port.text("name") == existing.name)
-        });
+        let has_ports = forwarded
+            .iter()
+            .map(Forward::port_name)
+            .all(|name| observed.ports.iter().any(|existing| existing.name == name));
+        let ports = forwards::service_ports(forwarded);
         if self.ports.as_ref() == Some(&ports) && has_ports {
             return Ok(());
         }
@@ -437,7 +437,7 @@ impl Reconciler for Publisher {
         deferred.defer(ready_after(&self.component, created).await)?;
 
         self.write_statuses(&addresses, &mut deferred).await?;
-        deferred.defer(self.add_ports(forwards::service_ports(&ports)).await)?;
+        deferred.defer(self.add_ports(&ports).await)?;
         match deferred.0 {
             Some(error) => Err(error.into()),
             None => Ok(()),

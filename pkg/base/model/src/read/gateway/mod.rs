@@ -4,8 +4,11 @@
 //! The CustomResourceDefinitions in a cluster may be of any release, so a field that is missing or has
 //! another type reads as absent, and does not invalidate its object.
 
+mod duration;
+mod filter;
 mod listener;
 mod reference;
+mod rule;
 mod status;
 
 #[cfg(test)]
@@ -16,8 +19,13 @@ use serde_json::Value;
 
 use crate::fields::Fields as _;
 
+pub use self::duration::duration;
+pub use self::filter::{
+    Cors, Filter, FilterConfig, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, Scheme,
+};
 pub use self::listener::{Listener, Namespaces, Protocol, TlsMode};
 pub use self::reference::{BackendRef, ObjectRef, ParentRef};
+pub use self::rule::{GrpcMethod, Match, PathType, Retry, Rule, RuleBackend, Timeouts, ValueMatch};
 pub use self::status::{Condition, Conditions, ListenerStatus, ParentStatus, Status};
 
 #[derive(Debug, Clone, Copy)]
@@ -42,6 +50,24 @@ pub struct Address<'a> {
     pub is_ip: bool,
 }
 
+/// An entry of a BackendTLSPolicy's `targetRefs`.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct PolicyTarget<'a> {
+    pub target: ObjectRef<'a>,
+    /// The name of a port; `None` for all.
+    pub section: Option<&'a str>,
+}
+
+/// An entry of a BackendTLSPolicy's `subjectAltNames`.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct AltName<'a> {
+    /// A URI or a hostname.
+    pub value: &'a str,
+    pub is_uri: bool,
+}
+
 /// How a Gateway validates client certificates.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientValidation<'a> {
@@ -59,6 +85,11 @@ struct Object<'a> {
 /// `spec.controllerName` of a GatewayClass.
 pub fn controller_name(class: &Value) -> &str {
     class["spec"].text("controllerName")
+}
+
+/// `spec` of a ReferenceGrant, for [`Reference::is_permitted`](crate::gateway::Reference::is_permitted).
+pub fn grant_spec(grant: &Value) -> &Value {
+    &grant["spec"]
 }
 
 /// Whether every host that matches `narrow` also matches `wide`. An empty name matches all hosts, and a
@@ -192,9 +223,9 @@ impl<'a> Route<'a> {
             .map(move |parent| ParentRef::new(parent.reference(), self.0.namespace))
     }
 
-    /// The rules as written. Only the ingress interprets their matches and filters.
-    pub fn rules(self) -> &'a [Value] {
-        self.0.spec.list("rules")
+    pub fn rules(self) -> impl Iterator<Item = Rule<'a>> {
+        let rules = self.0.spec.list("rules");
+        rules.iter().map(move |rule| Rule::new(rule, self.0.namespace))
     }
 }
 
@@ -209,15 +240,46 @@ impl<'a> BackendTlsPolicy<'a> {
         Self(Object::from_json(object))
     }
 
-    /// The CA certificates. They are always in the policy's namespace, and their kind has no default.
+    pub fn targets(self) -> impl Iterator<Item = PolicyTarget<'a>> {
+        let references = self.0.spec.list("targetRefs");
+        references.iter().map(move |reference| PolicyTarget {
+            target: self.local_reference(reference),
+            section: reference["sectionName"].as_str(),
+        })
+    }
+
+    /// The CA certificates.
     pub fn authorities(self) -> impl Iterator<Item = ObjectRef<'a>> {
         self.0.spec["validation"]
             .list("caCertificateRefs")
             .iter()
-            .map(move |reference| ObjectRef {
-                namespace: self.0.namespace,
-                ..ObjectRef::new(reference, "", "", "")
-            })
+            .map(move |reference| self.local_reference(reference))
+    }
+
+    pub fn uses_system_authorities(self) -> bool {
+        self.0.spec["validation"].text("wellKnownCACertificates") == "System"
+    }
+
+    /// The server name (SNI) for connections to the backends.
+    pub fn hostname(self) -> &'a str {
+        self.0.spec["validation"].text("hostname")
+    }
+
+    pub fn alt_names(self) -> impl Iterator<Item = AltName<'a>> {
+        let names = self.0.spec["validation"].list("subjectAltNames");
+        names.iter().map(|name| {
+            let is_uri = name.text("type") == "URI";
+            let value = name.text(if is_uri { "uri" } else { "hostname" });
+            AltName { value, is_uri }
+        })
+    }
+
+    /// A policy refers only to objects in its own namespace, and their kind has no default.
+    fn local_reference(self, reference: &'a Value) -> ObjectRef<'a> {
+        ObjectRef {
+            namespace: self.0.namespace,
+            ..ObjectRef::new(reference, "", "", "")
+        }
     }
 }
 
@@ -253,7 +315,7 @@ impl<'a> Object<'a> {
         Self {
             namespace,
             spec: &object["spec"],
-            status: Status::new(&object["status"]),
+            status: Status::of(object),
         }
     }
 

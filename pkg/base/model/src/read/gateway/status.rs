@@ -29,6 +29,22 @@ impl<'a> Status<'a> {
         Self(status)
     }
 
+    /// Takes a whole object, with or without its metadata.
+    pub fn of(object: &'a Value) -> Self {
+        Self(&object["status"])
+    }
+
+    /// The status as written, for a controller that must preserve it.
+    pub fn json(self) -> &'a Value {
+        self.0
+    }
+
+    /// The names in `supportedFeatures` of a GatewayClass.
+    pub fn supported_features(self) -> impl Iterator<Item = &'a str> {
+        let features = self.0.list("supportedFeatures");
+        features.iter().map(|feature| feature.text("name"))
+    }
+
     pub fn conditions(self) -> Conditions<'a> {
         Conditions(self.0.list("conditions"))
     }

@@ -52,3 +52,37 @@ fn malformed_fields_read_as_absent() {
         assert_eq!(listener.allowed_namespaces(), Some(Namespaces::Same));
     }
 }
+
+#[test]
+fn rules_have_defaults() {
+    let meta = ObjectMeta {
+        namespace: Some("own".to_string()),
+        ..ObjectMeta::default()
+    };
+    let data = json!({"spec": {"rules": [{
+        "matches": [{}],
+        "filters": [
+            {"type": "RequestRedirect"},
+            {"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "copy"}}},
+            {"type": "ExtensionRef"},
+        ],
+    }]}});
+    let rule = Route::new(&meta, &data).rules().next().unwrap();
+    assert!(rule.retry().is_none());
+
+    let matcher = rule.matches().next().unwrap();
+    assert_eq!(matcher.path(), "/");
+    assert_eq!(matcher.path_type(), PathType::Prefix);
+
+    let filters: Vec<_> = rule.filters().map(Filter::config).collect();
+    let [
+        Some(FilterConfig::Redirect(redirect)),
+        Some(FilterConfig::Mirror(mirror)),
+        None,
+    ] = filters[..]
+    else {
+        panic!("unexpected filters: {filters:?}");
+    };
+    assert_eq!(redirect.status_code, 302);
+    assert_eq!(mirror.backend.target.key(), ObjectKey::new("own", "copy"));
+}

@@ -1,10 +1,15 @@
 //! `status.supportedFeatures` of the GatewayClass.
 
 use serde_json::{Value, json};
-use svcnet_model::Fields as _;
+use svcnet_model::read::gateway::Status;
 
-/// The prefix of the features that need the experimental field `retry` of HTTPRoutes.
 const RETRY: &str = "HTTPRouteRetry";
+/// The features that need the experimental field `retry` of HTTPRoutes.
+const RETRY_FEATURES: [&str; 3] = [
+    RETRY,
+    "HTTPRouteRetryBackendTimeout",
+    "HTTPRouteRetryConnectionError",
+];
 
 /// All features of Gateway API 1.6 except the mesh features, named as in its conformance tests. The API
 /// requires them to be sorted.
@@ -60,11 +65,11 @@ const FEATURES: [&str; 48] = [
 ];
 
 /// The features that work with this API server. While support for `retry` is unknown, `current` decides.
-pub(super) fn supported(has_retry: Option<bool>, current: &[Value]) -> Vec<Value> {
-    let has_retry = has_retry.unwrap_or_else(|| current.iter().any(|feature| feature.text("name") == RETRY));
+pub(super) fn supported(has_retry: Option<bool>, current: Status<'_>) -> Vec<Value> {
+    let has_retry = has_retry.unwrap_or_else(|| current.supported_features().any(|name| name == RETRY));
     FEATURES
         .iter()
-        .filter(|name| has_retry || !name.starts_with(RETRY))
+        .filter(|name| has_retry || !RETRY_FEATURES.contains(name))
         .map(|name| json!({"name": name}))
         .collect()
 }
@@ -73,13 +78,17 @@ pub(super) fn supported(has_retry: Option<bool>, current: &[Value]) -> Vec<Value
 mod tests {
     use super::*;
 
+    fn supported_after(has_retry: Option<bool>, current: &[Value]) -> Vec<Value> {
+        supported(has_retry, Status::new(&json!({"supportedFeatures": current})))
+    }
+
     #[test]
     fn retries_are_claimed_only_if_the_api_has_their_field() {
-        let all = supported(Some(true), &[]);
-        let standard = supported(Some(false), &all);
+        let all = supported_after(Some(true), &[]);
+        let standard = supported_after(Some(false), &all);
         assert_eq!(all.len(), FEATURES.len());
         assert_eq!(standard.len(), FEATURES.len() - 3);
-        assert_eq!(supported(None, &all), all);
-        assert_eq!(supported(None, &[]), standard);
+        assert_eq!(supported_after(None, &all), all);
+        assert_eq!(supported_after(None, &[]), standard);
     }
 }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use serde_json::{Value, json};
-use svcnet_model::Fields;
 use svcnet_model::gateway::GROUP;
 use svcnet_model::read::gateway::{Conditions, ParentStatus, Status};
 use svcnet_model::types::ObjectKey;
@@ -91,7 +90,7 @@ pub(crate) fn plan_for_api(
             Ok("Accepted"),
             "svcnet serves the Gateways of this class",
         );
-        let features = features::supported(has_retry, class.status.list("supportedFeatures"));
+        let features = features::supported(has_retry, Status::new(&class.status));
 
         let mut status = class.status.clone();
         set_field(

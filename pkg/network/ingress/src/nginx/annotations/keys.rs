@@ -5,7 +5,7 @@ use anyhow::{Result, anyhow, bail};
 use super::snippet::restriction::has_blocking_rules;
 use super::snippet::{self, Snippet, SnippetContext};
 use super::values::*;
-use super::{Effect, snippet_effect};
+use super::{Effect, SSL_PASSTHROUGH, snippet_effect};
 use crate::routing::regex::Regex;
 use crate::routing::settings::{AuthFormat, ClientCertificates, ExternalAuth, HeaderChange, Settings};
 use crate::routing::template::Template;
@@ -326,7 +326,7 @@ pub(super) static KEYS: &[Key] = &[
     key("proxy-ssl-protocols", WithoutEffect(TLS_DEFAULTS)),
     key("ssl-ciphers", WithoutEffect(TLS_DEFAULTS)),
     key("ssl-prefer-server-ciphers", WithoutEffect(TLS_DEFAULTS)),
-    key("ssl-passthrough", set!(ssl_passthrough, boolean)),
+    key(SSL_PASSTHROUGH, set!(ssl_passthrough, boolean)),
     key("upstream-vhost", set!(host_header, template)),
     key("x-forwarded-prefix", Served(forwarded_prefix)),
     key("configuration-snippet", Conditional(configuration_snippet)),

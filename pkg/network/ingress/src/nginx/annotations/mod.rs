@@ -18,6 +18,7 @@ use snippet::Snippet;
 pub use crate::routing::finding::{Effect, Finding};
 
 pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+pub(crate) const SSL_PASSTHROUGH: &str = "ssl-passthrough";
 
 /// The settings of an Ingress, and a finding for each of its annotations.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -4,13 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, header};
-use serde_json::Value;
-use svcnet_model::Fields;
-use svcnet_model::read::gateway as read;
+use svcnet_model::read::gateway::{self as read, FilterConfig};
 use svcnet_model::types::ObjectKey;
 
 use super::cors::Cors;
-use super::fields::OptionalFields as _;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::settings::{HeaderAction, HeaderChange};
 use crate::routing::template::Template;
@@ -60,8 +57,7 @@ pub(crate) enum Filter {
 }
 
 impl BackendRef {
-    pub(crate) fn of(backend: &Value, own_namespace: &str) -> Self {
-        let backend = read::BackendRef::new(backend, own_namespace);
+    pub(crate) fn of(backend: read::BackendRef<'_>) -> Self {
         let target = backend.target;
 
         Self {
@@ -80,12 +76,11 @@ impl BackendRef {
         self.changes.as_ref().map_or(&[], |changes| &changes.mirrors)
     }
 
-    /// Parses the filters of this backend. `prefix` is the rule's matched prefix, and `namespace` is the
-    /// route's namespace.
-    pub(crate) fn read_filters(&mut self, backend: &Value, prefix: &str, namespace: &str) -> Result<()> {
+    /// Parses the filters of this backend. `prefix` is the rule's matched prefix.
+    pub(crate) fn read_filters(&mut self, backend: read::RuleBackend<'_>, prefix: &str) -> Result<()> {
         let mut changes = HeaderChanges::default();
-        for filter in backend.list("filters") {
-            match Filter::parse(filter, prefix, namespace)? {
+        for filter in backend.filters() {
+            match Filter::parse(filter, prefix)? {
                 Filter::RequestHeaders(headers) => changes.request = headers,
                 Filter::ResponseHeaders(headers) => changes.response = headers,
                 Filter::Redirect(redirect) => changes.redirect = Some(redirect),
@@ -112,66 +107,46 @@ impl BackendRef {
     }
 }
 
-impl MirrorRef {
-    pub(crate) fn of(spec: &Value, own_namespace: &str) -> Self {
-        let fraction = spec.child("fraction");
-        let share = match (spec.optional_f64("percent"), fraction.optional_f64("numerator")) {
-            (Some(percent), _) => percent / 100.0,
-            (None, Some(numerator)) => numerator / fraction.optional_f64("denominator").unwrap_or(100.0),
-            (None, None) => 1.0,
-        };
-
-        Self {
-            backend: BackendRef::of(spec.child("backendRef"), own_namespace),
-            share,
-        }
-    }
-}
-
 impl Filter {
-    /// Parses a filter. `prefix` is the rule's matched prefix, and `namespace` is the route's namespace.
-    pub(crate) fn parse(filter: &Value, prefix: &str, namespace: &str) -> Result<Self> {
-        Ok(match filter.text("type") {
-            "RequestHeaderModifier" => {
-                Self::RequestHeaders(header_changes(filter.child("requestHeaderModifier"))?)
-            }
-            "ResponseHeaderModifier" => {
-                Self::ResponseHeaders(header_changes(filter.child("responseHeaderModifier"))?)
-            }
-            "RequestRedirect" => Self::Redirect(Redirect::of(filter.child("requestRedirect"), prefix)?),
-            "URLRewrite" => {
-                let rewrite = filter.child("urlRewrite");
-                Self::Rewrite {
-                    host: rewrite.optional_text("hostname").map(Template::literal),
-                    path: PathChange::of(rewrite.child("path"), prefix),
-                }
-            }
-            "RequestMirror" => Self::Mirror(MirrorRef::of(filter.child("requestMirror"), namespace)),
-            "CORS" => Self::Cors(Cors::of(filter.child("cors"))?),
-            other => bail!("the filter {other} is not supported"),
+    /// Parses a filter. `prefix` is the rule's matched prefix.
+    pub(crate) fn parse(filter: read::Filter<'_>, prefix: &str) -> Result<Self> {
+        Ok(match filter.config() {
+            Some(FilterConfig::RequestHeaders(modifier)) => Self::RequestHeaders(header_changes(modifier)?),
+            Some(FilterConfig::ResponseHeaders(modifier)) => Self::ResponseHeaders(header_changes(modifier)?),
+            Some(FilterConfig::Redirect(redirect)) => Self::Redirect(Redirect::of(redirect, prefix)?),
+            Some(FilterConfig::Rewrite(rewrite)) => Self::Rewrite {
+                host: rewrite.hostname.map(Template::literal),
+                path: PathChange::of(rewrite.path, prefix),
+            },
+            Some(FilterConfig::Mirror(mirror)) => Self::Mirror(MirrorRef {
+                backend: BackendRef::of(mirror.backend),
+                share: mirror.share,
+            }),
+            Some(FilterConfig::Cors(cors)) => Self::Cors(Cors::of(cors)?),
+            _ => bail!("the filter {} is not supported", filter.type_()),
         })
     }
 }
 
-fn header_changes(modifier: &Value) -> Result<Vec<HeaderChange>> {
+fn header_changes(modifier: read::HeaderModifier<'_>) -> Result<Vec<HeaderChange>> {
     let mut changes = Vec::new();
-    for header in modifier.list("set") {
+    for (name, value) in modifier.to_set() {
         changes.push(HeaderChange {
-            name: header_name(header.text("name"))?,
-            action: HeaderAction::Set(Template::literal(header.text("value"))),
+            name: header_name(name)?,
+            action: HeaderAction::Set(Template::literal(value)),
         });
     }
 
-    for header in modifier.list("add") {
+    for (name, value) in modifier.to_add() {
         changes.push(HeaderChange {
-            name: header_name(header.text("name"))?,
-            action: HeaderAction::Add(Template::literal(header.text("value"))),
+            name: header_name(name)?,
+            action: HeaderAction::Add(Template::literal(value)),
         });
     }
 
-    for header in modifier.list("remove").iter().filter_map(Value::as_str) {
+    for name in modifier.to_remove() {
         changes.push(HeaderChange {
-            name: header_name(header)?,
+            name: header_name(name)?,
             action: HeaderAction::Remove,
         });
     }

@@ -2,10 +2,8 @@
 
 use anyhow::{Result, anyhow};
 use http::{HeaderMap, HeaderValue, Method, header};
-use serde_json::Value;
-use svcnet_model::Fields;
+use svcnet_model::read::gateway as read;
 
-use super::fields::OptionalFields as _;
 use crate::routing::request::Request;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -26,15 +24,14 @@ enum Names {
 }
 
 impl Cors {
-    pub(crate) fn of(spec: &Value) -> Result<Self> {
-        let origins = spec.list("allowOrigins").iter().filter_map(Value::as_str);
+    pub(crate) fn of(spec: read::Cors<'_>) -> Result<Self> {
         Ok(Self {
-            origins: origins.map(without_default_port).collect(),
-            credentials: spec.flag("allowCredentials"),
-            methods: Names::of(spec, "allowMethods")?,
-            headers: Names::of(spec, "allowHeaders")?,
-            exposed: Names::of(spec, "exposeHeaders")?,
-            max_age: spec.optional_u64("maxAge").unwrap_or(5).into(),
+            origins: spec.allowed_origins().map(without_default_port).collect(),
+            credentials: spec.allows_credentials(),
+            methods: Names::of("allowMethods", spec.allowed_methods())?,
+            headers: Names::of("allowHeaders", spec.allowed_headers())?,
+            exposed: Names::of("exposeHeaders", spec.exposed_headers())?,
+            max_age: spec.max_age_seconds().into(),
         })
     }
 
@@ -117,8 +114,9 @@ pub(crate) fn is_preflight(request: &Request<'_>) -> bool {
 }
 
 impl Names {
-    fn of(spec: &Value, field: &str) -> Result<Option<Self>> {
-        let names: Vec<&str> = spec.list(field).iter().filter_map(Value::as_str).collect();
+    /// `field` is for the error message.
+    fn of<'a>(field: &str, names: impl Iterator<Item = &'a str>) -> Result<Option<Self>> {
+        let names: Vec<&str> = names.collect();
         if names.is_empty() {
             return Ok(None);
         }

@@ -3,11 +3,9 @@
 use anyhow::{Result, anyhow};
 use http::{HeaderName, Method};
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
-use svcnet_model::Fields;
+use svcnet_model::read::gateway::{self as read, GrpcMethod, PathType, ValueMatch};
 
 use super::backend_ref::header_name;
-use super::fields::OptionalFields as _;
 use crate::routing::path::PathMatch;
 use crate::routing::regex::Regex;
 use crate::routing::request::Request;
@@ -40,17 +38,17 @@ impl Match {
         }
     }
 
-    pub(crate) fn http(spec: &Value) -> Result<Self> {
-        let path = spec.child("path").optional_text("value").unwrap_or("/");
-        let matcher = match spec.child("path").text("type") {
-            "Exact" => PathMatch::Exact(path.to_string()),
-            "RegularExpression" => PathMatch::Regex(compile_anchored("path", path)?),
+    pub(crate) fn http(spec: read::Match<'_>) -> Result<Self> {
+        let path = spec.path();
+        let matcher = match spec.path_type() {
+            PathType::Exact => PathMatch::Exact(path.to_string()),
+            PathType::Regex => PathMatch::Regex(compile_anchored("path", path)?),
             _ => PathMatch::Prefix(path.trim_end_matches('/').to_string()),
         };
 
         let mut query: Vec<(String, TextMatch)> = Vec::new();
-        for parameter in spec.list("queryParams") {
-            let name = parameter.text("name");
+        for parameter in spec.query_parameters() {
+            let name = parameter.name;
             // If a name has several entries, the first one wins.
             if query.iter().all(|(earlier, _)| earlier != name) {
                 query.push((name.to_string(), TextMatch::of("queryParams", parameter)?));
@@ -60,21 +58,21 @@ impl Match {
         Ok(Self {
             path: path.to_string(),
             matcher,
-            method: spec
-                .optional_text("method")
-                .and_then(|method| method.parse().ok()),
+            method: spec.http_method().and_then(|method| method.parse().ok()),
             headers: headers(spec)?,
             query,
         })
     }
 
-    pub(crate) fn grpc(spec: &Value) -> Result<Self> {
-        let method = spec.child("method");
-        let service = method.text("service");
-        let name = method.text("method");
+    pub(crate) fn grpc(spec: read::Match<'_>) -> Result<Self> {
+        let GrpcMethod {
+            service,
+            name,
+            is_regex,
+            ..
+        } = spec.grpc_method();
         let display_path = format!("/{service}/{name}");
 
-        let is_regex = method.text("type") == "RegularExpression";
         let matcher = match (service, name) {
             ("", "") => PathMatch::Prefix(String::new()),
             _ if is_regex => {
@@ -118,10 +116,10 @@ fn form_decode(text: &str) -> String {
         .into_owned()
 }
 
-fn headers(spec: &Value) -> Result<Vec<(HeaderName, TextMatch)>> {
+fn headers(spec: read::Match<'_>) -> Result<Vec<(HeaderName, TextMatch)>> {
     let mut matches: Vec<(HeaderName, TextMatch)> = Vec::new();
-    for header in spec.list("headers") {
-        let name = header_name(header.text("name"))?;
+    for header in spec.headers() {
+        let name = header_name(header.name)?;
         // Header names are case-insensitive. The first entry wins.
         if matches.iter().all(|(earlier, _)| *earlier != name) {
             matches.push((name, TextMatch::of("headers", header)?));
@@ -141,11 +139,12 @@ fn compile_anchored(field: &str, pattern: &str) -> Result<Regex> {
 }
 
 impl TextMatch {
-    fn of(field: &str, spec: &Value) -> Result<Self> {
-        Ok(match spec.text("type") {
-            "RegularExpression" => Self::Regex(compile_anchored(field, spec.text("value"))?),
-            _ => Self::Exact(spec.text("value").to_string()),
-        })
+    fn of(field: &str, spec: ValueMatch<'_>) -> Result<Self> {
+        if spec.is_regex {
+            Ok(Self::Regex(compile_anchored(field, spec.value)?))
+        } else {
+            Ok(Self::Exact(spec.value.to_string()))
+        }
     }
 
     fn accepts_header(&self, request: &Request<'_>, name: &HeaderName) -> bool {

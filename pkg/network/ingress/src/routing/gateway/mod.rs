@@ -2,7 +2,6 @@
 
 pub mod backend_ref;
 pub mod cors;
-pub(crate) mod fields;
 pub mod matches;
 pub mod redirect;
 

@@ -2,10 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use http::StatusCode;
-use serde_json::Value;
-use svcnet_model::Fields;
+use svcnet_model::read::gateway::{self as read, PathModifier};
 
-use super::fields::OptionalFields as _;
 use crate::routing::path::escape;
 use crate::routing::request::{Request, Scheme, without_port};
 
@@ -29,24 +27,21 @@ pub enum PathChange {
 }
 
 impl Redirect {
-    pub(crate) fn of(spec: &Value, prefix: &str) -> Result<Self> {
-        let status = spec.optional_u64("statusCode").unwrap_or(302);
-        let status = u16::try_from(status)
+    pub(crate) fn of(spec: read::Redirect<'_>, prefix: &str) -> Result<Self> {
+        let status = u16::try_from(spec.status_code)
             .ok()
             .and_then(|status| StatusCode::from_u16(status).ok())
             .context("requestRedirect.statusCode is not a valid status code")?;
 
         Ok(Self {
-            scheme: match spec.text("scheme") {
-                "http" => Some(Scheme::Http),
-                "https" => Some(Scheme::Https),
+            scheme: match spec.scheme {
+                Some(read::Scheme::Http) => Some(Scheme::Http),
+                Some(read::Scheme::Https) => Some(Scheme::Https),
                 _ => None,
             },
-            host: spec.optional_text("hostname").map(str::to_string),
-            port: spec
-                .optional_u64("port")
-                .and_then(|port| u16::try_from(port).ok()),
-            path: PathChange::of(spec.child("path"), prefix),
+            host: spec.hostname.map(str::to_string),
+            port: spec.port,
+            path: PathChange::of(spec.path, prefix),
             status,
         })
     }
@@ -80,12 +75,12 @@ impl Redirect {
 }
 
 impl PathChange {
-    pub(crate) fn of(spec: &Value, prefix: &str) -> Option<Self> {
-        match spec.text("type") {
-            "ReplaceFullPath" => Some(Self::Full(spec.text("replaceFullPath").to_string())),
-            "ReplacePrefixMatch" => Some(Self::Prefix {
+    pub(crate) fn of(modifier: Option<PathModifier<'_>>, prefix: &str) -> Option<Self> {
+        match modifier? {
+            PathModifier::Full(path) => Some(Self::Full(path.to_string())),
+            PathModifier::Prefix(replacement) => Some(Self::Prefix {
                 from: prefix.to_string(),
-                to: spec.text("replacePrefixMatch").to_string(),
+                to: replacement.to_string(),
             }),
             _ => None,
         }

@@ -20,7 +20,6 @@ use self::gateway_tls::GatewayTls;
 use self::listener_set::ListenerSet;
 use self::rule::Rule;
 use self::tls_policy::TlsPolicy;
-use crate::routing::gateway::fields::OptionalFields as _;
 use crate::routing::regex::budget;
 
 pub use svcnet_model::read::gateway::Namespaces;
@@ -181,7 +180,7 @@ impl View {
             self.tls_policies
                 .set(key, Some(Object::tls_policy(object, false)));
         } else {
-            self.grants.set(key, Some(spec(object).clone()));
+            self.grants.set(key, Some(grant(object)));
         }
     }
 
@@ -307,8 +306,9 @@ impl View {
     }
 }
 
-pub(crate) fn spec(object: &DynamicObject) -> &Value {
-    object.data.child("spec")
+/// A ReferenceGrant, reduced to its `spec`.
+pub(crate) fn grant(object: &DynamicObject) -> Value {
+    read::grant_spec(&object.data).clone()
 }
 
 impl<T> Object<T> {
@@ -319,7 +319,7 @@ impl<T> Object<T> {
             generation: metadata.generation.unwrap_or_default(),
             spec,
             status: if keep_status {
-                object.data.child("status").clone()
+                read::Status::of(&object.data).json().clone()
             } else {
                 Value::Null
             },
@@ -457,17 +457,11 @@ impl Listener {
 impl Object<Route> {
     pub fn route(kind: RouteKind, object: &DynamicObject, keep_status: bool) -> Self {
         let spec = read::Route::new(&object.metadata, &object.data);
-        let own_namespace = object.metadata.namespace.as_deref().unwrap_or_default();
 
         let route = Route {
             hostnames: spec.hostnames().map(str::to_ascii_lowercase).collect(),
             parents: spec.parents().map(Parent::of).collect(),
-            rules: budget::for_object(|| {
-                spec.rules()
-                    .iter()
-                    .map(|rule| Rule::of(kind, rule, own_namespace))
-                    .collect()
-            }),
+            rules: budget::for_object(|| spec.rules().map(|rule| Rule::of(kind, rule)).collect()),
         };
 
         Self::new(object, keep_status, route)

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use http::StatusCode;
-use serde_json::Value;
-use svcnet_model::Fields;
-use svcnet_model::gateway::duration;
+use svcnet_model::read::gateway::{self as read, Timeouts};
 
 use super::RouteKind;
 use super::backend_ref::{BackendRef, Filter, MirrorRef};
 use super::cors::Cors;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::defaults::Defaults;
-use crate::routing::gateway::fields::OptionalFields as _;
 use crate::routing::path::PathMatch;
 use crate::routing::settings::{BackendProtocol, Retries, RetryOn, Settings};
 
@@ -43,16 +40,8 @@ pub struct Rule {
     pub unsupported: Option<String>,
 }
 
-/// The `timeouts` of a rule. A zero duration disables a timeout.
-struct RuleTimeouts {
-    /// The timeout for all attempts together.
-    request: Option<Duration>,
-    /// The timeout for each attempt.
-    backend_request: Option<Duration>,
-}
-
 impl Rule {
-    pub(super) fn of(kind: RouteKind, rule: &Value, namespace: &str) -> Self {
+    pub(super) fn of(kind: RouteKind, rule: read::Rule<'_>) -> Self {
         let mut parsed = Self {
             matches: Vec::new(),
             settings: Arc::default(),
@@ -60,9 +49,8 @@ impl Rule {
             rewrite: None,
             cors: None,
             backends: rule
-                .list("backendRefs")
-                .iter()
-                .map(|backend| BackendRef::of(backend, namespace))
+                .backends()
+                .map(|backend| BackendRef::of(backend.reference()))
                 .collect(),
             mirrors: Vec::new(),
             unsupported: None,
@@ -77,14 +65,13 @@ impl Rule {
             ..Settings::default()
         };
 
-        if let Err(error) = parsed.read(kind, rule, namespace, &mut settings) {
+        if let Err(error) = parsed.read(kind, rule, &mut settings) {
             parsed.unsupported = Some(error.to_string());
         }
 
-        let timeouts = RuleTimeouts::of(rule.child("timeouts"));
+        let timeouts = rule.timeouts();
         set_timeouts(&timeouts, &mut settings);
-        let retry = rule.child("retry");
-        if retry.is_object() {
+        if let Some(retry) = rule.retry() {
             settings.retries = retries(retry, &timeouts);
         }
 
@@ -92,38 +79,32 @@ impl Rule {
         parsed
     }
 
-    fn read(
-        &mut self,
-        kind: RouteKind,
-        rule: &Value,
-        namespace: &str,
-        settings: &mut Settings,
-    ) -> Result<()> {
+    fn read(&mut self, kind: RouteKind, rule: read::Rule<'_>, settings: &mut Settings) -> Result<()> {
         self.read_matches(kind, rule)?;
-        self.read_filters(rule, namespace, settings)?;
+        self.read_filters(rule, settings)?;
 
         let prefix = self.prefix();
-        for (backend, spec) in self.backends.iter_mut().zip(rule.list("backendRefs")) {
-            backend.read_filters(spec, &prefix, namespace)?;
+        for (backend, spec) in self.backends.iter_mut().zip(rule.backends()) {
+            backend.read_filters(spec, &prefix)?;
         }
         Ok(())
     }
 
-    fn read_matches(&mut self, kind: RouteKind, rule: &Value) -> Result<()> {
+    fn read_matches(&mut self, kind: RouteKind, rule: read::Rule<'_>) -> Result<()> {
         let parse = if kind == RouteKind::Grpc {
             Match::grpc
         } else {
             Match::http
         };
         let mut outcome = Ok(());
-        for spec in rule.list("matches") {
+        for spec in rule.matches() {
             match parse(spec) {
                 Ok(parsed) => self.matches.push(parsed),
                 Err(reason) => outcome = Err(reason),
             }
         }
 
-        if rule.list("matches").is_empty() {
+        if rule.matches().len() == 0 {
             self.matches.push(Match::any());
         }
 
@@ -138,13 +119,13 @@ impl Rule {
         }
     }
 
-    fn read_filters(&mut self, rule: &Value, namespace: &str, settings: &mut Settings) -> Result<()> {
+    fn read_filters(&mut self, rule: read::Rule<'_>, settings: &mut Settings) -> Result<()> {
         let prefix = self.prefix();
         let mut request_headers = Vec::new();
         let mut response_headers = Vec::new();
 
-        for filter in rule.list("filters") {
-            match Filter::parse(filter, &prefix, namespace)? {
+        for filter in rule.filters() {
+            match Filter::parse(filter, &prefix)? {
                 Filter::RequestHeaders(headers) => request_headers = headers,
                 Filter::ResponseHeaders(headers) => response_headers = headers,
                 Filter::Redirect(redirect) => self.redirect = Some(Arc::new(redirect)),
@@ -163,22 +144,12 @@ impl Rule {
     }
 }
 
-impl RuleTimeouts {
-    fn of(timeouts: &Value) -> Self {
-        Self {
-            request: duration(timeouts.text("request")),
-            backend_request: duration(timeouts.text("backendRequest")),
-        }
-    }
-}
-
 /// Applies `timeouts.request` and `timeouts.backendRequest`; the former includes the latter. Without `retry`,
 /// a request that timed out is not retried.
-fn set_timeouts(timeouts: &RuleTimeouts, settings: &mut Settings) {
-    let limit = timeouts
-        .request
+fn set_timeouts(timeouts: &Timeouts, settings: &mut Settings) {
+    let limit = [timeouts.request, timeouts.backend_request]
         .into_iter()
-        .chain(timeouts.backend_request)
+        .flatten()
         .map(|limit| if limit.is_zero() { UNLIMITED } else { limit })
         .min();
 
@@ -192,23 +163,19 @@ fn set_timeouts(timeouts: &RuleTimeouts, settings: &mut Settings) {
 }
 
 /// Parses the `retry` field of a rule.
-fn retries(retry: &Value, timeouts: &RuleTimeouts) -> Retries {
-    let codes = retry.list("codes").iter().filter_map(Value::as_u64);
-    let attempts = retry
-        .optional_u64("attempts")
-        .and_then(|attempts| u32::try_from(attempts).ok());
-
+fn retries(retry: read::Retry<'_>, timeouts: &Timeouts) -> Retries {
     Retries {
         on: Some(RetryOn {
             error: true,
             timeout: timeouts.backend_request.is_some_and(|limit| !limit.is_zero()),
             non_idempotent: false,
-            statuses: codes
-                .filter_map(|code| StatusCode::from_u16(code.try_into().ok()?).ok())
+            statuses: retry
+                .codes()
+                .filter_map(|code| StatusCode::from_u16(code).ok())
                 .collect(),
         }),
-        tries: Some(1 + attempts.unwrap_or(DEFAULT_RETRIES).min(RETRIES_MAX)),
+        tries: Some(1 + retry.attempts().unwrap_or(DEFAULT_RETRIES).min(RETRIES_MAX)),
         timeout: timeouts.request.filter(|limit| !limit.is_zero()),
-        backoff: Some(duration(retry.text("backoff")).unwrap_or(DEFAULT_BACKOFF)),
+        backoff: Some(retry.backoff().unwrap_or(DEFAULT_BACKOFF)),
     }
 }

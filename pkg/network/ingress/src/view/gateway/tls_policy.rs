@@ -1,13 +1,10 @@
 //! BackendTLSPolicies, reduced to what connections to backends need.
 
 use kube::api::DynamicObject;
-use serde_json::Value;
-use svcnet_model::Fields;
-use svcnet_model::read::gateway::{BackendTlsPolicy, ObjectRef};
+use svcnet_model::read::gateway::{self as read, BackendTlsPolicy, ObjectRef, PolicyTarget};
 use svcnet_model::types::ObjectKey;
 
-use super::{Object, spec};
-use crate::routing::gateway::fields::OptionalFields as _;
+use super::Object;
 
 pub use crate::routing::gateway::AltName;
 
@@ -27,24 +24,15 @@ pub struct TlsPolicy {
 
 impl Object<TlsPolicy> {
     pub fn tls_policy(object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = spec(object);
-        let validation = spec.child("validation");
-        let authorities: Vec<_> = BackendTlsPolicy::new(&object.metadata, &object.data)
-            .authorities()
-            .map(authority)
-            .collect();
-        let has_authorities =
-            !authorities.is_empty() || validation.text("wellKnownCACertificates") == "System";
+        let spec = BackendTlsPolicy::new(&object.metadata, &object.data);
+        let authorities: Vec<_> = spec.authorities().map(authority).collect();
+        let has_authorities = !authorities.is_empty() || spec.uses_system_authorities();
 
         let policy = TlsPolicy {
-            targets: spec
-                .list("targetRefs")
-                .iter()
-                .filter_map(service_target)
-                .collect(),
+            targets: spec.targets().filter_map(service_target).collect(),
             authorities,
-            hostname: validation.text("hostname").to_string(),
-            names: validation.list("subjectAltNames").iter().map(alt_name).collect(),
+            hostname: spec.hostname().to_string(),
+            names: spec.alt_names().map(alt_name).collect(),
             unsupported: if has_authorities {
                 None
             } else {
@@ -57,14 +45,13 @@ impl Object<TlsPolicy> {
 }
 
 /// The Service and the port name of an entry of `targetRefs`. `None` for another kind.
-fn service_target(target: &Value) -> Option<(String, String)> {
-    if !target.text("group").is_empty() || target.text("kind") != "Service" {
+fn service_target(entry: PolicyTarget<'_>) -> Option<(String, String)> {
+    if !entry.target.is("", "Service") {
         return None;
     }
 
-    let name = target.text("name");
-    let section = target.text("sectionName");
-    Some((name.to_string(), section.to_string()))
+    let section = entry.section.unwrap_or_default();
+    Some((entry.target.name.to_string(), section.to_string()))
 }
 
 /// The name of a ConfigMap, or the kind of another object.
@@ -76,10 +63,11 @@ fn authority(reference: ObjectRef<'_>) -> Result<String, String> {
     }
 }
 
-fn alt_name(name: &Value) -> AltName {
-    match name.text("type") {
-        "URI" => AltName::Uri(name.text("uri").to_string()),
-        _ => AltName::Hostname(name.text("hostname").to_ascii_lowercase()),
+fn alt_name(name: read::AltName<'_>) -> AltName {
+    if name.is_uri {
+        AltName::Uri(name.value.to_string())
+    } else {
+        AltName::Hostname(name.value.to_ascii_lowercase())
     }
 }
 
