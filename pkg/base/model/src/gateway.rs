@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::fields::Fields;
 use crate::read::gateway::{Gateway, Listener};
+use crate::read::reference_grant;
 
 pub use crate::read::gateway::duration;
 pub use crate::wellknown::GROUP_GATEWAY as GROUP;
@@ -30,16 +30,12 @@ impl Reference<'_> {
     }
 
     fn is_granted(&self, spec: &Value) -> bool {
-        let matches_from = spec.list("from").iter().any(|from| {
-            from.text("group") == GROUP
-                && from.text("kind") == self.from_kind
-                && from.text("namespace") == self.from_namespace
+        let matches_from = reference_grant::sources(spec).any(|from| {
+            from.group == GROUP && from.kind == self.from_kind && from.namespace == self.from_namespace
         });
-        let matches_to = spec.list("to").iter().any(|to| {
-            let any_name = to.text("name").is_empty();
-            to.text("group").is_empty()
-                && to.text("kind") == self.kind
-                && (any_name || to.text("name") == self.name)
+        let matches_to = reference_grant::targets(spec).any(|to| {
+            let any_name = to.name.is_empty();
+            to.group.is_empty() && to.kind == self.kind && (any_name || to.name == self.name)
         });
 
         matches_from && matches_to

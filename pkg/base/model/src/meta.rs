@@ -12,6 +12,20 @@ pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
 }
 
+/// Empty if missing.
+pub fn uid(object: &Value) -> &str {
+    text(object, "uid")
+}
+
+/// Empty if missing.
+pub fn resource_version(object: &Value) -> &str {
+    text(object, "resourceVersion")
+}
+
+pub fn is_terminating(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_string()
+}
+
 /// Parses a `resourceVersion` only if the number formats back to the same text, so that it can be stored instead.
 pub fn canonical_revision(resource_version: &str) -> Option<u64> {
     if resource_version.starts_with(['0', '+']) {

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Serialize};
 
 use crate::ingress_names::{CONTROLLER, LABEL_GATEWAY, NAMESPACE};
+use crate::read::condition::ConditionStatus;
 use crate::read::{annotation, service};
 use crate::types::{ObjectKey, Protocol};
 
@@ -102,7 +103,7 @@ pub fn is_in_use(service: &Service) -> bool {
 /// The reason why the controller has assigned no node address to a Service.
 pub fn refusal(service: &Service) -> Option<&str> {
     let condition = service::condition(service, CONDITION)?;
-    if condition.status == "False" {
+    if ConditionStatus::False.matches(&condition.status) {
         Some(&condition.message)
     } else {
         None

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::DynamicObject;
-use svcnet_model::Fields as _;
+use svcnet_model::read::config_map;
 use svcnet_model::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::{ResourceName, Scope};
 
@@ -35,7 +35,7 @@ impl ClaimOrder {
 
     /// Reads an object of the watch [`Self::scope`].
     pub fn of(map: &DynamicObject) -> Self {
-        Self::parse(map.data.get("data").map_or("", |data| data.text(KEY)))
+        Self::parse(config_map::entry(&map.data, KEY))
     }
 
     /// Reads the stored form: one line for each name, as in `shop.test Ingress/blue/web Ingress/red/web`.

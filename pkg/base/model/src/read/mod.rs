@@ -5,6 +5,9 @@
 //! Values that do not parse are skipped, because the API server has rejected them or warned their author.
 
 pub mod aggregated_discovery;
+pub mod condition;
+pub mod config_map;
+pub mod discovery;
 pub mod endpoint_slice;
 pub mod extension;
 pub mod gateway;
@@ -12,7 +15,11 @@ pub mod ingress;
 pub mod node;
 pub mod pod;
 pub mod pod_template;
+pub(crate) mod reference_grant;
+pub mod scale;
+pub mod scheduling;
 pub mod service;
+pub mod taint;
 pub mod volume;
 pub mod workload;
 

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo, Taint};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use super::condition::ConditionStatus;
 use crate::types::{PodCidr, legacy};
 use crate::wellknown::{LABEL_ZONE, is_kubelet};
 
@@ -64,8 +65,13 @@ pub fn ready(node: &Node) -> Option<&NodeCondition> {
     condition(node, "Ready")
 }
 
+/// The status of the condition [`ready`].
+pub fn readiness(node: &Node) -> Option<ConditionStatus> {
+    ConditionStatus::from_name(&ready(node)?.status)
+}
+
 pub fn is_ready(node: &Node) -> bool {
-    ready(node).is_some_and(|ready| ready.status == "True")
+    readiness(node) == Some(ConditionStatus::True)
 }
 
 pub fn system_info(node: &Node) -> Option<&NodeSystemInfo> {

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{PodCondition, Toleration};
 
-use crate::types::pod::{ContainerStatus, PodSpec};
+use super::condition::ConditionStatus;
+use crate::types::pod::{Container, ContainerStatus, PodSpec};
 use crate::types::{Pod, Protocol, legacy};
 
 /// A port that a container declares.
@@ -73,7 +74,7 @@ pub fn ready(pod: &Pod) -> Option<&PodCondition> {
 }
 
 pub fn is_ready(pod: &Pod) -> bool {
-    ready(pod).is_some_and(|ready| ready.status == "True")
+    ready(pod).is_some_and(|ready| ConditionStatus::True.matches(&ready.status))
 }
 
 /// The ports of the containers that keep running, sidecars included.
@@ -97,17 +98,20 @@ pub fn host_ports(pod: &Pod) -> impl Iterator<Item = (Option<IpAddr>, u16, Conta
     })
 }
 
+/// The regular containers, followed by the sidecars.
+pub fn long_running_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|container| container.restart_policy.as_deref() == Some("Always"));
+    spec.containers.iter().chain(sidecars)
+}
+
 fn declared_ports(pod: &Pod) -> impl Iterator<Item = &k8s_openapi::api::core::v1::ContainerPort> {
     pod.spec
         .iter()
-        .flat_map(|spec| {
-            let sidecars = spec
-                .init_containers
-                .iter()
-                .flatten()
-                .filter(|container| container.restart_policy.as_deref() == Some("Always"));
-            spec.containers.iter().chain(sidecars)
-        })
+        .flat_map(long_running_containers)
         .flat_map(|container| container.ports.iter().flatten())
 }
 

@@ -27,7 +27,7 @@ mod switch;
 
 use std::fmt;
 
-use svcnet_model::proxy_mode::STILL_RELAYING;
+use svcnet_model::proxy_mode::{IMPLEMENTED_BY, STILL_RELAYING, USING_FALLBACK};
 
 use crate::proxy_mode::Mode;
 
@@ -74,9 +74,9 @@ impl Choice {
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.requested == self.used {
-            write!(f, "services are implemented by {}", self.used)?;
+            write!(f, "{IMPLEMENTED_BY}{}", self.used)?;
         } else {
-            write!(f, "asked for {}, using {}", self.requested, self.used)?;
+            write!(f, "asked for {}{USING_FALLBACK}{}", self.requested, self.used)?;
             for (index, (mode, reason)) in self.unavailable.iter().enumerate() {
                 let separator = if index == 0 { ":" } else { ";" };
                 write!(f, "{separator} no {mode}: {reason}")?;
