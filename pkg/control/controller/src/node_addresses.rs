@@ -14,6 +14,7 @@ use kube::Api;
 use serde_json::{Value, json};
 use svcnet_model::metallb::CONDITION_ADDRESS;
 use svcnet_model::node_addresses::{self, CONDITION, Grants, Port, SERVICES_MAX};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::{Family, ObjectKey, legacy};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
@@ -293,9 +294,9 @@ impl Controller for NodeAddressController {
         };
         let own = match message {
             Some(message) if addresses.is_empty() => {
-                condition(CONDITION, "False", Some("NoNode"), Some(message))
+                condition(CONDITION, ConditionStatus::False, Some("NoNode"), Some(message))
             }
-            Some(message) => condition(CONDITION, "True", Some("Assigned"), Some(message)),
+            Some(message) => condition(CONDITION, ConditionStatus::True, Some("Assigned"), Some(message)),
             None => delete_condition(CONDITION),
         };
 

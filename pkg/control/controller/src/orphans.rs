@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
@@ -194,7 +195,12 @@ impl Controller for OrphanController {
         if !pod.finished {
             let status = if cause == Cause::NodeDeleted {
                 let message = "PodGC: node no longer exists";
-                let condition = condition("DisruptionTarget", "True", Some("DeletionByPodGC"), Some(message));
+                let condition = condition(
+                    "DisruptionTarget",
+                    ConditionStatus::True,
+                    Some("DeletionByPodGC"),
+                    Some(message),
+                );
                 json!({"phase": "Failed", "conditions": [condition]})
             } else {
                 json!({"phase": "Failed"})

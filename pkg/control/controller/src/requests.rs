@@ -6,13 +6,19 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::core::Request;
 use serde_json::{Value, json};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_runtime::informer::Watched;
 use svcnet_runtime::lenient;
 
 /// A condition that has just changed. In a patch, a missing reason or message removes the current one.
-pub(crate) fn condition(type_: &str, status: &str, reason: Option<&str>, message: Option<&str>) -> Value {
+pub(crate) fn condition(
+    type_: &str,
+    status: ConditionStatus,
+    reason: Option<&str>,
+    message: Option<&str>,
+) -> Value {
     json!({
-        "type": type_, "status": status, "reason": reason, "message": message,
+        "type": type_, "status": status.as_str(), "reason": reason, "message": message,
         "lastTransitionTime": Time(Timestamp::now()),
     })
 }

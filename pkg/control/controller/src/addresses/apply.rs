@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
 use serde_json::json;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::controller::Writer;
 
@@ -34,7 +35,12 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             ignore_not_found(merge(&addresses, &address.to_string(), patch).await)?;
         }
         Plan::SetTerminating { cidr } => {
-            let condition = condition("Ready", "False", Some("Terminating"), Some(STILL_IN_USE));
+            let condition = condition(
+                "Ready",
+                ConditionStatus::False,
+                Some("Terminating"),
+                Some(STILL_IN_USE),
+            );
             let patch = json!({"status": {"conditions": [condition]}});
             let stored = patch_status(&cidrs, &cidr, patch).await?;
             writer.stored(Event::Cidr, stored);

@@ -22,6 +22,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use kube::ResourceExt as _;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::FINALIZER_SERVICE_CIDR;
@@ -288,7 +289,7 @@ impl Cidr {
             .status
             .iter()
             .flat_map(|status| status.conditions.iter().flatten())
-            .any(|condition| condition.type_ == "Ready" && condition.status == "False");
+            .any(|condition| condition.type_ == "Ready" && ConditionStatus::False.matches(&condition.status));
 
         let mut finalizers = object.finalizers().to_vec();
         finalizers.retain(|finalizer| finalizer != FINALIZER_SERVICE_CIDR);

@@ -63,6 +63,32 @@ const PORT_PREFIX: &str = "port-";
 const NETWORK_PREFIX: &str = "net-";
 const LISTENING_PREFIX: &str = "listening-";
 
+/// An allocation in a shared datastore. Servers of different releases exchange these as keys, so their text is
+/// fixed.
+enum Claim<'a> {
+    Address(IpAddr),
+    Network(IpNet, Owner),
+    /// The ports that a node's processes listen on, and the node's name.
+    Listening(Vec<u16>, &'a str),
+    Port(i64),
+}
+
+impl<'a> Claim<'a> {
+    fn parse(key: &'a str) -> Option<Self> {
+        if let Some(address) = key.strip_prefix(ADDRESS_PREFIX) {
+            address.parse().ok().map(Self::Address)
+        } else if let Some(network) = key.strip_prefix(NETWORK_PREFIX) {
+            let (net, owner) = parse_network_claim(network)?;
+            Some(Self::Network(net, owner))
+        } else if let Some(listening) = key.strip_prefix(LISTENING_PREFIX) {
+            let (ports, node) = parse_listening_claim(listening)?;
+            Some(Self::Listening(ports, node))
+        } else {
+            key.strip_prefix(PORT_PREFIX)?.parse().ok().map(Self::Port)
+        }
+    }
+}
+
 /// The key of an address in a shared datastore.
 pub(super) fn address_claim(address: IpAddr) -> String {
     format!("{ADDRESS_PREFIX}{address}")
@@ -367,17 +393,12 @@ impl Allocators {
 
     /// Applies an allocation or release of another server.
     pub(super) fn observe(&mut self, claim: &str, is_allocated: bool) {
-        if let Some(Ok(address)) = claim.strip_prefix(ADDRESS_PREFIX).map(str::parse) {
-            self.addresses.observe(address, is_allocated);
-        } else if let Some((net, owner)) = claim.strip_prefix(NETWORK_PREFIX).and_then(parse_network_claim) {
-            self.observe_network(&owner, net, is_allocated);
-        } else if let Some((ports, node)) = claim
-            .strip_prefix(LISTENING_PREFIX)
-            .and_then(parse_listening_claim)
-        {
-            self.ports.observe_host_ports(node, ports, is_allocated);
-        } else if let Some(Ok(port)) = claim.strip_prefix(PORT_PREFIX).map(str::parse) {
-            self.ports.observe(port, is_allocated);
+        match Claim::parse(claim) {
+            Some(Claim::Address(address)) => self.addresses.observe(address, is_allocated),
+            Some(Claim::Network(net, owner)) => self.observe_network(&owner, net, is_allocated),
+            Some(Claim::Listening(ports, node)) => self.ports.observe_host_ports(node, ports, is_allocated),
+            Some(Claim::Port(port)) => self.ports.observe(port, is_allocated),
+            None => {}
         }
 
         self.update_metrics();

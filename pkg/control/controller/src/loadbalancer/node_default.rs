@@ -39,6 +39,8 @@ mod tests {
     use serde_json::{Value, json};
     use svcnet_model::node_addresses::CONDITION;
 
+    use svcnet_model::read::condition::ConditionStatus;
+
     use super::*;
     use crate::requests::condition;
 
@@ -49,7 +51,7 @@ mod tests {
     #[test]
     fn the_default_does_not_move_a_service_off_its_pool_address() {
         let address = json!({"ingress": [{"ip": "10.0.0.1"}]});
-        let on_nodes = condition(CONDITION, "True", Some("Assigned"), Some(""));
+        let on_nodes = condition(CONDITION, ConditionStatus::True, Some("Assigned"), Some(""));
 
         let default = NodeDefault::new(true, false);
         assert!(default.is_requested(&service(json!({}))));

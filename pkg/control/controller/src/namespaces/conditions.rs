@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::NamespaceCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_text::terminal::printable;
 
 /// The remaining content of a namespace.
@@ -63,7 +64,7 @@ impl RemainingContent {
     ) -> Option<Vec<NamespaceCondition>> {
         let mut desired = observed.to_vec();
         for (type_, state) in self.states() {
-            let status = if state.is_problem { "True" } else { "False" };
+            let status = ConditionStatus::from(state.is_problem).as_str();
             let before = observed.iter().find(|c| c.type_ == type_ && c.status == status);
             let since = before.and_then(|before| before.last_transition_time.clone());
 

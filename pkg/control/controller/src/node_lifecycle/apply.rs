@@ -7,6 +7,7 @@ use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 use svcnet_model::metallb::{GROUP, VERSION};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_model::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
 use svcnet_runtime::controller::Writer;
@@ -39,7 +40,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 LeaseStatus::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
                 _ => (REASON_UNKNOWN, "Kubelet stopped posting node status."),
             };
-            patch_node(writer, &node, &version, "Unknown", reason, message).await?;
+            patch_node(writer, &node, &version, ConditionStatus::Unknown, reason, message).await?;
             tracing::warn!(node, reason, "the node is down: its Lease has expired");
 
             delete_announcements(writer.client.clone(), &node).await;
@@ -49,7 +50,15 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         }
         Plan::NodeReady { node, version } => {
             let message = "the node's Lease is renewed again";
-            patch_node(writer, &node, &version, "True", REASON_READY, message).await?;
+            patch_node(
+                writer,
+                &node,
+                &version,
+                ConditionStatus::True,
+                REASON_READY,
+                message,
+            )
+            .await?;
             tracing::info!(node, "the node is up again");
 
             let object_ref = reference::<Node>(&node_key(&node), version.uid);
@@ -58,7 +67,12 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         }
         Plan::PodNotReady { pod, version } => {
             let message = "the node is not responding";
-            let condition = condition("Ready", "False", Some(REASON_NODE_NOT_READY), Some(message));
+            let condition = condition(
+                "Ready",
+                ConditionStatus::False,
+                Some(REASON_NODE_NOT_READY),
+                Some(message),
+            );
 
             let object_ref = reference::<Pod>(&pod, version.uid.as_str());
             writer
@@ -67,7 +81,13 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             patch_pod(writer, &pod, &version, condition).await?;
         }
         Plan::PodReady { pod, version } => {
-            patch_pod(writer, &pod, &version, condition("Ready", "True", None, None)).await?;
+            patch_pod(
+                writer,
+                &pod,
+                &version,
+                condition("Ready", ConditionStatus::True, None, None),
+            )
+            .await?;
         }
     }
     Ok(())
@@ -77,7 +97,7 @@ async fn patch_node(
     writer: &mut Writer<Event>,
     node: &str,
     version: &Version,
-    status: &str,
+    status: ConditionStatus,
     reason: &str,
     message: &str,
 ) -> Result<(), kube::Error> {

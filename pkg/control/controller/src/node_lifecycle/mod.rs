@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
@@ -325,9 +326,10 @@ impl Readiness {
         let Some(condition) = node::ready(node) else {
             return Self::NotReady;
         };
-        match (condition.status.as_str(), condition.reason.as_deref()) {
-            ("True", _) => Self::Ready,
-            ("Unknown", Some(REASON_UNKNOWN | REASON_NEVER_UPDATED)) => Self::Revoked,
+        let status = ConditionStatus::from_name(&condition.status);
+        match (status, condition.reason.as_deref()) {
+            (Some(ConditionStatus::True), _) => Self::Ready,
+            (Some(ConditionStatus::Unknown), Some(REASON_UNKNOWN | REASON_NEVER_UPDATED)) => Self::Revoked,
             _ => Self::NotReady,
         }
     }
@@ -336,7 +338,7 @@ impl Readiness {
 impl PodState {
     fn of(pod: &Pod) -> Option<Self> {
         let ready = match pod::ready(pod) {
-            Some(condition) if condition.status == "True" => Readiness::Ready,
+            Some(condition) if ConditionStatus::True.matches(&condition.status) => Readiness::Ready,
             Some(condition) if condition.reason.as_deref() == Some(REASON_NODE_NOT_READY) => {
                 Readiness::Revoked
             }

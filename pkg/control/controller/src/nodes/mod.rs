@@ -17,6 +17,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 use svcnet_model::types::{CidrList, ObjectKey, PodCidr};
 use svcnet_model::wellknown::ANNOTATION_POD_NETWORKS;
@@ -121,8 +122,10 @@ impl NodeState {
         Self {
             requested,
             pod_cidrs: node::pod_cidrs(object).into_iter().map(PodCidr::net).collect(),
-            is_unavailable: node::condition(object, CONDITION)
-                .is_some_and(|c| c.status == "True" && c.reason.as_deref() == Some(REASON_EXHAUSTED)),
+            is_unavailable: node::condition(object, CONDITION).is_some_and(|condition| {
+                ConditionStatus::True.matches(&condition.status)
+                    && condition.reason.as_deref() == Some(REASON_EXHAUSTED)
+            }),
         }
     }
 }
@@ -204,7 +207,7 @@ impl Controller for NodeNetworkController {
         let nodes: Api<Node> = Api::all(writer.client.clone());
         let assigned = condition(
             CONDITION,
-            "False",
+            ConditionStatus::False,
             Some(REASON_ASSIGNED),
             Some("assigned a pod network to the node"),
         );
@@ -248,7 +251,12 @@ impl Controller for NodeNetworkController {
                 writer.recorder.warning(object_ref, REASON_EXHAUSTED, message);
 
                 let message = "no pod network is left in the cluster CIDR";
-                condition(CONDITION, "True", Some(REASON_EXHAUSTED), Some(message))
+                condition(
+                    CONDITION,
+                    ConditionStatus::True,
+                    Some(REASON_EXHAUSTED),
+                    Some(message),
+                )
             }
         };
 

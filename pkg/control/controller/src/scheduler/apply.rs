@@ -6,6 +6,7 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::Status;
 use kube::{Api, Error};
 use serde_json::json;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::controller::Writer;
@@ -71,7 +72,7 @@ async fn set_unschedulable(
 ) -> Result<(), Error> {
     let condition = condition(
         "PodScheduled",
-        "False",
+        ConditionStatus::False,
         Some("Unschedulable"),
         Some(&printable(reason)),
     );

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use k8s_openapi::api::core::v1::Taint;
+use svcnet_model::read::taint::TaintEffect;
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
@@ -157,7 +158,7 @@ fn node_unfit_reasons(
 ) -> Vec<UnfitReason> {
     let cordon = Taint {
         key: "node.kubernetes.io/unschedulable".to_string(),
-        effect: "NoSchedule".to_string(),
+        effect: TaintEffect::NoSchedule.as_str().to_string(),
         ..Taint::default()
     };
     if node.is_unschedulable && !constraints.tolerates(&cordon) {

@@ -5,15 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
-use serde_json::{Value, json};
-use svcnet_model::Fields as _;
+use svcnet_model::read::pod::long_running_containers;
+use svcnet_model::read::scheduling::{self, Affinity, AffinityTerm};
 use svcnet_model::selector::{LabelSelector, NodeSelector, tolerates};
 use svcnet_model::types::pod::PodSpec;
 use svcnet_model::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
 use svcnet_runtime::{Index, SharedLabels};
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) type Labels = BTreeMap<String, String>;
 
@@ -110,25 +109,17 @@ impl HostPort {
 
 impl PodTerm {
     /// `namespace` and `labels` are those of the pod that has the term.
-    fn of(term: &Value, namespace: &str, labels: &Labels) -> Self {
-        let mut namespaces: Vec<String> = term
-            .list("namespaces")
-            .iter()
-            .filter_map(Value::as_str)
-            .map(str::to_string)
-            .collect();
-        let by_labels = term
-            .get("namespaceSelector")
-            .filter(|selector| selector.is_object());
-        if namespaces.is_empty() && by_labels.is_none() {
+    fn of(term: AffinityTerm<'_>, namespace: &str, labels: &Labels) -> Self {
+        let mut namespaces: Vec<String> = term.namespaces().map(str::to_string).collect();
+        if namespaces.is_empty() && !term.has_namespace_selector() {
             namespaces.push(namespace.to_string());
         }
 
         Self {
-            topology_key: term.text("topologyKey").to_string(),
+            topology_key: term.topology_key().to_string(),
             namespaces,
-            namespace_selector: by_labels.and_then(|selector| LabelSelector::from_json(selector).ok()),
-            selector: selector(term, labels),
+            namespace_selector: term.namespace_selector(),
+            selector: term.selector(labels),
         }
     }
 
@@ -170,7 +161,7 @@ impl PodInfo {
             .iter()
             .flatten()
             .find(|owner| owner.controller == Some(true));
-        let anti_affinity = terms(&spec, "podAntiAffinity", &namespace, &labels);
+        let anti_affinity = terms(&spec, Affinity::PodAnti, &namespace, &labels);
 
         Self {
             owner: owner.map(|owner| owner.uid.clone()).filter(|uid| !uid.is_empty()),
@@ -218,7 +209,7 @@ impl Constraints {
                 spec.affinity.as_ref(),
             ),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
-            affinity_terms: terms(&spec, "podAffinity", &pod_info.namespace, &pod_info.labels),
+            affinity_terms: terms(&spec, Affinity::Pod, &pod_info.namespace, &pod_info.labels),
             spread_constraints: spread_constraints(&spec, &pod_info.labels),
             features: watched.node_features.clone(),
         }
@@ -232,15 +223,7 @@ impl Constraints {
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|container| container.restart_policy.as_deref() == Some("Always"));
-
-    spec.containers
-        .iter()
-        .chain(sidecars)
+    long_running_containers(spec)
         .flat_map(|container| container.ports.iter().flatten())
         .filter_map(|port| {
             Some(HostPort {
@@ -253,50 +236,21 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
 }
 
 /// The required terms of an affinity.
-fn terms(spec: &PodSpec, affinity: &str, namespace: &str, labels: &Labels) -> Vec<PodTerm> {
-    let Some(affinity) = spec.affinity.as_ref().and_then(|all| all.get(affinity)) else {
-        return Vec::new();
-    };
-
-    affinity
-        .list(REQUIRED)
-        .iter()
+fn terms(spec: &PodSpec, affinity: Affinity, namespace: &str, labels: &Labels) -> Vec<PodTerm> {
+    scheduling::required_terms(spec, affinity)
         .map(|term| PodTerm::of(term, namespace, labels))
         .collect()
 }
 
 fn spread_constraints(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> {
-    spec.topology_spread_constraints
-        .iter()
-        .flatten()
-        .filter(|constraint| constraint.text("whenUnsatisfiable") == "DoNotSchedule")
-        .map(|constraint| SpreadConstraint {
-            topology_key: constraint.text("topologyKey").to_string(),
-            skew_max: count(constraint, "maxSkew").unwrap_or(1),
-            domains_min: count(constraint, "minDomains").unwrap_or(1),
-            selector: selector(constraint, labels),
+    scheduling::required_spreads(spec)
+        .map(|spread| SpreadConstraint {
+            topology_key: spread.topology_key().to_string(),
+            skew_max: spread.skew_max(),
+            domains_min: spread.domains_min(),
+            selector: spread.selector(labels),
         })
         .collect()
-}
-
-fn count(constraint: &Value, field: &str) -> Option<usize> {
-    constraint.get(field)?.as_u64()?.try_into().ok()
-}
-
-/// Combines `labelSelector` with `matchLabelKeys`: labels whose values other pods must share with this one,
-/// such as the template hash.
-fn selector(term: &Value, labels: &Labels) -> Option<LabelSelector> {
-    let mut selector = term.get("labelSelector")?.as_object()?.clone();
-
-    for key in term.list("matchLabelKeys").iter().filter_map(Value::as_str) {
-        let Some(value) = labels.get(key) else { continue };
-        match selector.get_mut("matchLabels") {
-            Some(Value::Object(required)) => required.insert(key.to_string(), json!(value)),
-            _ => selector.insert("matchLabels".to_string(), json!({key: value})),
-        };
-    }
-
-    LabelSelector::from_json(&Value::Object(selector)).ok()
 }
 
 #[cfg(test)]
@@ -304,9 +258,12 @@ mod tests {
     use std::sync::Arc;
 
     use k8s_openapi::api::core::v1::Namespace;
+    use serde_json::{Value, json};
     use svcnet_runtime::Change;
 
     use super::*;
+
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
     fn pod_info(spec: Value) -> PodInfo {
         let pod = json!({"metadata": {"name": "p", "namespace": "a", "labels": {"app": "web", "hash": "1"}}, "spec": spec});

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Taint};
 use svcnet_model::read::node;
+use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::types::ResourceAmounts;
 
 use super::constraints::{HostPort, PodInfo};
@@ -43,13 +44,13 @@ impl Candidate {
         let (soft, mut taints): (Vec<Taint>, Vec<Taint>) = node::taints(node)
             .iter()
             .cloned()
-            .partition(|taint| taint.effect == "PreferNoSchedule");
+            .partition(|taint| TaintEffect::of(taint) == Some(TaintEffect::PreferNoSchedule));
 
         // Covers the time until a controller has set the taint.
         if !node::is_ready(node) && taints.is_empty() {
             taints.push(Taint {
                 key: NOT_READY.to_string(),
-                effect: "NoSchedule".to_string(),
+                effect: TaintEffect::NoSchedule.as_str().to_string(),
                 ..Taint::default()
             });
         }

@@ -6,7 +6,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
+use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::selector::tolerates;
 use svcnet_model::types::Pod;
 use svcnet_model::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
@@ -19,15 +21,13 @@ const LABEL_EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-const NO_SCHEDULE: &str = "NoSchedule";
-const NO_EXECUTE: &str = "NoExecute";
 /// Taints that depend on the state of a node. All others belong to users.
-const MANAGED: [(&str, &str); 5] = [
-    (NOT_READY, NO_SCHEDULE),
-    (NOT_READY, NO_EXECUTE),
-    (UNREACHABLE, NO_SCHEDULE),
-    (UNREACHABLE, NO_EXECUTE),
-    (UNSCHEDULABLE, NO_SCHEDULE),
+const MANAGED: [(&str, TaintEffect); 5] = [
+    (NOT_READY, TaintEffect::NoSchedule),
+    (NOT_READY, TaintEffect::NoExecute),
+    (UNREACHABLE, TaintEffect::NoSchedule),
+    (UNREACHABLE, TaintEffect::NoExecute),
+    (UNSCHEDULABLE, TaintEffect::NoSchedule),
 ];
 /// The default of the admission plugin DefaultTolerationSeconds, for pods without a matching toleration.
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
@@ -44,14 +44,18 @@ pub(super) struct NodeState {
 }
 
 pub(super) fn is_managed(taint: &Taint) -> bool {
-    MANAGED.contains(&(taint.key.as_str(), taint.effect.as_str()))
+    TaintEffect::of(taint).is_some_and(|effect| MANAGED.contains(&(taint.key.as_str(), effect)))
+}
+
+fn is_no_execute(taint: &Taint) -> bool {
+    TaintEffect::of(taint) == Some(TaintEffect::NoExecute)
 }
 
 impl NodeState {
     pub(super) fn of(node: &Node) -> Self {
-        let failure = match node::ready(node).map(|condition| condition.status.as_str()) {
-            Some("False") => Some(NOT_READY),
-            Some("Unknown") => Some(UNREACHABLE),
+        let failure = match node::readiness(node) {
+            Some(ConditionStatus::False) => Some(NOT_READY),
+            Some(ConditionStatus::Unknown) => Some(UNREACHABLE),
             _ => None,
         };
 
@@ -66,7 +70,7 @@ impl NodeState {
             has_failed: failure.is_some(),
             is_tainted: taints
                 .iter()
-                .any(|taint| is_managed(taint) && taint.effect == NO_EXECUTE),
+                .any(|taint| is_managed(taint) && is_no_execute(taint)),
             is_counted: !labels.contains_key(LABEL_EXCLUDE_DISRUPTION),
         };
 
@@ -87,16 +91,18 @@ impl NodeState {
 
         let mut desired: Vec<Taint> = observed.iter().filter(|t| !is_managed(t)).cloned().collect();
         for (key, effect) in &MANAGED {
-            let is_desired = (Some(*key) == self.failure && (may_evict || *effect != NO_EXECUTE))
+            let is_desired = (Some(*key) == self.failure && (may_evict || *effect != TaintEffect::NoExecute))
                 || (self.is_cordoned && *key == UNSCHEDULABLE);
             if !is_desired {
                 continue;
             }
 
-            let kept = observed.iter().find(|t| t.key == *key && t.effect == *effect);
+            let kept = observed
+                .iter()
+                .find(|taint| taint.key == *key && TaintEffect::of(taint) == Some(*effect));
             desired.push(kept.cloned().unwrap_or_else(|| Taint {
                 key: (*key).to_string(),
-                effect: (*effect).to_string(),
+                effect: effect.as_str().to_string(),
                 time_added: Some(Time(now)),
                 value: None,
             }));
@@ -107,7 +113,7 @@ impl NodeState {
     }
 
     pub(super) fn no_execute_taints(&self) -> impl Iterator<Item = &Taint> {
-        self.taints.iter().filter(|taint| taint.effect == NO_EXECUTE)
+        self.taints.iter().filter(|taint| is_no_execute(taint))
     }
 }
 
@@ -212,7 +218,7 @@ mod tests {
         let tolerations: Vec<Toleration> = serde_json::from_value(tolerations).unwrap();
         let taints = keys
             .iter()
-            .map(|key| json!({"key": key, "value": "now", "effect": NO_EXECUTE}))
+            .map(|key| json!({"key": key, "value": "now", "effect": "NoExecute"}))
             .collect();
         let taints: Vec<Taint> = serde_json::from_value(taints).unwrap();
         tolerated_for(&tolerations, taints.iter()).map(|time| time.as_secs())

@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
@@ -257,7 +258,7 @@ impl Controller for TaintController {
                 let message = "Taint manager: deleting due to NoExecute taint";
                 let condition = condition(
                     "DisruptionTarget",
-                    "True",
+                    ConditionStatus::True,
                     Some("DeletionByTaintManager"),
                     Some(message),
                 );
