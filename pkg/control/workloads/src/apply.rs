@@ -111,12 +111,8 @@ async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Eve
         .map_err(kube::Error::BuildRequest)?;
 
     match client.request::<Value>(request).await {
-        Ok(object)
-            if object
-                .pointer("/metadata/uid")
-                .is_some_and(|uid| *uid == plan.uid) =>
-        {
-            if !is_terminating(&object) {
+        Ok(object) if meta::uid(&object) == plan.uid => {
+            if !meta::is_terminating(&object) {
                 return Ok(None);
             }
             decode(resource, &object.to_string()).map(Some)
@@ -129,12 +125,6 @@ async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Eve
         ))),
         Err(error) => Err(error),
     }
-}
-
-fn is_terminating(object: &Value) -> bool {
-    object
-        .pointer("/metadata/deletionTimestamp")
-        .is_some_and(Value::is_string)
 }
 
 fn is_same_batch(a: &Operation, b: &Operation) -> bool {
@@ -178,7 +168,7 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
 
             // While the object is terminating, the response contains it with its deletion timestamp.
             match client.request::<Value>(request).await {
-                Ok(response) if is_terminating(&response) => {
+                Ok(response) if meta::is_terminating(&response) => {
                     decode(*resource, &response.to_string()).map(Some)
                 }
                 Ok(_) => Ok(Some(Event::Deleted(*resource, key.clone(), uid.clone()))),

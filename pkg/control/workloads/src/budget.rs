@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::ObjectKey;
 use svcnet_text::terminal::printable;
 
@@ -234,7 +235,7 @@ fn conditions(
     };
     let mut new = BudgetCondition {
         type_: "DisruptionAllowed".to_string(),
-        status: if is_allowed { "True" } else { "False" }.to_string(),
+        status: ConditionStatus::from(is_allowed).as_str().to_string(),
         observed_generation: budget.meta.generation,
         last_transition_time: Time(now),
         reason: reason.to_string(),

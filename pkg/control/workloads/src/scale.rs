@@ -13,7 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 use kube::api::{Patch, PatchParams};
 use kube::core::{Request, Status};
 use serde_json::{Value, json};
-use svcnet_model::Fields as _;
+use svcnet_model::meta;
+use svcnet_model::read::{self, discovery};
 use svcnet_runtime::reason;
 
 /// How often a scale is read if nothing else changes: the resync period of Kubernetes' disruption controller.
@@ -189,13 +190,10 @@ async fn request_scale(
     };
 
     let scale = scale?;
-    // A Scale omits zero replicas.
-    let replicas = scale.get("spec").map_or(0, |spec| spec.number("replicas"));
-    let metadata = scale.get("metadata").unwrap_or(&Value::Null);
     Ok(Scale {
-        uid: metadata.text("uid").to_string(),
-        revision: metadata.text("resourceVersion").to_string(),
-        replicas: i32::try_from(replicas.max(0)).unwrap_or(i32::MAX),
+        uid: meta::uid(&scale).to_string(),
+        revision: meta::resource_version(&scale).to_string(),
+        replicas: read::scale::replicas(&scale),
     })
 }
 
@@ -220,27 +218,19 @@ async fn collection(client: &kube::Client, target: &Target) -> Result<String, ku
     // The referenced version may no longer be served, so fall back to the preferred one.
     if list.is_null() && !group.is_empty() {
         let versions = discover(client, &format!("/apis/{group}")).await?;
-        let preferred = versions
-            .pointer("/preferredVersion/version")
-            .and_then(Value::as_str)
-            .ok_or_else(|| no_match(target))?;
+        let preferred = discovery::preferred_version(&versions).ok_or_else(|| no_match(target))?;
         prefix = format!("/apis/{group}/{preferred}");
         list = discover(client, &prefix).await?;
     }
 
-    let resources = list.list("resources");
-    let plural = resources
-        .iter()
-        .filter(|resource| resource.text("kind") == target.kind)
-        .map(|resource| resource.text("name"))
+    let plural = discovery::resources(&list)
+        .filter(|resource| resource.kind == target.kind)
+        .map(|resource| resource.name)
         .find(|name| is_segment(name))
         .ok_or_else(|| no_match(target))?;
 
     let subresource = format!("{plural}/scale");
-    if !resources
-        .iter()
-        .any(|resource| resource.text("name") == subresource)
-    {
+    if !discovery::resources(&list).any(|resource| resource.name == subresource) {
         let resource = format!("{plural}.{group}");
         let reason = format!(
             "{} does not implement the scale subresource",

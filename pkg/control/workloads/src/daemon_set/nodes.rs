@@ -1,27 +1,27 @@
 //! Which nodes a DaemonSet runs on.
 
 use k8s_openapi::api::core::v1::Toleration;
-use serde::Deserialize;
-use serde_json::{Value, json};
-use svcnet_model::Fields as _;
+use serde_json::json;
+use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::selector::{NodeSelector, tolerates};
 
 use crate::object::manifest::Manifest;
-use crate::object::meta::Labels;
 use crate::object::node::NodeView;
+use crate::object::pod_spec::RawPodSpec;
 use crate::object::template::Template;
 
 /// Taints that pods of DaemonSets tolerate, with their effects (`AddOrUpdateDaemonPodTolerations`).
-const TOLERATED: [(&str, &str); 6] = [
-    ("node.kubernetes.io/not-ready", "NoExecute"),
-    ("node.kubernetes.io/unreachable", "NoExecute"),
-    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
-    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
-    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+const TOLERATED: [(&str, TaintEffect); 6] = [
+    ("node.kubernetes.io/not-ready", TaintEffect::NoExecute),
+    ("node.kubernetes.io/unreachable", TaintEffect::NoExecute),
+    ("node.kubernetes.io/disk-pressure", TaintEffect::NoSchedule),
+    ("node.kubernetes.io/memory-pressure", TaintEffect::NoSchedule),
+    ("node.kubernetes.io/pid-pressure", TaintEffect::NoSchedule),
+    ("node.kubernetes.io/unschedulable", TaintEffect::NoSchedule),
 ];
 /// Tolerated by pods with `hostNetwork`.
-const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const NETWORK_UNAVAILABLE: (&str, TaintEffect) =
+    ("node.kubernetes.io/network-unavailable", TaintEffect::NoSchedule);
 
 /// Whether a DaemonSet's pod should run on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,22 +42,10 @@ pub(super) struct NodeConstraints {
 impl NodeConstraints {
     pub(super) fn of(template: &Template) -> Self {
         let spec = with_tolerations(template.spec());
-        let labels = spec
-            .get("nodeSelector")
-            .and_then(|labels| Labels::deserialize(labels).ok());
-        let tolerations = spec
-            .get("tolerations")
-            .and_then(|list| Vec::deserialize(list).ok());
-
-        let node_name = match spec.text("nodeName") {
-            "" => None,
-            name => Some(name.to_string()),
-        };
-
         Self {
-            node_name,
-            selector: NodeSelector::new(&labels.unwrap_or_default(), spec.get("affinity")),
-            tolerations: tolerations.unwrap_or_default(),
+            node_name: spec.node_name().map(str::to_string),
+            selector: spec.node_selector(),
+            tolerations: spec.tolerations(),
         }
     }
 
@@ -76,9 +64,9 @@ impl NodeConstraints {
             {
                 continue;
             }
-            match taint.effect.as_str() {
-                "NoExecute" => return Placement::Remove,
-                "NoSchedule" => placement = Placement::Keep,
+            match TaintEffect::of(taint) {
+                Some(TaintEffect::NoExecute) => return Placement::Remove,
+                Some(TaintEffect::NoSchedule) => placement = Placement::Keep,
                 _ => {}
             }
         }
@@ -87,27 +75,21 @@ impl NodeConstraints {
 }
 
 /// A `PodSpec` with the tolerations that DaemonSet pods get.
-fn with_tolerations(mut spec: Value) -> Value {
-    let mut tolerated = TOLERATED.to_vec();
-    if spec.flag("hostNetwork") {
-        tolerated.push(NETWORK_UNAVAILABLE);
+fn with_tolerations(mut spec: RawPodSpec) -> RawPodSpec {
+    for (key, effect) in TOLERATED {
+        spec.tolerate(key, effect);
+    }
+    if spec.is_on_host_network() {
+        let (key, effect) = NETWORK_UNAVAILABLE;
+        spec.tolerate(key, effect);
     }
 
-    let mut tolerations = spec.list("tolerations").to_vec();
-    for (key, effect) in tolerated {
-        let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
-        if !tolerations.contains(&toleration) {
-            tolerations.push(toleration);
-        }
-    }
-
-    spec["tolerations"] = json!(tolerations);
     spec
 }
 
 /// Pins a pod to this node through its node affinity.
 pub(super) fn bind(manifest: &mut Manifest, node: &str) {
-    manifest.spec = with_tolerations(manifest.spec.take());
+    manifest.spec = with_tolerations(RawPodSpec(manifest.spec.take())).0;
 
     let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
     manifest.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =

@@ -2,6 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use svcnet_model::read::condition::ConditionStatus;
 
 use super::desired;
 use super::plan::Sets;
@@ -16,6 +17,7 @@ const PROGRESSING: &str = "Progressing";
 const AVAILABLE: &str = "Available";
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
+const PAUSED: &str = "DeploymentPaused";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
 /// The number of terminating pods. It is `None` while a ReplicaSet has a status from an earlier release,
@@ -72,11 +74,15 @@ impl<'a> Progress<'a> {
             return;
         }
 
-        let is_paused = reason == Some("DeploymentPaused");
+        let is_paused = reason == Some(PAUSED);
         match (self.deployment.spec.paused, is_paused) {
-            (true, false) => self.set("Unknown", "DeploymentPaused", "Deployment is paused".to_string()),
+            (true, false) => self.set(
+                ConditionStatus::Unknown,
+                PAUSED,
+                "Deployment is paused".to_string(),
+            ),
             (false, true) => self.set(
-                "Unknown",
+                ConditionStatus::Unknown,
                 "DeploymentResumed",
                 "Deployment is resumed".to_string(),
             ),
@@ -84,14 +90,14 @@ impl<'a> Progress<'a> {
         }
     }
 
-    fn set(&mut self, status: &str, reason: &str, message: String) {
+    fn set(&mut self, status: ConditionStatus, reason: &str, message: String) {
         let condition = self.condition(status, reason, message);
         status::set(&mut self.conditions, condition);
     }
 
-    fn condition(&self, status: &str, reason: &str, message: String) -> Condition {
+    fn condition(&self, status: ConditionStatus, reason: &str, message: String) -> Condition {
         Condition {
-            status: status.to_string(),
+            status: status.as_str().to_string(),
             last_update_time: Some(Time(self.now)),
             ..Condition::new(PROGRESSING, true, reason, message, self.now)
         }
@@ -101,7 +107,7 @@ impl<'a> Progress<'a> {
         self.created = Some(name.to_string());
         if self.deployment.spec.progress_deadline_seconds().is_some() {
             let message = format!("Created new replica set \"{name}\"");
-            self.set("True", "NewReplicaSetCreated", message);
+            self.set(ConditionStatus::True, "NewReplicaSetCreated", message);
         }
     }
 
@@ -109,7 +115,7 @@ impl<'a> Progress<'a> {
         let is_known = status::find(&self.conditions, PROGRESSING).is_some();
         if self.deployment.spec.progress_deadline_seconds().is_some() && !is_known {
             let message = format!("Found new replica set \"{name}\"");
-            self.set("True", "FoundNewReplicaSet", message);
+            self.set(ConditionStatus::True, "FoundNewReplicaSet", message);
         }
     }
 
@@ -193,13 +199,16 @@ impl<'a> Progress<'a> {
 
         if is_complete(deployment, new) {
             self.set(
-                "True",
+                ConditionStatus::True,
                 NEW_SET_AVAILABLE,
                 format!("{subject} has successfully progressed."),
             );
         } else if has_progressed(&deployment.status, new) {
-            let mut condition =
-                self.condition("True", "ReplicaSetUpdated", format!("{subject} is progressing."));
+            let mut condition = self.condition(
+                ConditionStatus::True,
+                "ReplicaSetUpdated",
+                format!("{subject} is progressing."),
+            );
             // Any progress restarts the deadline.
             if let Some(current) = current.filter(Condition::is_true) {
                 condition.last_transition_time = current.last_transition_time;
@@ -214,7 +223,7 @@ impl<'a> Progress<'a> {
                 .is_ok_and(|end| end < self.now)
         {
             self.set(
-                "False",
+                ConditionStatus::False,
                 TIMED_OUT,
                 format!("{subject} has timed out progressing."),
             );

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use svcnet_model::Fields as _;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
@@ -223,7 +223,7 @@ fn target_condition(
 
 /// Whether container restarts by the kubelet (`restartPolicy: OnFailure`) have reached the backoff limit.
 fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
-    if job.spec.template.spec().text("restartPolicy") != "OnFailure" {
+    if !job.spec.template.spec().restarts_on_failure() {
         return false;
     }
 
@@ -244,7 +244,7 @@ fn suspend_or_resume(job: &Job, status: &mut Status, now: Timestamp, outcome: &m
         outcome.add(Operation::normal("Suspended", "Job suspended".to_string()));
     } else if !job.spec.suspend && is_suspended {
         let resumed = Condition {
-            status: "False".to_string(),
+            status: ConditionStatus::False.as_str().to_string(),
             ..condition(SUSPENDED, "JobResumed", "Job resumed", now)
         };
         status::set(&mut status.conditions, resumed);

@@ -1,7 +1,6 @@
 //! The pods of a Job.
 
-use serde_json::{Value, json};
-use svcnet_model::Fields as _;
+use serde_json::json;
 
 use crate::kind::POD;
 use crate::object::job::{FINALIZER, Job};
@@ -84,25 +83,6 @@ fn set_index(manifest: &mut Manifest, job: &Job, index: i32, failures: i32) {
         manifest.set_annotation(ANNOTATION_FAILURES, &failures.to_string());
     }
 
-    for containers in ["initContainers", "containers"] {
-        for container in manifest.spec[containers].as_array_mut().into_iter().flatten() {
-            add_variable(container);
-        }
-    }
-}
-
-fn add_variable(container: &mut Value) {
-    let variables = &mut container["env"];
-    if variables.is_null() {
-        *variables = json!([]);
-    }
-
-    if let Some(variables) = variables.as_array_mut()
-        && variables
-            .iter()
-            .all(|variable| variable.text("name") != VARIABLE_INDEX)
-    {
-        let path = format!("metadata.labels['{ANNOTATION_INDEX}']");
-        variables.push(json!({"name": VARIABLE_INDEX, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
-    }
+    let field_path = format!("metadata.labels['{ANNOTATION_INDEX}']");
+    manifest.add_field_variable(VARIABLE_INDEX, &field_path);
 }

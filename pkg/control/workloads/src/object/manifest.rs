@@ -2,6 +2,7 @@
 //! copied.
 
 use serde_json::{Map, Value, json};
+use svcnet_model::Fields as _;
 
 #[derive(Debug)]
 pub(crate) struct Manifest {
@@ -64,11 +65,42 @@ impl Manifest {
         self.spec[name] = value;
     }
 
+    /// Adds an environment variable from the downward API to each container of a pod that does not define it.
+    pub(crate) fn add_field_variable(&mut self, name: &str, field_path: &str) {
+        for list in ["initContainers", "containers"] {
+            let Some(containers) = self.spec[list].as_array_mut() else {
+                continue;
+            };
+            for container in containers {
+                add_field_variable(container, name, field_path);
+            }
+        }
+    }
+
+    /// The volumes of a pod, with their names.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = (Option<&str>, &Value)> {
+        let volumes = self.spec.list("volumes");
+        volumes.iter().map(|volume| (volume["name"].as_str(), volume))
+    }
+
     pub(crate) fn into_value(self) -> Value {
         Value::from_iter([("metadata", Value::Object(self.metadata)), ("spec", self.spec)])
     }
 
     fn metadata_field(&mut self, name: &str) -> &mut Value {
         self.metadata.entry(name).or_insert(Value::Null)
+    }
+}
+
+fn add_field_variable(container: &mut Value, name: &str, field_path: &str) {
+    let variables = &mut container["env"];
+    if variables.is_null() {
+        *variables = json!([]);
+    }
+
+    if let Some(variables) = variables.as_array_mut()
+        && variables.iter().all(|variable| variable.text("name") != name)
+    {
+        variables.push(json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field_path}}}));
     }
 }

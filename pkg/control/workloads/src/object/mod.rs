@@ -11,6 +11,7 @@ pub(crate) mod manifest;
 pub(crate) mod meta;
 pub(crate) mod node;
 pub(crate) mod pod;
+pub(crate) mod pod_spec;
 pub(crate) mod replica_set;
 pub(crate) mod resource_version;
 pub(crate) mod revision;

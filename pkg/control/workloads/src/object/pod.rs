@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::Pod;
 use svcnet_model::types::pod::{ContainerStatus, PodSpec};
 use svcnet_model::{Fields as _, read};
@@ -77,7 +78,8 @@ impl PodView {
             "Unknown" => Phase::Unknown,
             _ => Phase::Pending,
         };
-        let ready = read::pod::ready(pod).filter(|condition| condition.status == "True");
+        let ready =
+            read::pod::ready(pod).filter(|condition| ConditionStatus::True.matches(&condition.status));
 
         let containers: Vec<ContainerStatus> = status
             .init_container_statuses

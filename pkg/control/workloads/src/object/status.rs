@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_text::terminal::printable;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -36,7 +37,7 @@ impl Condition {
     ) -> Self {
         Self {
             type_: type_.to_string(),
-            status: if is_true { "True" } else { "False" }.to_string(),
+            status: ConditionStatus::from(is_true).as_str().to_string(),
             last_transition_time: Some(Time(now)),
             reason: reason.to_string(),
             message: printable(&message.into()).into_owned(),
@@ -45,7 +46,7 @@ impl Condition {
     }
 
     pub(crate) fn is_true(&self) -> bool {
-        self.status == "True"
+        ConditionStatus::True.matches(&self.status)
     }
 }
 

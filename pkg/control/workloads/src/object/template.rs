@@ -9,6 +9,7 @@ use svcnet_model::read::pod_template::remove_unset;
 
 use super::manifest::Manifest;
 use super::meta::Labels;
+use super::pod_spec::RawPodSpec;
 
 /// Maximum number of pods that one plan creates (`burstReplicas` and `MaxPodCreateDeletePerSync` in
 /// Kubernetes).
@@ -44,9 +45,8 @@ impl Template {
         serde_json::from_value(labels).unwrap_or_default()
     }
 
-    /// The `PodSpec`, or null.
-    pub(crate) fn spec(&self) -> Value {
-        self.value().get_mut("spec").map(Value::take).unwrap_or_default()
+    pub(crate) fn spec(&self) -> RawPodSpec {
+        RawPodSpec(self.value().get_mut("spec").map(Value::take).unwrap_or_default())
     }
 
     pub(crate) fn with_label(&self, name: &str, label: &str) -> Self {

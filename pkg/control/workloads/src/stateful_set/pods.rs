@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
+use svcnet_model::meta;
 use svcnet_model::types::ObjectKey;
-use svcnet_model::{Fields as _, meta};
 
 use super::retention;
 use crate::kind::{Kind, POD};
@@ -51,7 +51,7 @@ pub(super) fn create(
     if !set.spec.service_name.is_empty() {
         manifest.set_spec_field("subdomain", json!(set.spec.service_name));
     }
-    manifest.set_spec_field("volumes", volumes(set, ordinal, manifest.spec.list("volumes")));
+    manifest.set_spec_field("volumes", volumes(set, ordinal, &manifest));
 
     outcome.add(Operation::Create {
         resource: POD,
@@ -99,7 +99,7 @@ fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = PodClaim<'_>>
 }
 
 /// The template's volumes, with claim volumes replacing any of the same name.
-fn volumes(set: &StatefulSet, ordinal: i32, template_volumes: &[Value]) -> Value {
+fn volumes(set: &StatefulSet, ordinal: i32, pod: &Manifest) -> Value {
     let mut volumes = Vec::new();
     let mut names = HashSet::new();
     for claim in claims(set, ordinal) {
@@ -109,8 +109,7 @@ fn volumes(set: &StatefulSet, ordinal: i32, template_volumes: &[Value]) -> Value
         names.insert(claim.volume_name);
     }
 
-    for volume in template_volumes {
-        let name = volume.get("name").and_then(Value::as_str);
+    for (name, volume) in pod.volumes() {
         if name.is_none_or(|name| !names.contains(name)) {
             volumes.push(volume.clone());
         }

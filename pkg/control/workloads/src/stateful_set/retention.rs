@@ -6,13 +6,17 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
-use svcnet_model::Fields as _;
 
 use crate::kind::Kind;
 use crate::object::meta::{Meta, controller_reference};
 use crate::object::stateful_set::{Retention, StatefulSet};
 use crate::object::volume::Claim;
 use crate::operation::{Operation, Outcome};
+
+struct DesiredOwner<'a> {
+    uid: &'a str,
+    reference: Value,
+}
 
 /// The owner of a claim whose pod is not scaled down: the set, if its claims are deleted with it.
 pub(super) fn set_reference(set: &StatefulSet) -> Option<Value> {
@@ -39,23 +43,26 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
         return;
     }
 
+    let policy = &set.spec.persistent_volume_claim_retention_policy;
     let desired = if has_other_controller(set, &pod.key.name, claim) {
         None
-    } else if is_surplus && set.spec.persistent_volume_claim_retention_policy.when_scaled == Retention::Delete
-    {
-        Some(controller_reference("v1", "Pod", pod))
+    } else if is_surplus && policy.when_scaled == Retention::Delete {
+        Some(DesiredOwner {
+            uid: &pod.uid,
+            reference: controller_reference("v1", "Pod", pod),
+        })
     } else {
-        set_reference(set)
+        set_reference(set).map(|reference| DesiredOwner {
+            uid: &set.meta.uid,
+            reference,
+        })
     };
 
     // The entries of a strategic merge patch, which leaves all other references in place.
     let mut changes = Vec::new();
     let mut is_present = false;
     for owner in own {
-        if desired
-            .as_ref()
-            .is_some_and(|desired| desired.text("uid") == owner.uid)
-        {
+        if desired.as_ref().is_some_and(|desired| desired.uid == owner.uid) {
             is_present = owner.controller == Some(true);
         } else {
             changes.push(json!({"$patch": "delete", "uid": owner.uid}));
@@ -65,8 +72,8 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
     let patch = if !is_present && let Some(desired) = desired {
         // The reference may be missing because the set is being deleted with the policy `Orphan`.
         outcome.add(Operation::VerifyOwner);
-        let order = append_order(set, &pod.key.name, claim, &desired);
-        changes.push(desired);
+        let order = append_order(set, &pod.key.name, claim, desired.uid);
+        changes.push(desired.reference);
         json!({"metadata": {"ownerReferences": changes, "$setElementOrder/ownerReferences": order}})
     } else if !changes.is_empty() {
         json!({"metadata": {"ownerReferences": changes}})
@@ -80,14 +87,14 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
 }
 
 /// The order that appends a reference, as Kubernetes does. A patch without an order would prepend it.
-fn append_order(set: &StatefulSet, pod: &str, claim: &Claim, added: &Value) -> Value {
+fn append_order(set: &StatefulSet, pod: &str, claim: &Claim, added_uid: &str) -> Value {
     let mut order: Vec<Value> = claim
         .owners
         .iter()
         .filter(|owner| !is_own(owner, set, pod))
         .map(|owner| json!({"uid": owner.uid}))
         .collect();
-    order.push(json!({"uid": added.text("uid")}));
+    order.push(json!({"uid": added_uid}));
     order.into()
 }
 

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
+use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::read::volume::{
     ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Class, LABEL_HOSTNAME,
 };
@@ -95,7 +96,9 @@ fn least_used_node<'a>(view: &'a View, class: &Class) -> Option<&'a str> {
     view.nodes
         .iter()
         .filter(|(key, node)| {
-            node.taints.iter().all(|taint| taint.effect == "PreferNoSchedule")
+            node.taints
+                .iter()
+                .all(|taint| TaintEffect::of(taint) == Some(TaintEffect::PreferNoSchedule))
                 && class.provisions_on(&key.name, &node.labels)
         })
         .map(|(key, _)| key.name.as_str())
