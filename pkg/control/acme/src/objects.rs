@@ -7,9 +7,9 @@ use http::StatusCode;
 use kube::api::{GetParams, PostParams};
 use kube::core::{Request, request};
 use serde_json::{Map, Value, json};
-use svcnet_model::Fields as _;
 use svcnet_model::acme::{CHALLENGE_KEY_PREFIX, CONFIG_MAP};
 use svcnet_model::ingress_names::NAMESPACE;
+use svcnet_model::read::config_map;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::lenient;
 use tokio::time::timeout;
@@ -80,7 +80,7 @@ impl Objects {
     pub(crate) async fn failures(&self) -> Result<Failures, Error> {
         let key = ObjectKey::new(NAMESPACE, CONFIG_MAP);
         let map = self.get("configmaps", &key).await?.unwrap_or_default();
-        let text = map.get("data").map_or("", |data| data.text(KEY_FAILURES));
+        let text = config_map::entry(&map, KEY_FAILURES);
         Ok(serde_json::from_str(text).unwrap_or_default())
     }
 

@@ -173,7 +173,9 @@ impl Order {
             .new_order(&new_order)
             .await
         {
-            Err(instant_acme::Error::Api(problem)) if has_type(&problem, "accountDoesNotExist") => {
+            Err(instant_acme::Error::Api(problem))
+                if ProblemType::of(&problem) == Some(ProblemType::AccountDoesNotExist) =>
+            {
                 self.account(https, AccountPolicy::Replace)
                     .await?
                     .new_order(&new_order)
@@ -307,12 +309,23 @@ fn signing_request(hosts: &Hosts) -> Result<(rcgen::CertificateSigningRequest, S
     Ok((parameters.serialize_request(&key)?, key.serialize_pem()))
 }
 
-fn has_type(problem: &Problem, name: &str) -> bool {
-    problem
-        .r#type
-        .as_deref()
-        .and_then(|urn| urn.strip_prefix("urn:ietf:params:acme:error:"))
-        == Some(name)
+/// The error types of RFC 8555, section 6.7, that are handled specially.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProblemType {
+    AccountDoesNotExist,
+    BadNonce,
+    RateLimited,
+}
+
+impl ProblemType {
+    fn of(problem: &Problem) -> Option<Self> {
+        match problem.r#type.as_deref()? {
+            "urn:ietf:params:acme:error:accountDoesNotExist" => Some(Self::AccountDoesNotExist),
+            "urn:ietf:params:acme:error:badNonce" => Some(Self::BadNonce),
+            "urn:ietf:params:acme:error:rateLimited" => Some(Self::RateLimited),
+            _ => None,
+        }
+    }
 }
 
 fn detail(problem: &Problem) -> String {
@@ -325,8 +338,9 @@ fn classify(error: instant_acme::Error, https: &Https) -> Error {
         _ => None,
     };
     let text = problem.map_or_else(|| error.to_string(), detail);
-    let is_rate_limited = problem.is_some_and(|problem| has_type(problem, "rateLimited"));
-    let is_bad_nonce = problem.is_some_and(|problem| has_type(problem, "badNonce"));
+    let problem_type = problem.and_then(ProblemType::of);
+    let is_rate_limited = problem_type == Some(ProblemType::RateLimited);
+    let is_bad_nonce = problem_type == Some(ProblemType::BadNonce);
 
     let response = https.last_response();
     let (cause, reason) = match response.map(|response| response.status) {

@@ -8,7 +8,8 @@ use kube::client::Body;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use svcnet_model::Fields as _;
+use svcnet_model::meta;
+use svcnet_model::read::config_map;
 use svcnet_runtime::reason;
 
 use crate::manifest::{ANNOTATION_FILE, Checksum, Document, ObjectRef};
@@ -17,6 +18,7 @@ use crate::record::Record;
 const FIELD_MANAGER: &str = "svcnet-manifests";
 /// The records are ConfigMaps in this collection.
 const RECORDS: &str = "/api/v1/namespaces/kube-system/configmaps";
+const FILE_KEY: &str = "file";
 const RECORD_KEY: &str = "record.json";
 /// Longer than the maximum timeout of a webhook, whose error is more useful.
 const TIMEOUT: Duration = Duration::from_secs(35);
@@ -99,7 +101,7 @@ impl Cluster {
 
         let response = self.send(Method::PATCH, &path, Some(payload)).await?;
         Ok(ApplyResult {
-            uid: metadata(&response.body).text("uid").to_string(),
+            uid: meta::uid(&response.body).to_string(),
             warnings: response.warnings,
         })
     }
@@ -116,15 +118,11 @@ impl Cluster {
         };
 
         let found = self.get(&path).await?.unwrap_or_default();
-        let metadata = metadata(&found);
-        let origin = metadata
-            .get("annotations")
-            .and_then(|annotations| annotations.get(ANNOTATION_FILE)?.as_str());
-        if origin != Some(file) {
+        if meta::annotation(&found, ANNOTATION_FILE) != Some(file) {
             return Ok(None);
         }
 
-        Ok(Some(metadata.text("uid").to_string()))
+        Ok(Some(meta::uid(&found).to_string()))
     }
 
     pub(crate) async fn delete(&mut self, object: &ObjectRef, uid: &str) -> Result<(), Error> {
@@ -149,11 +147,11 @@ impl Cluster {
             });
         };
 
-        let record =
-            serde_json::from_str(data(&found).text(RECORD_KEY)).map_err(|_| Error::InvalidRecord(name))?;
+        let record = serde_json::from_str(config_map::entry(&found, RECORD_KEY))
+            .map_err(|_| Error::InvalidRecord(name))?;
         Ok(StoredRecord {
             record,
-            resource_version: Some(metadata(&found).text("resourceVersion").to_string()),
+            resource_version: Some(meta::resource_version(&found).to_string()),
         })
     }
 
@@ -182,7 +180,7 @@ impl Cluster {
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": object_meta,
-            "data": {"file": file, RECORD_KEY: json!(record).to_string()},
+            "data": {FILE_KEY: file, RECORD_KEY: json!(record).to_string()},
         });
 
         let response = if stored.resource_version.is_some() {
@@ -195,7 +193,7 @@ impl Cluster {
         };
 
         stored.record = record;
-        stored.resource_version = Some(metadata(&response.body).text("resourceVersion").to_string());
+        stored.resource_version = Some(meta::resource_version(&response.body).to_string());
         Ok(())
     }
 
@@ -228,11 +226,11 @@ impl Cluster {
         let list = self.get(&path).await?.unwrap_or_default();
 
         let mut files = Vec::new();
-        for item in list.list("items") {
-            let data = data(item);
-            let record: Record = serde_json::from_str(data.text(RECORD_KEY)).unwrap_or_default();
+        for item in config_map::items(&list) {
+            let record: Record =
+                serde_json::from_str(config_map::entry(item, RECORD_KEY)).unwrap_or_default();
             if record.has_server(server) {
-                files.push(data.text("file").to_string());
+                files.push(config_map::entry(item, FILE_KEY).to_string());
             }
         }
 
@@ -350,13 +348,4 @@ fn warning_text(header: &str) -> String {
 
 fn escape(segment: &str) -> String {
     utf8_percent_encode(segment, ESCAPED).to_string()
-}
-
-fn metadata(object: &Value) -> &Value {
-    object.get("metadata").unwrap_or(&Value::Null)
-}
-
-/// The entries of a ConfigMap.
-fn data(object: &Value) -> &Value {
-    object.get("data").unwrap_or(&Value::Null)
 }
