@@ -15,6 +15,29 @@ pub struct ListeningProcess {
     pub protocol: &'static str,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+
+    /// The state of a listening socket in /proc/net: `TCP_LISTEN`, or `TCP_CLOSE` for an unconnected UDP socket.
+    fn listening_state(self) -> &'static str {
+        match self {
+            Self::Tcp => "0A",
+            Self::Udp => "07",
+        }
+    }
+}
+
 impl fmt::Display for ListeningProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -31,6 +54,14 @@ impl fmt::Display for ListeningProcess {
 }
 
 impl ListeningProcess {
+    pub fn is_tcp(&self) -> bool {
+        self.protocol == Transport::Tcp.as_str()
+    }
+
+    pub fn is_udp(&self) -> bool {
+        self.protocol == Transport::Udp.as_str()
+    }
+
     /// Whether the process runs this binary: another agent, or a predecessor that is shutting down.
     pub fn is_this_program(&self) -> bool {
         fs::read_to_string("/proc/self/comm").is_ok_and(|name| name.trim() == self.name)
@@ -40,8 +71,15 @@ impl ListeningProcess {
 /// The processes whose listeners conflict with this address: on the same port, the addresses are equal or one
 /// is the wildcard address.
 pub fn listening_processes(target: SocketAddr) -> Vec<ListeningProcess> {
+    let files = [
+        ("tcp", Transport::Tcp),
+        ("tcp6", Transport::Tcp),
+        ("udp", Transport::Udp),
+        ("udp6", Transport::Udp),
+    ];
+
     let mut found = Vec::new();
-    for (file, protocol) in [("tcp", "tcp"), ("tcp6", "tcp"), ("udp", "udp"), ("udp6", "udp")] {
+    for (file, protocol) in files {
         let Ok(text) = fs::read_to_string(format!("/proc/thread-self/net/{file}")) else {
             continue;
         };
@@ -58,7 +96,7 @@ pub fn listening_processes(target: SocketAddr) -> Vec<ListeningProcess> {
                 pid,
                 name: name.unwrap_or_default(),
                 address,
-                protocol,
+                protocol: protocol.as_str(),
             };
             if !found.contains(&process) {
                 found.push(process);
@@ -70,11 +108,9 @@ pub fn listening_processes(target: SocketAddr) -> Vec<ListeningProcess> {
 }
 
 /// The local address and the inode in a line of /proc/net/{tcp,udp}{,6}, if the socket listens.
-fn listener(line: &str, protocol: &str) -> Option<(SocketAddr, u64)> {
+fn listener(line: &str, protocol: Transport) -> Option<(SocketAddr, u64)> {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
-    // TCP_LISTEN, or TCP_CLOSE for an unconnected UDP socket.
-    let listening = if protocol == "tcp" { "0A" } else { "07" };
-    if *words.get(3)? != listening {
+    if *words.get(3)? != protocol.listening_state() {
         return None;
     }
 

@@ -84,6 +84,33 @@ pub struct Qdisc {
     pub rate_bytes: Option<u64>,
 }
 
+/// The kinds of queueing disciplines that svcnet distinguishes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QdiscKind {
+    Clsact,
+    Ingress,
+    NoQueue,
+    TokenBucket,
+}
+
+impl Qdisc {
+    /// The parsed [`kind`](Self::kind), or `None` for any other discipline.
+    fn known_kind(&self) -> Option<QdiscKind> {
+        match self.kind.as_str() {
+            "clsact" => Some(QdiscKind::Clsact),
+            "ingress" => Some(QdiscKind::Ingress),
+            "noqueue" => Some(QdiscKind::NoQueue),
+            "tbf" => Some(QdiscKind::TokenBucket),
+            _ => None,
+        }
+    }
+
+    pub fn is(&self, kind: QdiscKind) -> bool {
+        self.known_kind() == Some(kind)
+    }
+}
+
 impl Rtnl {
     /// Adds an `ifb` link and sets it up. Traffic redirected to it passes its queue and then resumes its
     /// original path.
@@ -155,7 +182,8 @@ impl Rtnl {
 
     /// Undoes [`Self::redirect_ingress`], if necessary.
     pub fn stop_redirecting(&mut self, link: u32) -> Result<(), Error> {
-        if !self.qdiscs(link)?.iter().any(|qdisc| qdisc.kind == "ingress") {
+        let qdiscs = self.qdiscs(link)?;
+        if !qdiscs.iter().any(|qdisc| qdisc.is(QdiscKind::Ingress)) {
             return Ok(());
         }
 
@@ -194,7 +222,9 @@ fn read(message: &TcMessage) -> Qdisc {
     for attribute in &message.attributes {
         match attribute {
             TcAttribute::Kind(kind) => qdisc.kind.clone_from(kind),
-            TcAttribute::Options(options) if qdisc.kind == "tbf" => qdisc.rate_bytes = rate_of(options),
+            TcAttribute::Options(options) if qdisc.is(QdiscKind::TokenBucket) => {
+                qdisc.rate_bytes = rate_of(options)
+            }
             _ => {}
         }
     }

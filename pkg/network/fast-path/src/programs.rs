@@ -16,6 +16,7 @@ use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
 use svcnet_netlink::conntrack::Tuple;
 use svcnet_netlink::link::Link;
+use svcnet_netlink::qdisc::QdiscKind;
 use svcnet_netlink::{Rtnl, rt};
 
 use crate::abi::{Flow, FlowBytes, Observation, TupleBytes, Usage, encode_tuple, port_slot};
@@ -116,10 +117,10 @@ impl Programs {
             let qdiscs = rt.qdiscs(link)?;
             // An `ingress` qdisc takes the place of `clsact` and has no egress hook, so the link's flows take the
             // normal path.
-            if qdiscs.iter().any(|qdisc| qdisc.kind == "ingress") {
+            if qdiscs.iter().any(|qdisc| qdisc.is(QdiscKind::Ingress)) {
                 return Ok(());
             }
-            if !qdiscs.iter().any(|qdisc| qdisc.kind == "clsact") {
+            if !qdiscs.iter().any(|qdisc| qdisc.is(QdiscKind::Clsact)) {
                 tc::qdisc_add_clsact(name).with_context(|| format!("add the qdisc clsact to {name}"))?;
             }
             TcAttachOptions::Netlink(NlOptions {

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::fib::{self, Lookup};
 use svcnet_netlink::link::{Kind, Link, Mac, Vxlan};
+use svcnet_netlink::qdisc::QdiscKind;
 use svcnet_netlink::underlay::{self, Choice};
 use svcnet_netlink::{Rtnl, rt};
 
@@ -220,7 +221,7 @@ impl<'a> Locator<'a> {
         let filters = self.rt.traffic_filters(index)?;
         Ok(qdiscs
             .iter()
-            .all(|qdisc| matches!(qdisc.kind.as_str(), "noqueue" | "clsact"))
+            .all(|qdisc| qdisc.is(QdiscKind::NoQueue) || qdisc.is(QdiscKind::Clsact))
             && filters.iter().all(|filter| filter.priority == FILTER_PRIORITY))
     }
 }

@@ -8,7 +8,7 @@ use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::link::{Change, Kind};
-use svcnet_netlink::listening_process::listening_processes;
+use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_netlink::neigh::{FdbEntry, Neighbour};
 use svcnet_netlink::route::Route;
 use svcnet_netlink::rt::{Shared, Socket};
@@ -222,7 +222,7 @@ fn explain_port_conflict(port: u16, error: rt::Error) -> anyhow::Error {
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
     let suffix = listening_processes(any)
         .into_iter()
-        .find(|holder| holder.protocol == "udp")
+        .find(ListeningProcess::is_udp)
         .map_or(String::new(), |holder| format!(" by {holder}"));
     anyhow!(
         "UDP port {port} is in use{suffix}: stop that program, or choose another --vxlan-port on all nodes"

@@ -4,7 +4,7 @@ use netlink_packet_core::NLM_F_DUMP;
 use nix::errno::Errno;
 
 use super::batch::{Message, SUBSYSTEM, request};
-use super::object::{Family, NfFamily, Table, Verdict};
+use super::object::{Family, Hook, NfFamily, Table, Verdict};
 use super::socket::{Error, Socket};
 use super::uapi::*;
 use super::{listing, userdata};
@@ -30,7 +30,20 @@ pub struct ObservedChain {
 }
 
 impl ObservedChain {
-    /// The hook of a base chain, as in `forward`.
+    /// The hook of a base chain. Returns `None` for a hook that [`Hook`] does not represent.
+    pub fn base_hook(&self) -> Option<Hook> {
+        let (number, _priority) = self.hook?;
+        let hooks = [
+            Hook::Prerouting,
+            Hook::Input,
+            Hook::Forward,
+            Hook::Output,
+            Hook::Postrouting,
+        ];
+        hooks.into_iter().find(|hook| *hook as u32 == number)
+    }
+
+    /// The name of a base chain's hook, such as `forward`.
     pub fn hook_name(&self) -> Option<&'static str> {
         let names = ["prerouting", "input", "forward", "output", "postrouting"];
         self.hook

@@ -55,7 +55,7 @@ impl ListenError {
 
         let tcp = listening_processes(address)
             .into_iter()
-            .find(|process| process.protocol == "tcp");
+            .find(ListeningProcess::is_tcp);
         let Some(ListeningProcess {
             pid: Some(pid),
             name: program,

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, bail};
-use svcnet_netlink::listening_process::listening_processes;
+use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_sync::Mutex;
 
 use super::Server;
@@ -102,7 +102,7 @@ fn reap_later(child: Child) {
 
 pub(crate) fn port_in_use(port: u16) -> String {
     let processes = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
-    let advice = match processes.into_iter().find(|process| process.protocol == "udp") {
+    let advice = match processes.into_iter().find(ListeningProcess::is_udp) {
         Some(process) => format!("by {process}: stop that program"),
         None => "by another WireGuard interface: remove it (flannel's: svcnet cleanup --foreign flannel)"
             .to_string(),
