@@ -5,6 +5,7 @@
 //! [`Owner`] and a command that allows them. [`leftovers`] finds problems without any traffic. Neither
 //! changes anything.
 
+mod filter_table;
 mod flow;
 mod leftovers;
 mod obstacle;

@@ -3,6 +3,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use svcnet_netlink::nft::Hook;
+
+use crate::filter_table::builtin_hook;
 
 /// A program that creates firewall rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -73,9 +76,10 @@ impl Owner {
         }
 
         let others: Vec<Self> = chains.map(Self::of).collect();
-        if others.contains(&Self::Ufw) && matches!(chain, "INPUT" | "FORWARD" | "OUTPUT") {
+        let hook = builtin_hook(chain);
+        if others.contains(&Self::Ufw) && hook.is_some() {
             Self::Ufw
-        } else if others.contains(&Self::Docker) && chain == "FORWARD" {
+        } else if others.contains(&Self::Docker) && hook == Some(Hook::Forward) {
             Self::Docker
         } else {
             Self::Unknown

@@ -2,8 +2,9 @@
 
 use ipnet::IpNet;
 use svcnet_netlink::ip_protocol;
-use svcnet_netlink::nft::{Family, NfFamily, Packet, Table};
+use svcnet_netlink::nft::{Family, Hook, Packet, Table};
 
+use crate::filter_table::{builtin_hook, is_iptables_filter};
 use crate::{Flow, Owner};
 
 /// Where a packet was dropped.
@@ -11,8 +12,8 @@ use crate::{Flow, Owner};
 pub(crate) struct DropPoint<'a> {
     pub(crate) table: &'a Table,
     pub(crate) base: &'a str,
-    /// The netfilter hook, such as `forward`.
-    pub(crate) hook: &'a str,
+    /// The hook of the base chain, if it is known.
+    pub(crate) hook: Option<Hook>,
     pub(crate) owner: Owner,
 }
 
@@ -102,10 +103,8 @@ pub(crate) fn remedy(drop_point: DropPoint<'_>, flow: &Flow, packet: &Packet) ->
         }
         Owner::Ufw => Remedy::persistent(join_commands(&rules, |rule| ufw(rule, drop_point.hook))),
         // iptables manages these tables. Docker has a separate chain for the operator's rules.
-        _ if matches!(drop_point.table.family, NfFamily::IP | NfFamily::IP6)
-            && drop_point.table.name == "filter" =>
-        {
-            let docker = drop_point.owner == Owner::Docker && drop_point.hook == "forward";
+        _ if is_iptables_filter(drop_point.table) => {
+            let docker = drop_point.owner == Owner::Docker && drop_point.hook == Some(Hook::Forward);
             let chain = if docker { "DOCKER-USER" } else { drop_point.base };
             Remedy {
                 command: join_commands(&rules, |rule| iptables(rule, chain, IptablesVariant::Default)),
@@ -121,7 +120,8 @@ pub(crate) fn remedy(drop_point: DropPoint<'_>, flow: &Flow, packet: &Packet) ->
 
 /// Returns the remedy for a chain of legacy iptables, which does not report the packet.
 pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String {
-    let service = if chain == "INPUT" {
+    let hook = builtin_hook(chain);
+    let service = if hook == Some(Hook::Input) {
         flow.protocol
             .and_then(|protocol| LocalService::new(protocol, flow.port))
     } else {
@@ -136,7 +136,7 @@ pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String 
     };
 
     let mut rules = vec![rule];
-    if chain == "FORWARD" && network.is_some() {
+    if hook == Some(Hook::Forward) && network.is_some() {
         rules.push(rule.reversed());
     }
 
@@ -150,7 +150,7 @@ fn join_commands(rules: &[AllowRule], command: impl Fn(&AllowRule) -> String) ->
 /// Returns what to allow for a flow: one direction for traffic to this host, both for forwarded traffic. Pods
 /// need more than one probe shows, such as external destinations and DNS over TCP, so their whole network is
 /// allowed.
-fn allow_rules(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
+fn allow_rules(hook: Option<Hook>, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
     let from_network = flow.network.is_some_and(|network| network.contains(&packet.from));
     let to_network = flow.network.is_some_and(|network| network.contains(&packet.to));
     let network = AllowRule {
@@ -165,8 +165,8 @@ fn allow_rules(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
     };
 
     match hook {
-        "forward" if from_network || to_network => vec![network, network.reversed()],
-        "forward" => {
+        Some(Hook::Forward) if from_network || to_network => vec![network, network.reversed()],
+        Some(Hook::Forward) => {
             let rule = AllowRule {
                 to: flow.to,
                 ..source
@@ -175,12 +175,12 @@ fn allow_rules(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
             rules.dedup();
             rules
         }
-        "input" if from_network => vec![network],
-        "input" => {
+        Some(Hook::Input) if from_network => vec![network],
+        Some(Hook::Input) => {
             let service = LocalService::new(packet.protocol, flow.port);
             vec![AllowRule { service, ..source }]
         }
-        "output" if to_network => vec![network.reversed()],
+        Some(Hook::Output) if to_network => vec![network.reversed()],
         _ => vec![source],
     }
 }
@@ -198,13 +198,13 @@ fn firewalld(rule: &AllowRule, packet: &Packet) -> String {
     }
 }
 
-fn ufw(rule: &AllowRule, hook: &str) -> String {
+fn ufw(rule: &AllowRule, hook: Option<Hook>) -> String {
     let from = ufw_address(rule.from);
     let to = ufw_address(rule.to);
 
     match (hook, rule.service) {
-        ("forward", _) => format!("ufw route allow from {from} to {to}"),
-        ("output", _) => format!("ufw allow out from any to {to}"),
+        (Some(Hook::Forward), _) => format!("ufw route allow from {from} to {to}"),
+        (Some(Hook::Output), _) => format!("ufw allow out from any to {to}"),
         (_, Some(LocalService { protocol, port })) => {
             format!("ufw allow from {from} to any port {port} proto {protocol}")
         }
@@ -255,6 +255,8 @@ fn nft(rule: &AllowRule, drop_point: DropPoint<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use svcnet_netlink::nft::NfFamily;
+
     use super::*;
 
     fn table(family: NfFamily, name: &'static str) -> Table {
@@ -264,7 +266,7 @@ mod tests {
         }
     }
 
-    fn command(owner: Owner, table: &Table, base: &str, hook: &str, flow: Flow) -> String {
+    fn command(owner: Owner, table: &Table, base: &str, hook: Hook, flow: Flow) -> String {
         let packet = Packet {
             from: [10, 244, 1, 2].into(),
             to: [10, 244, 2, 3].into(),
@@ -274,7 +276,7 @@ mod tests {
         let drop_point = DropPoint {
             table,
             base,
-            hook,
+            hook: Some(hook),
             owner,
         };
 
@@ -291,14 +293,20 @@ mod tests {
         let policy = table(NfFamily::IP, "svcnet-policy");
 
         let commands = [
-            command(Owner::Docker, &iptables, "FORWARD", "forward", pods),
-            command(Owner::Unknown, &iptables, "INPUT", "input", tunnel),
-            command(Owner::Ufw, &iptables, "FORWARD", "forward", pods),
-            command(Owner::Ufw, &iptables, "INPUT", "input", tunnel),
-            command(Owner::Firewalld, &firewalld, "filter_FORWARD", "forward", pods),
-            command(Owner::Firewalld, &firewalld, "filter_INPUT", "input", tunnel),
-            command(Owner::Unknown, &nftables, "input", "input", tunnel),
-            command(Owner::Svcnet, &policy, "forward", "forward", pods),
+            command(Owner::Docker, &iptables, "FORWARD", Hook::Forward, pods),
+            command(Owner::Unknown, &iptables, "INPUT", Hook::Input, tunnel),
+            command(Owner::Ufw, &iptables, "FORWARD", Hook::Forward, pods),
+            command(Owner::Ufw, &iptables, "INPUT", Hook::Input, tunnel),
+            command(
+                Owner::Firewalld,
+                &firewalld,
+                "filter_FORWARD",
+                Hook::Forward,
+                pods,
+            ),
+            command(Owner::Firewalld, &firewalld, "filter_INPUT", Hook::Input, tunnel),
+            command(Owner::Unknown, &nftables, "input", Hook::Input, tunnel),
+            command(Owner::Svcnet, &policy, "forward", Hook::Forward, pods),
         ];
 
         let expected = "\

@@ -187,7 +187,7 @@ impl DroppedAt<'_> {
         let hook = chains
             .iter()
             .find(|chain| chain.name == base)
-            .and_then(ObservedChain::hook_name);
+            .and_then(ObservedChain::base_hook);
 
         let rule = match by {
             Decision::Policy => "policy drop".to_string(),
@@ -202,7 +202,7 @@ impl DroppedAt<'_> {
         let drop_point = DropPoint {
             table,
             base,
-            hook: hook.unwrap_or_default(),
+            hook,
             owner,
         };
         let remedy = remedy(drop_point, flow, packet);

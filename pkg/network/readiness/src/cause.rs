@@ -204,9 +204,11 @@ async fn find_conflicting_route(context: &ProbeContext) -> Result<Option<Cause>,
             continue;
         }
 
-        let name = format!("link {}", link.name);
         let leftovers = leftovers(&context.host).unwrap_or_default();
-        if let Some(leftover) = leftovers.into_iter().find(|leftover| leftover.what == name) {
+        if let Some(leftover) = leftovers
+            .into_iter()
+            .find(|leftover| leftover.is_link(&link.name))
+        {
             return Ok(Some(Cause::Leftover { leftover }));
         }
 

@@ -256,7 +256,7 @@ impl State {
         let settings = self.config.host.clone();
         match svcnet_runtime::task::spawn_blocking(move || leftovers(&settings)).await {
             Ok(Ok(mut found)) => {
-                found.retain(|leftover| !leftover.breaks || leftover.what == "container network");
+                found.retain(|leftover| !leftover.breaks);
                 for leftover in found.iter().filter(|found| !self.leftovers.contains(found)) {
                     tracing::warn!(reason = %leftover, "other software on this host interferes");
                 }

@@ -3,9 +3,12 @@
 
 use ipnet::IpNet;
 use svcnet_netlink::iptables::DropPolicy;
-use svcnet_netlink::nft::{Family, NfFamily};
+use svcnet_netlink::nft::{Family, Hook, NfFamily};
 
 use super::{Leftover, Observed, ObservedChain, Settings};
+use crate::filter_table::{builtin_hook, is_iptables_filter};
+
+const FIREWALLD_TABLE: &str = "firewalld";
 
 pub(super) fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
     let mut found = Vec::new();
@@ -31,7 +34,7 @@ pub(super) fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover
 fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> {
     let firewalld_chains: Vec<&ObservedChain> = chains
         .iter()
-        .filter(|chain| chain.table.name == "firewalld")
+        .filter(|chain| chain.table.name == FIREWALLD_TABLE)
         .collect();
     if firewalld_chains.is_empty() || firewalld_chains.iter().any(|chain| chain.mentions_pods) {
         return None;
@@ -59,15 +62,14 @@ fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> 
 fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> {
     let ObservedChain { table, name, .. } = chain;
     let family = table.family;
-    let is_shared = matches!(family, NfFamily::IP | NfFamily::IP6) && table.name == "filter";
-    if !chain.drops || chain.mentions_pods || is_shared || table.name == "firewalld" {
+    if !chain.drops || chain.mentions_pods || is_iptables_filter(table) || table.name == FIREWALLD_TABLE {
         return None;
     }
 
     // Packets to this host have its own address as destination.
     let (fields, service): (&[&str], _) = match chain.hook {
-        Some("forward") => (&["saddr", "daddr"], None),
-        Some("input") => (&["saddr"], Some(format!("udp dport {}", settings.vxlan_port()))),
+        Some(Hook::Forward) => (&["saddr", "daddr"], None),
+        Some(Hook::Input) => (&["saddr"], Some(format!("udp dport {}", settings.vxlan_port()))),
         _ => return None,
     };
 
@@ -121,9 +123,9 @@ fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Op
     }
 
     let mut rules: Vec<String> = blocked.iter().map(|net| format!("-s {net}")).collect();
-    match *chain {
-        "FORWARD" => rules.extend(blocked.iter().map(|net| format!("-d {net}"))),
-        "INPUT" => rules.push(format!("-p udp --dport {}", settings.vxlan_port())),
+    match builtin_hook(chain) {
+        Some(Hook::Forward) => rules.extend(blocked.iter().map(|net| format!("-d {net}"))),
+        Some(Hook::Input) => rules.push(format!("-p udp --dport {}", settings.vxlan_port())),
         _ => return None,
     }
 

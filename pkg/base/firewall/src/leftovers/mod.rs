@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::iptables::DropPolicy;
 use svcnet_netlink::listening_process::ListeningProcess;
-use svcnet_netlink::nft::{Family, NfFamily, Table};
+use svcnet_netlink::nft::{Family, Hook, NfFamily, Table};
 use svcnet_sort::CompactSort as _;
 
 use crate::{Error, Owner};
@@ -76,12 +76,15 @@ struct ObservedChain {
     table: Table,
     name: String,
     /// The hook of a base chain.
-    hook: Option<&'static str>,
+    hook: Option<Hook>,
     /// Whether its policy is drop.
     drops: bool,
     /// Whether a rule mentions the pod network or one of svcnet's links.
     mentions_pods: bool,
 }
+
+/// Precedes the name of a link in [`Leftover::what`]. The released struct and its JSON have no field for it.
+const LINK_PREFIX: &str = "link ";
 
 /// Other software that interferes with svcnet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +96,13 @@ pub struct Leftover {
     pub detail: String,
     /// The command that removes it.
     pub remedy: String,
+}
+
+impl Leftover {
+    /// Whether the leftover is the link with this name.
+    pub fn is_link(&self, name: &str) -> bool {
+        self.what.strip_prefix(LINK_PREFIX) == Some(name)
+    }
 }
 
 impl fmt::Display for Leftover {
@@ -195,7 +205,7 @@ fn conflicting_link(settings: &Settings, link: &ObservedLink) -> Option<Leftover
     };
 
     Some(Leftover {
-        what: format!("link {name}"),
+        what: format!("{LINK_PREFIX}{name}"),
         breaks: true,
         detail,
         remedy,

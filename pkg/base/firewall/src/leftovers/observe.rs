@@ -105,7 +105,7 @@ fn chains(settings: &Settings) -> Result<Vec<ObservedChain>, nft::Error> {
             observed.push(ObservedChain {
                 table: table.clone(),
                 mentions_pods: pod_chains.contains(&chain.name),
-                hook: chain.hook_name(),
+                hook: chain.base_hook(),
                 name: chain.name,
                 drops: chain.drops,
             });

@@ -19,7 +19,7 @@ fn link(name: &str, vxlan: Option<(u32, u16)>, nets: &[&str]) -> ObservedLink {
     }
 }
 
-fn chain(family: NfFamily, table: &str, name: &str, hook: Option<&'static str>) -> ObservedChain {
+fn chain(family: NfFamily, table: &str, name: &str, hook: Option<Hook>) -> ObservedChain {
     ObservedChain {
         table: Table {
             family,
@@ -114,12 +114,12 @@ ip6tables-save | grep -v KUBE- | ip6tables-restore
 fn firewalls_are_reported_where_svcnet_has_no_rules_of_its_own() {
     let mut observed = Observed {
         chains: vec![
-            chain(NfFamily::IP, "filter", "FORWARD", Some("forward")),
-            chain(NfFamily::INet, "firewalld", "filter_FORWARD", Some("forward")),
-            chain(NfFamily::INet, "filter", "forward", Some("forward")),
-            chain(NfFamily::INet, "filter", "output", Some("output")),
-            chain(NfFamily::IP6, "mine", "in", Some("input")),
-            chain(NfFamily::IP, "mine", "in", Some("input")),
+            chain(NfFamily::IP, "filter", "FORWARD", Some(Hook::Forward)),
+            chain(NfFamily::INet, "firewalld", "filter_FORWARD", Some(Hook::Forward)),
+            chain(NfFamily::INet, "filter", "forward", Some(Hook::Forward)),
+            chain(NfFamily::INet, "filter", "output", Some(Hook::Output)),
+            chain(NfFamily::IP6, "mine", "in", Some(Hook::Input)),
+            chain(NfFamily::IP, "mine", "in", Some(Hook::Input)),
         ],
         legacy: vec![
             (Family::Ip, drop_policy("FORWARD", &["10.0.0.0/24"])),
