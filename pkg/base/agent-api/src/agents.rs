@@ -12,10 +12,8 @@ use hyper_util::rt::TokioIo;
 use kube::Api;
 use kube::api::ListParams;
 use kube::client::Body;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
-use svcnet_model::Fields as _;
+use serde::{Deserialize, Serialize};
 use svcnet_model::read::pod;
 use svcnet_model::types::Pod;
 use svcnet_runtime::lenient::Lenient as _;
@@ -92,19 +90,24 @@ impl QueryError {
 
     /// Classifies an error response of the API server. `via_kubelet` is whether the agent has a Pod.
     fn from_response(node: &str, status: StatusCode, body: &[u8], via_kubelet: bool) -> Self {
-        let response: Value = serde_json::from_slice(body).unwrap_or_default();
-        let why = response
-            .get("message")
-            .and_then(Value::as_str)
-            .unwrap_or(status.as_str());
+        let response: ErrorStatus = serde_json::from_slice(body).unwrap_or_default();
+        let why = response.message.as_deref().unwrap_or(status.as_str());
 
         // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a reason.
-        if via_kubelet && status.is_server_error() && response.text("reason") != "InternalError" {
+        let is_internal_error = response.reason.as_deref() == Some("InternalError");
+        if via_kubelet && status.is_server_error() && !is_internal_error {
             return Self::unresponsive(node, why);
         }
 
         Self::failed(node, format!("the API server rejected it: {why}"))
     }
+}
+
+/// The `Status` in an error response of the API server.
+#[derive(Default, Deserialize)]
+struct ErrorStatus {
+    message: Option<String>,
+    reason: Option<String>,
 }
 
 /// The agents of a cluster. Cheap to clone.
