@@ -79,6 +79,30 @@ enum NameFilter {
     Any,
 }
 
+/// The CoreDNS plugin that a directive configures.
+#[derive(Debug, Clone, Copy)]
+enum Plugin {
+    Forward,
+    Hosts,
+    Kubernetes,
+    Rewrite,
+    Template,
+    Other,
+}
+
+impl Plugin {
+    fn from_name(name: &str) -> Self {
+        match name {
+            "forward" => Self::Forward,
+            "hosts" => Self::Hosts,
+            "kubernetes" => Self::Kubernetes,
+            "rewrite" => Self::Rewrite,
+            "template" => Self::Template,
+            _ => Self::Other,
+        }
+    }
+}
+
 struct Parser<'a> {
     files: &'a BTreeMap<String, String>,
     own_addresses: &'a [SocketAddr],
@@ -298,7 +322,8 @@ impl Parser<'_> {
         let patterns = &mut self.patterns;
 
         for directive in directives {
-            if matches!(directive.name.as_str(), "rewrite" | "template" | "forward") {
+            let plugin = Plugin::from_name(&directive.name);
+            if matches!(plugin, Plugin::Rewrite | Plugin::Template | Plugin::Forward) {
                 self.rule_count += 1;
             }
             if self.rule_count > RULES_MAX {
@@ -307,30 +332,35 @@ impl Parser<'_> {
                 )));
             }
 
-            match directive.name.as_str() {
-                "rewrite" => {
+            match plugin {
+                Plugin::Rewrite => {
                     if let Some(rewrite) = Rewrite::parse(directive, patterns, ignored)? {
                         block.rewrites.push(rewrite);
                     }
                 }
-                "template" => {
+                Plugin::Template => {
                     let zones = if zones.is_empty() { &root[..] } else { zones };
                     if let Some(template) = Template::parse(directive, zones, patterns, ignored)? {
                         block.templates.push(template);
                     }
                 }
-                "hosts" => {
+                Plugin::Hosts => {
                     block.hosts.add(directive, zones, self.files, ignored)?;
                     if let Some(key) = hosts::file_key(directive) {
                         self.used_keys.insert(key.to_string());
                     }
                 }
-                "forward" => block
-                    .forwards
-                    .push(Forward::parse(directive, self.own_addresses, ignored)?),
-                "kubernetes" if !zones.is_empty() => block.serves_cluster = true,
-                name if BUILT_IN_DIRECTIVES.contains(&name) => {}
-                _ => ignored.push(directive.ignored()),
+                Plugin::Forward => {
+                    block
+                        .forwards
+                        .push(Forward::parse(directive, self.own_addresses, ignored)?);
+                }
+                Plugin::Kubernetes if !zones.is_empty() => block.serves_cluster = true,
+                Plugin::Kubernetes | Plugin::Other => {
+                    if !BUILT_IN_DIRECTIVES.contains(&directive.name.as_str()) {
+                        ignored.push(directive.ignored());
+                    }
+                }
             }
         }
 

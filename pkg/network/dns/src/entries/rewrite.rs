@@ -26,6 +26,16 @@ enum Pattern {
     Regex(Regex),
 }
 
+/// How a rule compares names with its `FROM` argument.
+#[derive(Debug, Clone, Copy)]
+enum MatchKind {
+    Exact,
+    Prefix,
+    Suffix,
+    Substring,
+    Regex,
+}
+
 impl Rewrite {
     /// Returns `None` for a rule that rewrites anything but the name.
     pub(super) fn parse(
@@ -48,14 +58,12 @@ impl Rewrite {
             all => (false, all),
         };
         let (kind, from, to, options) = match words {
-            [
-                "name",
-                kind @ ("exact" | "prefix" | "suffix" | "substring" | "regex"),
-                from,
-                to,
-                rest @ ..,
-            ] => (*kind, *from, *to, rest),
-            ["name", from, to] => ("exact", *from, *to, &[][..]),
+            ["name", "exact", from, to, rest @ ..] => (MatchKind::Exact, *from, *to, rest),
+            ["name", "prefix", from, to, rest @ ..] => (MatchKind::Prefix, *from, *to, rest),
+            ["name", "suffix", from, to, rest @ ..] => (MatchKind::Suffix, *from, *to, rest),
+            ["name", "substring", from, to, rest @ ..] => (MatchKind::Substring, *from, *to, rest),
+            ["name", "regex", from, to, rest @ ..] => (MatchKind::Regex, *from, *to, rest),
+            ["name", from, to] => (MatchKind::Exact, *from, *to, &[][..]),
             ["name", ..] | [] => {
                 return Err(
                     directive.diagnostic("expected name [exact|prefix|suffix|substring|regex] FROM TO")
@@ -74,14 +82,14 @@ impl Rewrite {
         }
 
         let (from, to) = match kind {
-            "exact" => (
+            MatchKind::Exact => (
                 Pattern::Exact(zones::name(directive, from)?.to_string()),
                 zones::name(directive, to)?.to_string(),
             ),
-            "prefix" => (Pattern::Prefix(from.to_lowercase()), to.to_lowercase()),
-            "suffix" => (Pattern::Suffix(absolute(from)), absolute(to)),
-            "substring" => (Pattern::Substring(from.to_lowercase()), to.to_lowercase()),
-            _ => (Pattern::Regex(patterns.compile(directive, from)?), absolute(to)),
+            MatchKind::Prefix => (Pattern::Prefix(from.to_lowercase()), to.to_lowercase()),
+            MatchKind::Suffix => (Pattern::Suffix(absolute(from)), absolute(to)),
+            MatchKind::Substring => (Pattern::Substring(from.to_lowercase()), to.to_lowercase()),
+            MatchKind::Regex => (Pattern::Regex(patterns.compile(directive, from)?), absolute(to)),
         };
 
         Ok(Some(Self { from, to, continues }))
