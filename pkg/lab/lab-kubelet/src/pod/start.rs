@@ -16,7 +16,7 @@ use super::files::write_in_place;
 use super::resolver;
 use super::state::StartRejection;
 use super::transition::StartError;
-use super::view::{Container as ContainerView, VolumeMount};
+use super::view::{Container as ContainerView, PullPolicy, VolumeMount};
 use crate::confined_path::ConfinedPath;
 use crate::container::{Container, ContainerSpec, Limits, Mount, User};
 use crate::images::engine::{Engine, PullError, RealImage};
@@ -172,7 +172,7 @@ impl Executor {
             return Ok(None);
         };
 
-        let may_pull = container.image_pull_policy != "Never";
+        let may_pull = container.image_pull_policy != PullPolicy::Never;
         let image = blocking(move || engine.image(&name, may_pull)).await;
         image.map(Some).map_err(|error| {
             let (reason, what) = match error {
@@ -191,7 +191,7 @@ impl Executor {
         let ports = container
             .ports
             .iter()
-            .filter(|port| port.protocol != "UDP" && port.protocol != "SCTP")
+            .filter(|port| port.is_tcp())
             .map(|port| port.container_port)
             .collect();
 

@@ -4,7 +4,7 @@ use futures::TryStreamExt as _;
 
 use super::executor::Executor;
 use super::files::read_tail;
-use super::view::Container;
+use super::view::{Container, TerminationMessagePolicy};
 use crate::container::LogOptions;
 use crate::server::logs;
 
@@ -23,8 +23,9 @@ impl Executor {
         };
 
         let mut message = read_tail(&self.files.message(name), MESSAGE_MAX).unwrap_or_default();
-        if message.is_empty() && code != 0 && container.termination_message_policy == "FallbackToLogsOnError"
-        {
+        let falls_back_to_logs =
+            container.termination_message_policy == TerminationMessagePolicy::FallbackToLogsOnError;
+        if message.is_empty() && code != 0 && falls_back_to_logs {
             message = self.last_output(container).await;
         }
         if message.is_empty() && code == CODE_NO_PROGRAM {

@@ -146,6 +146,14 @@ fn line(input: &[u8], start: usize) -> Option<(&[u8], usize)> {
     Some((line.strip_suffix(b"\r").unwrap_or(line), start + length + 1))
 }
 
+#[derive(Clone, Copy)]
+enum ListOperation {
+    PushFront,
+    PushBack,
+    Length,
+    Range,
+}
+
 struct Command {
     /// The command name, in upper case.
     name: String,
@@ -199,7 +207,10 @@ impl Redis {
                     .checked_neg()
                     .ok_or(CommandError::NotAnInteger)?,
             )?,
-            "LPUSH" | "RPUSH" | "LLEN" | "LRANGE" => self.execute_list_command(command)?,
+            "LPUSH" => self.execute_list_command(ListOperation::PushFront, command)?,
+            "RPUSH" => self.execute_list_command(ListOperation::PushBack, command)?,
+            "LLEN" => self.execute_list_command(ListOperation::Length, command)?,
+            "LRANGE" => self.execute_list_command(ListOperation::Range, command)?,
             _ => self.execute_key_command(command)?,
         })
     }
@@ -251,23 +262,27 @@ impl Redis {
         })
     }
 
-    fn execute_list_command(&mut self, command: &Command) -> Result<Frame, CommandError> {
+    fn execute_list_command(
+        &mut self,
+        operation: ListOperation,
+        command: &Command,
+    ) -> Result<Frame, CommandError> {
         let list = self.list(command.word(0)?)?;
-        match command.name.as_str() {
-            "RPUSH" => list.extend(command.arguments[1..].iter().cloned()),
-            "LPUSH" => {
+        match operation {
+            ListOperation::PushBack => list.extend(command.arguments[1..].iter().cloned()),
+            ListOperation::PushFront => {
                 for value in &command.arguments[1..] {
                     list.push_front(value.clone());
                 }
             }
-            "LRANGE" => {
+            ListOperation::Range => {
                 let first = list_position(command.integer(1)?, list.len()).unwrap_or(0);
                 let end =
                     list_position(command.integer(2)?, list.len()).map_or(0, |last| last.saturating_add(1));
                 let values = list.iter().take(end).skip(first);
                 return Ok(Frame::List(values.cloned().map(Frame::Text).collect()));
             }
-            _ => {}
+            ListOperation::Length => {}
         }
 
         Ok(count(list.iter()))

@@ -29,7 +29,7 @@ pub(crate) struct Container {
     pub(crate) env: Vec<EnvVar>,
     pub(crate) env_from: Vec<EnvFrom>,
     pub(crate) image: String,
-    pub(crate) image_pull_policy: String,
+    pub(crate) image_pull_policy: PullPolicy,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) liveness_probe: Option<Probe>,
     pub(crate) name: String,
@@ -45,10 +45,27 @@ pub(crate) struct Container {
     /// Only set for ephemeral containers.
     pub(crate) target_container_name: String,
     pub(crate) termination_message_path: String,
-    pub(crate) termination_message_policy: String,
+    pub(crate) termination_message_policy: TerminationMessagePolicy,
     pub(crate) tty: bool,
     pub(crate) volume_mounts: Vec<VolumeMount>,
     pub(crate) working_dir: String,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum PullPolicy {
+    Always,
+    Never,
+    #[default]
+    #[serde(other)]
+    IfNotPresent,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum TerminationMessagePolicy {
+    FallbackToLogsOnError,
+    #[default]
+    #[serde(other)]
+    File,
 }
 
 /// Restarts a container that exits with certain codes. Lab nodes do not declare the feature that the action
@@ -62,17 +79,24 @@ pub(crate) struct RestartRule {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 struct ExitCodes {
-    operator: String,
+    operator: ExitCodesOperator,
     values: Vec<i32>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+enum ExitCodesOperator {
+    In,
+    #[default]
+    #[serde(other)]
+    NotIn,
 }
 
 impl RestartRule {
     pub(crate) fn matches(&self, code: i32) -> bool {
         let is_listed = self.exit_codes.values.contains(&code);
-        if self.exit_codes.operator == "In" {
-            is_listed
-        } else {
-            !is_listed
+        match self.exit_codes.operator {
+            ExitCodesOperator::In => is_listed,
+            ExitCodesOperator::NotIn => !is_listed,
         }
     }
 }
@@ -242,6 +266,13 @@ pub(crate) struct Port {
     pub(crate) host_port: u16,
     pub(crate) name: String,
     pub(crate) protocol: String,
+}
+
+impl Port {
+    /// Whether the protocol is TCP, which is the default.
+    pub(crate) fn is_tcp(&self) -> bool {
+        !matches!(self.protocol.as_str(), "UDP" | "SCTP")
+    }
 }
 
 /// Quantities by the name of the resource.
