@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 use svcnet_model::wellknown::{self, CONDITION_POD_NETWORK, VERSION_SUFFIX};
 
@@ -105,7 +106,7 @@ pub(crate) fn desired(name: &str, addresses: &[IpAddr], machine: &Machine) -> De
 /// The message of the Node's condition `PodNetworkReady` while that is false.
 pub(crate) fn fault(node: &Node) -> Option<String> {
     let network = node::condition(node, CONDITION_POD_NETWORK)?;
-    if network.status != "False" {
+    if !ConditionStatus::False.matches(&network.status) {
         return None;
     }
     Some(network.message.clone().unwrap_or_default())

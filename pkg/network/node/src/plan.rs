@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICATE};
 
 use crate::desired::{DesiredNode, is_managed_by_kubelet};
@@ -181,10 +182,10 @@ fn has_readiness(desired: &DesiredNode, status: &NodeStatus) -> bool {
         .iter()
         .flatten()
         .find(|condition| condition.type_ == "Ready");
-    ready.is_some_and(|condition| match condition.status.as_str() {
-        "True" => desired.fault.is_none(),
-        "False" => desired.fault.is_some() && condition.message == desired.fault,
-        "Unknown" => condition
+    ready.is_some_and(|condition| match ConditionStatus::from_name(&condition.status) {
+        Some(ConditionStatus::True) => desired.fault.is_none(),
+        Some(ConditionStatus::False) => desired.fault.is_some() && condition.message == desired.fault,
+        Some(ConditionStatus::Unknown) => condition
             .reason
             .as_ref()
             .is_some_and(|reason| reason.starts_with("NodeStatus")),

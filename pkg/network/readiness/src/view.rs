@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_model::flannel::Announcement;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 use svcnet_model::types::{CidrList, ObjectKey};
 use svcnet_model::wellknown::{CONDITION_POD_NETWORK, REASON_PEERS_SILENT};
@@ -104,14 +105,14 @@ fn peer(node: &Node, range: Option<&CidrList>) -> Option<Peer> {
         return None;
     }
 
-    let network_fault =
-        node::condition(node, CONDITION_POD_NETWORK).filter(|network| network.status == "False");
-    let ready = node::ready(node).filter(|ready| ready.status != "Unknown")?;
+    let network_fault = node::condition(node, CONDITION_POD_NETWORK)
+        .filter(|network| ConditionStatus::False.matches(&network.status));
+    let ready = node::ready(node).filter(|ready| !ConditionStatus::Unknown.matches(&ready.status))?;
     // A peer that is unready only because its own peers are silent still counts as healthy. Otherwise, two
     // nodes that cannot reach each other would each blame the other and become ready again.
     let healthy = match network_fault {
         Some(fault) => fault.reason.as_deref() == Some(REASON_PEERS_SILENT),
-        None => ready.status == "True",
+        None => ConditionStatus::True.matches(&ready.status),
     };
 
     let mut addresses = Vec::new();

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 use svcnet_model::wellknown::{ANNOTATION_ROLES, ROLE_SERVER, VERSION_SUFFIX};
 use svcnet_model::wireguard::Announcement;
@@ -148,7 +149,7 @@ impl AddressHolders {
 
 /// Whether an agent or a kubelet runs on the node. Otherwise, another host may have taken over its address.
 fn is_alive(node: &Node) -> bool {
-    node::ready(node).is_some_and(|ready| ready.status != "Unknown")
+    node::ready(node).is_some_and(|ready| !ConditionStatus::Unknown.matches(&ready.status))
 }
 
 /// Excludes the virtual nodes of other programs, which have the address of the host on which they run.

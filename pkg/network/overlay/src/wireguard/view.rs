@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use svcnet_model::flannel::{self, WireguardAnnouncement};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 use svcnet_model::types::{CidrList, PodCidr};
 use svcnet_model::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
@@ -54,7 +55,7 @@ impl Member {
             flannel,
             announced,
             has_vxlan: flannel::Announcement::of(node).is_some_and(|plain| plain.vteps().next().is_some()),
-            is_alive: node::ready(node).is_none_or(|ready| ready.status != "Unknown"),
+            is_alive: node::ready(node).is_none_or(|ready| !ConditionStatus::Unknown.matches(&ready.status)),
             is_server: roles.split(',').any(|role| role == ROLE_SERVER),
             created: created.map_or(Timestamp::MAX, |time| time.0),
             vpn_clients: VpnClient::all_of(node).unwrap_or_default(),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::endpoint_slice::{self, Endpoint};
 use svcnet_model::read::node;
 use svcnet_sync::Mutex;
@@ -161,7 +162,7 @@ fn is_degraded(object: &dyn Any) -> bool {
     object
         .downcast_ref::<Node>()
         .and_then(node::ready)
-        .is_some_and(|ready| ready.status == "Unknown")
+        .is_some_and(|ready| ConditionStatus::Unknown.matches(&ready.status))
 }
 
 /// Whether the expiry of a node's Lease could explain a change.
