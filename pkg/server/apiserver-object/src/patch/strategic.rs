@@ -43,6 +43,32 @@ type Result<T> = std::result::Result<T, StrategicError>;
 type Object = Map<String, Value>;
 type Positions = HashMap<Value, usize>;
 
+/// The value of `$patch`. The patch strategies `replace` and `merge` of a schema have the same names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Directive {
+    Replace,
+    Delete,
+    Merge,
+}
+
+impl Directive {
+    fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "replace" => Some(Self::Replace),
+            "delete" => Some(Self::Delete),
+            "merge" => Some(Self::Merge),
+            _ => None,
+        }
+    }
+
+    fn parse(value: &Value) -> Result<Self> {
+        value
+            .as_str()
+            .and_then(Self::from_name)
+            .ok_or_else(|| StrategicError::Directive(value.to_string()))
+    }
+}
+
 /// Merges a patch into a value.
 pub(crate) fn merge(original: Value, patch: Value, schema: Option<SchemaNode>) -> Result<Value> {
     match (original, patch) {
@@ -54,14 +80,12 @@ pub(crate) fn merge(original: Value, patch: Value, schema: Option<SchemaNode>) -
 }
 
 fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode>) -> Result<Object> {
-    match patch.remove(PATCH) {
-        None => {}
-        Some(Value::String(directive)) if directive == "replace" => {
-            return Ok(fields_without_directives(patch));
+    if let Some(directive) = patch.remove(PATCH) {
+        match Directive::parse(&directive)? {
+            Directive::Replace => return Ok(fields_without_directives(patch)),
+            Directive::Delete => return Ok(Object::new()),
+            Directive::Merge => {}
         }
-        Some(Value::String(directive)) if directive == "delete" => return Ok(Object::new()),
-        Some(Value::String(directive)) if directive == "merge" => {}
-        Some(other) => return Err(StrategicError::Directive(other.to_string())),
     }
 
     retain_keys(&mut original, &mut patch)?;
@@ -99,7 +123,10 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
 }
 
 fn has_replace_strategy(schema: Option<SchemaNode>) -> bool {
-    schema.is_some_and(|s| s.patch_strategies().any(|s| s == "replace"))
+    schema.is_some_and(|s| {
+        s.patch_strategies()
+            .any(|name| Directive::from_name(name) == Some(Directive::Replace))
+    })
 }
 
 /// `$retainKeys`: removes all other fields of the original (a volume changes from one source to another).
@@ -280,13 +307,13 @@ fn apply_directives(
     let mut is_replaced = false;
     let mut deleted = HashSet::new();
     for item in directives {
-        match item[PATCH].as_str() {
-            Some("replace") => is_replaced = true,
-            Some("delete") => {
+        match Directive::parse(&item[PATCH])? {
+            Directive::Replace => is_replaced = true,
+            Directive::Delete => {
                 let key = key.ok_or_else(|| StrategicError::NoMergeKey(name.to_string()))?;
                 deleted.insert(item.get(key).ok_or_else(|| key_missing(item, key))?);
             }
-            _ => return Err(StrategicError::Directive(item[PATCH].to_string())),
+            Directive::Merge => return Err(StrategicError::Directive(item[PATCH].to_string())),
         }
     }
 
