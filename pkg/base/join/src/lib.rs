@@ -3,7 +3,10 @@
 //! [`establish`] finds out whether the node is a member already, and joins otherwise. [`remove_token`] then
 //! removes the token from the node's settings, because it may admit others. The protocol is in
 //! `svcnet_runtime::join`.
+//!
+//! [`extensions`] has the names that the server and `svcnet status` share for failing webhooks.
 
+pub mod extensions;
 pub mod install;
 mod join_token_removal;
 mod membership;

@@ -13,7 +13,7 @@ use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use svcnet_store::{Event, Pending, Range, WatchError};
 
 use crate::handlers::accounts;
-use crate::object::{self, meta_text};
+use crate::object::{self, Verb, meta_text};
 use crate::registry::{DeleteOptions, WriteRequest};
 use crate::server::Server;
 
@@ -132,7 +132,7 @@ impl TokenSecrets<'_> {
             return;
         };
 
-        let request = WriteRequest::internal("update", self.secrets, namespace, name);
+        let request = WriteRequest::internal(Verb::Update, self.secrets, namespace, name);
         let populated = self.server.registry.modify(request, |current| {
             let mut new = current.clone();
             // Another server may have populated it already.
@@ -165,7 +165,7 @@ impl TokenSecrets<'_> {
             }
 
             let name = meta_text(&secret, "name");
-            let request = WriteRequest::internal("delete", self.secrets, account.namespace(), name);
+            let request = WriteRequest::internal(Verb::Delete, self.secrets, account.namespace(), name);
             let options = DeleteOptions {
                 uid: meta_text(&secret, "uid").to_string(),
                 ..DeleteOptions::default()

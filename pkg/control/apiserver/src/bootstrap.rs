@@ -15,7 +15,7 @@ use svcnet_api::wellknown::{
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, reserved_addresses};
 
 use crate::config::first_host;
-use crate::object;
+use crate::object::{self, Verb};
 use crate::pki;
 use crate::reconcile::is_race;
 use crate::registry::{DeleteOptions, Registry, WriteRequest, address_pools};
@@ -85,7 +85,7 @@ impl<'a> DesiredObject<'a> {
         }
     }
 
-    fn request(&self, verb: &'static str, kind: &'static Kind) -> WriteRequest {
+    fn request(&self, verb: Verb, kind: &'static Kind) -> WriteRequest {
         WriteRequest::housekeeping(verb, kind, self.namespace, self.name)
     }
 
@@ -370,7 +370,7 @@ pub(crate) async fn ensure(registry: &Registry, desired: &DesiredObject<'_>) -> 
     };
 
     let Some(entry) = registry.get(kind, desired.namespace, desired.name) else {
-        return create(registry, desired.request("create", kind), &desired.object).await;
+        return create(registry, desired.request(Verb::Create, kind), &desired.object).await;
     };
     if desired.user_owned {
         return Ok(());
@@ -383,12 +383,14 @@ pub(crate) async fn ensure(registry: &Registry, desired: &DesiredObject<'_>) -> 
 
     if desired.immutable_value(&observed) != desired.immutable_value(&desired.object) {
         let options = DeleteOptions::default();
-        registry.delete(desired.request("delete", kind), &options).await?;
-        return create(registry, desired.request("create", kind), &desired.object).await;
+        registry
+            .delete(desired.request(Verb::Delete, kind), &options)
+            .await?;
+        return create(registry, desired.request(Verb::Create, kind), &desired.object).await;
     }
 
     registry
-        .modify(desired.request("update", kind), |old| {
+        .modify(desired.request(Verb::Update, kind), |old| {
             let mut new = old.clone();
             overlay(&mut new, &desired.object);
             Ok(new)
@@ -466,7 +468,7 @@ async fn expire_kind(registry: &Registry, kind: &'static Kind, lifetime: Duratio
 
         let namespace = object::meta_text(&object, "namespace");
         let name = object::meta_text(&object, "name");
-        let request = WriteRequest::internal("delete", kind, namespace, name);
+        let request = WriteRequest::internal(Verb::Delete, kind, namespace, name);
         match registry.delete(request, &DeleteOptions::default()).await {
             Err(error) if error.reason != Reason::NotFound => {
                 tracing::warn!(object.kind = kind.kind, reason = %error, "cannot delete an expired object");

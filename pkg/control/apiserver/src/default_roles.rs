@@ -11,7 +11,7 @@ use svcnet_runtime::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::rbac::{GROUP, PolicyRule, aggregation, defaults};
-use crate::object::{self, meta_text};
+use crate::object::{self, Verb, meta_text};
 use crate::reconcile::{RETRY_MAX, RETRY_MIN, first_failure, next_change};
 use crate::registry::{Registry, WriteRequest};
 
@@ -74,7 +74,7 @@ async fn set_aggregated_rules(
     name: &str,
     rules: Vec<PolicyRule>,
 ) -> Result<(), ApiError> {
-    let request = WriteRequest::internal("update", kind, "", name);
+    let request = WriteRequest::internal(Verb::Update, kind, "", name);
     registry
         .modify(request, |old| {
             let mut new = old.clone();
@@ -96,7 +96,7 @@ async fn restore(registry: &Registry, default: &Value) -> Result<(), ApiError> {
     let name = meta_text(default, "name");
 
     let Some(entry) = registry.get(kind, namespace, name) else {
-        let request = WriteRequest::internal("create", kind, namespace, name);
+        let request = WriteRequest::internal(Verb::Create, kind, namespace, name);
         return registry.create(request, default.clone()).await.map(drop);
     };
 
@@ -105,7 +105,7 @@ async fn restore(registry: &Registry, default: &Value) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    let request = WriteRequest::internal("update", kind, namespace, name);
+    let request = WriteRequest::internal(Verb::Update, kind, namespace, name);
     registry
         .modify(request, |old| Ok(defaults::reconciled(old, default)))
         .await

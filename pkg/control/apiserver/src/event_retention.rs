@@ -17,6 +17,7 @@ use svcnet_sort::CompactSort as _;
 use svcnet_store::Range;
 use tokio::time::Instant;
 
+use crate::object::Verb;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
 /// The interval is short, because not all memory of a peak is returned to the kernel afterwards.
@@ -87,7 +88,7 @@ pub(crate) async fn run(registry: Arc<Registry>) {
 
 async fn delete(registry: &Registry, kind: &'static Kind, event: StoredEvent) -> Result<(), ApiError> {
     let (namespace, name) = event.namespace_and_name();
-    let request = WriteRequest::internal("delete", kind, namespace, name);
+    let request = WriteRequest::internal(Verb::Delete, kind, namespace, name);
     let options = DeleteOptions {
         revision: event.revision.to_string(),
         ..DeleteOptions::default()

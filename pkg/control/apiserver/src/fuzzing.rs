@@ -29,7 +29,7 @@ use crate::handlers::write_options::{Options, WriteMode};
 use crate::http::{Connection, Query, RequestInfo, request_info};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::{self, PatchKind};
-use crate::object::{self, protobuf};
+use crate::object::{self, Verb, protobuf};
 use crate::pki::{Authority, Serving, Token};
 use crate::records::Records;
 use crate::server::Server;
@@ -264,17 +264,17 @@ impl Bench {
         let info = request_info::parse(&Method::GET, path, &mut Query::parse(query));
         let info = info.ok().flatten();
         if let Some(info) = &info
-            && info.verb != "watch"
+            && info.verb != Verb::Watch
         {
             check_round_trip(info);
             _ = Options::of(
-                "create",
+                Verb::Create,
                 WriteMode::Plain,
                 &Query::parse(query),
                 &HeaderMap::new(),
             );
             _ = Options::of(
-                "patch",
+                Verb::Patch,
                 WriteMode::ServerSideApply,
                 &Query::parse(query),
                 &HeaderMap::new(),
@@ -361,7 +361,7 @@ fn check_round_trip(info: &RequestInfo) {
         subresource,
         ..
     } = info;
-    for part in [namespace, name, subresource] {
+    for part in [namespace.as_str(), name, subresource.as_str()] {
         assert!(!part.contains(['/', '\0']) && part != "..", "{info:?}");
     }
 
@@ -375,7 +375,7 @@ fn check_round_trip(info: &RequestInfo) {
         path += &format!("/namespaces/{}", encode_segment(namespace));
     }
     path += &format!("/{}", kind.plural);
-    for part in [name, subresource] {
+    for part in [name.as_str(), subresource.as_str()] {
         if !part.is_empty() {
             path += &format!("/{}", encode_segment(part));
         }

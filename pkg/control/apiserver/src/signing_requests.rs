@@ -16,7 +16,7 @@ use svcnet_store::{Range, WatchError};
 use tokio::time::sleep;
 
 use crate::auth::{self, CertificateSubject};
-use crate::object::{self, meta_text};
+use crate::object::{self, Subresource, Verb, meta_text};
 use crate::pki::{self, CLIENT_SIGNER, CertificateOptions, SigningRequest};
 use crate::registry::{DeleteOptions, WriteRequest};
 use crate::server::Server;
@@ -144,7 +144,7 @@ impl Signer<'_> {
                 revision: entry.revision.to_string(),
                 ..DeleteOptions::default()
             };
-            let request = WriteRequest::housekeeping("delete", self.kind, "", name);
+            let request = WriteRequest::housekeeping(Verb::Delete, self.kind, "", name);
             registry.delete(request, &options).await?;
             return Ok(None);
         }
@@ -164,8 +164,8 @@ impl Signer<'_> {
                 }
             }
             let request = WriteRequest {
-                subresource: "status".to_string(),
-                ..WriteRequest::internal("update", self.kind, "", name)
+                subresource: Subresource::Status,
+                ..WriteRequest::internal(Verb::Update, self.kind, "", name)
             };
             registry.modify(request, |_| Ok(new.clone())).await?;
         }

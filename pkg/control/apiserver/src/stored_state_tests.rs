@@ -8,7 +8,7 @@ use svcnet_store::{Change, Write};
 use crate::auth::User;
 use crate::built_in_definitions;
 use crate::fuzzing::Bench;
-use crate::object;
+use crate::object::{self, Subresource, Verb};
 use crate::registry::replaced::definitions;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
@@ -31,7 +31,7 @@ async fn create(registry: &Registry, user: User, kind: &str) -> Result<(), ApiEr
     let request = WriteRequest {
         user,
         dry_run: true,
-        ..WriteRequest::internal("create", by_kind("v1", kind).unwrap(), "", "n1")
+        ..WriteRequest::internal(Verb::Create, by_kind("v1", kind).unwrap(), "", "n1")
     };
     registry.create(request, object).await.map(drop)
 }
@@ -69,7 +69,7 @@ fn an_undecodable_admission_configuration_fails_closed() {
 
             let request = WriteRequest {
                 user: admin.clone(),
-                ..WriteRequest::internal("delete", by_kind(api_version, kind).unwrap(), "", "a")
+                ..WriteRequest::internal(Verb::Delete, by_kind(api_version, kind).unwrap(), "", "a")
             };
             registry.delete(request, &DeleteOptions::default()).await.unwrap();
             assert_eq!(create(registry, admin.clone(), "Namespace").await, Ok(()));
@@ -124,8 +124,8 @@ fn an_invalid_stored_object_can_lose_its_last_finalizer() {
 
             let kind = by_kind("v1", kind).unwrap();
             let request = WriteRequest {
-                subresource: subresource.to_string(),
-                ..WriteRequest::internal("update", kind, "", "a")
+                subresource: Subresource::from_name(subresource),
+                ..WriteRequest::internal(Verb::Update, kind, "", "a")
             };
             let released = registry.modify(request, |stored| {
                 let mut new = stored.clone();

@@ -11,7 +11,7 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_api::{ApiError, Kind, Reason};
 
-use crate::object;
+use crate::object::{self, Verb};
 use crate::pki::hex;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
@@ -97,7 +97,7 @@ async fn get_or_create(
 ) -> Result<Value, ApiError> {
     let kind = kind(plural)?;
     if registry.get(kind, NAMESPACE, name).is_none() {
-        let request = WriteRequest::housekeeping("create", kind, NAMESPACE, name);
+        let request = WriteRequest::housekeeping(Verb::Create, kind, NAMESPACE, name);
         registry.create(request, template).await?;
     }
 
@@ -118,7 +118,7 @@ async fn delete(registry: &Registry, kind: &'static Kind, name: &str, uid: &str)
         uid: uid.to_string(),
         ..DeleteOptions::default()
     };
-    let request = WriteRequest::housekeeping("delete", kind, NAMESPACE, name);
+    let request = WriteRequest::housekeeping(Verb::Delete, kind, NAMESPACE, name);
     registry.delete(request, &options).await?;
     Ok(())
 }

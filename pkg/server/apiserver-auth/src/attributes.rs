@@ -2,17 +2,12 @@
 
 use serde_json::json;
 use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_apiserver_object::Subresource;
 
 use super::User;
 
 /// The subresource that forwards to a pod or a kubelet.
 pub const PROXY: &str = "proxy";
-/// The subresource that issues tokens of a ServiceAccount.
-pub const TOKEN: &str = "token";
-/// The subresource with the output of containers, which may contain secrets.
-pub const LOG: &str = "log";
-/// The remaining subresources that give access to the inside of a pod.
-pub(super) const POD_SESSIONS: [&str; 3] = ["attach", "exec", "portforward"];
 pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
 
 /// A request for a resource. The resource need not be served: access reviews may refer to `nodes/metrics` or
@@ -120,23 +115,13 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// Whether the subresource gives access to the inside of a pod or to a node.
-pub fn is_pod_or_node_access(subresource: &str) -> bool {
-    subresource == PROXY || POD_SESSIONS.contains(&subresource)
-}
-
 /// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
 pub fn agent_of<'a>(attributes: &Attributes<'a>) -> Option<&'a str> {
     let is_forwarded = attributes.group.is_empty()
         && attributes.resource == "pods"
-        && attributes.subresource == "portforward";
+        && attributes.subresource == Subresource::PortForward.as_str();
     if !is_forwarded || attributes.namespace != svcnet_agent_api::NAMESPACE {
         return None;
     }
     attributes.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)
-}
-
-/// Whether requests for the subresource are exempt from the request timeout.
-pub fn is_long_running(subresource: &str) -> bool {
-    is_pod_or_node_access(subresource) || subresource == LOG
 }

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason};
+use svcnet_apiserver_object::Subresource;
 use svcnet_store::Store;
 
-use super::attributes::{Attributes, POD_SESSIONS, agent_of};
+use super::attributes::{Attributes, agent_of};
 use super::identity::{Role, User};
 use super::node::{self, IngressSecrets, NodeAuthorizer};
 use super::rbac::{self, PolicyRule, Rbac};
@@ -68,7 +69,7 @@ impl Authorizer {
         let mut attributes = *attributes;
         // A WebSocket into a pod starts with a GET, but is not a read
         // (pkg/registry/core/pod/rest/subresources.go).
-        if POD_SESSIONS.contains(&attributes.subresource) {
+        if Subresource::from_name(attributes.subresource).is_pod_session() {
             attributes.verb = "create";
         }
 

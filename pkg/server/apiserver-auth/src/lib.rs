@@ -21,7 +21,7 @@ mod signing_key;
 mod token_subjects;
 mod tokens;
 
-pub use attributes::{Attributes, LOG, PROXY, TOKEN, agent_of, is_long_running, is_pod_or_node_access};
+pub use attributes::{Attributes, PROXY, agent_of};
 pub use authenticate::{Caller, authenticate};
 pub use authorizer::Authorizer;
 pub use identity::{

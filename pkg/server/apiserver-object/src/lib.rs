@@ -12,6 +12,7 @@ pub mod pod_security;
 pub mod projection;
 pub mod protobuf;
 pub mod records;
+mod request;
 pub mod required_text;
 pub mod scale;
 pub mod size;
@@ -22,6 +23,8 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _, Reason};
 use svcnet_store::{Entry, Template};
+
+pub use self::request::{Subresource, Verb};
 
 /// Letters of generated names, without vowels and characters that look alike.
 const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use svcnet_join::extensions::WebhookCaller;
 use svcnet_sync::Mutex;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Failure {
-    /// As in `conversion webhook of widgets.example.com`.
-    pub caller: String,
+    pub caller: WebhookCaller,
     /// The error of the last call.
     pub message: String,
     /// The time of the first of the consecutive failures.
@@ -17,26 +17,30 @@ pub struct Failure {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Failures(Mutex<BTreeMap<String, Failure>>);
+pub(super) struct Failures(Mutex<BTreeMap<WebhookCaller, Failure>>);
 
 impl Failures {
-    pub(super) fn record(&self, caller: &str, error: Option<&str>) {
+    pub(super) fn record(&self, caller: &WebhookCaller, error: Option<&str>) {
         let mut failures = self.0.lock();
         match (failures.get_mut(caller), error) {
             (None, None) => {}
             (Some(failure), Some(message)) => failure.message = message.to_string(),
             (Some(_), None) => {
-                tracing::info!(caller, "webhook responds again");
+                tracing::info!(caller = caller.to_string(), "webhook responds again");
                 failures.remove(caller);
             }
             (None, Some(message)) => {
-                tracing::warn!(caller, reason = message, "cannot call webhook");
+                tracing::warn!(
+                    caller = caller.to_string(),
+                    reason = message,
+                    "cannot call webhook"
+                );
                 let failure = Failure {
-                    caller: caller.to_string(),
+                    caller: caller.clone(),
                     message: message.to_string(),
                     since: Timestamp::now(),
                 };
-                failures.insert(caller.to_string(), failure);
+                failures.insert(caller.clone(), failure);
             }
         }
     }
@@ -45,7 +49,7 @@ impl Failures {
         self.0.lock().values().cloned().collect()
     }
 
-    pub(super) fn forget(&self, is_gone: &dyn Fn(&str) -> bool) {
+    pub(super) fn forget(&self, is_gone: &dyn Fn(&WebhookCaller) -> bool) {
         self.0.lock().retain(|caller, _| !is_gone(caller));
     }
 }
@@ -54,22 +58,28 @@ impl Failures {
 mod tests {
     use super::*;
 
+    fn conversion(definition: &str) -> WebhookCaller {
+        WebhookCaller::Conversion {
+            definition: definition.to_string(),
+        }
+    }
+
     #[test]
     fn a_failure_lasts_until_a_call_succeeds_or_its_caller_is_gone() {
         let failures = Failures::default();
-        failures.record("a", Some("refused"));
+        failures.record(&conversion("a"), Some("refused"));
         let since = failures.list()[0].since;
-        failures.record("a", Some("timed out"));
-        failures.record("b", Some("refused"));
+        failures.record(&conversion("a"), Some("timed out"));
+        failures.record(&conversion("b"), Some("refused"));
         let listed = failures.list();
 
         assert_eq!(listed[0].message.as_str(), "timed out");
         assert_eq!(listed[0].since, since);
 
-        failures.record("a", None);
+        failures.record(&conversion("a"), None);
         assert_eq!(failures.list(), listed[1..]);
 
-        failures.forget(&|caller| caller == "b");
+        failures.forget(&|caller| *caller == conversion("b"));
         assert_eq!(failures.list(), []);
     }
 }

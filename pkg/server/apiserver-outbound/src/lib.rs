@@ -28,6 +28,7 @@ use hyper_util::rt::TokioIo;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::ServerName;
 use svcnet_apiserver_budget::Budget;
+use svcnet_join::extensions::WebhookCaller;
 use svcnet_runtime::{reason, resolve};
 use svcnet_store::Store;
 use tokio::net::TcpStream;
@@ -125,7 +126,7 @@ impl Outbound {
     }
 
     /// Records the outcome of a call: its error message, if it failed. Only changes are logged.
-    pub fn record(&self, caller: &str, error: Option<&str>) {
+    pub fn record(&self, caller: &WebhookCaller, error: Option<&str>) {
         self.failures.record(caller, error);
     }
 
@@ -135,7 +136,7 @@ impl Outbound {
     }
 
     /// Forgets the failures of callers whose configuration is gone.
-    pub fn forget(&self, is_gone: &dyn Fn(&str) -> bool) {
+    pub fn forget(&self, is_gone: &dyn Fn(&WebhookCaller) -> bool) {
         self.failures.forget(is_gone);
     }
 

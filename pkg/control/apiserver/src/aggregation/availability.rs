@@ -26,7 +26,7 @@ use super::condition::{available, with_condition};
 use super::local::api_services;
 use super::remote::{Remote, set_identity};
 use super::resource::{Resource, VALUES_MAX};
-use crate::object;
+use crate::object::{self, Subresource, Verb};
 use crate::outbound::document;
 use crate::outbound::forward::Reuse;
 use crate::reconcile::{is_race, next_change};
@@ -293,8 +293,8 @@ async fn write_condition(
     };
 
     let request = WriteRequest {
-        subresource: "status".to_string(),
-        ..WriteRequest::internal("update", kind, "", &remote.api.name())
+        subresource: Subresource::Status,
+        ..WriteRequest::internal(Verb::Update, kind, "", &remote.api.name())
     };
     registry
         .modify(request, |old| {

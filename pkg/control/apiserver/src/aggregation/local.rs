@@ -11,7 +11,7 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::condition::{available, with_condition};
 use super::priority::Api;
-use crate::object::meta_text;
+use crate::object::{Subresource, Verb, meta_text};
 use crate::reconcile::first_failure;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
@@ -153,9 +153,9 @@ async fn apply(
     operation: Operation,
 ) -> Result<(), ApiError> {
     let verb = match operation {
-        Operation::Create(_) => "create",
-        Operation::Restore { .. } | Operation::MarkAvailable => "update",
-        Operation::Delete { .. } => "delete",
+        Operation::Create(_) => Verb::Create,
+        Operation::Restore { .. } | Operation::MarkAvailable => Verb::Update,
+        Operation::Delete { .. } => Verb::Delete,
     };
     let mut request = WriteRequest::housekeeping(verb, kind, "", &name);
 
@@ -171,7 +171,7 @@ async fn apply(
                 .await
         }
         Operation::MarkAvailable => {
-            request.subresource = "status".to_string();
+            request.subresource = Subresource::Status;
             registry
                 .modify(request, |old| Ok(with_available_condition(old)))
                 .await

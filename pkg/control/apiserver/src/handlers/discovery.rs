@@ -22,6 +22,7 @@ use super::{openapi, resource_metrics, verbs};
 use crate::aggregation::{Api, METRICS_GROUP, METRICS_VERSION, Resource};
 use crate::http::errors::not_found;
 use crate::http::{ErrorResponse, negotiate, response};
+use crate::object::Verb;
 use crate::pki::hex;
 use crate::registry::catalog::Catalog;
 use crate::server::Server;
@@ -180,7 +181,7 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
             singular_name: kind.singular.to_string(),
             namespaced: kind.namespaced,
             kind: kind.kind.to_string(),
-            verbs: to_strings(verbs::for_discovery(kind)),
+            verbs: verb_names(verbs::for_discovery(kind)),
             short_names: to_strings(kind.short_names),
             categories: to_strings(kind.categories),
             ..Resource::default()
@@ -193,7 +194,7 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
                 group: foreign.map_or("", |kind| kind.group).to_string(),
                 version: foreign.map_or("", |kind| kind.version).to_string(),
                 kind: verbs::kind_of(kind, subresource).to_string(),
-                verbs: to_strings(verbs),
+                verbs: verb_names(verbs),
                 ..Resource::default()
             });
         }
@@ -238,6 +239,10 @@ fn storage_kind(catalog: &Catalog, custom: &Kind) -> Option<&'static Kind> {
 fn storage_version_hash(stored: &Kind) -> String {
     let digest = Sha256::digest(format!("{}/{}/{}", stored.group, stored.version, stored.kind));
     STANDARD.encode(&digest[..8])
+}
+
+fn verb_names(verbs: &[Verb]) -> Vec<String> {
+    verbs.iter().map(Verb::to_string).collect()
 }
 
 fn to_strings(texts: &[&str]) -> Vec<String> {

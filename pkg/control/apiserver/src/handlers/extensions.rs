@@ -38,7 +38,8 @@ async fn failures(
     let mut failures = Vec::new();
     for failure in server.registry.outbound.failures() {
         let since = failure.since.to_string();
-        failures.push(json!({"caller": failure.caller, "message": failure.message, "since": since}));
+        failures
+            .push(json!({"caller": failure.caller.to_string(), "message": failure.message, "since": since}));
     }
     let skipped = replaced::skipped_webhooks(&server.registry);
     let mut body = json!({"failures": failures, "skipped": skipped});

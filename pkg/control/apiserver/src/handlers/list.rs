@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason};
 use svcnet_store::{Entry, ListError, Range, Snapshot};
 
+use super::list_options::VersionMatch;
 use super::selection::Selection;
 use crate::budget::{Allowance, Download, Job};
 use crate::http::{Query, RequestInfo, yaml};
@@ -321,8 +322,8 @@ fn exact_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, Api
     let revision = reached_revision(registry, query)?;
     // A paginated list has exactly the specified revision, unless the client requests otherwise.
     let is_paginated = number(query, "limit")?.is_some_and(|limit| limit > 0);
-    let exact = match query.get("resourceVersionMatch") {
-        Some(matching) => matching == "Exact",
+    let exact = match VersionMatch::of(query) {
+        Some(matching) => matching == VersionMatch::Exact,
         None => is_paginated,
     };
     if exact { Ok(revision) } else { Ok(None) }

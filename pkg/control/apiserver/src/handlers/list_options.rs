@@ -7,6 +7,32 @@ use crate::object;
 
 const MATCH: &str = "resourceVersionMatch";
 
+/// How the revision of a response relates to the parameter `resourceVersion`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum VersionMatch<'a> {
+    Exact,
+    NotOlderThan,
+    Unknown(&'a str),
+}
+
+impl<'a> VersionMatch<'a> {
+    pub(super) fn of(query: &'a Query) -> Option<Self> {
+        Some(match query.get(MATCH)? {
+            "Exact" => Self::Exact,
+            "NotOlderThan" => Self::NotOlderThan,
+            other => Self::Unknown(other),
+        })
+    }
+
+    fn as_str(self) -> &'a str {
+        match self {
+            Self::Exact => "Exact",
+            Self::NotOlderThan => "NotOlderThan",
+            Self::Unknown(name) => name,
+        }
+    }
+}
+
 /// Checks that the parameters of a list are compatible, or fails with 422 and all errors.
 pub(crate) fn check_list(query: &Query) -> Result<(), ApiError> {
     into_result(&list_errors(query))
@@ -30,7 +56,7 @@ fn forbidden(field: &str, detail: &str) -> FieldError {
 
 fn list_errors(query: &Query) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if let Some(matching) = query.get(MATCH) {
+    if let Some(matching) = VersionMatch::of(query) {
         if query.get("resourceVersion").is_none() {
             errors.push(forbidden(
                 MATCH,
@@ -43,11 +69,11 @@ fn list_errors(query: &Query) -> Vec<FieldError> {
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
         }
-        if !matches!(matching, "Exact" | "NotOlderThan") {
+        if let VersionMatch::Unknown(name) = matching {
             let known = ["Exact", "NotOlderThan", ""];
-            errors.push(FieldError::not_supported(FieldPath::new(MATCH), matching, &known));
+            errors.push(FieldError::not_supported(FieldPath::new(MATCH), name, &known));
         }
-        if matching == "Exact" && query.get("resourceVersion") == Some("0") {
+        if matching == VersionMatch::Exact && query.get("resourceVersion") == Some("0") {
             let detail = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
             errors.push(forbidden(MATCH, detail));
         }
@@ -66,8 +92,8 @@ fn list_errors(query: &Query) -> Vec<FieldError> {
 fn watch_errors(query: &Query) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let initial = query.has("sendInitialEvents");
-    let matching = query.get(MATCH);
-    if initial && matching != Some("NotOlderThan") {
+    let matching = VersionMatch::of(query);
+    if initial && matching != Some(VersionMatch::NotOlderThan) {
         let detail = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
         errors.push(forbidden(MATCH, detail));
     }
@@ -77,10 +103,10 @@ fn watch_errors(query: &Query) -> Vec<FieldError> {
             let detail = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             errors.push(forbidden(MATCH, detail));
         }
-        if matching != "NotOlderThan" {
+        if matching != VersionMatch::NotOlderThan {
             errors.push(FieldError::not_supported(
                 FieldPath::new(MATCH),
-                matching,
+                matching.as_str(),
                 &["NotOlderThan"],
             ));
         }

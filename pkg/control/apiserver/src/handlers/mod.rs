@@ -37,6 +37,7 @@ use svcnet_api::unstored::COMPONENT_STATUS;
 use svcnet_api::{ApiError, Kind, Reason};
 
 pub use self::discovery::VERSION;
+use self::list_options::VersionMatch;
 use self::proxy::aggregated::DelegatedRequest;
 use self::reviews::Review;
 use crate::auth::{self, Caller};
@@ -47,6 +48,7 @@ use crate::http::{
     AuditLevel, AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind,
     errors, pipeline, request_info, response,
 };
+use crate::object::Verb;
 use crate::registry::{Registry, unavailable};
 use crate::server::Server;
 
@@ -162,14 +164,14 @@ async fn authenticate(
     }
 
     match &info {
-        Some(info) if !info.verb.is_empty() => {
-            let object = ObjectRef::of(info.kind, &info.namespace, &info.name, &info.subresource);
+        Some(info) if info.verb != Verb::Unsupported => {
+            let object = ObjectRef::of(info.kind, &info.namespace, &info.name, info.subresource.as_str());
             let level = if info.kind.volatile {
                 AuditLevel::FailuresOnly
             } else {
                 AuditLevel::Default
             };
-            trail.set_object(info.verb, object, level);
+            trail.set_object(info.verb.as_str(), object, level);
         }
         Some(_) => {}
         None => {
@@ -227,9 +229,9 @@ fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, que
     match info {
         // ComponentStatuses must be readable while the datastore is down, in order to report that.
         Some(info) if std::ptr::eq(info.kind, &COMPONENT_STATUS) => false,
-        Some(info) if matches!(info.verb, "get" | "list" | "watch") => {
+        Some(info) if info.verb.is_read() => {
             match query.get("resourceVersion").and_then(|r| r.parse::<u64>().ok()) {
-                Some(revision) if query.get("resourceVersionMatch") != Some("Exact") => {
+                Some(revision) if VersionMatch::of(query) != Some(VersionMatch::Exact) => {
                     revision > registry.store.revision()
                 }
                 _ => true,
@@ -290,15 +292,16 @@ async fn limit(
     let client = caller.impersonator.as_ref().unwrap_or(&caller.user);
     let info = request.extensions().get::<RequestInfo>();
     let kind = match info {
-        Some(info) if info.verb == "watch" || auth::is_long_running(&info.subresource) => RequestKind::Watch,
+        Some(info) if info.verb == Verb::Watch || info.subresource.is_long_running() => RequestKind::Watch,
         _ => RequestKind::Request,
     };
 
     let address = connection.from.map(|from| from.ip());
     let permit = server.in_flight.enter(client, address, kind)?;
     let mut allowance = allowance(&server, &connection, &caller);
-    let is_heartbeat = info
-        .is_some_and(|info| info.kind.volatile && matches!(info.verb, "get" | "create" | "update" | "patch"));
+    let is_heartbeat = info.is_some_and(|info| {
+        info.kind.volatile && matches!(info.verb, Verb::Get | Verb::Create | Verb::Update | Verb::Patch)
+    });
     if is_heartbeat {
         allowance = allowance.for_heartbeats();
     }

@@ -26,17 +26,16 @@ use svcnet_store::Entry;
 
 use super::write_options::{Options, WriteMode};
 use super::{accounts, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
-use crate::auth::{self, Caller, PROXY, TOKEN, User};
+use crate::auth::{self, Caller, User};
 use crate::budget::{Allowance, Download, body_cost};
 use crate::http::errors::{method_not_allowed, not_found};
-use crate::http::request_info::VERB_OPTIONS;
 use crate::http::response::{self, response_info};
 use crate::http::{
     AuditTrail, Connection, ErrorResponse, Form, Permit, Query, RequestInfo, negotiate, request_body,
 };
 use crate::object::decode;
 use crate::object::owner_references::{self, DuplicateSource};
-use crate::object::{self, projection, warnings};
+use crate::object::{self, Subresource, Verb, projection, warnings};
 use crate::registry::catalog::CustomKind;
 use crate::registry::interception::Operation;
 use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, revision_required_error};
@@ -117,7 +116,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
     }
 
     let deprecated = call.info.kind.deprecated;
-    let is_eviction = call.info.subresource == verbs::EVICTION;
+    let is_eviction = call.info.subresource == Subresource::Eviction;
     let admission = call.admission.clone();
     let mut response = call.respond(body).await.map_err(ErrorResponse).into_response();
     // A rejected write has not moved the admission warnings into its response.
@@ -144,7 +143,7 @@ impl Call {
         let server = &self.server;
         let info = &self.info;
         let served = verbs::verbs(info.kind, &info.subresource).unwrap_or_default();
-        if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
+        if !served.contains(&info.verb) && info.verb != Verb::Options {
             return Err(method_not_allowed());
         }
 
@@ -152,9 +151,9 @@ impl Call {
             .registry
             .authorizer
             .authorize(&self.user, &info.attributes())?;
-        let is_proxy = info.subresource == PROXY;
+        let is_proxy = info.subresource == Subresource::Proxy;
         // Browsers fetch many files through the proxies of pods and Services.
-        if auth::is_pod_or_node_access(&info.subresource) && !(is_proxy && info.kind.namespaced) {
+        if info.subresource.is_pod_or_node_access() && !(is_proxy && info.kind.namespaced) {
             self.trail.set_side_effects();
         }
 
@@ -189,7 +188,7 @@ impl Call {
         } = &self;
         let verb = info.verb;
 
-        if verb.is_empty() {
+        if verb == Verb::Unsupported {
             return Err(method_not_allowed());
         }
 
@@ -201,8 +200,8 @@ impl Call {
         }
 
         match verb {
-            "list" => list_options::check_list(query)?,
-            "watch" => list_options::check_watch(query)?,
+            Verb::List => list_options::check_list(query)?,
+            Verb::Watch => list_options::check_watch(query)?,
             _ => {}
         }
         if std::ptr::eq(info.kind, &COMPONENT_STATUS) {
@@ -210,7 +209,7 @@ impl Call {
         }
 
         match verb {
-            "get" | "list" | "watch" => self.allowance.job().run(pin!(self.read())).await,
+            Verb::Get | Verb::List | Verb::Watch => self.allowance.job().run(pin!(self.read())).await,
             _ if info.kind.namespaced && info.namespace.is_empty() => Err(method_not_allowed()),
             _ => self.start_write(body).await,
         }
@@ -223,8 +222,8 @@ impl Call {
         let registry = &server.registry;
         let custom = self.custom.as_ref();
         match info.verb {
-            "list" => read::list(registry, &self.allowance, info, custom, query, &self.headers).await,
-            "watch" => {
+            Verb::List => read::list(registry, &self.allowance, info, custom, query, &self.headers).await,
+            Verb::Watch => {
                 let client = watch::Client {
                     user: self.user.clone(),
                     allowance: self.allowance.clone(),
@@ -234,7 +233,7 @@ impl Call {
                 };
                 watch::watch(server, info, self.custom.clone(), query, client).await
             }
-            _ if info.subresource == verbs::SCALE => self.scale().await,
+            _ if info.subresource == Subresource::Scale => self.scale().await,
             _ => {
                 let download = self.reserve_response(0).await?;
                 let response = read::get(registry, info, custom, query, self.form).await?;
@@ -268,7 +267,7 @@ impl Call {
         let write = svcnet_runtime::task::spawn(async move {
             let written = match self.allowance.job().run(pin!(self.write(&body))).await {
                 // That response has a reservation of its own.
-                Ok(response) if self.info.verb == "deletecollection" => Ok(response),
+                Ok(response) if self.info.verb == Verb::DeleteCollection => Ok(response),
                 written => written.map(|response| with_download(response, download)),
             };
 
@@ -288,7 +287,7 @@ impl Call {
 
     fn authorize(&self) -> Result<(), ApiError> {
         let info = &self.info;
-        let is_collection = matches!(info.verb, "list" | "watch");
+        let is_collection = matches!(info.verb, Verb::List | Verb::Watch);
 
         // As in kube-apiserver, a list of one name counts as a request for that object.
         let name = if is_collection {
@@ -321,15 +320,17 @@ impl Call {
         }
 
         match self.info.verb {
-            "create" if self.info.subresource == verbs::BINDING => self.bind(body).await,
-            "create" if std::ptr::eq(self.info.kind, &BINDING) => self.create_binding(body).await,
-            "create" if self.info.subresource == TOKEN => self.issue_token(body).await,
-            "create" if self.info.subresource == verbs::EVICTION => self.evict(body).await,
-            "update" | "patch" if self.info.subresource == verbs::SCALE => self.rescale(body).await,
-            "create" => self.create(body).await,
-            "update" => self.update(body).await,
-            "patch" => self.patch(body).await,
-            "delete" => self.delete(body).await,
+            Verb::Create if self.info.subresource == Subresource::Binding => self.bind(body).await,
+            Verb::Create if std::ptr::eq(self.info.kind, &BINDING) => self.create_binding(body).await,
+            Verb::Create if self.info.subresource == Subresource::Token => self.issue_token(body).await,
+            Verb::Create if self.info.subresource == Subresource::Eviction => self.evict(body).await,
+            Verb::Update | Verb::Patch if self.info.subresource == Subresource::Scale => {
+                self.rescale(body).await
+            }
+            Verb::Create => self.create(body).await,
+            Verb::Update => self.update(body).await,
+            Verb::Patch => self.patch(body).await,
+            Verb::Delete => self.delete(body).await,
             _ => self.delete_collection(body).await,
         }
     }
@@ -338,10 +339,10 @@ impl Call {
         let budget = &self.server.registry.budget;
         let job = budget.job();
         let media = request_body::media_type(&self.headers);
-        let is_unstored = matches!(self.info.verb, "delete" | "deletecollection")
+        let is_unstored = matches!(self.info.verb, Verb::Delete | Verb::DeleteCollection)
             || matches!(
-                self.info.subresource.as_str(),
-                verbs::BINDING | verbs::EVICTION | verbs::SCALE | TOKEN
+                self.info.subresource,
+                Subresource::Binding | Subresource::Eviction | Subresource::Scale | Subresource::Token
             );
 
         if is_unstored {
@@ -447,7 +448,7 @@ impl Call {
                 &result.object,
             ));
             if let Some(warning) = self.server.kind_warning.get()
-                && info.subresource != "status"
+                && info.subresource != Subresource::Status
                 && let Some(warning) = warning(kind)
             {
                 warnings.push(warning);
@@ -494,7 +495,7 @@ impl Call {
 
     /// An update or apply that creates its object needs the verb `create` too.
     fn authorize_create(&self) -> Result<(), ApiError> {
-        let attributes = self.info.attributes().with_verb("create");
+        let attributes = self.info.attributes().with_verb(Verb::Create.as_str());
         self.server.registry.authorizer.authorize(&self.user, &attributes)
     }
 
@@ -506,7 +507,7 @@ impl Call {
         let request = self.request(&options);
         let has_revision = !object::meta_text(&object, "resourceVersion").is_empty();
         // A client that specifies a resourceVersion expects an existing object.
-        let is_create = kind.create_on_update && request.subresource.is_empty() && !has_revision;
+        let is_create = kind.create_on_update && request.subresource.is_none() && !has_revision;
 
         let mut decoded = Some(object);
         let replaced = registry

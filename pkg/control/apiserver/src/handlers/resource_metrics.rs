@@ -27,7 +27,7 @@ use crate::budget::Allowance;
 use crate::http::errors::{self, not_found};
 use crate::http::response::{self, response_info};
 use crate::http::{AuditLevel, AuditTrail, ErrorResponse, Form, ObjectRef, Query, negotiate};
-use crate::object::{self, meta_text};
+use crate::object::{self, Verb, meta_text};
 use crate::server::Server;
 
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
@@ -165,21 +165,21 @@ impl Target {
     ) -> Result<(), ApiError> {
         let selected = read::selected_value(self.kind, query, "metadata.name").unwrap_or_default();
         let (verb, name) = match self.name.as_str() {
-            "" if query.flag("watch") => ("watch", selected.as_str()),
-            "" => ("list", selected.as_str()),
-            name => ("get", name),
+            "" if query.flag("watch") => (Verb::Watch, selected.as_str()),
+            "" => (Verb::List, selected.as_str()),
+            name => (Verb::Get, name),
         };
         let object = ObjectRef {
             namespace: self.namespace.clone(),
             ..ObjectRef::new(METRICS_GROUP, METRICS_VERSION, self.kind.plural, name)
         };
-        trail.set_object(verb, object, AuditLevel::Default);
+        trail.set_object(verb.as_str(), object, AuditLevel::Default);
 
-        let attributes = Attributes::new(verb, METRICS_GROUP, self.kind.plural)
+        let attributes = Attributes::new(verb.as_str(), METRICS_GROUP, self.kind.plural)
             .with_namespace(&self.namespace)
             .with_name(name);
         server.registry.authorizer.authorize(&caller.user, &attributes)?;
-        if verb == "watch" {
+        if verb == Verb::Watch {
             return Err(errors::method_not_allowed());
         }
         Ok(())

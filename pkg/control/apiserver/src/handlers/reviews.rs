@@ -18,7 +18,7 @@ use super::{accounts, method_not_allowed};
 use crate::auth::{Attributes, Caller, TokenCheck, User};
 use crate::budget::{Allowance, body_cost};
 use crate::http::{AuditTrail, ErrorResponse, ObjectRef, Query, errors, negotiate, request_body, response};
-use crate::object::{self, decode, text};
+use crate::object::{self, Verb, decode, text};
 use crate::registry::interception::{Chain, Operation};
 use crate::registry::{WriteRequest, set_namespace};
 use crate::server::Server;
@@ -100,12 +100,12 @@ async fn handle(
     server.registry.authorizer.authorize(&caller.user, &attributes)?;
     negotiate::check_acceptable_as_plain(&headers)?;
 
-    let options = Options::of("create", WriteMode::Plain, &query, &headers)?;
+    let options = Options::of(Verb::Create, WriteMode::Plain, &query, &headers)?;
     let request = WriteRequest {
         user: caller.user.clone(),
         dry_run: options.dry_run,
         options: options.for_admission(&query),
-        ..WriteRequest::internal("create", review.kind, namespace, "")
+        ..WriteRequest::internal(Verb::Create, review.kind, namespace, "")
     };
 
     let body = request_body::read(body, &allowance).await?;
@@ -359,9 +359,9 @@ fn decide_resource(server: &Server, user: &User, resource: &Value) -> Decision {
         return Decision::Denied;
     }
 
-    match user.node() {
-        Some(node) if matches!(attributes.verb, "delete" | "patch" | "update") => {
-            decide_node_write(server, user, node, &attributes)
+    match (user.node(), Verb::from_name(attributes.verb)) {
+        (Some(node), Some(verb @ (Verb::Delete | Verb::Patch | Verb::Update))) => {
+            decide_node_write(server, user, node, verb, &attributes)
         }
         _ => Decision::Allowed,
     }
@@ -369,7 +369,13 @@ fn decide_resource(server: &Server, user: &User, resource: &Value) -> Decision {
 
 /// Also applies NodeRestriction, so that `kubectl auth can-i` matches what the node can do to the stored
 /// object.
-fn decide_node_write(server: &Server, user: &User, node: &str, attributes: &Attributes<'_>) -> Decision {
+fn decide_node_write(
+    server: &Server,
+    user: &User,
+    node: &str,
+    verb: Verb,
+    attributes: &Attributes<'_>,
+) -> Decision {
     let Some(kind) = registry::kinds()
         .iter()
         .find(|kind| kind.group == attributes.group && kind.plural == attributes.resource)
@@ -389,7 +395,7 @@ fn decide_node_write(server: &Server, user: &User, node: &str, attributes: &Attr
         .get(kind, namespace, attributes.name)
         .and_then(|entry| object::parse(&entry).ok());
     let old = stored.as_ref();
-    let new = if attributes.verb == "delete" { None } else { old };
+    let new = if verb == Verb::Delete { None } else { old };
 
     match server.registry.authorizer.admit(user, attributes, old, new) {
         Ok(()) => Decision::Allowed,

@@ -2,32 +2,48 @@
 
 use svcnet_api::{Kind, registry, unstored};
 
-use crate::auth::{self, LOG, PROXY, TOKEN};
+use crate::object::{Subresource, Verb};
 
-const VERBS: [&str; 8] = [
-    "create",
-    "delete",
-    "deletecollection",
-    "get",
-    "list",
-    "patch",
-    "update",
-    "watch",
+const VERBS: [Verb; 8] = [
+    Verb::Create,
+    Verb::Delete,
+    Verb::DeleteCollection,
+    Verb::Get,
+    Verb::List,
+    Verb::Patch,
+    Verb::Update,
+    Verb::Watch,
 ];
 
-/// The subresource through which schedulers assign objects to nodes.
-pub(super) const BINDING: &str = "binding";
-/// The subresource that adds containers for debugging to a running Pod.
-const EPHEMERAL_CONTAINERS: &str = "ephemeralcontainers";
-/// The subresource that deletes a Pod unless a PodDisruptionBudget forbids it.
-pub(super) const EVICTION: &str = "eviction";
-/// The subresource with the number of replicas.
-pub(super) const SCALE: &str = "scale";
+const CONNECT: &[Verb] = &[Verb::Create, Verb::Get];
+const CREATE: &[Verb] = &[Verb::Create];
+const MODIFY: &[Verb] = &[Verb::Get, Verb::Patch, Verb::Update];
+
+/// All subresources, with their verbs.
+static SUBRESOURCES: [(Subresource, &[Verb]); 14] = [
+    (Subresource::Approval, MODIFY),
+    (Subresource::Attach, CONNECT),
+    (Subresource::Binding, CREATE),
+    (Subresource::EphemeralContainers, MODIFY),
+    (Subresource::Eviction, CREATE),
+    (Subresource::Exec, CONNECT),
+    (Subresource::Finalize, &[Verb::Update]),
+    (Subresource::Log, &[Verb::Get]),
+    (Subresource::PortForward, CONNECT),
+    (
+        Subresource::Proxy,
+        &[Verb::Create, Verb::Delete, Verb::Get, Verb::Patch, Verb::Update],
+    ),
+    (Subresource::Resize, MODIFY),
+    (Subresource::Scale, MODIFY),
+    (Subresource::Status, MODIFY),
+    (Subresource::Token, CREATE),
+];
 
 /// The kinds of the core group that have no stored objects, with their verbs. Reviews have their own routes.
-static UNSTORED: [(&Kind, &[&str]); 2] = [
-    (&unstored::BINDING, &["create"]),
-    (&unstored::COMPONENT_STATUS, &["get", "list"]),
+static UNSTORED: [(&Kind, &[Verb]); 2] = [
+    (&unstored::BINDING, &[Verb::Create]),
+    (&unstored::COMPONENT_STATUS, &[Verb::Get, Verb::List]),
 ];
 
 /// The kinds of a group version that are in neither the table of kinds nor the store.
@@ -38,7 +54,7 @@ pub(super) fn unstored(group: &str, version: &str) -> impl Iterator<Item = &'sta
         .filter(move |kind| kind.group == group && kind.version == version)
 }
 
-fn of_objects(kind: &Kind) -> &'static [&'static str] {
+fn of_objects(kind: &Kind) -> &'static [Verb] {
     match UNSTORED.iter().find(|(known, _)| std::ptr::eq(*known, kind)) {
         Some((_, verbs)) => verbs,
         None => &VERBS,
@@ -46,91 +62,81 @@ fn of_objects(kind: &Kind) -> &'static [&'static str] {
 }
 
 /// The verbs in discovery.
-pub(super) fn for_discovery(kind: &Kind) -> &'static [&'static str] {
+pub(super) fn for_discovery(kind: &Kind) -> &'static [Verb] {
     match kind.always_empty {
-        Some(_) => &["get", "list", "watch"],
+        Some(_) => &[Verb::Get, Verb::List, Verb::Watch],
         None => of_objects(kind),
     }
 }
 
 /// The subresources of a kind, with their verbs.
-pub(super) fn subresources(kind: &Kind) -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
-    const CONNECT: &[&str] = &["create", "get"];
-    const CREATE: &[&str] = &["create"];
-    const MODIFY: &[&str] = &["get", "patch", "update"];
-
-    let all = [
-        ("approval", MODIFY),
-        ("attach", CONNECT),
-        (BINDING, CREATE),
-        (EPHEMERAL_CONTAINERS, MODIFY),
-        (EVICTION, CREATE),
-        ("exec", CONNECT),
-        ("finalize", &["update"]),
-        (LOG, &["get"]),
-        ("portforward", CONNECT),
-        (PROXY, &["create", "delete", "get", "patch", "update"]),
-        ("resize", MODIFY),
-        (SCALE, MODIFY),
-        ("status", MODIFY),
-        (TOKEN, CREATE),
-    ];
-    all.into_iter().filter(|(name, _)| has_subresource(kind, name))
+pub(super) fn subresources(kind: &Kind) -> impl Iterator<Item = (&'static Subresource, &'static [Verb])> {
+    SUBRESOURCES
+        .iter()
+        .map(|(subresource, verbs)| (subresource, *verbs))
+        .filter(|(subresource, _)| has_subresource(kind, subresource))
 }
 
-fn has_subresource(kind: &Kind, subresource: &str) -> bool {
+fn has_subresource(kind: &Kind, subresource: &Subresource) -> bool {
     match subresource {
-        "approval" => kind.group == "certificates.k8s.io" && kind.kind == "CertificateSigningRequest",
-        "attach" | BINDING | EPHEMERAL_CONTAINERS | EVICTION | "exec" | LOG | "portforward" | "resize" => {
-            kind.binds
+        Subresource::Approval => {
+            kind.group == "certificates.k8s.io" && kind.kind == "CertificateSigningRequest"
         }
-        "finalize" => kind.finalize,
-        PROXY => kind.forwards,
-        SCALE => kind.scales,
-        "status" => kind.status,
-        TOKEN => kind.issues_tokens,
+        Subresource::Attach
+        | Subresource::Binding
+        | Subresource::EphemeralContainers
+        | Subresource::Eviction
+        | Subresource::Exec
+        | Subresource::Log
+        | Subresource::PortForward
+        | Subresource::Resize => kind.binds,
+        Subresource::Finalize => kind.finalize,
+        Subresource::Proxy => kind.forwards,
+        Subresource::Scale => kind.scales,
+        Subresource::Status => kind.status,
+        Subresource::Token => kind.issues_tokens,
         _ => false,
     }
 }
 
 /// The kind of a subresource's objects, if it has a group of its own.
-pub(super) fn subresource_kind(subresource: &str) -> Option<&'static Kind> {
+pub(super) fn subresource_kind(subresource: &Subresource) -> Option<&'static Kind> {
     match subresource {
-        EVICTION => Some(&registry::EVICTION),
-        SCALE => Some(&registry::SCALE),
-        TOKEN => Some(&registry::TOKEN_REQUEST),
+        Subresource::Eviction => Some(&registry::EVICTION),
+        Subresource::Scale => Some(&registry::SCALE),
+        Subresource::Token => Some(&registry::TOKEN_REQUEST),
         _ => None,
     }
 }
 
 /// The kind of a subresource's objects.
-pub(super) fn kind_of(kind: &Kind, subresource: &str) -> &'static str {
+pub(super) fn kind_of(kind: &Kind, subresource: &Subresource) -> &'static str {
     match subresource {
-        BINDING => "Binding",
-        TOKEN => "TokenRequest",
-        "attach" => "PodAttachOptions",
-        "exec" => "PodExecOptions",
-        "portforward" => "PodPortForwardOptions",
-        EVICTION => registry::EVICTION.kind,
-        SCALE => registry::SCALE.kind,
-        PROXY if kind.is_pod() => "PodProxyOptions",
-        PROXY if kind.namespaced => "ServiceProxyOptions",
-        PROXY => "NodeProxyOptions",
+        Subresource::Binding => "Binding",
+        Subresource::Token => "TokenRequest",
+        Subresource::Attach => "PodAttachOptions",
+        Subresource::Exec => "PodExecOptions",
+        Subresource::PortForward => "PodPortForwardOptions",
+        Subresource::Eviction => registry::EVICTION.kind,
+        Subresource::Scale => registry::SCALE.kind,
+        Subresource::Proxy if kind.is_pod() => "PodProxyOptions",
+        Subresource::Proxy if kind.namespaced => "ServiceProxyOptions",
+        Subresource::Proxy => "NodeProxyOptions",
         _ => kind.kind,
     }
 }
 
-/// The verbs of a subresource, if the kind has it. The empty subresource is the object itself.
-pub(super) fn verbs(kind: &Kind, subresource: &str) -> Option<&'static [&'static str]> {
-    if subresource.is_empty() {
+/// The verbs of a subresource, if the kind has it.
+pub(super) fn verbs(kind: &Kind, subresource: &Subresource) -> Option<&'static [Verb]> {
+    if subresource.is_none() {
         return Some(of_objects(kind));
     }
     subresources(kind)
-        .find(|(name, _)| *name == subresource)
+        .find(|(known, _)| *known == subresource)
         .map(|(_, verbs)| verbs)
 }
 
 /// Whether requests for the subresource are forwarded to a pod or kubelet.
-pub(super) fn is_forwarded(kind: &Kind, subresource: &str) -> bool {
-    auth::is_long_running(subresource) && verbs(kind, subresource).is_some()
+pub(super) fn is_forwarded(kind: &Kind, subresource: &Subresource) -> bool {
+    subresource.is_long_running() && verbs(kind, subresource).is_some()
 }

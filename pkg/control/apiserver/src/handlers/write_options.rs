@@ -7,7 +7,7 @@ use svcnet_api::{ApiError, FieldError, FieldPath};
 
 use crate::http::Query;
 use crate::object::decode::FieldValidation;
-use crate::object::{dry_run_error, invalid_options};
+use crate::object::{Verb, dry_run_error, invalid_options};
 
 /// Longest name of a manager in bytes (FieldManagerMaxLength).
 const MANAGER_MAX: usize = 128;
@@ -30,7 +30,7 @@ pub(crate) enum WriteMode {
 
 impl Options {
     pub(crate) fn of(
-        verb: &str,
+        verb: Verb,
         mode: WriteMode,
         query: &Query,
         headers: &HeaderMap,
@@ -43,7 +43,7 @@ impl Options {
         if is_apply && manager.is_empty() {
             errors.push(FieldError::required(path.clone(), "is required for apply patch"));
         }
-        if verb == "patch" && !is_apply && query.has("force") {
+        if verb == Verb::Patch && !is_apply && query.has("force") {
             let path = FieldPath::new("force");
             errors.push(FieldError::forbidden(
                 path,
@@ -114,11 +114,11 @@ impl Options {
     }
 }
 
-fn kind_of(verb: &str) -> &'static str {
+fn kind_of(verb: Verb) -> &'static str {
     match verb {
-        "create" => "CreateOptions",
-        "update" => "UpdateOptions",
-        "patch" => "PatchOptions",
+        Verb::Create => "CreateOptions",
+        Verb::Update => "UpdateOptions",
+        Verb::Patch => "PatchOptions",
         _ => "DeleteOptions",
     }
 }
@@ -155,7 +155,7 @@ fn code_point(character: char) -> String {
 mod tests {
     use super::*;
 
-    fn parse(verb: &str, is_apply: bool, query: &str, agent: &str) -> Result<Options, String> {
+    fn parse(verb: Verb, is_apply: bool, query: &str, agent: &str) -> Result<Options, String> {
         let mut headers = HeaderMap::new();
         headers.insert(USER_AGENT, agent.parse().unwrap());
         let mode = if is_apply {
@@ -174,12 +174,12 @@ mod tests {
             ("fieldManager=", "Go-http-client/1.1", "Go-http-client"),
             ("", "", ""),
         ] {
-            assert_eq!(parse("update", false, query, agent).unwrap().manager, manager);
+            assert_eq!(parse(Verb::Update, false, query, agent).unwrap().manager, manager);
         }
 
         let long = "x".repeat(200);
         assert_eq!(
-            parse("update", false, "", &long).unwrap().manager.len(),
+            parse(Verb::Update, false, "", &long).unwrap().manager.len(),
             MANAGER_MAX
         );
     }
@@ -188,31 +188,31 @@ mod tests {
     fn invalid_options_are_refused_in_kubernetes_words() {
         for (verb, is_apply, query, message) in [
             (
-                "patch",
+                Verb::Patch,
                 true,
                 "",
                 "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch",
             ),
             (
-                "patch",
+                Verb::Patch,
                 false,
                 "force=true",
                 "PatchOptions.meta.k8s.io \"\" is invalid: force: Forbidden: may not be specified for non-apply patch",
             ),
             (
-                "create",
+                Verb::Create,
                 false,
                 "dryRun=Some",
                 "CreateOptions.meta.k8s.io \"\" is invalid: dryRun: Unsupported value: []string{\"Some\"}: supported values: \"All\"",
             ),
             (
-                "update",
+                Verb::Update,
                 false,
                 "fieldValidation=Loose",
                 "UpdateOptions.meta.k8s.io \"\" is invalid: fieldValidation: Unsupported value: \"Loose\": supported values: \"\", \"Ignore\", \"Strict\", \"Warn\"",
             ),
             (
-                "create",
+                Verb::Create,
                 false,
                 "fieldManager=a%0Ab",
                 "CreateOptions.meta.k8s.io \"\" is invalid: fieldManager: Invalid value: \"a\\nb\": invalid character U+000A (at position 1)",
@@ -223,7 +223,7 @@ mod tests {
 
         let long = format!("fieldManager={}", "x".repeat(129));
         assert!(
-            parse("create", false, &long, "x")
+            parse(Verb::Create, false, &long, "x")
                 .unwrap_err()
                 .contains("fieldManager: Too long")
         );

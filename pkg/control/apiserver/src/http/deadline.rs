@@ -12,7 +12,7 @@ use svcnet_api::types::{GoDuration, GoDurationError};
 use svcnet_api::{ApiError, Reason};
 
 use super::{Query, RequestInfo};
-use crate::auth::is_long_running;
+use crate::object::Verb;
 
 /// Maximum timeout for writes of one object (`requestTimeoutUpperBound`).
 const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(34);
@@ -35,16 +35,15 @@ impl Deadline {
         query: &Query,
         limit: Duration,
     ) -> Result<Self, ApiError> {
-        let verb = info.map_or("", |info| info.verb);
         let is_write = !matches!(*method, Method::GET | Method::HEAD);
         // Requests to pods have no deadline, and the parameters of `proxy` belong to the pod.
-        if info.is_some_and(|info| is_long_running(&info.subresource)) {
+        if info.is_some_and(|info| info.subresource.is_long_running()) {
             return Ok(Self::Never);
         }
 
-        let limit = match verb {
-            "watch" => return Ok(Self::Never),
-            "deletecollection" => limit,
+        let limit = match info.map(|info| info.verb) {
+            Some(Verb::Watch) => return Ok(Self::Never),
+            Some(Verb::DeleteCollection) => limit,
             _ if is_write => limit.min(WRITE_TIMEOUT_MAX),
             _ => limit,
         };

@@ -9,23 +9,18 @@ use svcnet_api::{ApiError, Kind};
 use super::errors::not_found;
 use super::{ErrorResponse, Query};
 use crate::auth::{Attributes, PROXY};
-
-/// The verb of `OPTIONS` requests to the subresource `proxy`. Kubernetes has none for them, so in practice
-/// only `*` grants it.
-pub(crate) const VERB_OPTIONS: &str = "options";
+use crate::object::{Subresource, Verb};
 
 /// The objects of a request, and what it does to them (k8s.io/apiserver, pkg/endpoints/request).
 #[derive(Debug, Clone)]
 pub(crate) struct RequestInfo {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`; [`VERB_OPTIONS`];
-    /// empty if the path does not allow the method.
-    pub(crate) verb: &'static str,
+    pub(crate) verb: Verb,
     pub(crate) kind: &'static Kind,
     /// Empty for kinds without a namespace, and for all namespaces.
     pub(crate) namespace: String,
     /// Empty for a collection.
     pub(crate) name: String,
-    pub(crate) subresource: String,
+    pub(crate) subresource: Subresource,
     /// Whether a kubelet sent the request. Kubelets start every Pod of their node that they see.
     pub(crate) is_from_kubelet: bool,
 }
@@ -48,22 +43,23 @@ impl RequestInfo {
         // As in kube-apiserver, the RoleBindings of a namespace apply to the Namespace itself.
         let is_namespace = self.kind.group.is_empty() && self.kind.plural == "namespaces";
         let namespace = if is_namespace { &self.name } else { &self.namespace };
-        Attributes::of(self.verb, self.kind, namespace, &self.name).with_subresource(&self.subresource)
+        Attributes::of(self.verb.as_str(), self.kind, namespace, &self.name)
+            .with_subresource(self.subresource.as_str())
     }
 
     fn set_verb(&mut self, method: &Method, query: &Query) {
         let has_name = !self.name.is_empty();
         self.verb = match *method {
-            Method::GET | Method::HEAD if has_name => "get",
-            Method::GET | Method::HEAD if query.flag("watch") => "watch",
-            Method::GET | Method::HEAD => "list",
-            Method::POST if !has_name || !self.subresource.is_empty() => "create",
-            Method::PUT if has_name => "update",
-            Method::PATCH if has_name => "patch",
-            Method::DELETE if has_name => "delete",
-            Method::DELETE => "deletecollection",
-            Method::OPTIONS if self.subresource == PROXY => VERB_OPTIONS,
-            _ => "",
+            Method::GET | Method::HEAD if has_name => Verb::Get,
+            Method::GET | Method::HEAD if query.flag("watch") => Verb::Watch,
+            Method::GET | Method::HEAD => Verb::List,
+            Method::POST if !has_name || !self.subresource.is_none() => Verb::Create,
+            Method::PUT if has_name => Verb::Update,
+            Method::PATCH if has_name => Verb::Patch,
+            Method::DELETE if has_name => Verb::Delete,
+            Method::DELETE => Verb::DeleteCollection,
+            Method::OPTIONS if self.subresource == Subresource::Proxy => Verb::Options,
+            _ => Verb::Unsupported,
         };
     }
 }
@@ -118,7 +114,7 @@ pub(crate) fn parse_with(
         return Ok(info);
     };
 
-    let info = resource(by_resource, group, version, watched).filter(|info| info.subresource.is_empty());
+    let info = resource(by_resource, group, version, watched).filter(|info| info.subresource.is_none());
     let Some(mut info) = info else {
         return Ok(None);
     };
@@ -188,11 +184,11 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
     }
 
     Some(RequestInfo {
-        verb: "",
+        verb: Verb::Unsupported,
         kind,
         namespace: namespace.to_string(),
         name: name.to_string(),
-        subresource: subresource.to_string(),
+        subresource: Subresource::from_name(subresource),
         is_from_kubelet: false,
     })
 }
@@ -215,7 +211,14 @@ mod tests {
             ..
         } = info;
         let selected = query.get("fieldSelector").unwrap_or_default();
-        let parts = [verb, kind.plural, &namespace, &name, &subresource, selected];
+        let parts = [
+            verb.as_str(),
+            kind.plural,
+            &namespace,
+            &name,
+            subresource.as_str(),
+            selected,
+        ];
         parts.join(" ").trim_end().to_string()
     }
 
@@ -320,7 +323,7 @@ mod tests {
         fn hostile_paths_do_no_harm(rest in "[a-z/%.0-9]{0,40}", any in ".{0,40}") {
             for path in [format!("/api/v1/namespaces/{rest}"), format!("/apis/{any}"), any] {
                 if let Ok(Some(info)) = parse(&Method::GET, &path, &mut Query::default()) {
-                    let parts = [&info.namespace, &info.name, &info.subresource];
+                    let parts = [info.namespace.as_str(), &info.name, info.subresource.as_str()];
                     proptest::prop_assert!(parts.iter().all(|p| !p.contains('/') && !p.contains('\0')));
                 }
             }

@@ -8,7 +8,7 @@ use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _, Kind};
 
 use super::{Registry, WriteRequest};
 use crate::auth::{self, Attributes};
-use crate::object;
+use crate::object::{self, Subresource};
 use crate::pki::{self, CLIENT_SIGNER, SigningRequest};
 
 const GROUP: &str = "certificates.k8s.io";
@@ -37,7 +37,7 @@ pub(super) fn set(
 
     let before = &old["status"];
     let status = &mut new["status"];
-    let is_approval = request.subresource == "approval";
+    let is_approval = request.subresource == Subresource::Approval;
     if is_approval {
         copy(status, before, &["certificate"]);
     }
@@ -96,9 +96,11 @@ pub(super) fn check(
 
     let is_same = before.text("certificate") == status.text("certificate")
         && before.list("conditions") == status.list("conditions");
-    match request.subresource.as_str() {
-        "approval" => authorize(registry, request, "approve", old["spec"].text("signerName")),
-        "status" if !is_same => authorize(registry, request, "sign", old["spec"].text("signerName")),
+    match request.subresource {
+        Subresource::Approval => authorize(registry, request, "approve", old["spec"].text("signerName")),
+        Subresource::Status if !is_same => {
+            authorize(registry, request, "sign", old["spec"].text("signerName"))
+        }
         _ => Ok(()),
     }
 }
@@ -153,14 +155,14 @@ fn check_new(request: &WriteRequest, spec: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<FieldError> {
+fn validate_status(subresource: &Subresource, before: &Value, status: &Value) -> Vec<FieldError> {
     let path = FieldPath::new("status");
     let mut errors = Vec::new();
 
     let certificate = status.text("certificate");
     if certificate != before.text("certificate") {
         let path = path.child("certificate");
-        if subresource != "status" {
+        if *subresource != Subresource::Status {
             errors.push(FieldError::forbidden(
                 path,
                 "updates may not set certificate content",
@@ -170,7 +172,7 @@ fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<Fie
         }
     }
 
-    if subresource == "approval" {
+    if *subresource == Subresource::Approval {
         return errors;
     }
 

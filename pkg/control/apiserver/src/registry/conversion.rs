@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry};
+use svcnet_join::extensions::WebhookCaller;
 use svcnet_store::Entry;
 
 use super::Registry;
@@ -19,9 +20,6 @@ const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The weight of the objects that are parsed, and sent to a webhook, at a time. A batch fits into the pool of
 /// the budget, so that a slow webhook does not hold the overflow slot.
 const BATCH_WEIGHT: usize = 1 << 20;
-
-/// The name under which `svcnet status` reports the webhook of a definition, followed by its name.
-pub(super) const CALLER: &str = "conversion webhook of ";
 
 impl Registry {
     /// Converts an object of any version of a kind.
@@ -158,7 +156,9 @@ impl Registry {
             Err(_) => return Err(too_many_requests()),
         };
 
-        let caller = format!("{CALLER}{}", to.installed.definition.name);
+        let caller = WebhookCaller::Conversion {
+            definition: to.installed.definition.name.clone(),
+        };
         self.outbound
             .record(&caller, converted.as_ref().err().map(String::as_str));
 

@@ -12,13 +12,14 @@ use svcnet_api::registry::by_kind;
 use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_crd::definition::Definition;
 use svcnet_crd::status::{self, CLEANUP_FINALIZER};
+use svcnet_join::extensions::WebhookCaller;
 use svcnet_store::{Entry, Watcher};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::Installed;
-use super::{DeleteOptions, Registry, WriteRequest, conversion};
-use crate::object::{self, meta_text};
+use super::{DeleteOptions, Registry, WriteRequest};
+use crate::object::{self, Subresource, Verb, meta_text};
 
 /// Interval of retries, and of checks for objects that finalizers hold.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,10 +62,9 @@ async fn status_loop(registry: &Registry, kind: &'static Kind) {
             reconciled.insert(definition.name.clone(), revision);
         }
 
-        registry.outbound.forget(&|caller| {
-            caller
-                .strip_prefix(conversion::CALLER)
-                .is_some_and(|name| !has_conversion_webhook(&all, name))
+        registry.outbound.forget(&|caller| match caller {
+            WebhookCaller::Conversion { definition } => !has_conversion_webhook(&all, definition),
+            _ => false,
         });
         drop(all);
         drop(before);
@@ -110,8 +110,8 @@ async fn update_status(
     }
 
     let request = WriteRequest {
-        subresource: "status".to_string(),
-        ..WriteRequest::internal("update", kind, "", &own.name)
+        subresource: Subresource::Status,
+        ..WriteRequest::internal(Verb::Update, kind, "", &own.name)
     };
     registry
         .modify(request, |current| {
@@ -171,7 +171,7 @@ async fn clean_up(
     }
 
     let definition = &installed.definition;
-    let request = WriteRequest::internal("update", kind, "", &definition.name);
+    let request = WriteRequest::internal(Verb::Update, kind, "", &definition.name);
     registry
         .modify(request, |current| Ok(without_finalizer(current, &definition.uid)))
         .await?;
@@ -210,7 +210,7 @@ async fn delete_parsed(registry: &Registry, kind: &'static Kind, object: Value) 
     // definitions are deleted.
     let request = WriteRequest {
         is_admitted: true,
-        ..WriteRequest::internal("delete", kind, namespace, name)
+        ..WriteRequest::internal(Verb::Delete, kind, namespace, name)
     };
     let options = DeleteOptions {
         uid: meta_text(&object, "uid").to_string(),

@@ -26,7 +26,7 @@ use super::garbage_collector::Propagation;
 use super::update::{bump_generation, check_preconditions, metadata_generation};
 use super::{Outcome, Registry, WriteRequest, WriteResult, interception, rules};
 use crate::object::projection::Projection;
-use crate::object::{self, text};
+use crate::object::{self, Verb, text};
 
 /// How long after the grace period the server waits for confirmation of the deletion of a pod without a
 /// kubelet.
@@ -336,7 +336,7 @@ impl Registry {
     async fn delete_unconfirmed(&self, kind: &'static Kind, object: &Value) {
         let namespace = object::meta_text(object, "namespace");
         let name = object::meta_text(object, "name");
-        let request = WriteRequest::internal("delete", kind, namespace, name);
+        let request = WriteRequest::internal(Verb::Delete, kind, namespace, name);
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
             uid: object::meta_text(object, "uid").to_string(),

@@ -11,6 +11,7 @@ use svcnet_api::{ApiError, Fields as _};
 
 use super::{Registry, WriteRequest};
 use crate::auth::Role;
+use crate::object::Subresource;
 
 /// Lists the defaults that a Pod has received.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -93,14 +94,10 @@ fn ranges(
     request: &WriteRequest,
     old: Option<&Value>,
 ) -> impl Iterator<Item = Value> + use<> {
-    let is_limited = match (
-        request.kind.group,
-        request.kind.plural,
-        request.subresource.as_str(),
-    ) {
+    let is_limited = match (request.kind.group, request.kind.plural, &request.subresource) {
         // A node's Pods represent containers that are already running.
-        ("", "pods", "") => old.is_none() && !matches!(request.user.role, Role::Node(_)),
-        ("", "pods", "resize") | ("", "persistentvolumeclaims", "") => true,
+        ("", "pods", Subresource::None) => old.is_none() && !matches!(request.user.role, Role::Node(_)),
+        ("", "pods", Subresource::Resize) | ("", "persistentvolumeclaims", Subresource::None) => true,
         _ => false,
     };
 

@@ -13,7 +13,7 @@ use super::{
     runtime_class, service_account, topology_labels,
 };
 use crate::budget::{WRITE_COPIES, too_many_requests};
-use crate::object::{self, managed, meta_text, scale, size};
+use crate::object::{self, Subresource, managed, meta_text, scale, size};
 
 /// The metadata that the server sets on a new object.
 const IDENTITY: [&str; 3] = ["uid", "creationTimestamp", "generation"];
@@ -74,7 +74,7 @@ impl Registry {
 
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
         // A custom resource is read with its defaults, so one that only the written version has is a change.
-        let mut is_edited = custom.is_some() && request.subresource.is_empty()
+        let mut is_edited = custom.is_some() && request.subresource.is_none()
             || old.is_some_and(|old| changes_generation(request, old, &new));
         rules::default(request, custom, &mut new, old)?;
         self.check_growth(request.kind, old, &new)?;
@@ -199,7 +199,7 @@ impl Registry {
         stored: &Stored,
         mut new: Value,
     ) -> Result<Value, ApiError> {
-        if request.subresource == "scale" {
+        if request.subresource == Subresource::Scale {
             let paths = custom.and_then(|custom| custom.version().scale.as_ref());
             let old = scale::of(&stored.object, paths);
             let mut desired = scale::of(&new, paths);
@@ -235,7 +235,7 @@ fn track_fields(
 
     match baseline {
         _ if request.applies => {}
-        Baseline::Stored(old) if request.subresource == "scale" => {
+        Baseline::Stored(old) if request.subresource == Subresource::Scale => {
             let paths = custom.and_then(|custom| custom.version().scale.as_ref());
             managed::rescale(writer, scale::replicas_path(paths), old, new);
         }

@@ -30,7 +30,7 @@ pub(super) async fn admit(
     let template = pod_security::template_pointer(kind).and_then(|pointer| new.pointer(pointer));
     let verdict = if kind.is_pod() && old.is_none_or(|old| pod_security::starts_containers(old, new)) {
         pod_security::admit_pod(&policy(registry, &request.namespace)?, new)
-    } else if request.subresource.is_empty()
+    } else if request.subresource.is_none()
         && let Some(template) = template
     {
         // Templates are never denied, so a workload stays writable if its namespace is missing.

@@ -7,7 +7,7 @@ use svcnet_api::types::ResourceAmounts;
 use svcnet_api::{ApiError, Fields as _, node_features, quota};
 
 use super::{Registry, WriteRequest};
-use crate::object;
+use crate::object::{self, Subresource};
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
@@ -60,7 +60,7 @@ pub(super) fn check(
     let Some(old) = old else { return Ok(()) };
 
     let name = new["spec"].text("nodeName");
-    if request.subresource != "resize" || name.is_empty() || old["spec"] == new["spec"] {
+    if request.subresource != Subresource::Resize || name.is_empty() || old["spec"] == new["spec"] {
         return Ok(());
     }
 

@@ -10,7 +10,7 @@ use svcnet_crd::status::CLEANUP_FINALIZER;
 use super::catalog::{self, CustomKind};
 use super::{Registry, WriteRequest, address_pools, update};
 use crate::object::decode::{self, FieldValidation};
-use crate::object::{self, meta_text, scale};
+use crate::object::{self, Subresource, meta_text, scale};
 
 /// The largest known installations, of Crossplane's providers, have about 1,000.
 const DEFINITIONS_MAX: usize = 2000;
@@ -45,12 +45,12 @@ pub(super) fn default(
 
 /// Kubernetes defaults the request's body, so a write to a subresource adds no defaults of its version to the
 /// rest of the object.
-fn default_custom(custom: &CustomKind, subresource: &str, new: &mut Value) -> Result<(), ApiError> {
+fn default_custom(custom: &CustomKind, subresource: &Subresource, new: &mut Value) -> Result<(), ApiError> {
     match subresource {
-        "scale" => {
+        Subresource::Scale => {
             custom.schema()?.prune(new);
         }
-        "status" => {
+        Subresource::Status => {
             let mut completed = new.clone();
             custom.complete(&mut completed)?;
             update::take(new, &mut completed, "status");
@@ -82,7 +82,7 @@ fn validate_custom(
     old: Option<&Value>,
     new: &Value,
 ) -> Result<Vec<FieldError>, ApiError> {
-    let part = if request.subresource == "status" {
+    let part = if request.subresource == Subresource::Status {
         Part::Status
     } else {
         Part::Object
@@ -105,7 +105,7 @@ impl Registry {
     ) -> Result<(), ApiError> {
         let kind = request.kind;
         let mut errors = match old {
-            Some(old) if request.subresource == "resize" => kind.validate_resize(new, old),
+            Some(old) if request.subresource == Subresource::Resize => kind.validate_resize(new, old),
             _ => kind.validate(new, old),
         };
         if let Some(custom) = custom {
@@ -144,7 +144,7 @@ impl Registry {
         }
 
         let errors = definition::validate(new, old);
-        if errors.is_empty() && request.subresource.is_empty() {
+        if errors.is_empty() && request.subresource.is_none() {
             request.notes.extend(definition::warnings(new, old), Vec::new());
         }
         Ok(errors)

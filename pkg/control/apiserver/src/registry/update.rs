@@ -7,7 +7,7 @@ use super::WriteRequest;
 use super::attempt::Stored;
 use super::commit::MODIFIED;
 use super::delete::DeleteOptions;
-use crate::object;
+use crate::object::{self, Subresource};
 
 /// Sets the object's namespace to that of the URL. It is cleared for cluster-scoped objects, on which many
 /// charts set one.
@@ -75,7 +75,7 @@ pub(super) fn prepare(
         set(metadata, field, old["metadata"].get(field));
     }
 
-    if request.subresource.is_empty() && request.kind.is_pod() {
+    if request.subresource.is_none() && request.kind.is_pod() {
         check_ephemeral_containers(old, &desired)
             .map_err(|error| ApiError::invalid(request.kind, &request.name, &[error]))?;
     }
@@ -89,8 +89,8 @@ pub(super) fn prepare(
 
 /// The stored object with those parts of `desired` that the subresource writes.
 fn merge(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
-    match request.subresource.as_str() {
-        "status" | "approval" => {
+    match request.subresource {
+        Subresource::Status | Subresource::Approval => {
             let mut new = unwritten_fields(old, &mut desired);
             if request.kind.is_custom() {
                 copy(&mut new, old, "metadata");
@@ -105,21 +105,21 @@ fn merge(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
             take(&mut new, &mut desired, "status");
             new
         }
-        "finalize" => {
+        Subresource::Finalize => {
             let mut new = old.clone();
             new["metadata"] = desired["metadata"].take();
             new["spec"]["finalizers"] = desired["spec"]["finalizers"].take();
             new
         }
-        "ephemeralcontainers" => {
+        Subresource::EphemeralContainers => {
             let mut new = old.clone();
             new["metadata"] = desired["metadata"].take();
             take(&mut new["spec"], &mut desired["spec"], "ephemeralContainers");
             new
         }
-        "resize" => super::resize::merge(old, &desired),
+        Subresource::Resize => super::resize::merge(old, &desired),
         // The server itself has changed the object.
-        "binding" => desired,
+        Subresource::Binding => desired,
         _ => {
             if request.kind.status {
                 copy(&mut desired, old, "status");
@@ -167,7 +167,7 @@ fn check_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError
 pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let is_relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
     let is_reannotated = request.kind.generation_tracks_annotations()
-        && request.subresource.is_empty()
+        && request.subresource.is_none()
         && annotations_of(old) != annotations_of(new);
 
     // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
@@ -178,7 +178,7 @@ pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Valu
     let is_changed = is_relabelled
         || is_reannotated
         || is_status_changed
-        || request.subresource != "binding" && object::spec_differs(old, new);
+        || request.subresource != Subresource::Binding && object::spec_differs(old, new);
     is_changed && metadata_generation(old).is_some()
 }
 

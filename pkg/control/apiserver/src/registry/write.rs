@@ -14,7 +14,7 @@ use super::{
     Outcome, Registry, WriteRequest, WriteResult, certificates, delete, interception, limit_range,
     pod_security, resize, runtime_class,
 };
-use crate::object::{self, managed, scale, size};
+use crate::object::{self, Subresource, managed, scale, size};
 
 impl Registry {
     /// Updates an object. `change` derives the new object from the stored one, and may be called again.
@@ -125,7 +125,7 @@ impl Registry {
 
         if let Some(custom) = &attempt.custom {
             // Reads rely on stored defaults, and a write to the scale is validated without them.
-            if request.subresource == "scale" && custom.version().storage {
+            if request.subresource == Subresource::Scale && custom.version().storage {
                 custom.complete(&mut new)?;
             }
             new = self.encode(new, custom).await?;
@@ -189,13 +189,15 @@ impl Registry {
 
         // An object has a limited number of update managers, so small status updates cannot grow it without
         // bound.
-        let is_status_update = request.subresource == "status" && !request.applies;
+        let is_status_update = request.subresource == Subresource::Status && !request.applies;
         if is_status_update && old.is_some_and(|old| size::is_small_status_change(old, new)) {
             return Ok(());
         }
 
         // A pod is bound only once, so bindings cannot either.
-        if request.subresource == "binding" && old.is_some_and(|old| size::is_small_binding(old, new)) {
+        if request.subresource == Subresource::Binding
+            && old.is_some_and(|old| size::is_small_binding(old, new))
+        {
             return Ok(());
         }
 
@@ -245,7 +247,7 @@ impl Registry {
             return Ok(());
         };
 
-        if request.subresource != "scale" {
+        if request.subresource != Subresource::Scale {
             return chain.validate(self, request, old, Some(new)).await;
         }
 

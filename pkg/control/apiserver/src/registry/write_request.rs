@@ -6,6 +6,7 @@ use svcnet_api::{Kind, Operation, Request};
 
 use super::AdmissionNotes;
 use crate::auth::{Attributes, User};
+use crate::object::{Subresource, Verb};
 
 /// Owner of the fields that the server itself writes.
 const MANAGER: &str = "svcnet";
@@ -14,14 +15,14 @@ const MANAGER: &str = "svcnet";
 #[derive(Debug, Clone)]
 pub(crate) struct WriteRequest {
     pub(crate) user: User,
-    pub(crate) verb: &'static str,
+    pub(crate) verb: Verb,
     pub(crate) kind: &'static Kind,
     /// The kind that the client requested, which may be a view of the stored one.
     pub(crate) served: &'static Kind,
     pub(crate) namespace: String,
     /// Empty until a new object has its name.
     pub(crate) name: String,
-    pub(crate) subresource: String,
+    pub(crate) subresource: Subresource,
     pub(crate) dry_run: bool,
     /// Owner of the written fields.
     pub(crate) manager: String,
@@ -56,7 +57,7 @@ pub(crate) enum Outcome {
 
 impl WriteRequest {
     /// A write by the server itself.
-    pub(crate) fn internal(verb: &'static str, kind: &'static Kind, namespace: &str, name: &str) -> Self {
+    pub(crate) fn internal(verb: Verb, kind: &'static Kind, namespace: &str, name: &str) -> Self {
         Self {
             user: User::apiserver(),
             verb,
@@ -64,7 +65,7 @@ impl WriteRequest {
             served: kind,
             namespace: namespace.to_string(),
             name: name.to_string(),
-            subresource: String::new(),
+            subresource: Subresource::None,
             dry_run: false,
             manager: MANAGER.to_string(),
             applies: false,
@@ -76,7 +77,7 @@ impl WriteRequest {
 
     /// A write of an object that the server maintains for itself. Unlike the server's deletions on behalf of
     /// users, it depends on no webhook or policy.
-    pub(crate) fn housekeeping(verb: &'static str, kind: &'static Kind, namespace: &str, name: &str) -> Self {
+    pub(crate) fn housekeeping(verb: Verb, kind: &'static Kind, namespace: &str, name: &str) -> Self {
         Self {
             is_admitted: true,
             ..Self::internal(verb, kind, namespace, name)
@@ -84,7 +85,8 @@ impl WriteRequest {
     }
 
     pub(crate) fn attributes(&self) -> Attributes<'_> {
-        Attributes::of(self.verb, self.kind, &self.namespace, &self.name).with_subresource(&self.subresource)
+        Attributes::of(self.verb.as_str(), self.kind, &self.namespace, &self.name)
+            .with_subresource(self.subresource.as_str())
     }
 
     /// The request as admission hooks see it.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use svcnet_join::extensions::WebhookCaller;
 use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 use svcnet_why::cluster::is_replaced;
@@ -23,18 +24,20 @@ enum Outage {
 pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for webhook in &extensions.webhooks {
-        // Names of webhooks are only unique within their configuration.
-        let caller = format!(
-            "admission webhook {} of {} {}",
-            webhook.name, webhook.configuration_kind, webhook.configuration
-        );
+        let caller = WebhookCaller::Admission {
+            webhook: webhook.name.clone(),
+            configuration_kind: webhook.configuration_kind.to_string(),
+            configuration: webhook.configuration.clone(),
+        };
         if let Some(outage) = outage(extensions, index, &caller, webhook.service.as_ref()) {
             found.push(webhook_finding(webhook, outage));
         }
     }
 
     for conversion in &extensions.conversions {
-        let caller = format!("conversion webhook of {}", conversion.definition);
+        let caller = WebhookCaller::Conversion {
+            definition: conversion.definition.clone(),
+        };
         if let Some(outage) = outage(extensions, index, &caller, conversion.service.as_ref()) {
             found.push(conversion_finding(conversion, outage));
         }
@@ -52,7 +55,7 @@ pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Fi
 fn outage(
     extensions: &Extensions,
     index: &ServiceIndex<'_>,
-    caller: &str,
+    caller: &WebhookCaller,
     key: Option<&ObjectKey>,
 ) -> Option<Outage> {
     if let Some(key) = key {
@@ -70,6 +73,7 @@ fn outage(
         }
     }
 
+    let caller = caller.to_string();
     let failure = extensions
         .failures
         .iter()

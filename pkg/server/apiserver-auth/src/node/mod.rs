@@ -23,6 +23,7 @@ use svcnet_api::wellknown::{
     NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
 use svcnet_api::{Fields as _, metallb};
+use svcnet_apiserver_object::{Subresource, Verb};
 use svcnet_store::{Entry, Key, Range, Store};
 
 pub(crate) use self::pod::MARKERS;
@@ -30,7 +31,7 @@ pub use self::pod::has_identity;
 pub(super) use self::restriction::restrict;
 pub(super) use self::token::restrict_token;
 use self::used::UsedObjects;
-use super::attributes::{Attributes, TOKEN};
+use super::attributes::Attributes;
 use super::index::{Index, Reflector};
 use super::rbac::{self, PolicyRule, READ};
 
@@ -155,31 +156,45 @@ impl NodeAuthorizer {
         }
 
         let Attributes {
-            verb,
             resource,
             namespace,
             name,
             ..
         } = *attributes;
-        let is_related = match (attributes.group, resource, attributes.subresource) {
-            ("", "secrets", "") if attributes.is_read() => self.needs_secret(node, namespace, name),
-            ("", "configmaps", "") if attributes.is_read() => {
+        let verb = Verb::from_name(attributes.verb);
+        let subresource = Subresource::from_name(attributes.subresource);
+
+        let is_related = match (attributes.group, resource, subresource) {
+            ("", "secrets", Subresource::None) if attributes.is_read() => {
+                self.needs_secret(node, namespace, name)
+            }
+            ("", "configmaps", Subresource::None) if attributes.is_read() => {
                 self.is_used(node, resource, namespace, name) || self.configures_agents(namespace, name)
             }
-            ("", "persistentvolumeclaims", "") if verb == "get" => {
+            ("", "persistentvolumeclaims", Subresource::None) if verb == Some(Verb::Get) => {
                 self.is_used(node, resource, namespace, name)
             }
-            ("", "persistentvolumeclaims", "status") if matches!(verb, "patch" | "update") => {
+            ("", "persistentvolumeclaims", Subresource::Status)
+                if matches!(verb, Some(Verb::Patch | Verb::Update)) =>
+            {
                 self.is_used(node, resource, namespace, name)
             }
-            ("", "persistentvolumes", "") if verb == "get" => self.needs_volume(node, name),
-            ("", "persistentvolumes", "") if verb == "delete" && self.has_released(node, name) => true,
-            ("", "serviceaccounts", "") if verb == "get" => self.is_used(node, resource, namespace, name),
-            ("", "serviceaccounts", TOKEN) if verb == "create" => {
+            ("", "persistentvolumes", Subresource::None) if verb == Some(Verb::Get) => {
+                self.needs_volume(node, name)
+            }
+            ("", "persistentvolumes", Subresource::None)
+                if verb == Some(Verb::Delete) && self.has_released(node, name) =>
+            {
+                true
+            }
+            ("", "serviceaccounts", Subresource::None) if verb == Some(Verb::Get) => {
                 self.is_used(node, resource, namespace, name)
             }
-            (LEASES, "leases", "") => return decide_lease(node, attributes),
-            (STORAGE, "csinodes", "") => {
+            ("", "serviceaccounts", Subresource::Token) if verb == Some(Verb::Create) => {
+                self.is_used(node, resource, namespace, name)
+            }
+            (LEASES, "leases", Subresource::None) => return decide_lease(node, attributes),
+            (STORAGE, "csinodes", Subresource::None) => {
                 return decide_own_object(node, attributes, restriction::OWN_CSI_NODE);
             }
             _ => return Err(String::new()),
@@ -342,9 +357,9 @@ fn decide_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
 /// Allows requests for the one object with the node's name. The name of a new object is checked with its
 /// body.
 fn decide_own_object(node: &str, attributes: &Attributes<'_>, reason: &str) -> Result<(), String> {
-    match attributes.verb {
-        "create" => Ok(()),
-        "delete" | "get" | "patch" | "update" if attributes.name == node => Ok(()),
+    match Verb::from_name(attributes.verb) {
+        Some(Verb::Create) => Ok(()),
+        Some(Verb::Delete | Verb::Get | Verb::Patch | Verb::Update) if attributes.name == node => Ok(()),
         _ => Err(reason.to_string()),
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use svcnet_api::read::volume::{ANNOTATION_PROVISIONED_BY, BUILT_IN_PROVISIONER};
 use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
 use svcnet_api::{Fields as _, metallb};
-use svcnet_apiserver_object::{self as object, meta_text, text};
+use svcnet_apiserver_object::{self as object, Subresource, Verb, meta_text, text};
 
 use super::{LEASES, NodeAuthorizer, STORAGE, node_object, pod};
 use crate::Attributes;
@@ -34,13 +34,15 @@ pub(crate) fn restrict(
     new: Option<&Value>,
 ) -> anyhow::Result<()> {
     let Attributes { verb, name, .. } = *attributes;
+    let subresource = Subresource::from_name(attributes.subresource);
     let mut objects = old.into_iter().chain(new);
 
     match (attributes.group, attributes.resource) {
-        ("", "pods") => restrict_pod(nodes, node, attributes.subresource, old, new),
-        ("", "persistentvolumeclaims") => restrict_claim(node, attributes.subresource, old, new),
+        ("", "pods") => restrict_pod(nodes, node, &subresource, old, new),
+        ("", "persistentvolumeclaims") => restrict_claim(node, &subresource, old, new),
         ("", "persistentvolumes")
-            if verb == "delete" && !objects.all(|volume| is_released_on(volume, node)) =>
+            if Verb::from_name(verb) == Some(Verb::Delete)
+                && !objects.all(|volume| is_released_on(volume, node)) =>
         {
             bail!("node \"{node}\" can only delete the released volumes of its own directories")
         }
@@ -79,35 +81,35 @@ pub(super) fn is_released_on(volume: &Value, node: &str) -> bool {
 fn restrict_pod(
     nodes: &NodeAuthorizer,
     node: &str,
-    subresource: &str,
+    subresource: &Subresource,
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> anyhow::Result<()> {
     match (subresource, old, new) {
-        ("", None, Some(new)) => {
+        (Subresource::None, None, Some(new)) => {
             let stored = nodes.object("nodes", "", node);
             pod::check_create(node, stored.as_ref().map(|stored| meta_text(stored, "uid")), new)
         }
-        ("", Some(old), Some(new)) => pod::check_update(node, old, new),
-        ("status", Some(old), Some(new)) => pod::check_status(node, old, new),
-        ("", Some(old), None) if old["spec"].text("nodeName") != node => {
+        (Subresource::None, Some(old), Some(new)) => pod::check_update(node, old, new),
+        (Subresource::Status, Some(old), Some(new)) => pod::check_status(node, old, new),
+        (Subresource::None, Some(old), None) if old["spec"].text("nodeName") != node => {
             bail!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
         }
-        ("eviction", Some(old), _) if old["spec"].text("nodeName") != node => {
+        (Subresource::Eviction, Some(old), _) if old["spec"].text("nodeName") != node => {
             bail!("node {node} can only evict pods with spec.nodeName set to itself")
         }
-        ("" | "eviction" | "status", ..) => Ok(()),
+        (Subresource::None | Subresource::Eviction | Subresource::Status, ..) => Ok(()),
         _ => bail!("unexpected pod subresource \"{subresource}\", only 'status' and 'eviction' are allowed"),
     }
 }
 
 fn restrict_claim(
     node: &str,
-    subresource: &str,
+    subresource: &Subresource,
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> anyhow::Result<()> {
-    if subresource != "status" {
+    if *subresource != Subresource::Status {
         bail!("may only update PVC status");
     }
 

@@ -7,6 +7,7 @@ use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::registry::{by_kind, by_resource};
 use svcnet_api::{ApiError, Fields as _, Kind};
+use svcnet_apiserver_object::Verb;
 
 use super::rule::quote_list;
 use super::{GROUP, PolicyRule, Rbac, RoleRef, built_in, rules_of};
@@ -47,7 +48,7 @@ impl Rbac {
         let escalate = Attributes {
             verb: "escalate",
             // The URL of a POST has no name, so `resourceNames` cannot grant this for one.
-            name: if attributes.verb == "create" {
+            name: if attributes.verb == Verb::Create.as_str() {
                 ""
             } else {
                 attributes.name

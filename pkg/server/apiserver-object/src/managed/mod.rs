@@ -47,6 +47,7 @@ use self::set::Set;
 use self::shape::Shape;
 use self::updater::Updater;
 use super::meta_text;
+use crate::Subresource;
 
 /// Maximum number of named update managers per object; older ones are merged into [`ANCIENT_CHANGES`]
 /// (DefaultMaxUpdateManagers).
@@ -65,7 +66,7 @@ pub struct Writer<'a> {
     /// The schema of a custom kind.
     pub(crate) schema: Option<&'a Schema>,
     pub(crate) versions: Option<&'a dyn Versions>,
-    pub(crate) subresource: &'a str,
+    pub(crate) subresource: &'a Subresource,
     /// Empty if unknown.
     pub(crate) manager: &'a str,
     /// The time of the write, in the format of metadata.
@@ -149,7 +150,7 @@ pub fn create(writer: Writer<'_>, given: Given, new: &mut Value) {
 /// Updates the owners for an update or a patch. `new` has the managed fields that the client sent, and gets
 /// those to store.
 pub fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
-    let owners = if !writer.subresource.is_empty() {
+    let owners = if !writer.subresource.is_none() {
         Owners::of(live).unwrap_or_default()
     } else if owners::is_reset(new) {
         Owners::default()
@@ -225,7 +226,7 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
     };
 
     let mut outcome = result.map_err(|mut conflicts| {
-        if writer.subresource == "scale" {
+        if *writer.subresource == Subresource::Scale {
             // kube-apiserver converts the owners to the version of the Scale (`ScaleHandler.ToSubresource`).
             for conflict in &mut conflicts {
                 conflict.manager.api_version = "autoscaling/v1".to_string();
@@ -254,7 +255,7 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
 
 impl<'a> Writer<'a> {
     /// `manager` is empty if unknown. `now` is in the format of metadata.
-    pub fn new(kind: &'static Kind, subresource: &'a str, manager: &'a str, now: &'a str) -> Self {
+    pub fn new(kind: &'static Kind, subresource: &'a Subresource, manager: &'a str, now: &'a str) -> Self {
         Self {
             kind,
             schema: None,
@@ -279,7 +280,12 @@ impl<'a> Writer<'a> {
 
     fn manager(&self, name: &str, operation: Operation) -> Manager {
         let name = if name.is_empty() { "unknown" } else { name };
-        Manager::new(name, operation, &self.kind.api_version(), self.subresource)
+        Manager::new(
+            name,
+            operation,
+            &self.kind.api_version(),
+            self.subresource.as_str(),
+        )
     }
 
     fn updater<'u>(&'u self, api_version: &'u str, owners: &Owners) -> Updater<'u> {
@@ -299,7 +305,7 @@ impl<'a> Writer<'a> {
             api_version,
             other_schemas,
             reset: reset_fields(self.kind, self.subresource),
-            resets_one_version: self.kind.is_custom() && self.subresource.is_empty(),
+            resets_one_version: self.kind.is_custom() && self.subresource.is_none(),
         }
     }
 
@@ -310,7 +316,7 @@ impl<'a> Writer<'a> {
         updater.reset.add_all(unowned);
 
         // The write is first attributed to a temporary manager, which shows whether it changed anything.
-        let temporary = Manager::new("", Operation::Update, &api_version, self.subresource);
+        let temporary = Manager::new("", Operation::Update, &api_version, self.subresource.as_str());
         let mut owners = updater.update(live, new, owners, &temporary);
         strip_metadata(&mut owners, &temporary);
 
@@ -366,17 +372,17 @@ fn strip_metadata(owners: &mut Owners, manager: &Manager) {
 
 /// The fields that a write of this (sub)resource cannot change (`GetResetFields` of kube-apiserver's
 /// strategies).
-fn reset_fields(kind: &Kind, subresource: &str) -> Set {
+fn reset_fields(kind: &Kind, subresource: &Subresource) -> Set {
     let names: &[&str] = match subresource {
-        "" if kind.status => &["status"],
-        "" => &[],
-        "status" if kind.is_custom() => &["metadata", "spec"],
-        "status" | "approval" => &["spec"],
+        Subresource::None if kind.status => &["status"],
+        Subresource::None => &[],
+        Subresource::Status if kind.is_custom() => &["metadata", "spec"],
+        Subresource::Status | Subresource::Approval => &["spec"],
         _ => &["status"],
     };
 
     let mut fields: Set = names.iter().map(|name| Path::fields(&[name])).collect();
-    if subresource == "status" {
+    if *subresource == Subresource::Status {
         for field in kind.status_keeps {
             fields.insert(&Path::fields(&["metadata", field]));
         }

@@ -41,7 +41,7 @@ impl Object {
             kind: self.kind,
             schema: None,
             versions: None,
-            subresource,
+            subresource: &crate::Subresource::from_name(subresource),
             manager,
             now: &now,
         };
@@ -69,7 +69,7 @@ impl Object {
             kind: self.kind,
             schema: None,
             versions: None,
-            subresource: "",
+            subresource: &crate::Subresource::None,
             manager,
             now: &now,
         };

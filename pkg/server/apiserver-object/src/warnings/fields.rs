@@ -9,6 +9,7 @@ use serde_json::Value;
 use svcnet_api::{FieldPath, Fields as _, Kind};
 
 use super::address::{of_address, of_network};
+use crate::Subresource;
 
 /// When a field gets a warning.
 #[derive(Debug, Clone, Copy)]
@@ -173,10 +174,10 @@ pub(super) static ROWS: &[Row] = &[
 ];
 
 /// The rows for a write of an object or subresource. A write of the object leaves its status alone.
-pub(super) fn rows(kind: &Kind, subresource: &str) -> impl Iterator<Item = &'static Row> {
+pub(super) fn rows(kind: &Kind, subresource: &Subresource) -> impl Iterator<Item = &'static Row> {
     let name = kind.kind;
-    let is_status_write = subresource == "status";
-    let applies = is_status_write || subresource.is_empty();
+    let is_status_write = *subresource == Subresource::Status;
+    let applies = is_status_write || subresource.is_none();
     ROWS.iter()
         .filter(move |row| applies && row.kind == name && row.is_in_status() == is_status_write)
 }
@@ -278,7 +279,7 @@ mod tests {
     use super::*;
 
     fn warnings_of(version: &str, kind: &str, object: &Value) -> Vec<String> {
-        let rows = rows(registry::by_kind(version, kind).unwrap(), "");
+        let rows = rows(registry::by_kind(version, kind).unwrap(), &Subresource::None);
         rows.flat_map(|row| warnings(row, object)).collect()
     }
 

@@ -24,6 +24,7 @@ use self::pod::of_pod;
 use self::secret::of_secret;
 use self::service::of_service;
 use super::projection::{self, Projection};
+use crate::Subresource;
 
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
@@ -67,8 +68,8 @@ fn rule(kind: &Kind) -> Option<Rule> {
 }
 
 /// The warnings after a write of an object or a subresource. A new object has no `before`.
-pub fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written: &Bytes) -> Vec<String> {
-    let is_main_resource = subresource.is_empty();
+pub fn of(kind: &Kind, subresource: &Subresource, before: Option<&Bytes>, written: &Bytes) -> Vec<String> {
+    let is_main_resource = subresource.is_none();
     let rule = if is_main_resource { rule(kind) } else { None };
     let is_custom = is_main_resource && kind.is_custom();
     let mut rows = fields::rows(kind, subresource).peekable();
@@ -235,7 +236,7 @@ mod tests {
         let kind = registry::by_kind(version, kind).unwrap();
         let empty = Bytes::from_static(b"{}");
         let before = if is_new { None } else { Some(&empty) };
-        of(kind, "", before, &object.to_string().into())
+        of(kind, &Subresource::None, before, &object.to_string().into())
     }
 
     #[test]
@@ -367,7 +368,7 @@ mod tests {
 
     fn status_warnings(kind: &str, object: Value) -> Vec<String> {
         let kind = registry::by_kind("v1", kind).unwrap();
-        of(kind, "status", None, &object.to_string().into())
+        of(kind, &Subresource::Status, None, &object.to_string().into())
     }
 
     #[test]
@@ -422,7 +423,7 @@ mod tests {
             (Some(&with_id), &without_id, 0),
         ] {
             assert_eq!(
-                of(node, "", before, after).len(),
+                of(node, &Subresource::None, before, after).len(),
                 warnings,
                 "{before:?} {after:?}"
             );

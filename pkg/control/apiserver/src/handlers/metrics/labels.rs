@@ -9,12 +9,12 @@ use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use svcnet_api::Kind;
 
-use crate::auth;
 use crate::handlers::reviews::Review;
 use crate::handlers::verbs;
 use crate::http::measurements::{Labels, Sample, Verb};
 use crate::http::response::ResponseInfo;
 use crate::http::{Connection, Query, RequestInfo};
+use crate::object;
 
 /// The non-resource paths that are reported in the label `subresource`.
 const PATHS: [&str; 7] = [
@@ -69,9 +69,9 @@ fn verb_of_method(request: &Request) -> Verb {
 }
 
 fn of_objects(info: &RequestInfo, method: Verb, is_dry_run: bool) -> Labels {
-    let subresource = match verbs::subresources(info.kind).find(|(name, _)| *name == info.subresource) {
-        Some((name, _)) => name,
-        None if info.subresource.is_empty() => "",
+    let subresource = match verbs::subresources(info.kind).find(|(known, _)| **known == info.subresource) {
+        Some((known, _)) => known.as_str(),
+        None if info.subresource.is_none() => "",
         None => {
             return Labels {
                 verb: method,
@@ -81,13 +81,13 @@ fn of_objects(info: &RequestInfo, method: Verb, is_dry_run: bool) -> Labels {
     };
 
     let verb = match info.verb {
-        _ if auth::is_long_running(subresource) => Verb::Connect,
-        "list" => Verb::List,
-        "watch" => Verb::Watch,
+        _ if info.subresource.is_long_running() => Verb::Connect,
+        object::Verb::List => Verb::List,
+        object::Verb::Watch => Verb::Watch,
         _ => method,
     };
 
-    let scope = if !info.name.is_empty() || info.verb == "create" {
+    let scope = if !info.name.is_empty() || info.verb == object::Verb::Create {
         "resource"
     } else if info.namespace.is_empty() {
         "cluster"

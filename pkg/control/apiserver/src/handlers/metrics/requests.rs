@@ -4,8 +4,8 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use crate::handlers::verbs::EVICTION;
 use crate::http::measurements::{Histogram, Labels, Series, Totals, Verb};
+use crate::object::Subresource;
 
 /// The number of label sets in a chunk. A histogram takes about 5 KB for each label set.
 const CHUNK_LABEL_SETS: usize = 8;
@@ -99,7 +99,10 @@ fn write_codes(text: &mut String, name: &str, labels: &Labels, series: &Series) 
 fn write_terminations(text: &mut String, name: &str, labels: &Labels, series: &Series) {
     // For proxied requests and evictions, these codes come from a pod or a disruption budget. Dry runs would
     // repeat a label set.
-    if labels.verb == Verb::Connect || labels.subresource == EVICTION || labels.is_dry_run {
+    if labels.verb == Verb::Connect
+        || labels.subresource == Subresource::Eviction.as_str()
+        || labels.is_dry_run
+    {
         return;
     }
     for (code, count) in &series.codes {

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use svcnet_api::ApiError;
 use svcnet_api::registry::by_resource;
 
-use super::{Call, verbs};
+use super::Call;
 use crate::http::errors::not_found;
 use crate::http::{request_body, response};
 use crate::object::binding::Binding;
-use crate::object::{decode, meta_text};
+use crate::object::{Subresource, decode, meta_text};
 use crate::registry::interception::Operation;
 use crate::registry::{WriteRequest, set_namespace};
 
@@ -41,7 +41,7 @@ impl Call {
             kind: pods,
             served: pods,
             name: name.to_string(),
-            subresource: verbs::BINDING.to_string(),
+            subresource: Subresource::Binding,
             ..request
         };
         self.assign(request, &object, warnings).await

@@ -9,7 +9,7 @@ use svcnet_api::{ApiError, Kind};
 use super::{Call, request_body};
 use crate::http::response;
 use crate::object::eviction::{Decision, consume_disruption, decide};
-use crate::object::{self, decode, meta_text};
+use crate::object::{self, Subresource, Verb, decode, meta_text};
 use crate::registry::interception::Operation;
 use crate::registry::{DeleteOptions, WriteRequest};
 
@@ -59,9 +59,9 @@ impl Call {
 
         self.mark_disrupted(&mut deletion, is_dry_run).await?;
         let request = WriteRequest {
-            verb: "delete",
+            verb: Verb::Delete,
             is_admitted: true,
-            subresource: String::new(),
+            subresource: Subresource::None,
             dry_run: is_dry_run,
             ..self.request(&options)
         };
@@ -76,10 +76,10 @@ impl Call {
     async fn mark_disrupted(&self, deletion: &mut DeleteOptions, is_dry_run: bool) -> Result<(), ApiError> {
         let info = &self.info;
         let request = WriteRequest {
-            subresource: "status".to_string(),
+            subresource: Subresource::Status,
             is_admitted: true,
             dry_run: is_dry_run,
-            ..WriteRequest::internal("update", info.kind, &info.namespace, &info.name)
+            ..WriteRequest::internal(Verb::Update, info.kind, &info.namespace, &info.name)
         };
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
@@ -113,10 +113,10 @@ impl Call {
         is_dry_run: bool,
     ) -> Result<(), ApiError> {
         let request = WriteRequest {
-            subresource: "status".to_string(),
+            subresource: Subresource::Status,
             is_admitted: true,
             dry_run: is_dry_run,
-            ..WriteRequest::internal("update", kind, &self.info.namespace, name)
+            ..WriteRequest::internal(Verb::Update, kind, &self.info.namespace, name)
         };
         self.server
             .registry

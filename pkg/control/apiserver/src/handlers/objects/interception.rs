@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use svcnet_api::ApiError;
 
 use super::{Call, verbs};
-use crate::auth::{LOG, PROXY};
 use crate::handlers::list_body::remove_type;
 use crate::http::request_info;
+use crate::object::Subresource;
 use crate::registry::WriteRequest;
 use crate::registry::interception::{Chain, Operation};
 
@@ -40,7 +40,7 @@ impl Call {
     /// Admits `exec`, `attach`, `portforward` or `proxy`.
     pub(super) async fn intercept_connect(&self, path: &str) -> Result<(), ApiError> {
         let info = &self.info;
-        if info.subresource == LOG {
+        if info.subresource == Subresource::Log {
             return Ok(());
         }
 
@@ -71,7 +71,7 @@ impl Call {
     fn connect_options(&self, path: &str) -> Value {
         let query = &self.query;
         let mut options = json!({});
-        if self.info.subresource == PROXY {
+        if self.info.subresource == Subresource::Proxy {
             if let Some((_, Some(rest))) = request_info::split_proxy_path(path) {
                 options["path"] = format!("/{rest}").into();
             }
@@ -87,7 +87,7 @@ impl Call {
         if let Some(container) = query.get("container") {
             options["container"] = container.into();
         }
-        if self.info.subresource == "exec" {
+        if self.info.subresource == Subresource::Exec {
             options["command"] = query.all("command").collect();
         }
 

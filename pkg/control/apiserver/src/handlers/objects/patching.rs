@@ -7,12 +7,11 @@ use svcnet_crd::schema::Schema;
 
 use super::{Call, is_missing};
 use crate::budget::WRITE_COPIES;
-use crate::handlers::verbs;
 use crate::handlers::write_options::Options;
 use crate::http::request_body;
 use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
-use crate::object::{self, managed, patch};
+use crate::object::{self, Subresource, managed, patch};
 use crate::registry::{WriteRequest, WriteResult, reject_uid};
 
 /// Maximum attempts of an apply whose object is concurrently created or deleted.
@@ -72,7 +71,7 @@ impl Call {
         patch::check_applied(served, &patch)?;
         // Errors name the fields of the kind that the client has applied. For a subresource, a missing object
         // takes precedence, and the merge checks the configuration.
-        if self.info.subresource.is_empty() {
+        if self.info.subresource.is_none() {
             managed::check(served, self.schema()?, &patch)?;
         }
 
@@ -104,7 +103,7 @@ impl Call {
                 })
                 .await;
             let result = match modified {
-                Err(error) if request.subresource.is_empty() && is_missing(&request, &error) => {
+                Err(error) if request.subresource.is_none() && is_missing(&request, &error) => {
                     self.authorize_create()?;
                     let mut new =
                         self.merge_into(&managed::empty(kind), patch, schema, strict_errors, options)?;
@@ -136,7 +135,7 @@ impl Call {
         strict_errors: &[String],
         options: &Options,
     ) -> Result<Value, ApiError> {
-        if self.info.subresource == verbs::SCALE {
+        if self.info.subresource == Subresource::Scale {
             object::scale::check_types(current, self.scale_paths())?;
         }
 

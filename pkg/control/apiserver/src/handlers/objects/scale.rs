@@ -10,7 +10,7 @@ use svcnet_crd::definition::Scale;
 use super::{Call, read, request_body};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::{self, PatchKind};
-use crate::object::{self, managed, scale};
+use crate::object::{self, Verb, managed, scale};
 use crate::registry::WriteResult;
 
 /// Derives a new Scale from the current one.
@@ -34,12 +34,12 @@ impl Call {
     /// Changes the number of replicas, given a complete Scale or a patch.
     pub(super) async fn rescale(&self, body: &[u8]) -> Result<Response, ApiError> {
         let media = request_body::media_type(&self.headers);
-        if self.info.verb == "patch" && PatchKind::of(media)? == PatchKind::Apply {
+        if self.info.verb == Verb::Patch && PatchKind::of(media)? == PatchKind::Apply {
             return self.apply_scale(body).await;
         }
 
         let options = self.options()?;
-        let change: Change = if self.info.verb == "patch" {
+        let change: Change = if self.info.verb == Verb::Patch {
             let patch_kind = PatchKind::of(media)?;
             let (patch, _) = patch::parse(patch_kind, body)?;
             Box::new(move |current| {

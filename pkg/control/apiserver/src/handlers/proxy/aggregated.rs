@@ -20,7 +20,7 @@ use svcnet_api::{ApiError, Reason};
 
 use super::{CORS, Client, outgoing, remove_hop_by_hop, tunnel};
 use crate::aggregation::{Remote, set_identity};
-use crate::auth::{self, Attributes, Caller, User};
+use crate::auth::{Attributes, Caller, User};
 use crate::budget::Allowance;
 use crate::handlers::{read, watch};
 use crate::http::errors::not_found;
@@ -29,6 +29,7 @@ use crate::http::response::{self, response_info};
 use crate::http::{
     AuditLevel, AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind,
 };
+use crate::object::{Subresource, Verb};
 use crate::outbound::forward::Reuse;
 use crate::server::Server;
 
@@ -42,7 +43,7 @@ const PARAMETERS_MAX: usize = 10_000;
 pub(in crate::handlers) struct DelegatedRequest {
     remote: Arc<Remote>,
     /// `None` for the discovery and OpenAPI documents.
-    resource: Option<(&'static str, ObjectRef)>,
+    resource: Option<(Verb, ObjectRef)>,
     /// The parameters that are authorized and forwarded. The backend must not see fewer: without its
     /// `fieldSelector`, a request that was authorized for one name would list all objects.
     query: String,
@@ -111,17 +112,17 @@ impl DelegatedRequest {
 
     pub(in crate::handlers) fn audit(&self, trail: &AuditTrail) {
         if let Some((verb, object)) = &self.resource {
-            trail.set_object(verb, object.clone(), AuditLevel::Default);
-            if auth::is_pod_or_node_access(&object.subresource) {
+            trail.set_object(verb.as_str(), object.clone(), AuditLevel::Default);
+            if Subresource::from_name(&object.subresource).is_pod_or_node_access() {
                 trail.set_side_effects();
             }
         }
     }
 
     fn is_long_running(&self) -> bool {
-        self.resource
-            .as_ref()
-            .is_some_and(|(verb, object)| *verb == "watch" || auth::is_long_running(&object.subresource))
+        self.resource.as_ref().is_some_and(|(verb, object)| {
+            *verb == Verb::Watch || Subresource::from_name(&object.subresource).is_long_running()
+        })
     }
 
     pub(in crate::handlers) async fn serve(
@@ -224,7 +225,7 @@ impl DelegatedRequest {
             return authorizer.authorize_path(user, request.uri().path(), &verb);
         };
 
-        let attributes = Attributes::new(verb, &object.group, &object.resource)
+        let attributes = Attributes::new(verb.as_str(), &object.group, &object.resource)
             .with_subresource(&object.subresource)
             .with_namespace(&object.namespace)
             .with_name(&object.name);
@@ -261,11 +262,7 @@ fn unreachable_service(why: &dyn Display) -> ApiError {
 
 /// The verb and object of the path below a group version, as the backend will parse it (k8s.io/apiserver,
 /// pkg/endpoints/request). `None` for an empty path.
-fn resource(
-    method: &Method,
-    path: &str,
-    query: &Query,
-) -> Result<Option<(&'static str, ObjectRef)>, ApiError> {
+fn resource(method: &Method, path: &str, query: &Query) -> Result<Option<(Verb, ObjectRef)>, ApiError> {
     if path.is_empty() {
         return Ok(None);
     }
@@ -277,8 +274,8 @@ fn resource(
     }
 
     let (path_verb, parts) = match parts[..] {
-        ["watch", _, ..] => (Some("watch"), &parts[1..]),
-        ["proxy", _, ..] => (Some("proxy"), &parts[1..]),
+        ["watch", _, ..] => (Some(Verb::Watch), &parts[1..]),
+        ["proxy", _, ..] => (Some(Verb::Proxy), &parts[1..]),
         _ => (None, &parts[..]),
     };
     let (namespace, parts) = match *parts {
@@ -299,17 +296,17 @@ fn resource(
 
     let is_named = !object.name.is_empty();
     let verb = path_verb.unwrap_or(match *method {
-        Method::GET | Method::HEAD if is_named => "get",
-        Method::GET | Method::HEAD if query.flag("watch") => "watch",
-        Method::GET | Method::HEAD => "list",
-        Method::POST => "create",
-        Method::PUT => "update",
-        Method::PATCH => "patch",
-        Method::DELETE if is_named => "delete",
-        Method::DELETE => "deletecollection",
-        _ => "",
+        Method::GET | Method::HEAD if is_named => Verb::Get,
+        Method::GET | Method::HEAD if query.flag("watch") => Verb::Watch,
+        Method::GET | Method::HEAD => Verb::List,
+        Method::POST => Verb::Create,
+        Method::PUT => Verb::Update,
+        Method::PATCH => Verb::Patch,
+        Method::DELETE if is_named => Verb::Delete,
+        Method::DELETE => Verb::DeleteCollection,
+        _ => Verb::Unsupported,
     });
-    if path_verb.is_none() && matches!(verb, "list" | "watch") {
+    if path_verb.is_none() && matches!(verb, Verb::List | Verb::Watch) {
         object.name = read::selected_name(query).unwrap_or_default();
     }
 

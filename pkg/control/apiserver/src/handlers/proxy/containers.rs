@@ -19,10 +19,11 @@ use super::kubelet::{self, TlsVerification};
 use super::translation::Translation;
 use super::tunnel::Client;
 use super::{agents, ingress_pod, outgoing, requests_upgrade};
-use crate::auth::{LOG, agent_of};
+use crate::auth::agent_of;
 use crate::http::response::response_info;
 use crate::http::{Query, RequestInfo};
 use crate::object;
+use crate::object::Subresource;
 use crate::server::Server;
 
 /// Serves an authorized request for `attach`, `exec`, `log` or `portforward` of a pod.
@@ -41,7 +42,7 @@ pub(in crate::handlers) async fn serve(
         Some(entry) => object::parse(&entry)?,
         None => return Err(ApiError::not_found(info.kind, &info.name)),
     };
-    let is_log = info.subresource == LOG;
+    let is_log = info.subresource == Subresource::Log;
     if !is_log && !requests_upgrade(request.headers()) {
         return Err(ApiError::bad_request("Upgrade request required"));
     }
@@ -65,7 +66,7 @@ pub(in crate::handlers) async fn serve(
         return log(info.kind, query, response, closing).await;
     }
     if runner == Some(Runner::Ingress)
-        && info.subresource == "portforward"
+        && info.subresource == Subresource::PortForward
         && ingress_pod::is_node_ingress(&pod)
     {
         return ingress_pod::forward(server, &pod, client, &request);
@@ -134,10 +135,12 @@ async fn log(
 }
 
 /// The suggested alternative on a node without a kubelet.
-fn alternative(subresource: &str) -> &'static str {
+fn alternative(subresource: &Subresource) -> &'static str {
     match subresource {
-        LOG => "use the node's container runtime (crictl logs), or in a lab: svcnet lab logs POD",
-        "portforward" => {
+        Subresource::Log => {
+            "use the node's container runtime (crictl logs), or in a lab: svcnet lab logs POD"
+        }
+        Subresource::PortForward => {
             "connect to the pod's address, which is reachable from every node, or create a Service of \
              type NodePort"
         }
@@ -148,14 +151,14 @@ fn alternative(subresource: &str) -> &'static str {
 /// The kubelet's path with its parameters.
 fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiError> {
     let mut parameters = Serializer::new(String::new());
-    let (action, container) = match info.subresource.as_str() {
-        "portforward" => {
+    let (action, container) = match &info.subresource {
+        Subresource::PortForward => {
             for port in query.all("ports") {
                 parameters.append_pair("port", port);
             }
             ("portForward", None)
         }
-        LOG => {
+        Subresource::Log => {
             log_parameters(&info.name, query, &mut parameters)?;
             ("containerLogs", Some(container(pod, query)?))
         }
@@ -169,10 +172,10 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
             for (_, name) in streams.into_iter().filter(|(requested, _)| query.flag(requested)) {
                 parameters.append_pair(name, "1");
             }
-            if action == "exec" {
+            if *action == Subresource::Exec {
                 parameters.extend_pairs(query.all("command").map(|word| ("command", word)));
             }
-            (action, Some(container(pod, query)?))
+            (action.as_str(), Some(container(pod, query)?))
         }
     };
 
@@ -270,14 +273,15 @@ mod tests {
     use svcnet_api::registry::by_resource;
 
     use super::*;
+    use crate::object::Verb;
 
     fn kubelet_path(subresource: &str, query: &str, pod: &Value) -> Result<String, String> {
         let info = RequestInfo {
-            verb: "get",
+            verb: Verb::Get,
             kind: by_resource("", "v1", "pods").unwrap(),
             namespace: "d".to_string(),
             name: "web".to_string(),
-            subresource: subresource.to_string(),
+            subresource: Subresource::from_name(subresource),
             is_from_kubelet: false,
         };
         path(&info, pod, &Query::parse(Some(query))).map_err(|error| error.message)

@@ -19,6 +19,7 @@ use super::tunnel::{self, Client, TunnelGauge};
 use super::upstream::Upstream;
 use super::{agents, kubelet};
 use crate::http::Query;
+use crate::object::Subresource;
 use crate::server::Server;
 
 const PROTOCOL_VERSION: &str = "x-stream-protocol-version";
@@ -40,10 +41,10 @@ enum Session {
 
 impl Translation {
     /// `None` for a request that is relayed unchanged.
-    pub(super) fn of(subresource: &str, query: &Query, request: &Request<Body>) -> Option<Self> {
+    pub(super) fn of(subresource: &Subresource, query: &Query, request: &Request<Body>) -> Option<Self> {
         let (protocol, session) = match subresource {
-            "attach" | "exec" => (COMMAND_WEBSOCKET, Session::Command(channels(query))),
-            "portforward" => (PORT_FORWARD_WEBSOCKET, Session::PortForward),
+            Subresource::Attach | Subresource::Exec => (COMMAND_WEBSOCKET, Session::Command(channels(query))),
+            Subresource::PortForward => (PORT_FORWARD_WEBSOCKET, Session::PortForward),
             _ => return None,
         };
 

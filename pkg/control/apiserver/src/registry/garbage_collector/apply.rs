@@ -9,7 +9,7 @@ use super::aggregated::AggregatedKind;
 use super::index::{Id, Resource};
 use super::plan::{MissingOwner, Operation, Plan};
 use super::propagation::Propagation;
-use crate::object::{self, meta_text};
+use crate::object::{self, Verb, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
 pub(super) async fn apply(registry: &Registry, id: &Id, plan: &Plan) -> Result<(), ApiError> {
@@ -69,7 +69,7 @@ async fn apply_stored(
         in_foreground,
     } = operation
     else {
-        let request = WriteRequest::internal("patch", kind, &key.namespace, &key.name);
+        let request = WriteRequest::internal(Verb::Patch, kind, &key.namespace, &key.name);
         return registry
             .modify(request, |old| Ok(apply_to_metadata(old.clone(), operation)))
             .await
@@ -87,7 +87,7 @@ async fn apply_stored(
         ..DeleteOptions::default()
     };
 
-    let request = WriteRequest::internal("delete", kind, &key.namespace, &key.name);
+    let request = WriteRequest::internal(Verb::Delete, kind, &key.namespace, &key.name);
     registry.delete(request, &options).await.map(drop)
 }
 

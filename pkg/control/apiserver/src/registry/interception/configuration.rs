@@ -17,6 +17,7 @@ use svcnet_admission::{Binding, GROUP, Operation, Policy, Webhook};
 use svcnet_api::Fields as _;
 use svcnet_api::registry::by_resource;
 use svcnet_api::schema;
+use svcnet_join::extensions::WebhookCaller;
 use svcnet_store::{Entry, Range, Store, Watcher};
 use svcnet_sync::Mutex;
 
@@ -38,8 +39,6 @@ const RESOURCES: [&str; 6] = [
     MUTATING_POLICIES,
     MUTATING_BINDINGS,
 ];
-/// The start of [`Hook::caller`].
-const CALLER_PREFIX: &str = "admission webhook ";
 
 #[derive(Debug)]
 pub(crate) struct Interceptors {
@@ -76,7 +75,7 @@ pub(super) struct Hook {
     pub(super) webhook: Webhook,
     pub(super) configuration: String,
     /// The name under which failures are reported.
-    pub(super) caller: String,
+    pub(super) caller: WebhookCaller,
     pub(super) target: Result<Target, String>,
 }
 
@@ -155,7 +154,8 @@ impl Interceptors {
     pub(super) fn forget_failures(&self, outbound: &Outbound) {
         let current = self.current();
         outbound.forget(&|caller| {
-            caller.starts_with(CALLER_PREFIX) && !current.hooks().any(|hook| hook.caller == caller)
+            matches!(caller, WebhookCaller::Admission { .. })
+                && !current.hooks().any(|hook| hook.caller == *caller)
         });
     }
 
@@ -332,7 +332,11 @@ fn parse_hooks(resource: &str, configuration: &Value) -> Vec<Arc<Hook>> {
             Arc::new(Hook {
                 webhook: Webhook::parse(source, is_mutating),
                 configuration: name.to_string(),
-                caller: format!("{CALLER_PREFIX}{} of {kind} {name}", source.text("name")),
+                caller: WebhookCaller::Admission {
+                    webhook: source.text("name").to_string(),
+                    configuration_kind: kind.to_string(),
+                    configuration: name.to_string(),
+                },
                 target: Target::parse(&source["clientConfig"]),
             })
         })
@@ -348,6 +352,7 @@ mod tests {
 
     use crate::auth::User;
     use crate::fuzzing::Bench;
+    use crate::object::Verb;
     use crate::registry::interception::{Chain, Operation};
     use crate::registry::{Registry, WriteRequest};
 
@@ -368,7 +373,7 @@ mod tests {
         ] {
             let version = "admissionregistration.k8s.io/v1";
             let object = json!({"apiVersion": version, "kind": kind, "spec": spec});
-            let request = WriteRequest::internal("create", by_kind(version, kind).unwrap(), "", "a");
+            let request = WriteRequest::internal(Verb::Create, by_kind(version, kind).unwrap(), "", "a");
             registry.create(request, object).await.unwrap();
         }
     }
@@ -378,7 +383,7 @@ mod tests {
         WriteRequest {
             user,
             dry_run: true,
-            ..WriteRequest::internal("create", kind, "kube-system", "a")
+            ..WriteRequest::internal(Verb::Create, kind, "kube-system", "a")
         }
     }
 

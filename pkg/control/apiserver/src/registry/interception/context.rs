@@ -11,7 +11,7 @@ use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_cel::{AccessRequest, Authorizer, Decision};
 
 use crate::auth::{self, Account, User};
-use crate::object;
+use crate::object::{self, Subresource};
 use crate::registry::{Registry, WriteRequest};
 
 pub(super) struct Context<'a> {
@@ -36,9 +36,9 @@ pub(super) fn attributes<'a>(
     operation: Operation,
 ) -> Attributes<'a> {
     let mut equivalents = registry.catalog.versions(write.served);
-    equivalents.retain(|version| match write.subresource.as_str() {
-        "status" => version.status,
-        "scale" => version.scales,
+    equivalents.retain(|version| match write.subresource {
+        Subresource::Status => version.status,
+        Subresource::Scale => version.scales,
         _ => true,
     });
 
@@ -46,7 +46,7 @@ pub(super) fn attributes<'a>(
         operation,
         resource: write.served,
         equivalents,
-        subresource: &write.subresource,
+        subresource: write.subresource.as_str(),
         namespace: &write.namespace,
         name: None,
     }
@@ -130,8 +130,8 @@ impl<'a> Context<'a> {
     /// Whether an object must be converted to `version`. Objects of subresources, such as a Scale, are the
     /// same for all versions.
     pub(super) fn needs_conversion(&self, object: &Value, version: &Kind) -> bool {
-        let is_own =
-            matches!(self.write.subresource.as_str(), "" | "status") || object["kind"] == version.kind;
+        let is_own = matches!(self.write.subresource, Subresource::None | Subresource::Status)
+            || object["kind"] == version.kind;
         is_own && object["apiVersion"] != version.api_version()
     }
 

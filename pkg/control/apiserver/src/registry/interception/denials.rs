@@ -8,6 +8,7 @@ use serde::Serialize;
 use svcnet_sync::Mutex;
 
 use super::configuration::{MUTATING_POLICIES, POLICIES};
+use crate::object::Subresource;
 use crate::registry::WriteRequest;
 
 /// Twice the longest interval at which a refused write is retried. A later success does not clear a denial,
@@ -44,8 +45,8 @@ type ByPolicy = BTreeMap<(PolicyKind, String), Vec<(Denial, Instant)>>;
 
 impl Denial {
     pub(super) fn new(kind: PolicyKind, policy: &str, write: &WriteRequest, message: &str) -> Self {
-        let resource = match write.subresource.as_str() {
-            "" => write.kind.plural.to_string(),
+        let resource = match &write.subresource {
+            Subresource::None => write.kind.plural.to_string(),
             subresource => format!("{}/{subresource}", write.kind.plural),
         };
         let name = match write.namespace.as_str() {
@@ -100,13 +101,14 @@ mod tests {
     use svcnet_api::registry::by_resource;
 
     use super::*;
+    use crate::object::Verb;
 
     fn denial(policy: &str, node: &str) -> Denial {
         let nodes = by_resource("", "v1", "nodes").unwrap();
         Denial::new(
             PolicyKind::Validating,
             policy,
-            &WriteRequest::internal("patch", nodes, "", node),
+            &WriteRequest::internal(Verb::Patch, nodes, "", node),
             "no",
         )
     }

@@ -6,6 +6,7 @@ use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_api::{metallb, unstored};
 
 use crate::auth::{Role, User};
+use crate::object::Subresource;
 use crate::registry::WriteRequest;
 
 const LEASES: GroupResource = ("coordination.k8s.io", LEASES_PLURAL);
@@ -72,11 +73,11 @@ impl Exemption {
             return Self::None;
         }
 
-        let is_exempt = match (resource, request.subresource.as_str()) {
-            (("", "pods" | "services"), "status") => true,
+        let is_exempt = match (resource, &request.subresource) {
+            (("", "pods" | "services"), Subresource::Status) => true,
             // Nodes register the Pods that already run on them, such as that of the ingress.
-            (("", "pods"), "") => is_node && operation != Operation::Delete,
-            (("", "configmaps"), "") => {
+            (("", "pods"), Subresource::None) => is_node && operation != Operation::Delete,
+            (("", "configmaps"), Subresource::None) => {
                 request.namespace == NAMESPACE_SYSTEM && request.name == CONFIG_MAP_NAMES
             }
             _ => is_infrastructure,
@@ -106,6 +107,7 @@ mod tests {
     use svcnet_api::registry::kinds;
 
     use super::*;
+    use crate::object::Verb;
 
     fn user(name: &str, group: &str) -> User {
         User::new(name, [group.to_string()])
@@ -145,8 +147,8 @@ mod tests {
             let kind = kinds().iter().find(|kind| kind.plural == plural).unwrap();
             let request = WriteRequest {
                 user: user.clone(),
-                subresource: subresource.to_string(),
-                ..WriteRequest::internal("update", kind, "", "a")
+                subresource: Subresource::from_name(subresource),
+                ..WriteRequest::internal(Verb::Update, kind, "", "a")
             };
 
             assert_eq!(

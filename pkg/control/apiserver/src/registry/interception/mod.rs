@@ -40,7 +40,7 @@ impl Chain {
     pub(crate) fn of(registry: &Registry, request: &WriteRequest, operation: Operation) -> Option<Self> {
         // Nothing intercepts these kinds, but they have checks of their own.
         if request.kind.group == GROUP {
-            if operation == Operation::Delete || !request.subresource.is_empty() {
+            if operation == Operation::Delete || !request.subresource.is_none() {
                 return None;
             }
             return Some(Self {

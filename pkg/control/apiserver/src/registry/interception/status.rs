@@ -13,7 +13,7 @@ use svcnet_runtime::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::object::meta_text;
+use crate::object::{Subresource, Verb, meta_text};
 use crate::registry::definitions::ignore_missing;
 use crate::registry::{Registry, WriteRequest};
 
@@ -72,8 +72,8 @@ async fn check(registry: &Arc<Registry>, kind: &'static Kind, policy: Value) -> 
     };
 
     let request = WriteRequest {
-        subresource: "status".to_string(),
-        ..WriteRequest::internal("update", kind, "", meta_text(&policy, "name"))
+        subresource: Subresource::Status,
+        ..WriteRequest::internal(Verb::Update, kind, "", meta_text(&policy, "name"))
     };
     let result = registry
         .modify(request, |current| {

@@ -24,7 +24,7 @@ pub(crate) use self::status::run;
 use super::locks::{Guard, Locks};
 use super::{Registry, WriteRequest};
 use crate::auth::Role;
-use crate::object::{self, meta_text};
+use crate::object::{self, Subresource, meta_text};
 
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
@@ -57,7 +57,7 @@ impl Registry {
         new: &Value,
     ) -> Result<Charge<'_>, ApiError> {
         let kind = request.kind;
-        let is_charged = matches!(request.subresource.as_str(), "" | "resize");
+        let is_charged = matches!(request.subresource, Subresource::None | Subresource::Resize);
         // A node's Pods represent containers that are already running.
         if !kind.namespaced || !is_charged || matches!(request.user.role, Role::Node(_)) {
             return Ok(Charge::default());
@@ -154,7 +154,7 @@ impl Increase {
 
 /// Whether a write sets the resources of a Pod's containers.
 fn sets_resources(request: &WriteRequest, old: Option<&Value>) -> bool {
-    request.kind.is_pod() && (old.is_none() || request.subresource == "resize")
+    request.kind.is_pod() && (old.is_none() || request.subresource == Subresource::Resize)
 }
 
 /// By how much a write increases the amounts that a quota limits. An update that moves an object into the

@@ -12,7 +12,7 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::object::meta_text;
+use crate::object::{Subresource, Verb, meta_text};
 use crate::registry::definitions::ignore_missing;
 use crate::registry::{Registry, WriteRequest};
 
@@ -74,8 +74,8 @@ async fn update_status(registry: &Registry, kind: &'static Kind, quota: &Value) 
     let namespace = meta_text(quota, "namespace");
     let name = meta_text(quota, "name");
     let request = WriteRequest {
-        subresource: "status".to_string(),
-        ..WriteRequest::internal("update", kind, namespace, name)
+        subresource: Subresource::Status,
+        ..WriteRequest::internal(Verb::Update, kind, namespace, name)
     };
 
     let result = registry

@@ -26,7 +26,7 @@ use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 
 use self::component::Component;
 use super::{Registry, WriteRequest};
-use crate::object::{self, meta_text};
+use crate::object::{self, Subresource, meta_text};
 
 /// Marks an object whose function svcnet provides. The value is the name of the component in `--disable`.
 const ANNOTATION_REPLACED: &str = "svcnet.io/replaced-by";
@@ -48,7 +48,7 @@ pub(super) fn admit(
 ) -> Result<(), ApiError> {
     let warning = match (request.kind.group, request.kind.plural) {
         (definitions::GROUP, definitions::PLURAL) => definitions::admit(old, new),
-        _ if request.subresource == "status" => None,
+        _ if request.subresource == Subresource::Status => None,
         ("apps", "deployments" | "daemonsets") | ("batch", "jobs") => {
             workloads::admit(registry, request.kind, old, new)
         }

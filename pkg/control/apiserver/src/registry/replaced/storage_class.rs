@@ -11,7 +11,7 @@ use super::{
     ANNOTATION_ORIGINAL, add_helm_ownership, add_last_applied, annotate, annotation, mark, release_field,
     replaced_by, reset_managed_fields, unmark, workloads,
 };
-use crate::object::{self, meta_text};
+use crate::object::{self, Verb, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
 pub(super) const GROUP: &str = "storage.k8s.io";
@@ -89,7 +89,7 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
         }
 
         let name = meta_text(&class, "name").to_string();
-        let request = WriteRequest::housekeeping("delete", kind, "", &name);
+        let request = WriteRequest::housekeeping(Verb::Delete, kind, "", &name);
         let options = DeleteOptions {
             uid: meta_text(&class, "uid").to_string(),
             ..DeleteOptions::default()
@@ -101,7 +101,7 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
             unmark(&mut class);
             object::metadata(&mut class).remove("resourceVersion");
 
-            let request = WriteRequest::housekeeping("create", kind, "", &name);
+            let request = WriteRequest::housekeeping(Verb::Create, kind, "", &name);
             registry.create(request, class).await?;
         }
     }
@@ -136,7 +136,7 @@ pub(crate) async fn recreate(registry: &Registry) -> Result<(), ApiError> {
         annotate(&mut class, ANNOTATION_DEFAULT, "true");
     }
 
-    let request = WriteRequest::internal("create", kind, "", BUILT_IN_CLASS);
+    let request = WriteRequest::internal(Verb::Create, kind, "", BUILT_IN_CLASS);
     registry.create(request, class).await.map(drop)
 }
 

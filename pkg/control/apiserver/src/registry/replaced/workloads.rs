@@ -10,12 +10,31 @@ use super::{
     ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, release_field, replaced_by,
     set_entry, unmark,
 };
-use crate::object::meta_text;
+use crate::object::{Verb, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
 const JOB_TTL: &str = "ttlSecondsAfterFinished";
 /// A suspended Job completes at once. Helm waits forever for a hook that is deleted before it has seen it.
 const JOB_TTL_SECONDS_MIN: i64 = 60;
+
+/// The kinds of workloads that can be suspended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Workload {
+    Deployment,
+    DaemonSet,
+    Job,
+}
+
+impl Workload {
+    fn of(kind: &Kind) -> Option<Self> {
+        match kind.plural {
+            "deployments" => Some(Self::Deployment),
+            "daemonsets" => Some(Self::DaemonSet),
+            "jobs" => Some(Self::Job),
+            _ => None,
+        }
+    }
+}
 
 /// Suspends a workload that would compete with a built-in component. Returns the warning for the client.
 pub(super) fn admit(
@@ -28,7 +47,7 @@ pub(super) fn admit(
     let was_suspended = old.is_some_and(|old| replaced_by(old).is_some());
     let Some(component) = active else {
         // The completions of a Job are immutable. A new object may be a copy of a suspended one.
-        if replaced_by(new).is_some() && kind.plural != "jobs" {
+        if replaced_by(new).is_some() && Workload::of(kind) != Some(Workload::Job) {
             restore(kind, new);
         }
         return None;
@@ -38,7 +57,7 @@ pub(super) fn admit(
     let upstream = component.upstream();
     let alternative = component.alternative();
     if old.is_some() && !was_suspended {
-        if kind.plural == "jobs" {
+        if Workload::of(kind) == Some(Workload::Job) {
             return None;
         }
 
@@ -76,7 +95,7 @@ pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Va
     let namespace = meta_text(stored, "namespace");
     let name = meta_text(stored, "name");
 
-    if kind.plural == "jobs" {
+    if Workload::of(kind) == Some(Workload::Job) {
         if stored["spec"]["completions"] != 0 {
             return Ok(());
         }
@@ -85,11 +104,11 @@ pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Va
             uid: meta_text(stored, "uid").to_string(),
             ..DeleteOptions::default()
         };
-        let request = WriteRequest::housekeeping("delete", kind, namespace, name);
+        let request = WriteRequest::housekeeping(Verb::Delete, kind, namespace, name);
         return registry.delete(request, &options).await.map(drop);
     }
 
-    let request = WriteRequest::housekeeping("update", kind, namespace, name);
+    let request = WriteRequest::housekeeping(Verb::Update, kind, namespace, name);
     registry
         .modify(request, |old| {
             let mut new = old.clone();
@@ -101,8 +120,8 @@ pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Va
 }
 
 fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
-    match kind.plural {
-        "deployments" => {
+    match Workload::of(kind) {
+        Some(Workload::Deployment) => {
             // An update that omits the replicas inherits the stored zero, so the recorded original is kept.
             let replicas = match (new["spec"].number("replicas"), old) {
                 (0, Some(old)) => annotation(old, ANNOTATION_ORIGINAL).to_string(),
@@ -112,13 +131,13 @@ fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
             new["spec"]["replicas"] = 0.into();
             release_field(new, &["spec", "replicas"]);
         }
-        "daemonsets" => {
+        Some(Workload::DaemonSet) => {
             // No node has this label.
             let pod = &mut new["spec"]["template"]["spec"];
             set_entry(pod, "nodeSelector", ANNOTATION_REPLACED, "svcnet");
             release_field(new, &["spec", "template", "spec", "nodeSelector"]);
         }
-        _ => {
+        Some(Workload::Job) | None => {
             new["spec"]["completions"] = 0.into();
             release_field(new, &["spec", "completions"]);
 
@@ -134,7 +153,7 @@ fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
 }
 
 fn restore(kind: &Kind, object: &mut Value) {
-    if kind.plural == "deployments"
+    if Workload::of(kind) == Some(Workload::Deployment)
         && object["spec"]["replicas"] == 0
         && let Ok(replicas) = annotation(object, ANNOTATION_ORIGINAL).parse::<u16>()
     {
