@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use metrics_exporter_prometheus::PrometheusHandle;
 use svcnet_agent_api::Routes;
+use svcnet_api::wellknown::component;
 use svcnet_cleanup::{HostRecord, running_processes};
 use svcnet_handover::{Handover, Part};
 use svcnet_node::host_address;
@@ -168,7 +169,7 @@ impl Process {
     fn new(metrics: PrometheusHandle, restart: Restart) -> anyhow::Result<Self> {
         let health = Health::default();
         let process = Self {
-            start: health.component("start"),
+            start: health.component(component::START),
             health,
             routes: Routes::default(),
             findings: FindingsGauge::default(),

@@ -10,7 +10,7 @@ use serde_json::json;
 use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{
     DEFAULT_CLUSTER_CIDR, DEFAULT_CLUSTER_DNS, DEFAULT_DATA_DIR, DEFAULT_SERVICE_CIDR, OWN_LINKS, VXLAN_PORT,
-    VXLAN_VNI, WIREGUARD_PORT,
+    VXLAN_VNI, WIREGUARD_PORT, component,
 };
 use svcnet_check::range_overlaps::Ranges;
 use svcnet_check::{Finding, Verdict};
@@ -173,7 +173,7 @@ fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
 
 /// Returns the mode and WireGuard port from the flags, falling back to those of the local agent.
 fn effective_overlay(args: &Args, status: &Status) -> (Mode, u16) {
-    let running_port = reported::<OverlayStatus>(status, "overlay")
+    let running_port = reported::<OverlayStatus>(status, component::OVERLAY)
         .and_then(|overlay| overlay.wireguard)
         .filter(|wireguard| !wireguard.is_leaving)
         .map(|wireguard| wireguard.port);

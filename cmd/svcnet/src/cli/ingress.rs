@@ -13,7 +13,7 @@ use svcnet_agent_api::NoParameters;
 use svcnet_api::Fields as _;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, component};
 use svcnet_handover::Part;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::responses::RESPONSES;
@@ -251,7 +251,7 @@ fn follow_access_log(args: &LogArgs) -> anyhow::Result<ExitCode> {
     let address = args.metrics_bind_address;
     let status = ops::status(address).with_context(|| format!("no svcnet process answers at {address}"))?;
     let socket = status
-        .get("ingress")
+        .get(component::INGRESS)
         .map(|part| part.facts.text("log"))
         .filter(|socket| !socket.is_empty())
         .with_context(|| format!("the process at {address} serves no Ingresses"))?;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use clap::FromArgMatches as _;
 use svcnet_api::types::nth_host;
+use svcnet_api::wellknown::component;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::conflist::PLUGIN;
 use svcnet_host_kubelet::requirements::{KubeletInstallation, Requirements};
@@ -269,12 +270,12 @@ async fn prepare_runtime(args: &Args, installation: &KubeletInstallation, user_s
 /// Returns the node's addresses once the agent is ready for pods.
 fn node_addresses(agent: SocketAddr) -> anyhow::Result<Vec<std::net::IpAddr>> {
     let status = ops::status(agent).with_context(|| format!("no svcnet agent responds at {agent}"))?;
-    if status.get("cni").is_some_and(|cni| !cni.ready) {
+    if status.get(component::CNI).is_some_and(|cni| !cni.ready) {
         bail!("the agent is not ready for pods yet");
     }
 
     let facts: svcnet_node::Facts =
-        reported(&status, "node").context("the agent has not registered this node yet")?;
+        reported(&status, component::NODE).context("the agent has not registered this node yet")?;
     Ok(facts.addresses)
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use svcnet_agent_api::Agents;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, component};
 use svcnet_netlink::Rtnl;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, ops, reported};
@@ -76,7 +76,7 @@ impl InspectFlags {
 
     /// Returns the facts that the local proxy reports, if one is running.
     pub(super) fn local_proxy(&self) -> Option<Facts> {
-        reported(&ops::status(self.metrics_bind_address).ok()?, "proxy")
+        reported(&ops::status(self.metrics_bind_address).ok()?, component::PROXY)
     }
 
     /// Returns a client for the cluster's agents, and the kubeconfig that it uses.

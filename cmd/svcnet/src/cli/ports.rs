@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use svcnet_api::types::Protocol;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, component};
 use svcnet_ports::{Arbiter, Claim, Config, Holder, Port, Reach, admin};
 use svcnet_runtime::{Context, ops, reported};
 
@@ -109,7 +109,7 @@ impl Args {
     fn data_dir(&self, sources: &SettingSources) -> PathBuf {
         if !sources.is_set("data-dir")
             && let Ok(status) = ops::status(self.metrics_bind_address)
-            && let Some(proxy) = reported::<svcnet_proxy::inspect::Facts>(&status, "proxy")
+            && let Some(proxy) = reported::<svcnet_proxy::inspect::Facts>(&status, component::PROXY)
         {
             return proxy.data_dir;
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, component};
 use svcnet_install::test_pod::{self, Route};
 use svcnet_node::Facts;
 use svcnet_runtime::{Status, ops, reported};
@@ -81,7 +81,7 @@ fn not_ready_reasons(args: &Args) -> Vec<String> {
         Ok(status) => {
             let mut reasons = unready_components(&status);
             if (args.with_kubelet || args.with_pod)
-                && !reported(&status, "node").is_some_and(|node: Facts| node.has_ready_kubelet)
+                && !reported(&status, component::NODE).is_some_and(|node: Facts| node.has_ready_kubelet)
             {
                 reasons.push("the kubelet has not reported this node as ready".to_string());
             }

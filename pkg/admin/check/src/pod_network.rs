@@ -1,5 +1,6 @@
 //! Reports the local agent's findings about the pod network.
 
+use svcnet_model::wellknown::component;
 use svcnet_overlay::OverlayStatus;
 use svcnet_overlay::wireguard::{Path, WireguardStatus};
 use svcnet_readiness::Facts;
@@ -9,7 +10,7 @@ use crate::finding::{Finding, Verdict};
 
 /// Whether an agent runs here whose roles are ready, and whose probes all pass.
 pub(crate) fn is_healthy(status: &Status) -> bool {
-    let probes = reported::<Facts>(status, "probe");
+    let probes = reported::<Facts>(status, component::PROBE);
     probes.is_some_and(|facts| facts.faults.is_empty()) && status.values().all(|role| role.reason.is_none())
 }
 
@@ -18,7 +19,7 @@ pub fn pod_network(status: &Status) -> Vec<Finding> {
     const WHAT: &str = "pod network";
     let mut findings = Vec::new();
 
-    if let Some(facts) = reported::<Facts>(status, "probe") {
+    if let Some(facts) = reported::<Facts>(status, component::PROBE) {
         for fault in facts.faults {
             let verdict = match &fault.cause {
                 Some(cause) if cause.is_local() => Verdict::Missing,
@@ -28,7 +29,7 @@ pub fn pod_network(status: &Status) -> Vec<Finding> {
         }
     }
 
-    let Some(overlay) = reported::<OverlayStatus>(status, "overlay") else {
+    let Some(overlay) = reported::<OverlayStatus>(status, component::OVERLAY) else {
         return findings;
     };
     for (node, reason) in overlay.unreachable {

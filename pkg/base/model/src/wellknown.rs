@@ -1,5 +1,7 @@
 //! Labels, annotations, conditions and default values that clients and several crates rely on.
 
+pub mod component;
+
 /// Label of an EndpointSlice: its Service.
 pub const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Label of an EndpointSlice: the controller that manages it.

@@ -23,6 +23,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::component;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;
@@ -36,7 +37,6 @@ use crate::order::{Order, Outcome};
 use crate::plan::{Cause, Error, Failure, renew_at};
 use crate::view::{Event, Request, Requests, View};
 
-const COMPONENT: &str = "acme";
 /// Timers do not follow the wall clock, which may be set or pause during suspend.
 const SLEEP_SECONDS_MAX: i64 = 3600;
 const PROBLEMS_MAX: usize = 100;
@@ -91,7 +91,7 @@ pub fn start(config: &Arc<Config>, context: &Context) -> BoxFuture<'static, ()> 
             event_writer.write(context.client.clone(), None),
         );
         context.shutdown.run_until_cancelled(tasks).await;
-        Feature::default().report(&context.health, COMPONENT);
+        Feature::default().report(&context.health, component::ACME);
     })
 }
 
@@ -346,7 +346,7 @@ impl Controller {
             self.config.server,
             requests.by_secret.len()
         );
-        Feature::new(vec![state], problems).report(&self.context.health, COMPONENT);
+        Feature::new(vec![state], problems).report(&self.context.health, component::ACME);
         self.reported = reported;
     }
 }

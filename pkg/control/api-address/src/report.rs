@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 
 use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::component;
 use svcnet_netlink::packet::Mac;
 use svcnet_runtime::Health;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 
 use crate::election::State;
-
-const COMPONENT: &str = "api-address";
 
 pub(crate) struct Reporter {
     address: IpAddr,
@@ -96,7 +95,7 @@ impl Reporter {
             (None, state) => tracing::info!(state, "API address"),
         }
 
-        feature.report(&self.health, COMPONENT);
+        feature.report(&self.health, component::API_ADDRESS);
         self.reported = Some(feature);
     }
 }

@@ -12,7 +12,7 @@ use kube::{Api, ResourceExt as _};
 use svcnet_agent_api::Agents;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::Pod;
-use svcnet_model::wellknown::{DEFAULT_CLUSTER_DOMAIN, NAMESPACE_SYSTEM};
+use svcnet_model::wellknown::{DEFAULT_CLUSTER_DOMAIN, NAMESPACE_SYSTEM, component};
 use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{Status, reported};
@@ -138,7 +138,10 @@ impl TestRun<'_> {
     /// Queries the roles of a node's agent. Fails if the node cannot participate.
     async fn query_roles(&self, node: &Node) -> anyhow::Result<Status> {
         let roles: Status = self.agents.get(&node.name_any(), "/status").await?;
-        ensure!(roles.contains_key("cni"), "the node uses another CNI plugin");
+        ensure!(
+            roles.contains_key(component::CNI),
+            "the node uses another CNI plugin"
+        );
         ensure!(node::is_ready(node), "the node is not ready: see svcnet status");
         Ok(roles)
     }
@@ -291,7 +294,7 @@ impl TestRun<'_> {
             CheckKind::Dns if targets.dns_servers.is_empty() => {
                 return Ok(Some("the cluster has no DNS".to_string()));
             }
-            CheckKind::Policy if !roles.contains_key("policy") => {
+            CheckKind::Policy if !roles.contains_key(component::POLICY) => {
                 return Ok(Some("the policy role is not running".to_string()));
             }
             CheckKind::Policy => self.fixture.create_policy().await?,
@@ -318,7 +321,8 @@ impl TestRun<'_> {
             .get(&test_node.node, "/status")
             .await
             .unwrap_or_default();
-        let wireguard = reported::<OverlayStatus>(&roles, "overlay").and_then(|overlay| overlay.wireguard);
+        let wireguard =
+            reported::<OverlayStatus>(&roles, component::OVERLAY).and_then(|overlay| overlay.wireguard);
         test_node.paths = match wireguard {
             Some(wireguard) => wireguard
                 .peers

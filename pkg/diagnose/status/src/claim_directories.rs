@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize as _;
 use serde_json::json;
+use svcnet_model::wellknown::component;
 use svcnet_runtime::Status;
 
 /// Where a node's report lists its directories.
-const ROLE: &str = "cni";
+const ROLE: &str = component::CNI;
 const FACT: &str = "claimDirectories";
 
 /// Runs in the agent: adds the directories of claims on this node to its report.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use svcnet_agent_api::{Agents, QueryError, query_local};
 use svcnet_join::AccessRefused;
-use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR};
+use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, component};
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reason, reported};
 use svcnet_why::Cluster;
@@ -69,7 +69,7 @@ impl ClusterStatus {
         node: Option<&str>,
         kubeconfig: impl FnOnce(&Path) -> PathBuf,
     ) -> Self {
-        let local = reported::<Facts>(&host.roles, "proxy");
+        let local = reported::<Facts>(&host.roles, component::PROXY);
         let data_dir = local
             .as_ref()
             .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
@@ -141,7 +141,7 @@ impl ClusterStatus {
         finding::sort(&mut status.findings);
 
         if let Some(displayed_host) = status.host(host)
-            && let Some(facts) = reported(&displayed_host.roles, "proxy")
+            && let Some(facts) = reported(&displayed_host.roles, component::PROXY)
             && let Some(response) = &response
         {
             status.proxy = Some(ProxyStatus::of(facts, response));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
+use svcnet_model::wellknown::component;
 use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
@@ -86,11 +87,11 @@ impl ClusterView {
             }
         }
 
-        extend_from_fact(&mut self.dns, roles, "dns", "addresses");
+        extend_from_fact(&mut self.dns, roles, component::DNS, "addresses");
         extend_from_fact(
             &mut self.certificate_problems,
             roles,
-            "ingress",
+            component::INGRESS,
             "certificateProblems",
         );
     }

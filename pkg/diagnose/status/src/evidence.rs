@@ -8,6 +8,7 @@ use svcnet_agent_api::{Agents, QueryError};
 use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_model::read::{endpoint_slice, node, service};
 use svcnet_model::types::PodCidr;
+use svcnet_model::wellknown::component;
 use svcnet_why::Cluster;
 use svcnet_why::node_ports::{PORTS, PortConflicts, PortsQuery};
 use tokio::time::timeout;
@@ -104,12 +105,12 @@ impl AgentQuery {
         };
 
         let all_addresses = announcer::Query::default();
-        let state = if self.has_addresses && roles.contains_key("announcer") {
+        let state = if self.has_addresses && roles.contains_key(component::ANNOUNCER) {
             Some(agents.post(node, STATE, &all_addresses))
         } else {
             None
         };
-        let responses = if self.has_routes && roles.contains_key("ingress") {
+        let responses = if self.has_routes && roles.contains_key(component::INGRESS) {
             Some(recent_responses(agents, node))
         } else {
             None

@@ -16,6 +16,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use svcnet_agent_api::Agents;
+use svcnet_model::wellknown::component;
 use svcnet_runtime::{Context, Health};
 use svcnet_sync::Mutex;
 use tokio::sync::watch;
@@ -155,7 +156,7 @@ impl FindingsGauge {
 }
 
 async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
-    let has_ingress = health.components().contains_key("ingress");
+    let has_ingress = health.components().contains_key(component::INGRESS);
     let view = timeout(
         API_TIMEOUT,
         ClusterView::read_as_node(agents.client(), has_ingress),

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use jiff::Timestamp;
 use svcnet_join::LeftoverToken;
+use svcnet_model::wellknown::component;
 use svcnet_overlay::{Checksums, OverlayStatus};
 use svcnet_readiness::Facts as Probes;
 use svcnet_runtime::refusals::{self, Refused};
@@ -75,15 +76,15 @@ impl HostStatus {
     }
 
     fn new(source: StatusSource, problem: Option<String>, roles: Status) -> Self {
-        let token = reported::<LeftoverToken>(&roles, "start");
+        let token = reported::<LeftoverToken>(&roles, component::START);
         Self {
             source,
             problem,
-            overlay: reported(&roles, "overlay"),
+            overlay: reported(&roles, component::OVERLAY),
             refused_watches: reported(&roles, refusals::COMPONENT),
             undecodable: reported(&roles, undecodable::COMPONENT).unwrap_or_default(),
-            probes: reported(&roles, "probe"),
-            pod_cidr_exhaustion: reported::<svcnet_cni::Facts>(&roles, "cni")
+            probes: reported(&roles, component::PROBE),
+            pod_cidr_exhaustion: reported::<svcnet_cni::Facts>(&roles, component::CNI)
                 .and_then(|facts| facts.exhausted),
             leftover_token: token.and_then(|token| token.warning(Timestamp::now())),
             roles,
@@ -122,14 +123,15 @@ fn problem(address: SocketAddr, status: &io::Result<Status>) -> Option<String> {
 }
 
 fn not_ready_reason(roles: &Status) -> Option<String> {
-    let has_faults = reported::<Probes>(roles, "probe").is_some_and(|facts| !facts.faults.is_empty());
+    let has_faults =
+        reported::<Probes>(roles, component::PROBE).is_some_and(|facts| !facts.faults.is_empty());
 
     let mut reasons = Vec::new();
     for (name, role) in roles {
         let Some(why) = &role.reason else {
             continue;
         };
-        if name == "probe" && has_faults {
+        if name == component::PROBE && has_faults {
             // The faults are printed below.
             reasons.push("its pod network probes fail".to_string());
         } else {

@@ -6,6 +6,7 @@ use std::path::Path;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_agent_api::QueryError;
+use svcnet_model::wellknown::component;
 use svcnet_proxy::inspect::{Facts, Inspector};
 use svcnet_runtime::{Status, reported};
 
@@ -47,7 +48,7 @@ impl NodeReport {
         proxy: Option<&Inspector>,
         metrics: &dyn Fn() -> String,
     ) -> Self {
-        let mode = reported::<Facts>(&roles, "proxy").map(|facts| facts.mode);
+        let mode = reported::<Facts>(&roles, component::PROXY).map(|facts| facts.mode);
 
         let mut missing = Vec::new();
         if let Some(line) = missing_resources::disk(data_dir) {

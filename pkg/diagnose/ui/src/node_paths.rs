@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 use svcnet_agent_api::QueryError;
 use svcnet_model::Fields as _;
+use svcnet_model::wellknown::component;
 use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::ProbeTarget;
 use svcnet_runtime::{Status, reported};
@@ -54,18 +55,18 @@ impl AgentRow {
     }
 
     fn from_roles(roles: &Status) -> Self {
-        let proxy = reported::<svcnet_proxy::inspect::Facts>(roles, "proxy");
+        let proxy = reported::<svcnet_proxy::inspect::Facts>(roles, component::PROXY);
         let mut row = Self {
             proxy: proxy.as_ref().map(|proxy| proxy.mode.to_string()),
             frontends: proxy.map(|proxy| proxy.frontends),
             ..Self::default()
         };
 
-        if let Some(overlay) = reported(roles, "overlay") {
+        if let Some(overlay) = reported(roles, component::OVERLAY) {
             row.add_overlay(overlay);
         }
 
-        if let Some(overlay) = roles.get("overlay")
+        if let Some(overlay) = roles.get(component::OVERLAY)
             && let Some(Value::Object(peers)) = overlay.facts.pointer("/wireguard/peers")
         {
             row.usual_path = None;
@@ -74,7 +75,7 @@ impl AgentRow {
             }
         }
 
-        let probes = reported::<svcnet_readiness::Facts>(roles, "probe");
+        let probes = reported::<svcnet_readiness::Facts>(roles, component::PROBE);
         for fault in probes.unwrap_or_default().faults {
             for subject in &fault.subjects {
                 if let ProbeTarget::Peer { node } = subject {

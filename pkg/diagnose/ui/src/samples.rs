@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use svcnet_agent_api::{Agents, QueryError};
 use svcnet_ingress::responses::RESPONSES;
+use svcnet_model::wellknown::component;
 use svcnet_policy::drops::DROPS;
 use svcnet_proxy::inspect::{EndpointConnections, answers};
 use svcnet_status::{AgentQuery, Evidence, Reports};
@@ -225,10 +226,13 @@ impl Sampler {
         if let Some(error) = error {
             observations = NodeObservations::failed(error);
         } else {
-            observations.responses = Some(self.query_role("ingress", RESPONSES, has_routes).await);
+            observations.responses = Some(self.query_role(component::INGRESS, RESPONSES, has_routes).await);
             if with_flows && let Some(query) = config.flows {
                 observations.flows = Some(self.agents.post(&self.node, FLOWS, &*query).await.map(Arc::new));
-                observations.drops = Some(self.query_role("policy", DROPS, config.has_policies).await);
+                observations.drops = Some(
+                    self.query_role(component::POLICY, DROPS, config.has_policies)
+                        .await,
+                );
             }
         }
         self.shared

@@ -40,6 +40,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::Node;
 use serde::de::DeserializeOwned;
 use svcnet_model::read::node;
+use svcnet_model::wellknown::component;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::inspect;
@@ -80,11 +81,11 @@ pub struct LocalNode {
 impl LocalNode {
     /// Builds the settings from the status of an agent that may run no proxy.
     pub fn of_roles(node: &str, data_dir: &Path, status: Status) -> Self {
-        let facts = reported::<inspect::Facts>(&status, "proxy");
+        let facts = reported::<inspect::Facts>(&status, component::PROXY);
         Self {
             node: node.to_string(),
             mode: facts.map(|facts| facts.mode).unwrap_or_default(),
-            dns: reported_field(&status, "dns", "addresses").unwrap_or_default(),
+            dns: reported_field(&status, component::DNS, "addresses").unwrap_or_default(),
             data_dir: data_dir.to_path_buf(),
             agent: Ok(status),
         }
@@ -92,7 +93,7 @@ impl LocalNode {
 
     /// Builds the settings from the status of an agent that runs a proxy.
     pub fn of_agent(status: Status) -> Option<(Self, inspect::Facts)> {
-        let facts: inspect::Facts = reported(&status, "proxy")?;
+        let facts: inspect::Facts = reported(&status, component::PROXY)?;
         Some((Self::of_roles(&facts.node, &facts.data_dir, status), facts))
     }
 
@@ -101,7 +102,7 @@ impl LocalNode {
         let Ok(status) = &self.agent else {
             return Vec::new();
         };
-        reported::<svcnet_readiness::Facts>(status, "probe")
+        reported::<svcnet_readiness::Facts>(status, component::PROBE)
             .map(|facts| facts.faults)
             .unwrap_or_default()
     }
@@ -110,7 +111,7 @@ impl LocalNode {
         let Ok(status) = &self.agent else {
             return BTreeMap::new();
         };
-        reported_field(status, "overlay", "limited").unwrap_or_default()
+        reported_field(status, component::OVERLAY, "limited").unwrap_or_default()
     }
 
     fn agent(&self) -> AgentState {
@@ -129,7 +130,7 @@ impl LocalNode {
 
 /// The cluster domain, from the agent's status.
 pub fn domain(status: &Status) -> Option<String> {
-    reported_field(status, "dns", "domain")
+    reported_field(status, component::DNS, "domain")
 }
 
 /// One field of a component's facts. The other fields may differ between versions of the agent.

@@ -70,6 +70,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Node;
 use svcnet_handover::{Handover, Part};
+use svcnet_model::wellknown::component;
 use svcnet_runtime::cache::SecretKind;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::servers::MovedNodes;
@@ -188,7 +189,7 @@ impl Announcer {
             trust: trust.subscribe(),
             moved: self.moved,
             requests: self.requests,
-            health: context.health.component("announcer"),
+            health: context.health.component(component::ANNOUNCER),
             shutdown: context.shutdown.clone(),
             handover: handover.clone(),
             started: CancellationToken::new(),

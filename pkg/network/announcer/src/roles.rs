@@ -3,6 +3,7 @@
 //! The Node's conditions and the EndpointSlices carry the same information, but only while the API server is
 //! up. After a boot without it, they still describe the node as it was before.
 
+use svcnet_model::wellknown::component;
 use svcnet_runtime::Health;
 
 /// Whether a node may take an address. It always keeps the addresses that it holds: the kernel continues
@@ -45,9 +46,9 @@ impl Roles {
     /// The next state. A role that has been ready still has its last good configuration.
     pub(crate) fn observe(self, health: &Health) -> Self {
         Self {
-            proxy: self.proxy.observe(health, "proxy"),
-            overlay: self.overlay.observe(health, "overlay"),
-            ingress: self.ingress.observe(health, "ingress"),
+            proxy: self.proxy.observe(health, component::PROXY),
+            overlay: self.overlay.observe(health, component::OVERLAY),
+            ingress: self.ingress.observe(health, component::INGRESS),
         }
     }
 

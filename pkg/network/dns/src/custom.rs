@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use svcnet_model::types::ObjectKey;
-use svcnet_model::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM};
+use svcnet_model::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM, component};
 use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
@@ -129,7 +129,7 @@ impl CustomEntries {
                 .summary
                 .iter()
                 .map(|summary| format!("DNS entries from {key}: {summary}"));
-            Feature::new(state.collect(), problems).report(&self.context.health, "dns-entries");
+            Feature::new(state.collect(), problems).report(&self.context.health, component::DNS_ENTRIES);
         }
     }
 

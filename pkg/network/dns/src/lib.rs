@@ -31,6 +31,7 @@ pub use handover::{Handover, close_held_sockets, keep};
 pub use server::{NFT_TABLE, Publisher, Server};
 
 use k8s_openapi::api::core::v1::Node;
+use svcnet_model::wellknown::component;
 use svcnet_runtime::{Change, Context, Scope};
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
@@ -71,7 +72,7 @@ impl Dns {
             None
         };
 
-        let component = ctx.health.component("dns");
+        let component = ctx.health.component(component::DNS);
         component.set_facts(serde_json::json!({
             "addresses": config.addresses,
             "domain": config.cluster_domain.to_string().trim_end_matches('.'),

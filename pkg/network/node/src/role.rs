@@ -12,7 +12,7 @@ use kube::Api;
 use serde::{Deserialize, Serialize};
 use svcnet_handover::Handover;
 use svcnet_model::read::node;
-use svcnet_model::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::{OWN_LINKS, component};
 use svcnet_netlink::follow::Follow;
 use svcnet_netlink::underlay::Choice;
 use svcnet_ports::Arbiter;
@@ -81,7 +81,7 @@ impl NodeRole {
             addresses: config.node_ips.clone(),
             has_ready_kubelet: false,
         };
-        let component = context.health.component("node");
+        let component = context.health.component(component::NODE);
         component.set_facts(&facts);
 
         Ok(Self {

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use serde_json::json;
 use svcnet_model::types::ObjectKey;
-use svcnet_model::wellknown::VXLAN_NAME;
+use svcnet_model::wellknown::{VXLAN_NAME, component};
 use svcnet_model::wireguard::{ANNOTATION, Announcement};
 use svcnet_netlink::changes::{ChangeMonitor, Topic};
 use svcnet_netlink::monitor::Group;
@@ -115,7 +115,7 @@ impl Overlay {
         Ok(Self {
             mesh: Mesh::new(config.mode, ctx)?.map(Box::new),
             config,
-            component: ctx.health.component("overlay"),
+            component: ctx.health.component(component::OVERLAY),
             shutdown: ctx.shutdown.clone(),
             node_changes: nodes,
             service_cidr_changes: ctx.informers.subscribe(Scope::default()),

@@ -12,6 +12,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde::Serialize;
 use svcnet_model::read::node::pod_cidrs;
 use svcnet_model::types::{CidrList, ObjectKey, Pod, PodCidr};
+use svcnet_model::wellknown::component;
 use svcnet_netlink::nft::{self, Family, Socket};
 use svcnet_runtime::telemetry::milliseconds;
 use svcnet_runtime::{
@@ -116,7 +117,7 @@ impl PolicyRole {
         pods: mpsc::Receiver<Change<Pod>>,
         policies: mpsc::Receiver<Change<NetworkPolicy>>,
     ) -> anyhow::Result<Self> {
-        let component = ctx.health.component("policy");
+        let component = ctx.health.component(component::POLICY);
         component.not_ready("waiting for the cluster's namespaces, pods and NetworkPolicies");
         let engine = Engine::new(&config.families);
         let (attacher, requests) = Attacher::new(engine.shared_view());

@@ -4,6 +4,7 @@ use axum::Router;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use http::{StatusCode, header};
+use svcnet_model::wellknown::component;
 use svcnet_runtime::{Health, reported};
 
 use crate::inspect::Facts;
@@ -15,9 +16,9 @@ pub fn mode_router(health: Health) -> Router {
 
 fn mode(health: &Health) -> Response {
     let components = health.components();
-    match reported::<Facts>(&components, "proxy") {
+    match reported::<Facts>(&components, component::PROXY) {
         Some(facts) => ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], facts.mode.name()).into_response(),
-        None if components.contains_key("proxy") => {
+        None if components.contains_key(component::PROXY) => {
             (StatusCode::SERVICE_UNAVAILABLE, "the proxy is starting\n").into_response()
         }
         None => (StatusCode::NOT_FOUND, "this process runs no proxy\n").into_response(),

@@ -19,6 +19,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use svcnet_handover::Handover;
 use svcnet_model::connection_policy::ConnectionPolicy;
+use svcnet_model::wellknown::component;
 use svcnet_ports::Arbiter;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Change, Component, Context, NodeCondition, Scope};
@@ -81,7 +82,7 @@ impl Proxy {
             services: ctx.informers.subscribe(Scope::default()),
             slices: ctx.informers.subscribe(Scope::default()),
             node: ctx.informers.subscribe(this_node),
-            health: ctx.health.component("proxy"),
+            health: ctx.health.component(component::PROXY),
             config,
             ctx: ctx.clone(),
             policy: None,

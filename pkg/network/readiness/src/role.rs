@@ -12,7 +12,7 @@ use kube::Api;
 use svcnet_firewall::{Leftover, leftovers};
 use svcnet_model::read::service;
 use svcnet_model::types::CidrList;
-use svcnet_model::wellknown::CONDITION_POD_NETWORK;
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, component};
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::shared_address::SharedAddress;
@@ -147,7 +147,7 @@ impl Prober {
                 wireguard_port: None,
                 client: ctx.client.clone(),
                 health: ctx.health.clone(),
-                component: ctx.health.component("probe"),
+                component: ctx.health.component(component::PROBE),
                 shutdown: ctx.shutdown.clone(),
                 node: ctx.node_name.clone(),
                 view: Arc::new(Mutex::new(View::new(&ctx.node_name))),

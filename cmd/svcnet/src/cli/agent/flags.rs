@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::bail;
+use svcnet_api::wellknown::component;
 
 use crate::cli::announcer::AnnouncerFlags;
 use crate::cli::build::{self, LabName};
@@ -52,15 +53,16 @@ impl AgentRole {
         Self::Ingress,
     ];
 
+    /// For a role of [`Self::ON_NODES`], this is also the name of its health component.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Overlay => "overlay",
-            Self::Policy => "policy",
-            Self::Cni => "cni",
-            Self::Proxy => "proxy",
-            Self::Dns => "dns",
-            Self::Announcer => "announcer",
-            Self::Ingress => "ingress",
+            Self::Overlay => component::OVERLAY,
+            Self::Policy => component::POLICY,
+            Self::Cni => component::CNI,
+            Self::Proxy => component::PROXY,
+            Self::Dns => component::DNS,
+            Self::Announcer => component::ANNOUNCER,
+            Self::Ingress => component::INGRESS,
             Self::LoadBalancer => "loadbalancer",
             Self::LocalStorage => "local-storage",
         }

@@ -13,7 +13,7 @@ use svcnet_model::metallb::{NamespaceEffect, refusal};
 use svcnet_model::node_addresses;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::ObjectKey;
-use svcnet_model::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB};
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB, component};
 use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
 use svcnet_why::findings::node_address_remedy;
@@ -37,9 +37,6 @@ const NOT_ELECTED: &[NotAnnounced] = &[
     NotAnnounced::LostElection { owner: String::new() },
     NotAnnounced::NodeSelector,
 ];
-
-/// The component of an agent that has BGP sessions, or problems with their configuration.
-const BGP_COMPONENT: &str = "bgp";
 
 /// The subnets of all nodes.
 struct Networks {
@@ -198,7 +195,7 @@ fn not_advertised(
     // An address outside the pools was assigned by another implementation.
     let uses_bgp = view
         .received_reports()
-        .any(|(_, report)| report.roles.contains_key(BGP_COMPONENT));
+        .any(|(_, report)| report.roles.contains_key(component::BGP));
     if uses_bgp && why != Omission::NoPool {
         let remedy = "create a BGPAdvertisement that selects the pool and the Service";
         return Finding::new(Id::AddressNotAdvertised, object, cause).remedy(remedy);
@@ -271,7 +268,7 @@ fn may_be_holder(view: &ClusterView, node: &Node, states: &[(&str, &AddressState
     let name = node.metadata.name.as_deref().unwrap_or_default();
     match view.reports.get(name) {
         Some(Ok(report)) => {
-            report.roles.contains_key("announcer") && states.iter().all(|(known, _)| *known != name)
+            report.roles.contains_key(component::ANNOUNCER) && states.iter().all(|(known, _)| *known != name)
         }
         _ => true,
     }

@@ -9,6 +9,7 @@ use svcnet_model::acme::{self, ANNOTATION_REQUEST};
 use svcnet_model::read::gateway::{Gateway, Listener};
 use svcnet_model::read::ingress;
 use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::component;
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
@@ -18,8 +19,6 @@ use crate::finding::{Finding, ObjectRef, Remedy};
 /// [`ANNOTATION_REQUEST`].
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
 const CERT_MANAGER_DEFINITION: &str = "certificates.cert-manager.io";
-/// The component of a server that orders certificates.
-const ACME_COMPONENT: &str = "acme";
 const INSTALL_REMEDY: &str = "install cert-manager, or replace the annotation with kubernetes.io/tls-acme: \"true\" \
      and start the server with --acme-email";
 
@@ -117,7 +116,7 @@ fn with_issuer(
         Issuer::Acme
             if view
                 .received_reports()
-                .any(|(_, report)| report.roles.contains_key(ACME_COMPONENT)) =>
+                .any(|(_, report)| report.roles.contains_key(component::ACME)) =>
         {
             Remedy::with_command("wait for svcnet's order", events)
         }

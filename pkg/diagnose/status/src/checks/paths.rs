@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use svcnet_model::read::node;
+use svcnet_model::wellknown::component;
 use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::reported;
 use svcnet_why::Cluster;
@@ -143,7 +144,7 @@ fn affected_nodes<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iter
 fn failing_pairs(view: &ClusterView) -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
     for (name, report) in view.received_reports() {
-        let probes: svcnet_readiness::Facts = reported(&report.roles, "probe").unwrap_or_default();
+        let probes: svcnet_readiness::Facts = reported(&report.roles, component::PROBE).unwrap_or_default();
         for peer in probes.faults.iter().flat_map(host::findings::unresponsive_peers) {
             pairs.insert(Pair::new(name, peer));
         }
@@ -184,7 +185,7 @@ fn broken_path_finding(view: &ClusterView, node: &str, peers: &[String]) -> Find
 
     let overlay = nodes.clone().find_map(|name| {
         let report = view.reports.get(name)?.as_ref().ok()?;
-        reported::<OverlayStatus>(&report.roles, "overlay")
+        reported::<OverlayStatus>(&report.roles, component::OVERLAY)
     });
     let traffic = match overlay {
         Some(OverlayStatus {

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_agent_api::Routes;
 use svcnet_model::types::Protocol;
-use svcnet_model::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::{OWN_LINKS, component};
 use svcnet_netlink::link::Kind;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::{Rtnl, listeners};
@@ -134,8 +134,9 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
         inspection.pods = pods(&data_dir, &query.pods);
 
         // Without the overlay, another program routes the pods' packets.
-        if let Some(overlay) = reported::<OverlayStatus>(&roles, "overlay") {
-            let services = reported::<Facts>(&roles, "proxy").map(|facts| facts.config.service_cidrs);
+        if let Some(overlay) = reported::<OverlayStatus>(&roles, component::OVERLAY) {
+            let services =
+                reported::<Facts>(&roles, component::PROXY).map(|facts| facts.config.service_cidrs);
             inspection.obstacles =
                 routing::obstacles(&mut rtnl, &overlay, &cluster_cidrs, &services.unwrap_or_default())?;
         }

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use svcnet_agent_api::{Agents, QueryError};
 use svcnet_announcer::inspect::{self, STATE, State};
+use svcnet_model::wellknown::component;
 use svcnet_runtime::Status;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -29,8 +30,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const ANNOUNCERS_MAX: usize = 64;
 /// The maximum number of nodes to query for something that any of them may have.
 const SEARCHED_MAX: usize = 64;
-/// The component of an agent that has BGP sessions.
-const BGP_COMPONENT: &str = "bgp";
 
 pub(super) struct Collector<'a> {
     pub(super) agents: &'a Agents,
@@ -122,8 +121,8 @@ impl<'a> Collector<'a> {
                 let status = self.status(&node).await;
                 has_bgp |= status
                     .as_ref()
-                    .is_ok_and(|roles| roles.contains_key(BGP_COMPONENT));
-                let has_role = status.map(|roles| roles.contains_key("announcer"));
+                    .is_ok_and(|roles| roles.contains_key(component::BGP));
+                let has_role = status.map(|roles| roles.contains_key(component::ANNOUNCER));
 
                 match response {
                     Ok(state) => {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
 use svcnet_model::read::service;
-use svcnet_model::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::{OWN_LINKS, component};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_runtime::feature::Feature;
@@ -25,8 +25,6 @@ use crate::trace::{Plan, TraceResult, plan, plan_with_holder};
 pub const ADDRESSES: &str = "/inspect/why/addresses";
 /// The path of a server's handler that returns its `--api-address`.
 pub const API_ADDRESS: &str = "/inspect/why/api-address";
-/// The component of a server that takes part in the election for `--api-address`.
-const API_ADDRESS_COMPONENT: &str = "api-address";
 
 /// The addresses of this host that other hosts may connect to.
 pub fn own_addresses() -> anyhow::Result<Vec<IpAddr>> {
@@ -135,7 +133,7 @@ impl Collector<'_> {
 
         let mut checks = Vec::new();
         for (node, status) in self.live_agents(cluster).await {
-            let Some((_, feature)) = Feature::all(status).find(|(name, _)| *name == API_ADDRESS_COMPONENT)
+            let Some((_, feature)) = Feature::all(status).find(|(name, _)| *name == component::API_ADDRESS)
             else {
                 continue;
             };

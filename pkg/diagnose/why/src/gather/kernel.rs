@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_NAME};
+use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_NAME, component};
 use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::neigh::Resolution;
 use svcnet_netlink::nft::{Family, Socket};
@@ -124,7 +124,7 @@ fn frontend_state(
 fn frontend_without_proxy(local_node: &LocalNode) -> FrontendState {
     let node = &local_node.node;
     match (&local_node.agent, inspect::Ruleset::read()) {
-        (Ok(roles), _) if !roles.contains_key("proxy") => {
+        (Ok(roles), _) if !roles.contains_key(component::PROXY) => {
             FrontendState::Unknown(format!("svcnet's agent on {node} does not run the proxy"))
         }
         (_, Ok(ruleset)) if ruleset.is_empty() => {
@@ -175,10 +175,13 @@ fn expected_link(
     // Pods on the host network have the address of the node.
     endpoint.pod.as_ref()?;
     let (name, role) = if *node == local_node.node {
-        (BRIDGE_NAME, "cni")
+        (BRIDGE_NAME, component::CNI)
     } else {
         let peer = observed.wireguard.get(node);
-        (wireguard::expected_link(rtnl, peer, endpoint.at.ip()), "overlay")
+        (
+            wireguard::expected_link(rtnl, peer, endpoint.at.ip()),
+            component::OVERLAY,
+        )
     };
     let link = rtnl.link(name).ok().flatten();
 

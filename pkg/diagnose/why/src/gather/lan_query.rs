@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, ensure};
 use hickory_proto::rr::RecordType;
 use serde::{Deserialize, Serialize};
-use svcnet_model::wellknown::LAN_ZONE_PORT;
+use svcnet_model::wellknown::{LAN_ZONE_PORT, component};
 use svcnet_netlink::addr::Address;
 use svcnet_runtime::Status;
 
@@ -17,10 +17,6 @@ use super::host_addresses::{own_addresses, uplink_addresses};
 
 /// The path of the agent's handler for [`LanQuery::send`].
 pub const LAN_NAME: &str = "/inspect/why/lan-name";
-
-/// The components of an agent that publishes names by mDNS, or serves the LAN zone.
-const MDNS_COMPONENT: &str = "mdns";
-const ZONE_COMPONENT: &str = "lan-zone";
 
 /// RFC 6762, section 3.
 pub(super) const MDNS_PORT: u16 = 5353;
@@ -49,9 +45,9 @@ impl LanQuery {
     /// The component of an agent that serves such names.
     pub(super) fn component(&self) -> &'static str {
         if self.is_multicast() {
-            MDNS_COMPONENT
+            component::MDNS
         } else {
-            ZONE_COMPONENT
+            component::LAN_ZONE
         }
     }
 
@@ -151,8 +147,8 @@ mod tests {
     fn a_node_without_the_feature_sends_no_query() {
         // These names do not encode, so the test sends nothing even if the check is missing.
         for (name, other_feature, expected) in [
-            ("a..local", ZONE_COMPONENT, "this node runs without --mdns"),
-            ("a..test", MDNS_COMPONENT, "this node runs without --lan-zone"),
+            ("a..local", component::LAN_ZONE, "this node runs without --mdns"),
+            ("a..test", component::MDNS, "this node runs without --lan-zone"),
         ] {
             let roles = Status::from([(other_feature.to_string(), Default::default())]);
             let query = LanQuery {

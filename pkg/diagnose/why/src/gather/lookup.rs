@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use futures::future::join_all;
 use svcnet_agent_api::QueryError;
+use svcnet_model::wellknown::component;
 use svcnet_proxy::Protocol;
 
 use super::collector::Collector;
@@ -22,8 +23,6 @@ use crate::reason::{Reason, list, reason};
 use crate::report::Report;
 use crate::trace::{DnsExpected, Origin, Plan, TraceResult, plan};
 
-/// The component of an agent that has custom DNS entries.
-const ENTRIES_COMPONENT: &str = "dns-entries";
 /// The maximum number of nodes that send a query for a LAN name.
 const QUERIERS_MAX: usize = 8;
 
@@ -185,7 +184,7 @@ impl Collector<'_> {
 
     /// Queries the DNS server of the client's node, if it has custom entries.
     async fn query_entries(&self, node: &str, origin: &Origin, name: &str) -> Option<DnsAnswer> {
-        if !self.status(node).await.ok()?.contains_key(ENTRIES_COMPONENT) {
+        if !self.status(node).await.ok()?.contains_key(component::DNS_ENTRIES) {
             return None;
         }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use svcnet_model::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME};
+use svcnet_model::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME, component};
 use svcnet_netlink::Rtnl;
 use svcnet_overlay::OverlayStatus;
 use svcnet_overlay::wireguard::{Path, PeerStatus};
@@ -13,7 +13,7 @@ use super::LocalNode;
 
 pub(super) fn peers(local_node: &LocalNode) -> BTreeMap<String, PeerStatus> {
     let status = local_node.agent.as_ref().ok();
-    let overlay = status.and_then(|status| reported::<OverlayStatus>(status, "overlay"));
+    let overlay = status.and_then(|status| reported::<OverlayStatus>(status, component::OVERLAY));
     let wireguard = overlay.and_then(|overlay| overlay.wireguard);
     wireguard.map(|wireguard| wireguard.peers).unwrap_or_default()
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use svcnet_model::metallb::bgp::{Password, Peer};
-use svcnet_model::wellknown::NAMESPACE_METALLB;
+use svcnet_model::wellknown::{NAMESPACE_METALLB, component};
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
 use svcnet_runtime::{Context, Health};
@@ -105,8 +105,8 @@ impl Speaker {
         self.desired.changed().await;
 
         let health = self.context.health.clone();
-        until_ready(&health, "proxy").await;
-        let mut has_ingress = tokio::time::timeout(INGRESS_WAIT, until_ready(&health, "ingress"))
+        until_ready(&health, component::PROXY).await;
+        let mut has_ingress = tokio::time::timeout(INGRESS_WAIT, until_ready(&health, component::INGRESS))
             .await
             .is_ok();
 
@@ -119,7 +119,7 @@ impl Speaker {
             tokio::select! {
                 () = self.desired.changed() => {}
                 () = self.changed.notified() => {}
-                () = until_ready(&health, "ingress"), if !has_ingress => {
+                () = until_ready(&health, component::INGRESS), if !has_ingress => {
                     has_ingress = true;
                     self.desired.lock().stale_prefixes = StaleKeys::All;
                 }
@@ -260,7 +260,7 @@ impl Speaker {
             }
         }
 
-        feature.report(&self.context.health, "bgp");
+        feature.report(&self.context.health, component::BGP);
     }
 
     /// Updates the addresses whose desired state has changed, or whose prefixes a session has sent.

@@ -23,7 +23,7 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Node;
 use svcnet_model::read::node;
 use svcnet_model::types::PodCidr;
-use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, PROBE_NAME};
+use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, PROBE_NAME, component};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::link::Kind;
@@ -85,7 +85,7 @@ impl CniDaemon {
         nodes: mpsc::Receiver<Change<Node>>,
     ) -> anyhow::Result<Self> {
         let ipam = open_leases(&leases_dir(&ctx.data_dir))?;
-        let component = ctx.health.component("cni");
+        let component = ctx.health.component(component::CNI);
         let server = Arc::new(Server::new(ipam, &config, ctx.client.clone(), component.clone()));
 
         let maintainer = BridgeMaintainer {

@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use svcnet_dns_transport::Sockets;
+use svcnet_model::wellknown::component;
 use svcnet_runtime::Health;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -161,7 +162,7 @@ impl Server {
 
     /// Like [`run`](Self::run), without reporting progress.
     pub async fn serve(self, shutdown: CancellationToken) {
-        let component = Health::default().component("dns");
+        let component = Health::default().component(component::DNS);
         self.run(Readiness::new(component), shutdown).await;
     }
 }

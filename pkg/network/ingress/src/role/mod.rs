@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use svcnet_handover::Inherited;
 use svcnet_model::connection_policy::{ConnectionPolicy, HostNetworkPod};
 use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::component;
 use svcnet_ports::{Arbiter, Ledger, Role, WaitingEvents};
 use svcnet_runtime::ops::series::{Gauge, Labels};
 use svcnet_runtime::{Component, Context, await_or_pending};
@@ -187,7 +188,7 @@ impl IngressRole {
                 addresses,
                 condition: NodeCondition::new(context),
             }),
-            component: context.health.component("ingress"),
+            component: context.health.component(component::INGRESS),
             shutdown: config.shutdown,
             log_socket: context.run_dir.join(format!("{FILE_PREFIX}log.sock")),
             restart,

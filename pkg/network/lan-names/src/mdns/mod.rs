@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use svcnet_model::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::{OWN_LINKS, component};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::monitor::{Event, Group, Monitor};
@@ -284,7 +284,7 @@ impl Mdns<'_> {
                     tracing::warn!(reason = problem.cause, "a name is in use twice");
                 }
             }
-            feature.report(&self.context.health, "mdns");
+            feature.report(&self.context.health, component::MDNS);
             self.reported = feature;
         }
     }

@@ -7,7 +7,7 @@ mod server;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use svcnet_model::wellknown::LAN_ZONE_PORT;
+use svcnet_model::wellknown::{LAN_ZONE_PORT, component};
 use svcnet_names::is_host;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
@@ -86,6 +86,6 @@ pub(crate) async fn run(
                 "stop the program that uses the port",
             ));
         }
-        feature.report(&context.health, "lan-zone");
+        feature.report(&context.health, component::LAN_ZONE);
     }
 }

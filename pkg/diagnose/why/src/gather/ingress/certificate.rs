@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use svcnet_ingress::certificate::wildcard;
 use svcnet_ingress::explain::{Resolution, ServedCertificate};
+use svcnet_model::wellknown::component;
 
 use crate::check::{Check, Stage};
 use crate::explain::{Mark, Outcome};
@@ -69,7 +70,7 @@ impl Collector<'_> {
                     results.push(match self.status(node).await {
                         Ok(status) => {
                             let reported = status
-                                .get("ingress")
+                                .get(component::INGRESS)
                                 .and_then(|role| role.facts.get("defaultCertificate"));
                             check_default(&host, reported, Timestamp::now())
                         }
