@@ -18,6 +18,7 @@ pub enum OpenError {
         /// The process id of the other server, if known.
         pid: Option<u32>,
     },
+    /// The directory has no `FORMAT` file, and contains the unexpected entry `found`.
     #[error(
         "{path} contains files that do not belong to an svcnet store ({found}); use another --data-dir, or \
             move these files"

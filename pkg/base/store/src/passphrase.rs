@@ -17,32 +17,35 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PassphraseError {
-    /// The passphrase is wrong, or the value was modified.
+    /// Authentication failed: the passphrase or the name differs from the one passed to [`seal`], or the
+    /// value was modified. These causes cannot be distinguished.
     #[error("wrong passphrase")]
     Other,
+    /// The value lacks the prefix `\0p1`, or is too short to contain a salt and a nonce. [`seal`] returns
+    /// this for a plaintext that exceeds the size limit of AES-GCM.
     #[error("not encrypted with a passphrase by svcnet")]
     Foreign,
     #[error("the random number generator failed")]
     Random,
 }
 
-/// Encrypts a value. `place` is its name, which is authenticated and must be passed to [`open`] too.
-pub fn seal(passphrase: &str, place: &str, plain: &[u8]) -> Result<Vec<u8>, PassphraseError> {
+/// Encrypts a value. `name` is authenticated but not stored, and must be passed to [`open`] too.
+pub fn seal(passphrase: &str, name: &str, plain: &[u8]) -> Result<Vec<u8>, PassphraseError> {
     let mut salt = [0; SALT_LEN];
     SystemRandom::new()
         .fill(&mut salt)
         .map_err(|_| PassphraseError::Random)?;
 
-    let sealed = derive_cipher(passphrase, &salt).seal(place.as_bytes(), plain);
+    let sealed = derive_cipher(passphrase, &salt).seal(name.as_bytes(), plain);
     Ok([MAGIC, &salt, &sealed.map_err(passphrase_error)?].concat())
 }
 
 /// Decrypts a value of [`seal`].
-pub fn open(passphrase: &str, place: &str, sealed: &[u8]) -> Result<Vec<u8>, PassphraseError> {
+pub fn open(passphrase: &str, name: &str, sealed: &[u8]) -> Result<Vec<u8>, PassphraseError> {
     let rest = sealed.strip_prefix(MAGIC).ok_or(PassphraseError::Foreign)?;
     let (salt, rest) = rest.split_at_checked(SALT_LEN).ok_or(PassphraseError::Foreign)?;
     derive_cipher(passphrase, salt)
-        .open(place.as_bytes(), rest)
+        .open(name.as_bytes(), rest)
         .map_err(passphrase_error)
 }
 
