@@ -65,8 +65,9 @@ impl Env {
 
     pub fn compile(&self, source: &str) -> Result<Program, CompileError> {
         let mut root = syntax::parse(source)?;
-        let checked = check::check(&mut root, &self.variables, self.has_patch_types);
-        if let Some(issue) = checked.map_err(|issues| CompileError::new(source, issues))? {
+        let build_issue = check::check(&mut root, &self.variables, self.has_patch_types)
+            .map_err(|issues| CompileError::new(source, issues))?;
+        if let Some(issue) = build_issue {
             let used = self
                 .variables
                 .iter()
