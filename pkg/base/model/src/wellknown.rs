@@ -28,6 +28,8 @@ pub const ANNOTATION_RUNTIME_UID: &str = "svcnet.io/runtime-uid";
 /// Annotation of a Pod that a kubelet must not start, because it is already running: a process or container
 /// that svcnet has discovered or started. The API server hides these Pods from kubelets.
 pub const ANNOTATION_NOT_FOR_KUBELETS: &str = "svcnet.io/not-for-kubelets";
+/// Prefix of the image of a Pod that `svcnet pod run` creates, as in `(process python3)`.
+pub const PROCESS_IMAGE_PREFIX: &str = "(process ";
 /// Label with the value `cni` on Pods that the CNI daemon creates.
 pub const LABEL_CREATED_BY: &str = "svcnet.io/created-by";
 pub const LABEL_ZONE: &str = "topology.kubernetes.io/zone";

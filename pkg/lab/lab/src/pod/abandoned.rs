@@ -15,14 +15,13 @@ use serde_json::json;
 use svcnet_lab_kubelet::pod::delete_pod;
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod};
-use svcnet_model::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
+use svcnet_model::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, PROCESS_IMAGE_PREFIX};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::{Change, Context, Index, Scope, WholeObject, reason, ticks};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::cleanup_record::CleanupRecord;
-use super::object::IMAGE_PREFIX;
 use super::spec::ContainerPort;
 use super::{readiness, teardown};
 
@@ -223,7 +222,7 @@ fn is_process_pod(object: &WholeObject) -> bool {
     spec.containers
         .first()
         .and_then(|container| container.image.as_deref())
-        .is_some_and(|image| image.starts_with(IMAGE_PREFIX))
+        .is_some_and(|image| image.starts_with(PROCESS_IMAGE_PREFIX))
 }
 
 fn is_marked(object: &WholeObject) -> bool {

@@ -1,14 +1,12 @@
 //! The Pod object.
 
 use serde_json::{Value, json};
-use svcnet_model::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
+use svcnet_model::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, PROCESS_IMAGE_PREFIX};
 
 use super::spec::{ContainerPort, PodSpec};
 
 #[expect(deprecated, reason = "keeps the old paths")]
 pub use super::legacy_status::{ProcessState, Readiness, Status, status_patch};
-
-pub(super) const IMAGE_PREFIX: &str = "(process ";
 
 pub fn pod(spec: &PodSpec) -> Value {
     let ports: Vec<Value> = spec.ports.iter().map(container_port).collect();
@@ -49,7 +47,7 @@ pub(super) fn image(spec: &PodSpec) -> String {
         .command
         .first()
         .map(|program| program.rsplit('/').next().unwrap_or(program));
-    format!("{IMAGE_PREFIX}{})", program.unwrap_or("svcnet-responder"))
+    format!("{PROCESS_IMAGE_PREFIX}{})", program.unwrap_or("svcnet-responder"))
 }
 
 #[cfg(test)]

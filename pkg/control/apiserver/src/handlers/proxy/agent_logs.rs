@@ -10,7 +10,7 @@ use http::{Request, StatusCode};
 use serde_json::Value;
 use svcnet_agent_api::Access;
 use svcnet_agent_api::logs::{INGRESS, LogRequest, PROCESS};
-use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
+use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, PROCESS_IMAGE_PREFIX};
 use svcnet_api::{ApiError, Fields as _, Reason};
 use svcnet_http_client::http1;
 use svcnet_runtime::reason;
@@ -42,7 +42,7 @@ impl Runner {
         let image = pod["spec"]["containers"][0].text("image");
         if annotations[ANNOTATION_MIRROR] == "svcnet" {
             Some(Self::Ingress)
-        } else if image.starts_with("(process ") {
+        } else if image.starts_with(PROCESS_IMAGE_PREFIX) {
             Some(Self::Process)
         } else {
             Some(Self::Runtime)
