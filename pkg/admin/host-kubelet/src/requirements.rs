@@ -198,7 +198,7 @@ impl Requirements<'_> {
     fn other_kubelet() -> Finding {
         const WHAT: &str = "other kubelets";
         let mut others = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)));
-        others.retain(|process| process.protocol == "tcp" && !process.pid.is_some_and(files::is_own_kubelet));
+        others.retain(|process| process.is_tcp() && !process.pid.is_some_and(files::is_own_kubelet));
         if let Some(other) = others.first() {
             return missing(WHAT, conflict(other));
         }
