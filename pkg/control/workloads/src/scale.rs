@@ -190,10 +190,11 @@ async fn request_scale(
     };
 
     let scale = scale?;
+    let replicas = read::workload::Scale::of(&scale).replicas;
     Ok(Scale {
         uid: meta::uid(&scale).to_string(),
         revision: meta::resource_version(&scale).to_string(),
-        replicas: read::scale::replicas(&scale),
+        replicas: i32::try_from(replicas.max(0)).unwrap_or(i32::MAX),
     })
 }
 

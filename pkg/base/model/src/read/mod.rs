@@ -16,7 +16,6 @@ pub mod node;
 pub mod pod;
 pub mod pod_template;
 pub(crate) mod reference_grant;
-pub mod scale;
 pub mod scheduling;
 pub mod service;
 pub mod taint;

@@ -19,6 +19,7 @@ pub struct WorkloadFields<'a> {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Scale<'a> {
+    /// The desired number of replicas, which a Scale omits if it is zero.
     pub replicas: i64,
     /// The selector of the pods, as in `app=web,tier!=db`.
     pub selector: &'a str,
