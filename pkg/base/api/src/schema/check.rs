@@ -327,11 +327,14 @@ impl<'a> SchemaChecker<'a> {
             Value::Array(_) => "array".to_string(),
             Value::Object(_) => "object".to_string(),
         };
+
+        let field = self.field_path();
         let into = match schema.type_() {
             // These types have custom decoders, whose messages omit the field.
             Type::IntOrString | Type::Time => "Go value".to_string(),
-            _ if self.struct_name.is_empty() => "Go value".to_string(),
-            _ => format!("Go struct field {}.{}", self.struct_name, self.field_path()),
+            _ if field.is_empty() => "Go value".to_string(),
+            // The structs of kinds that Kubernetes defines by a CRD have no name.
+            _ => format!("Go struct field {}.{field}", self.struct_name),
         };
 
         self.report_error(format!(
@@ -437,6 +440,17 @@ mod tests {
         ] {
             assert_eq!(check_core(kind, &object).type_error.unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn type_errors_in_unnamed_structs_have_a_path() {
+        let kind = crate::registry::by_kind("gateway.networking.k8s.io/v1", "Gateway").unwrap();
+        let gateway = json!({"spec": {"listeners": [{"port": "80"}]}});
+
+        assert_eq!(
+            check(kind, &gateway).type_error.unwrap(),
+            "json: cannot unmarshal string into Go struct field .spec.listeners.port of type int32"
+        );
     }
 
     #[test]
