@@ -1,10 +1,12 @@
 //! What a schema needs from `svcnet-api`, which depends on this crate.
 
+use std::panic::RefUnwindSafe;
+
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
 /// The schema of ObjectMeta, for embedded resources, and the time zones, for rules.
-pub trait Host: Sync {
+pub trait Host: Sync + RefUnwindSafe {
     /// Emulates decoding into ObjectMeta and encoding again, and returns the unknown fields, as in
     /// `metadata.foo`. Malformed metadata is left for validation to report.
     fn coerce_metadata(&self, metadata: &mut Value) -> Vec<String>;
