@@ -81,6 +81,7 @@ struct Entry {
     remedy: &'static str,
 }
 
+// Append new findings: the discriminants of the released ones are public.
 catalogue! {
     ApiUnreachable: Error, Host, "API server is unreachable",
         "check that a server is running, and that its port and the kubeconfig are correct";
@@ -129,8 +130,6 @@ catalogue! {
     ExposedServiceDenied: Error, Service, "NetworkPolicy closes an exposed Service", "allow the clients in a NetworkPolicy";
     ServicePortClosed: Warning, Service, "A target port seems closed", "correct spec.ports[].targetPort, or remove the port";
     ServiceDenied: Warning, Service, "NetworkPolicy closes a Service", "allow the clients in a NetworkPolicy";
-    PortUnavailable: Warning, Port, "Port of a node is unavailable",
-        "free the port, or choose another; `svcnet ports` on the node lists its users";
     PortNotDeclared: Warning, UndeclaredPort, "Target port is not declared", "check spec.ports[].targetPort";
     SettingWithoutEffect: Warning, WithoutEffect, "Setting has no effect", "correct or remove the setting";
 
@@ -203,6 +202,9 @@ catalogue! {
     KubeletVersionUnsupported: Warning, Node, "Kubelet version is not supported", "install a supported kubelet";
 
     CacheUnavailable: Warning, Feature, "Node cannot restart without the API", "free space in the data directory's file system";
+
+    PortUnavailable: Warning, Port, "Port of a node is unavailable",
+        "free the port, or choose another; `svcnet ports` on the node lists its users";
 }
 
 impl FindingId {
