@@ -142,7 +142,7 @@ async fn server_failure_scenario() {
 
     let first = address(1);
     let second = address(2);
-    await_endpoints("kubernetes leads to both servers", &client, &[&first, &second]).await;
+    await_endpoints("both servers are endpoints", &client, &[&first, &second]).await;
 
     let dir = etcd.file("agents");
     let both = format!("https://{first}:6443,https://{second}:6443");
@@ -184,7 +184,7 @@ async fn server_failure_scenario() {
 
     await_endpoints("kubernetes leads only to the live server", &client, &[&second]).await;
     one.start().await;
-    await_endpoints("kubernetes leads to both again", &client, &[&first, &second]).await;
+    await_endpoints("both are endpoints again", &client, &[&first, &second]).await;
 }
 
 /// Runs `ip` in this thread's namespace.
@@ -210,12 +210,12 @@ async fn address_change_scenario() {
     let args = arguments(&etcd, &["--bind-address", &format!("127.0.0.1,{second}")]);
     let mut two = Server::new(&etcd.file("two"), "two", &args).with_address_detection();
     two.start().await;
-    await_endpoints("kubernetes leads to both servers", &client, &[&first, &second]).await;
+    await_endpoints("both servers are endpoints", &client, &[&first, &second]).await;
 
     ip(&format!("address add {new_address}/32 dev e0"));
     ip(&format!("address del {second}/24 dev e0"));
     await_endpoints(
-        "kubernetes leads to the server's new address",
+        "the endpoint has the server's new address",
         &client,
         &[&first, &new_address],
     )

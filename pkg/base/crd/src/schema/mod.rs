@@ -62,7 +62,7 @@ impl Schema {
 }
 
 /// Validates one schema. `path` ends with `openAPIV3Schema`, and `old` is the stored schema
-/// of the same version: if it is equal, the cost of individual rules is not limited.
+/// of the same version: an unchanged schema is exempt from the cost limit per rule.
 pub fn check(
     open_api_v3: &Value,
     old: Option<&Value>,

@@ -41,7 +41,7 @@ const FORBIDDEN_WITH_STATUS: [&str; 22] = [
 ];
 
 /// Validates one schema. `path` ends with `openAPIV3Schema`, and `old` is the stored schema
-/// of the same version: if it is equal, the cost of individual rules is not limited. The versions of a
+/// of the same version: an unchanged schema is exempt from the cost limit per rule. The versions of a
 /// definition share `regexes`.
 pub fn check(
     open_api_v3: &Value,

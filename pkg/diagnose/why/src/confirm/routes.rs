@@ -137,8 +137,8 @@ impl Evaluator<'_> {
         })
     }
 
-    /// Checks that svcnet's link works, and that the route uses it. If the link is missing or down, so are
-    /// its routes, and the link is the cause.
+    /// Checks that svcnet's link works, and that the route uses it. A missing or down link is reported as
+    /// the cause, because the kernel removes its routes.
     fn check_link(
         &self,
         endpoint: &Endpoint,
