@@ -16,21 +16,31 @@ use crate::scheduler::Scheduler;
 pub(crate) struct Rules {
     /// The endpoints for pods and this node.
     pub(crate) inside: Box<[Endpoint]>,
-    /// The endpoints for other clients, if different.
+    /// The endpoints for other clients, if policy `Local` applies to them. May be empty.
     pub(crate) outside: Option<Box<[Endpoint]>>,
     /// Endpoints that keep their clients but get no new ones.
-    pub(crate) draining: Box<[SocketAddr]>,
+    pub(crate) draining: Box<[Endpoint]>,
     pub(crate) scheduler: Scheduler,
     pub(crate) affinity: Option<Duration>,
 }
 
 impl Rules {
-    /// Whether existing clients may keep using that endpoint.
-    pub(crate) fn has_endpoint(&self, at: SocketAddr) -> bool {
+    /// Whether existing clients in the cluster may keep using that endpoint.
+    pub(crate) fn keeps_internal_clients(&self, at: SocketAddr) -> bool {
         let outside = self.outside.iter().flatten();
-        let mut active = self.inside.iter().chain(outside);
+        let mut serving = self.inside.iter().chain(outside).chain(self.draining.iter());
+        serving.any(|endpoint| endpoint.at == at)
+    }
 
-        active.any(|endpoint| endpoint.at == at) || self.draining.contains(&at)
+    /// Whether existing clients outside the cluster may keep using that endpoint. Policy `Local` excludes the
+    /// endpoints of other nodes, even draining ones.
+    pub(crate) fn keeps_external_clients(&self, at: SocketAddr) -> bool {
+        let Some(outside) = &self.outside else {
+            return self.keeps_internal_clients(at);
+        };
+
+        let draining = self.draining.iter().filter(|endpoint| endpoint.local);
+        outside.iter().chain(draining).any(|endpoint| endpoint.at == at)
     }
 }
 
@@ -142,7 +152,7 @@ pub(crate) fn desired_frontend(
         }
         Action::Balance(endpoints) => endpoints.as_slice().into(),
     };
-    let outside = match &frontend.outside {
+    let outside: Option<Box<[Endpoint]>> = match &frontend.outside {
         None => None,
         Some(Action::Balance(endpoints)) => Some(endpoints.as_slice().into()),
         // Clients outside the cluster are dropped in both cases: an open socket cannot refuse.
@@ -151,7 +161,7 @@ pub(crate) fn desired_frontend(
             if from == AllowedClients::AllClients {
                 from = AllowedClients::Inside(pods.into());
             }
-            None
+            Some(Box::default())
         }
     };
 
@@ -169,7 +179,7 @@ pub(crate) fn desired_frontend(
         rules: Arc::new(Rules {
             inside,
             outside,
-            draining: frontend.draining.iter().map(|endpoint| endpoint.at).collect(),
+            draining: frontend.draining.clone(),
             scheduler: frontend.scheduler,
             affinity: frontend.affinity_seconds.map(|s| Duration::from_secs(s.into())),
         }),

@@ -115,6 +115,10 @@ impl EndpointChoice {
         }
     }
 
+    pub(crate) fn rules(&self) -> Arc<Rules> {
+        self.state.lock().rules.clone()
+    }
+
     /// Sets the rules for new connections.
     pub(crate) fn set_rules(&self, rules: Arc<Rules>) {
         self.state.lock().rules = rules;
@@ -190,6 +194,16 @@ impl EndpointChoice {
             at,
             from: from.and_then(|ip| self.shared.sources.acquire(ip)),
         })
+    }
+
+    /// Whether `rules` let an existing client of the address `local` keep the endpoint `at`.
+    pub(crate) fn may_keep(&self, rules: &Rules, client: IpAddr, local: IpAddr, at: SocketAddr) -> bool {
+        if rules.keeps_external_clients(at) {
+            return true;
+        }
+
+        // The client may not have been classified when its endpoint was chosen.
+        rules.keeps_internal_clients(at) && self.is_inside(Client::of(client, local))
     }
 
     /// Whether the client is a pod or this node.

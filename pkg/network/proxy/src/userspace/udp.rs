@@ -96,9 +96,14 @@ impl UdpRelay {
         &self.socket
     }
 
-    /// Sets the rules for new clients, and for clients whose endpoint was removed.
+    /// Evicts the clients that may no longer use their endpoint under these rules.
     pub(crate) fn set_rules(&self, rules: &Rules) {
-        self.retain_clients(|session| rules.has_endpoint(session.endpoint.at));
+        self.retain_clients(|peer, session| self.may_keep(rules, peer, session));
+    }
+
+    fn may_keep(&self, rules: &Rules, peer: Peer, session: &Session) -> bool {
+        self.choice
+            .may_keep(rules, peer.client.ip(), peer.local, session.endpoint.at)
     }
 
     /// Acquires a permit for a new client, if necessary by evicting one that has received its response.
@@ -117,7 +122,7 @@ impl UdpRelay {
             .is_none_or(|last| now.duration_since(last) >= EVICT_INTERVAL)
         {
             shortage.evicted = Some(now);
-            self.retain_clients(|session| !session.is_evictable(now));
+            self.retain_clients(|_, session| !session.is_evictable(now));
         }
 
         let permit = sessions.clone().try_acquire_owned().ok();
@@ -136,12 +141,12 @@ impl UdpRelay {
     }
 
     /// Evicts clients for which `predicate` returns false. Their next datagram starts a new session.
-    fn retain_clients(&self, predicate: impl Fn(&Session) -> bool) {
+    fn retain_clients(&self, predicate: impl Fn(Peer, &Session) -> bool) {
         // Drop them after releasing the lock, since dropping takes other locks.
         let evicted: Vec<(Peer, Client)> = {
             let mut clients = self.clients.lock();
             clients
-                .extract_if(|_, client| !predicate(&client.session))
+                .extract_if(|peer, client| !predicate(*peer, &client.session))
                 .collect()
         };
         for (_, client) in &evicted {
@@ -155,7 +160,7 @@ impl UdpRelay {
             return std::future::pending().await;
         };
         while changes.changed().await.is_ok() {
-            self.retain_clients(|session| session.endpoint.is_allowed());
+            self.retain_clients(|_, session| session.endpoint.is_allowed());
         }
         std::future::pending().await
     }
@@ -255,11 +260,12 @@ impl UdpRelay {
         );
         drop(clients);
 
-        // A concurrent change of policies did not see this client.
-        if session.endpoint.is_allowed() {
+        // A concurrent change of policies or rules did not see this client.
+        let rules = self.choice.rules();
+        if session.endpoint.is_allowed() && self.may_keep(&rules, peer, &session) {
             return Some(session);
         }
-        self.retain_clients(|kept| !std::ptr::eq(kept, &*session));
+        self.retain_clients(|_, kept| !std::ptr::eq(kept, &*session));
         None
     }
 

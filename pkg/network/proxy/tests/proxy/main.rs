@@ -16,6 +16,7 @@ mod rules;
 mod sctp;
 mod tables;
 mod traffic;
+mod udp_sessions;
 mod userspace;
 #[path = "../world/mod.rs"]
 mod world;
