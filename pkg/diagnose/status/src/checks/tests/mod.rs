@@ -1,0 +1,12 @@
+//! Each test changes one thing in a working cluster, and compares all findings.
+
+mod addresses;
+mod certificates;
+mod nodes;
+mod output;
+mod policies;
+mod ports;
+mod routes;
+mod versions;
+mod volumes;
+mod world;

@@ -1,0 +1,75 @@
+//! Broken paths between nodes, and agents that do not respond.
+
+use serde_json::{Value, json};
+use svcnet_model::wellknown::CONDITION_POD_NETWORK;
+
+use super::world::World;
+use crate::catalogue::FindingId::*;
+
+/// No pings pass between n2 and the other nodes.
+fn with_n2_isolated() -> World {
+    World::healthy()
+        .with_failed_pings("n1", &["n2"])
+        .with_failed_pings("n3", &["n2"])
+        .with_failed_pings("n2", &["n1", "n3"])
+}
+
+fn obstacle(certainty: &str) -> Value {
+    json!([{"kind": "Rule", "certainty": certainty, "cause": "the rule diverts traffic of", "addresses": ["172.30.0.11"], "command": "ip rule del pref 7"}])
+}
+
+#[test]
+fn a_broken_path_is_attributed_to_one_node() {
+    let found = with_n2_isolated().assert_findings(
+        &[NodePathBroken],
+        "n2: pings between its pod network and that of n1, n3 are dropped",
+    );
+    assert!(!found[0].text.contains("svcnet status"));
+
+    let text = "n2: the rule diverts traffic of 172.30.0.11 (on n1); remedy: ip rule del pref 7";
+    with_n2_isolated()
+        .with("/n2/host/obstacles", obstacle("Suspected"))
+        .assert_findings(&[RoutingRuleConflict], text);
+    World::healthy()
+        .with("/n2/host/obstacles", obstacle("Suspected"))
+        .assert_findings(&[], "");
+    World::healthy()
+        .with("/n2/host/obstacles", obstacle("Certain"))
+        .assert_findings(&[RoutingRuleConflict], text);
+}
+
+fn with_forbidden_agent() -> World {
+    World::healthy().with("/n3", json!("forbidden"))
+}
+
+#[test]
+fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
+    World::healthy()
+        .with("/n3", json!("stopped"))
+        .with_failed_pings("n1", &["n3"])
+        .assert_findings(&[AgentDown], "n3");
+
+    with_forbidden_agent().assert_findings(&[AgentUnchecked], "n3 not inspected");
+
+    let condition = json!({"type": CONDITION_POD_NETWORK, "status": "False", "message": "no packets pass"});
+    with_forbidden_agent()
+        .with("/nodes/2/status/conditions/-", condition)
+        .assert_findings(&[PodNetworkNotReady, AgentUnchecked], "n3: no packets pass");
+}
+
+#[test]
+fn agents_behind_a_broken_webhook_are_unknown() {
+    let rule = json!({"apiGroups": ["*"], "operations": ["*"], "resources": ["*/*"]});
+    let webhook =
+        json!({"name": "check.test", "rules": [rule], "clientConfig": {"url": "https://check.test"}});
+    let world = World::healthy()
+        .with("/configuration", json!({"webhooks": [webhook]}))
+        .with("/n2", json!("rejected"))
+        .with("/n3", json!("rejected"));
+
+    let found = world.assert_findings(&[AgentUnchecked], "2 nodes not inspected: the state is unknown");
+    assert!(
+        found[0].text.ends_with("pass the webhook check.test"),
+        "{found:?}"
+    );
+}

@@ -1,0 +1,85 @@
+//! Target ports of Services, and objects that wait for a port of a node.
+
+use serde_json::{Value, json};
+
+use super::world::World;
+use crate::catalogue::FindingId::*;
+use crate::cluster_findings::ClusterFindings;
+
+fn with_listening_ports(ports: Value) -> World {
+    World::healthy().with("/n2/host/pods", json!({"default/web": {"tcp": ports}}))
+}
+
+#[test]
+fn wrong_target_ports_are_found() {
+    with_listening_ports(json!([8080])).assert_findings(
+        &[ServiceNotListening],
+        "port 80/tcp of its pods, where no process listens; they listen on 8080",
+    );
+    with_listening_ports(json!([])).assert_findings(&[ServicePortClosed], "port 80/tcp");
+
+    let by_name = World::healthy().with("/services/0/spec/ports/0/targetPort", json!("htpt"));
+    by_name
+        .with("/slices/0/ports", json!([]))
+        .assert_findings(&[ServicePortUnresolved, RouteNoEndpoints], "\"htpt\"");
+}
+
+fn waiting(holder: Value, refusal: Value) -> Value {
+    let claim = json!({"holder": holder, "reach": "all", "ports": ["80/TCP"]});
+    json!({"waiting": [{"claim": claim, "refusal": refusal}]})
+}
+
+#[test]
+fn objects_that_wait_for_a_port_are_warnings() {
+    let used = json!({"used": ["80/TCP", "nginx"]});
+    for (holder, object) in [
+        (json!({"nodePort": "default/web"}), "Service/default/web"),
+        (json!({"service": "default/web"}), "Service/default/web"),
+        (json!({"pod": "default/web"}), "Pod/default/web"),
+        (json!("ingress"), "Cluster"),
+    ] {
+        let ports = waiting(holder, used.clone());
+        let world = World::healthy()
+            .with("/n1/ports", ports.clone())
+            .with("/n2/ports", ports);
+        let found = world.assert_findings(
+            &[PortUnavailable],
+            "waits on n1, n2: port 80/TCP is used by the program nginx",
+        );
+        assert_eq!(found[0].object.to_string(), object);
+        assert!(!found[0].is_error());
+    }
+
+    let own_service = json!({"service": "ingress-nginx/ingress-nginx-controller"});
+    for ports in [
+        waiting(json!({"service": "default/web"}), json!("starting")),
+        waiting(
+            json!({"gateway": "a/b"}),
+            json!({"held": ["80/TCP", {"gateway": "a/c"}]}),
+        ),
+        waiting(json!("ingress"), json!({"held": ["80/TCP", own_service]})),
+    ] {
+        World::healthy().with("/n1/ports", ports).assert_findings(&[], "");
+    }
+}
+
+fn remedy_with_granted(ports: Value) -> String {
+    let grants = json!({"default/web": {"ports": ports, "refusal": "refused"}}).to_string();
+    let world = World::healthy()
+        .with("/services/0/spec/loadBalancerClass", json!("svcnet.io/node"))
+        .with("/services/0/spec/externalTrafficPolicy", json!("Local"))
+        .with("/services/0/status", json!({}))
+        .with(
+            "/nodes/0/metadata/annotations",
+            json!({"svcnet.io/load-balancer-ports": grants}),
+        );
+    let found = ClusterFindings::of(&world.view()).findings;
+    let pending = found.into_iter().find(|finding| finding.id == AddressPending);
+    pending.unwrap().remedy
+}
+
+#[test]
+fn a_service_that_has_its_ports_is_not_advised_to_free_them() {
+    assert!(remedy_with_granted(json!(["80/TCP"])).starts_with("run a ready pod"));
+    assert!(remedy_with_granted(json!([])).starts_with("free the port"));
+}
