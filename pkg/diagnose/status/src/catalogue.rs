@@ -51,7 +51,7 @@ pub(crate) enum Section {
 
 macro_rules! catalogue {
     ($($id:ident: $severity:ident, $section:ident, $title:literal, $remedy:literal;)*) => {
-        /// The identifier of a finding. Causes sort before their effects.
+        /// The identifier of a finding.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         #[non_exhaustive]
         pub enum FindingId {
@@ -113,7 +113,7 @@ catalogue! {
     PodNetworkLost: Error, Host, "Pod has lost its network", "restart the pod";
     PodLinkDown: Error, Node, "Pod's interface is down", "restart the pod";
     AgentUnchecked: Warning, Node, "Agent was not queried", "run the command with permission to query agents, and check that they are running";
-    HostRouteRejects: Warning, Node, "Host rejects part of its network", "delete the route or rule if those hosts are clients";
+    HostRouteRejects: Warning, Node, "Host rejects part of its network", "delete the route, rule or neighbor entry if those hosts are clients";
     InterferingSoftware: Warning, Host, "Other software interferes", "remove the other program's leftovers";
     TrafficUnencrypted: Warning, Host, "Node traffic is not encrypted", "start all nodes with --overlay wireguard";
     PodCidrMismatch: Warning, Host, "Pod CIDR outside the cluster CIDR", "give all nodes the cluster's --cluster-cidr";
@@ -205,6 +205,8 @@ catalogue! {
 
     PortUnavailable: Warning, Port, "Port of a node is unavailable",
         "free the port, or choose another; `svcnet ports` on the node lists its users";
+
+    NeighbourWrong: Error, Node, "Permanent neighbor entry is wrong", "delete the entry";
 }
 
 impl FindingId {
@@ -222,6 +224,15 @@ impl FindingId {
 
     pub fn title(self) -> &'static str {
         self.entry().title
+    }
+
+    /// The position among findings of the same severity: causes come before their effects. That is the order of
+    /// the catalogue, except for causes that were appended to it.
+    pub fn rank(self) -> u16 {
+        match self {
+            Self::NeighbourWrong => Self::HostRouteConflict as u16,
+            _ => self as u16,
+        }
     }
 
     pub(crate) fn section(self) -> Section {

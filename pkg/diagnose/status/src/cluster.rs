@@ -1,6 +1,5 @@
 //! The status of the cluster together with one node: this host, or the node that the user specifies.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -294,9 +293,9 @@ impl fmt::Display for ClusterStatus {
         }
 
         let errors = self.findings.iter().filter(|finding| finding.is_error());
-        let ids: BTreeSet<FindingId> = errors.clone().map(|finding| finding.id).collect();
+        let mut ids: Vec<&str> = errors.clone().map(|finding| finding.id.as_str()).collect();
+        ids.dedup();
         if !ids.is_empty() {
-            let ids: Vec<&str> = ids.into_iter().map(FindingId::as_str).collect();
             writeln!(
                 f,
                 "\n{}: {} (see docs/findings.md)",

@@ -194,8 +194,17 @@ impl Finding {
 
 /// Errors first, and causes before their effects.
 pub(crate) fn sort(findings: &mut Vec<Finding>) {
-    findings.compact_sort_by(|a, b| {
-        (a.severity, a.id, &a.object, &a.text).cmp(&(b.severity, b.id, &b.object, &b.text))
-    });
+    findings.compact_sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
     findings.dedup();
+}
+
+fn sort_key(finding: &Finding) -> (Severity, u16, FindingId, &ObjectRef, &str) {
+    let Finding {
+        severity,
+        id,
+        object,
+        text,
+        ..
+    } = finding;
+    (*severity, id.rank(), *id, object, text)
 }

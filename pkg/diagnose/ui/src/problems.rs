@@ -21,7 +21,9 @@ pub(crate) fn problems(findings: &[Finding]) -> BTreeMap<String, ProblemRow> {
     for finding in findings {
         let key = format!(
             "{}{:03} {}",
-            finding.severity as u8, finding.id as u16, finding.text
+            finding.severity as u8,
+            finding.id.rank(),
+            finding.text
         );
         let Problem { kind, fault, .. } = Problem::of(finding);
         let finding = finding.clone();

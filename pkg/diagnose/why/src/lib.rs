@@ -8,6 +8,7 @@
 //! | [`observations`] | the nodes' state for that path, as plain data |
 //! | [`node_ports`] | the ports that a node withholds from objects, as plain data |
 //! | [`walk`] | simulates a packet on one node, against its kernel's rules and routes |
+//! | `neighbours` | finds wrong permanent neighbor entries, for the simulation and for `svcnet status` |
 //! | `evidence` | the round trips of simulated packets across nodes, as plain data |
 //! | [`confirm`] | compares the path with this evidence: pure |
 //! | [`report`] | the result: steps ([`Check`]) and a [`Verdict`] |
@@ -38,6 +39,7 @@ pub mod gather;
 mod kubernetes_messages;
 mod missing_pods;
 mod names;
+mod neighbours;
 pub mod node_ports;
 pub mod observations;
 mod pod_problem;
@@ -51,6 +53,7 @@ pub use args::{Destination, SourceArg, TargetArg};
 pub use check::{Check, Evidence, Stage};
 pub use cluster::Cluster;
 pub use explain::{Explanation, Mark, Outcome, Step, StepKind};
+pub use neighbours::WrongNeighbour;
 pub use reason::Reason;
 pub use report::{Report, Verdict};
 

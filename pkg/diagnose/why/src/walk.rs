@@ -33,6 +33,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_cni::ipam::Lease;
 use svcnet_model::wellknown::BRIDGE_NAME;
+use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Mac;
 use svcnet_netlink::netns::NetNs;
 
@@ -41,6 +42,7 @@ use self::host::{Exit, Host};
 pub(crate) use self::loss::{DropLocation, ExpectedRoute, Loss, OverlayFault, RouteOverride};
 pub(crate) use self::vxlan::VxlanPeer;
 pub use crate::compat::walk::*;
+use crate::neighbours::{WrongNeighbour, pod_name};
 
 /// The path of the agent's handler for [`HopQuery::walk`].
 pub const WALK: &str = "/inspect/why/walk";
@@ -185,6 +187,17 @@ pub(crate) struct HopDetails {
     pub(crate) route_overrides: Vec<RouteOverride>,
     /// The tables of other programs that the packet has passed.
     pub(crate) foreign_tables: Vec<String>,
+    /// The entry that has caused the loss of the packet.
+    pub(crate) wrong_neighbour: Option<WrongNeighbour>,
+}
+
+impl HopDetails {
+    /// Records the entry, and returns the loss that describes it to commands of older releases.
+    fn record_wrong_neighbour(&mut self, entry: WrongNeighbour) -> Loss {
+        let text = format!("{entry}; delete it: {}", entry.delete_command());
+        self.wrong_neighbour = Some(entry);
+        Loss::Overlay(text.into())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,8 +302,16 @@ impl HopQuery {
             };
 
             packet = departure.packet;
+            let next = departure.gateway.unwrap_or(packet.to.ip());
             position = match (lease, peer) {
-                (Some(_), Some(peer)) => Position::FromPod(peer),
+                (Some(lease), Some(peer)) => {
+                    let wrong = WrongNeighbour::in_pod(lease, &Rtnl::open()?.links()?)?;
+                    if let Some(entry) = wrong.into_iter().find(|entry| entry.address() == next) {
+                        let loss = details.record_wrong_neighbour(entry);
+                        return Ok(HopEnd::Lost { pod: None, loss });
+                    }
+                    Position::FromPod(peer)
+                }
                 (Some(lease), None) => {
                     bail!(
                         "the pod {} sends it through its own link {}",
@@ -298,13 +319,10 @@ impl HopQuery {
                         departure.link
                     )
                 }
-                (None, _) => {
-                    let next = departure.gateway.unwrap_or(packet.to.ip());
-                    match lease_of(leases, next) {
-                        Some(lease) if departure.link == BRIDGE_NAME => Position::ToPod(lease),
-                        _ => return Ok(HopEnd::Transmitted(departure)),
-                    }
-                }
+                (None, _) => match lease_of(leases, next) {
+                    Some(lease) if departure.link == BRIDGE_NAME => Position::ToPod(lease),
+                    _ => return Ok(HopEnd::Transmitted(departure)),
+                },
             };
         }
 
@@ -351,11 +369,4 @@ impl HopQuery {
 
 fn lease_of(leases: &[Lease], address: IpAddr) -> Option<&Lease> {
     leases.iter().find(|lease| lease.addresses.contains(&address))
-}
-
-fn pod_name(lease: &Lease) -> String {
-    match &lease.pod {
-        Some(pod) => format!("{}/{}", pod.namespace, pod.name),
-        None => lease.netns.display().to_string(),
-    }
 }

@@ -30,6 +30,7 @@ fn faults_on_hosts_are_named_everywhere() {
     check_routing_rule_conflict(&lab, &observers);
     check_pod_faults(&lab, &observers);
     check_node_faults(&lab, &observers);
+    check_wrong_neighbours(&lab, &observers);
     check_session_affinity(&lab, &observers);
     check_node_failures(&lab, &observers);
 }
@@ -167,6 +168,27 @@ fn check_node_faults(lab: &Lab, observers: &Observers<'_>) {
             &cause,
         );
     }
+}
+
+fn check_wrong_neighbours(lab: &Lab, observers: &Observers<'_>) {
+    let visitor = lab.pod_ip("visitor");
+    let (network, _) = visitor.rsplit_once('.').unwrap();
+    let entries = [
+        ("visitor", "n3", format!("{network}.1"), "eth0"),
+        ("n2", "n2", lab.pod_ip("web"), "svcnet0"),
+        ("n3", "n3", "172.30.0.12".to_string(), "eth0"),
+    ];
+
+    for (member, node, address, link) in entries {
+        let entry = format!("{address} lladdr 02:00:00:00:00:99 dev {link}");
+        shell(lab, member, &format!("ip neigh replace {entry} nud permanent"));
+
+        let cause = format!("the permanent neighbor entry `{entry}`");
+        observers.expect_cause("visitor web:80", &format!("on {node}, {cause}"));
+        expect_finding(observers, &format!("[NeighbourWrong] {node}: {cause}"));
+        shell(lab, member, &format!("ip neigh del {address} dev {link}"));
+    }
+    observers.expect_reachable("visitor web:80");
 }
 
 /// Of two endpoints, the client is bound to the one that a policy closes afterwards.

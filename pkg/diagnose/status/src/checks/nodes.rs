@@ -8,6 +8,7 @@ use svcnet_model::read::{node, pod};
 use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
 use svcnet_why::{Cluster, findings};
 
+use super::paths;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef, Remedy};
@@ -28,6 +29,8 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
             }
             // The finding `NodeNotReady` already reports such a node.
             Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
+            // The server's finding reports the cause.
+            Err(_) if paths::is_cut_off_by_server(view, name) => {}
             Err(error) if is_down(cluster, name, error) => {
                 let remedy =
                     format!("start or restart svcnet on {name}, and check that it reaches the API server");

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use svcnet_model::read::node;
-use svcnet_model::wellknown::component;
+use svcnet_model::wellknown::{ROLE_SERVER, component};
 use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::reported;
 use svcnet_why::Cluster;
 
+use super::has_role;
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
@@ -17,13 +18,14 @@ use crate::host;
 use crate::host_inspection::{Certainty, Obstacle, ObstacleKind};
 
 /// Findings of a node that explain why its peers get no response.
-const PATH_FAULT_CAUSES: [Id; 13] = [
+const PATH_FAULT_CAUSES: [Id; 14] = [
     Id::LinkDown,
     Id::ForwardingDisabled,
     Id::RoutingRuleConflict,
     Id::HostRouteConflict,
     Id::HostRouteMissing,
     Id::ReversePathFilter,
+    Id::NeighbourWrong,
     Id::FirewallDrop,
     Id::ConflictingSoftware,
     Id::NodeAddressConflict,
@@ -84,6 +86,26 @@ pub(super) fn check(view: &ClusterView, node_findings: &[Finding]) -> Vec<Findin
     found
 }
 
+/// Whether a server cannot send to a node, which explains why the node's agent does not respond.
+pub(super) fn is_cut_off_by_server(view: &ClusterView, name: &str) -> bool {
+    let cluster = &view.objects.cluster;
+    let Some(node) = cluster.node(name) else {
+        return false;
+    };
+
+    view.evidence
+        .iter()
+        .filter(|(server, _)| {
+            cluster
+                .node(server)
+                .is_some_and(|server| has_role(server, ROLE_SERVER))
+        })
+        .filter_map(|(_, evidence)| evidence.host.as_ref())
+        .flat_map(|host| &host.obstacles)
+        .filter(|obstacle| obstacle.certainty == Certainty::Certain)
+        .any(|obstacle| node::addresses(node).any(|address| obstacle.addresses.contains(&address)))
+}
+
 /// Whether a node is not ready and sends no report.
 fn is_unreachable(view: &ClusterView, name: &str) -> bool {
     let has_report = view.reports.get(name).is_some_and(Result::is_ok);
@@ -104,6 +126,7 @@ pub(crate) fn obstacle_finding(cluster: &Cluster, node: &str, obstacle: &Obstacl
         ObstacleKind::Route => Id::HostRouteConflict,
         ObstacleKind::NoRoute => Id::HostRouteMissing,
         ObstacleKind::ReversePath => Id::ReversePathFilter,
+        ObstacleKind::Neighbour => Id::NeighbourWrong,
     };
 
     let affected: BTreeSet<&str> = affected_nodes(cluster, obstacle).collect();

@@ -1,6 +1,7 @@
-//! Runs in the agent, and reads the kernel state that the checks need: routing, and the sockets of pods. It
-//! sends no packets.
+//! Runs in the agent, and reads the kernel state that the checks need: routing, neighbors, and the sockets of
+//! pods. It sends only ARP and neighbor solicitations, to verify permanent entries.
 
+mod neighbours;
 mod routing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use std::path::Path;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_agent_api::Routes;
+use svcnet_cni::ipam::Lease;
 use svcnet_model::types::Protocol;
 use svcnet_model::wellknown::{OWN_LINKS, component};
 use svcnet_netlink::link::Kind;
@@ -62,6 +64,7 @@ pub(crate) enum ObstacleKind {
     Rule,
     NoRoute,
     ReversePath,
+    Neighbour,
     /// A route. This is also the fallback for kinds from newer releases.
     #[serde(other)]
     Route,
@@ -131,7 +134,11 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
 
         let mut rtnl = Rtnl::open()?;
         let mut inspection = networks(&mut rtnl)?;
-        inspection.pods = pods(&data_dir, &query.pods);
+
+        // A restarted sandbox may leave an older lease behind, which the newest one replaces.
+        let mut leases = svcnet_cni::ipam::leases_of(&data_dir);
+        leases.compact_sort_by_key(|lease| lease.serial);
+        inspection.pods = pods(&leases, &query.pods);
 
         // Without the overlay, another program routes the pods' packets.
         if let Some(overlay) = reported::<OverlayStatus>(&roles, component::OVERLAY) {
@@ -140,6 +147,9 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
             inspection.obstacles =
                 routing::obstacles(&mut rtnl, &overlay, &cluster_cidrs, &services.unwrap_or_default())?;
         }
+        inspection
+            .obstacles
+            .extend(neighbours::in_pods(&mut rtnl, &leases)?);
         Ok(inspection)
     });
 }
@@ -175,17 +185,10 @@ fn is_ipv6_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-fn pods(data_dir: &Path, requested: &BTreeSet<String>) -> BTreeMap<String, PodState> {
-    if requested.is_empty() {
-        return BTreeMap::new();
-    }
-
-    // A restarted sandbox may leave an older lease behind; the newest one replaces it here.
-    let mut leases = svcnet_cni::ipam::leases_of(data_dir);
-    leases.compact_sort_by_key(|lease| lease.serial);
-
+/// Reads the requested pods. Of several leases for one pod, the last one counts.
+fn pods(leases: &[Lease], requested: &BTreeSet<String>) -> BTreeMap<String, PodState> {
     let mut leases_by_pod = BTreeMap::new();
-    for lease in &leases {
+    for lease in leases {
         let Some(pod) = &lease.pod else {
             continue;
         };

@@ -19,7 +19,7 @@ use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_overlay::{OverlayStatus, WireguardPath};
 
-use super::{Certainty, Obstacle, ObstacleKind, is_ipv6_link_local};
+use super::{Certainty, Obstacle, ObstacleKind, is_ipv6_link_local, neighbours};
 
 /// The maximum number of other programs' prefixes to test. A host with a BGP daemon may have a million
 /// routes.
@@ -112,7 +112,11 @@ pub(super) fn obstacles(
             }
         }
     }
-    Ok(inspector.finish())
+
+    let wrong_entries = neighbours::on_node(inspector.rtnl, &inspector.links, &overlay.link, &peers)?;
+    let mut found = inspector.finish();
+    found.extend(wrong_entries);
+    Ok(found)
 }
 
 fn is_own_route_to_pods(route: &AnyRoute, pods: &[IpNet]) -> bool {

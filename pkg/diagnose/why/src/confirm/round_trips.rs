@@ -22,6 +22,7 @@ const FOREIGN_CAUSES: &[ReasonKind] = &[
     ReasonKind::RouteAstray,
     ReasonKind::ForwardingDisabled,
     ReasonKind::ReversePathFilter,
+    ReasonKind::NeighbourWrong,
 ];
 /// Causes that are reported at the endpoint's step, wherever the packet is dropped.
 const ENDPOINT_CAUSES: &[ReasonKind] = &[

@@ -1,5 +1,7 @@
 //! Simulates a packet from node to node, and then its reply.
 
+mod path_end;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -9,11 +11,11 @@ use svcnet_model::wellknown::{VPN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::link::mac_text;
 use svcnet_runtime::task::spawn_blocking;
 
-use super::collector::{Collector, not_queried};
+use super::collector::Collector;
 use crate::cluster::{Cluster, key_of, name_of};
 use crate::evidence::{PacketPath, PathEnd, RoundTrip, SourceAddress};
 use crate::observations::ReplyRoute;
-use crate::reason::{PROBE_HINT, Reason, ReasonKind, list, reason};
+use crate::reason::{PROBE_HINT, Reason, list, reason};
 use crate::walk::{
     Arrival, Departure, DropLocation, HopDetails, HopEnd, HopQuery, HopResult, HopStart, Loss,
     NamespaceState, Options, Packet, WALK,
@@ -21,15 +23,6 @@ use crate::walk::{
 
 /// The maximum number of hosts in one direction.
 const HOPS_MAX: usize = 8;
-/// The drops that a route of another program can cause by diverting the packet.
-const ROUTE_OVERRIDE_SYMPTOMS: &[ReasonKind] = &[
-    ReasonKind::NeighbourFailed,
-    ReasonKind::RouteMissing,
-    ReasonKind::RoutingLoop,
-    ReasonKind::ReversePathFilter,
-    ReasonKind::LinkDown,
-    ReasonKind::ReplyNotTranslated,
-];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Location {
@@ -224,6 +217,9 @@ impl Simulator<'_> {
             let HopResult { end, details, state } = self.walk(&location, start.clone(), packet).await?;
             self.states.insert(location.clone(), state);
             self.record_hop(&location, &start, packet, details.clone());
+            if let Some(entry) = &details.wrong_neighbour {
+                return Err(self.end_at_wrong_neighbour(&location, entry));
+            }
 
             let host = self.host_name(&location, None);
             let departure = match end {
@@ -310,25 +306,25 @@ impl Simulator<'_> {
 
     /// Queries the node's agent. If that fails and the node is this host, simulates the hop in this process.
     async fn walk_on_node(&self, node: &str, query: HopQuery) -> SimulationResult<HopResult> {
-        let agent_failure = match self.collector.post(node, WALK, &query).await {
+        let error = match self.collector.post(node, WALK, &query).await {
             Ok(result) => return Ok(result),
-            Err(error) => self.end_inconclusive(not_queried(node, &error)),
-        };
-        let Some(local_node) = self
-            .collector
-            .local_node
-            .filter(|local_node| local_node.node == node)
-        else {
-            return Err(agent_failure);
+            Err(error) => error,
         };
 
-        let data_dir = local_node.data_dir.clone();
-        match spawn_blocking(move || query.walk(&data_dir)).await {
+        if let Some(local_node) = self.collector.local_node
+            && local_node.node == node
+        {
+            let data_dir = local_node.data_dir.clone();
+            let result = spawn_blocking(move || query.walk(&data_dir))
+                .await
+                .map_err(|_| self.not_inspected())?;
             // Without its agent, this host may be unreadable for this user, or keep its leases elsewhere.
-            Ok(result) if matches!(result.end, HopEnd::Unknown(_)) => Err(agent_failure),
-            Ok(result) => Ok(result),
-            Err(_) => Err(self.not_inspected()),
+            if !matches!(result.end, HopEnd::Unknown(_)) {
+                return Ok(result);
+            }
         }
+
+        Err(self.end_without_agent(node, &error).await)
     }
 
     fn not_inspected(&self) -> Box<PathEnd> {
@@ -534,53 +530,6 @@ impl Simulator<'_> {
 
         // Another router may deliver the reply. The far end of a VPN drops or translates it.
         Err(self.end_with_drop(reason.mark_suspected_if(!departure.is_tunnel)))
-    }
-
-    /// Ends the path of a packet that leaves for a host that is neither a node nor the client.
-    fn end_outside_cluster(&self, location: &Location, departure: &Departure) -> Box<PathEnd> {
-        let node = self.host_name(location, None);
-        let to = departure.packet.to.ip();
-        let link = &departure.link;
-
-        match self.route_override.clone() {
-            Some(route_override) if self.cluster.is_of_pods(to) => self.end_with_drop(route_override),
-            Some(route_override) => self.end_with_drop(route_override.mark_suspected()),
-            None => {
-                let text = format!(
-                    "the packet for {to} leaves {node} through {link}; the path beyond is not checked"
-                );
-                self.end_inconclusive(reason!(LeavesCluster, {node, to, link}, "{text}"))
-            }
-        }
-    }
-
-    /// Ends the path with a drop. If a route override explains the drop, the override is reported as the cause.
-    fn end_with_root_cause(&self, reason: Reason) -> Box<PathEnd> {
-        let reason = match &self.route_override {
-            Some(route_override) if reason.is_any(ROUTE_OVERRIDE_SYMPTOMS) => Reason {
-                text: format!("{route_override}; {reason}"),
-                ..route_override.clone()
-            },
-            _ => reason,
-        };
-        self.end_with_drop(reason)
-    }
-
-    /// Ends the path because the packet is dropped.
-    fn end_with_drop(&self, reason: Reason) -> Box<PathEnd> {
-        let mut end = self.end_inconclusive(reason);
-        end.is_lost = true;
-        end
-    }
-
-    /// Ends the path because the packet cannot be simulated further.
-    fn end_inconclusive(&self, reason: Reason) -> Box<PathEnd> {
-        Box::new(PathEnd {
-            is_in_reply: self.is_in_reply,
-            is_lost: false,
-            reason,
-            packet: None,
-        })
     }
 
     /// The name of a pod, a node or the client.

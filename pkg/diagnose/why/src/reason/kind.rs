@@ -127,6 +127,7 @@ reason_kinds! {
     LinkDown,
     NeighbourMissing,
     NeighbourFailed,
+    NeighbourWrong,
     ForeignNeighbour,
     ForwardingMissing,
     ForwardingAstray,

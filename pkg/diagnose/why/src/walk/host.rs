@@ -8,11 +8,12 @@ use svcnet_netlink::fib::NextHop;
 use svcnet_netlink::ip_protocol::{TCP, UDP};
 use svcnet_netlink::link::{Kind, Link, Mac, mac_text};
 use svcnet_netlink::listening_process::listening_processes;
-use svcnet_netlink::neigh::Resolution;
+use svcnet_netlink::neigh::{Neighbour, Resolution};
 
 use super::hooks::{Hook, Netfilter, Skb};
 use super::routing::Routing;
 use super::{Arrival, CLIENT_PORT, Departure, HopDetails, Loss, NamespaceState, Options, Packet, VxlanPeer};
+use crate::neighbours::{self, Verification};
 
 /// The timeout for neighbour resolution, long enough for the kernel's first retransmission.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(1800);
@@ -243,6 +244,11 @@ impl<'a> Host<'a> {
             return self.encapsulate(&skb, &link, next);
         }
 
+        // The entries of a pod are compared with the links of its node instead.
+        if self.pods.is_some() && !link.no_arp {
+            self.check_static_entry(&link, next)?;
+        }
+
         // On the link between a node and a pod, follow the veth peer instead of resolving the address.
         let is_pod_link = match &self.pods {
             Some(pods) => pods.contains(&next) && link.kind == Kind::Bridge,
@@ -267,6 +273,41 @@ impl<'a> Host<'a> {
             mac,
         };
         Ok(Exit::Link { departure, peer })
+    }
+
+    /// Verifies the neighbor entry for `address`, if it is one that the kernel never updates.
+    fn check_static_entry(&mut self, link: &Link, address: IpAddr) -> Result<(), WalkError> {
+        let name = &link.name;
+        let rtnl = &mut self.routing.rtnl;
+        let entry = match rtnl.resolution(link.index, address)? {
+            Some(Resolution::Permanent(mac)) => Neighbour {
+                link: link.index,
+                address,
+                mac,
+            },
+            Some(Resolution::NotNeeded) => {
+                let text = format!(
+                    "the neighbor entry for {address} on {name} is in the state noarp, and is not verified"
+                );
+                self.details.unchecked.push(text);
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+
+        match neighbours::verify(rtnl, link, &[entry])?.pop() {
+            Some(Verification::Confirmed) => {}
+            Some(Verification::Wrong(entry)) => {
+                return Err(WalkError::Lost(self.details.record_wrong_neighbour(entry)));
+            }
+            Some(Verification::NoReply) | None => {
+                let mac = mac_text(entry.mac);
+                self.details.unchecked.push(format!(
+                    "no host confirms the permanent neighbor entry `{address} lladdr {mac} dev {name}`"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn resolve(&mut self, link: &Link, address: IpAddr) -> Result<Option<Mac>, WalkError> {

@@ -1,6 +1,8 @@
 //! Compares simulated packets with real connections through a router, in network namespaces.
 
+use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsRawFd as _;
 use std::process::Command;
 use std::time::Duration;
 
@@ -183,6 +185,113 @@ fn routes_rules_and_sysctls_decide_as_in_the_kernel() {
         compare(script, SERVER, cause);
     }
     compare("true", "10.2.0.2:81", "PortClosed*port 81/tcp");
+}
+
+#[test]
+fn permanent_neighbour_entries_are_verified() {
+    let pin = "ip neigh replace 10.2.0.2 lladdr 02:00:00:00:00:99 nud permanent dev east";
+    let cause = "`10.2.0.2 lladdr 02:00:00:00:00:99 dev east` is wrong*ip neigh del 10.2.0.2 dev east";
+    compare(pin, SERVER, cause);
+
+    let network = Network::new();
+    shell(&network.hosts[ROUTER], pin);
+    shell(&network.hosts[2], "ip link set eth0 address 02:00:00:00:00:99");
+    assert_eq!(network.simulate(SERVER), Ok(Vec::new()));
+    assert!(network.connects(SERVER));
+
+    shell(
+        &network.hosts[2],
+        "echo 8 >/proc/sys/net/ipv4/conf/eth0/arp_ignore",
+    );
+    assert!(network.connects(SERVER));
+    let router = IpAddr::from([10, 2, 0, 1]);
+    let server = IpAddr::from([10, 2, 0, 2]);
+    let result = reply_query(HopStart::Host, router, server).walk_in(&network.hosts[ROUTER]);
+    assert!(
+        result.details.unchecked[0].starts_with("no host confirms"),
+        "{result:?}"
+    );
+}
+
+/// A query for a reply, which needs no listening socket.
+fn reply_query(start: HopStart, from: IpAddr, to: IpAddr) -> HopQuery {
+    HopQuery {
+        start,
+        packet: Packet {
+            from: SocketAddr::new(from, 80),
+            to: SocketAddr::new(to, CLIENT_PORT),
+            protocol: 6,
+            is_reply: true,
+        },
+        options: Options::default(),
+        state: BTreeMap::new(),
+    }
+}
+
+/// The command that deletes the entry at which the packet of a query is lost.
+fn neighbour_remedy(node: &NetNs, lease: &Lease, mut query: HopQuery) -> Option<String> {
+    let mut details = HopDetails::default();
+    let end = node.run(|| query.traverse(std::slice::from_ref(lease), &mut details));
+    let is_delivered = matches!(end.unwrap().unwrap(), HopEnd::Delivered { .. });
+
+    assert_eq!(is_delivered, details.wrong_neighbour.is_none(), "{details:?}");
+    details.wrong_neighbour.map(|entry| entry.delete_command())
+}
+
+/// Waits until a host refuses a connection. The kernel activates new links asynchronously.
+fn await_reset(address: IpAddr) {
+    let closed_port = SocketAddr::new(address, 9);
+    let is_refused = (0..60).any(|_| {
+        TcpStream::connect_timeout(&closed_port, Duration::from_secs(1))
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    });
+    assert!(is_refused, "{address}");
+}
+
+#[test]
+fn wrong_entries_between_a_pod_and_its_node_are_found() {
+    for (gateway, address, prefix) in [("10.244.1.1", "10.244.1.2", 24), ("fd00::1", "fd00::2", 64)] {
+        let node = NetNs::unnamed().unwrap();
+        let pod = NetNs::unnamed().unwrap();
+        Rtnl::open_in(&node)
+            .unwrap()
+            .add_veth(veth_end("port", None), veth_end("eth0", Some(&pod)), None)
+            .unwrap();
+        let script = format!(
+            "ip link set lo up; ip link add svcnet0 address 02:00:00:00:00:01 up type bridge
+             ip link set port address 02:00:00:00:00:02 master svcnet0 up
+             ip address add {gateway}/{prefix} dev svcnet0 nodad"
+        );
+        shell(&node, &script);
+        let script = format!(
+            "ip link set lo up; ip link set eth0 up; ip address add {address}/{prefix} dev eth0 nodad"
+        );
+        shell(&pod, &script);
+        node.run(|| await_reset(address.parse().unwrap())).unwrap();
+
+        let path = format!("/proc/{}/fd/{}", std::process::id(), pod.as_raw_fd());
+        let attachment = json!({"container": "c", "ifname": "eth0"});
+        let lease = json!({"serial": 1, "attachment": attachment, "addresses": [address], "netns": path});
+        let lease: Lease = serde_json::from_value(lease).unwrap();
+        let gateway: IpAddr = gateway.parse().unwrap();
+        let address: IpAddr = address.parse().unwrap();
+
+        let from_pod = reply_query(HopStart::Pod(address), address, gateway);
+        for (last_byte, is_wrong) in [("01", false), ("02", false), ("99", true)] {
+            let entry = format!("{gateway} lladdr 02:00:00:00:00:{last_byte} nud permanent dev eth0");
+            shell(&pod, &format!("ip neigh replace {entry}"));
+            let remedy = neighbour_remedy(&node, &lease, from_pod.clone());
+            assert_eq!(remedy.is_some(), is_wrong, "{entry}");
+        }
+        shell(&node, &neighbour_remedy(&node, &lease, from_pod.clone()).unwrap());
+        assert_eq!(neighbour_remedy(&node, &lease, from_pod), None);
+
+        let to_pod = reply_query(HopStart::Host, gateway, address);
+        let entry = format!("{address} lladdr 02:00:00:00:00:99 nud permanent dev svcnet0");
+        shell(&node, &format!("ip neigh replace {entry}"));
+        shell(&node, &neighbour_remedy(&node, &lease, to_pod.clone()).unwrap());
+        assert_eq!(neighbour_remedy(&node, &lease, to_pod), None);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Generates random faults. Most are near the connection of the case, but many of those do not break it.
 
 mod features;
+mod neighbours;
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -114,7 +115,7 @@ impl FaultGenerator<'_> {
         let is_on_lan = self.connection.source == Source::Client
             && (self.connection.is_through_ingress()
                 || matches!(self.connection.target, Target::LoadBalancer | Target::LanName(_)));
-        match self.random.random_range(0..30) {
+        match self.random.random_range(0..33) {
             0..=2 => Some(self.route()),
             3..=5 => Some(self.rule()),
             6..=7 => Some(self.sysctl()),
@@ -126,6 +127,7 @@ impl FaultGenerator<'_> {
             19..=25 => self.feature(),
             26..=27 => is_on_lan.then(|| self.lan()),
             28 => Some(self.harmless()),
+            29..=31 => self.neighbour(),
             _ => Some(self.stopped_agent()),
         }
     }

@@ -38,6 +38,31 @@ fn a_broken_path_is_attributed_to_one_node() {
         .assert_findings(&[RoutingRuleConflict], text);
 }
 
+#[test]
+fn a_wrong_neighbour_entry_on_a_server_explains_a_silent_agent() {
+    let command = "ip neigh del 172.30.0.13 dev eth0";
+    let obstacles = json!([{
+        "kind": "Neighbour", "certainty": "Certain", "cause": "the entry drops traffic to",
+        "addresses": ["172.30.0.13"], "command": command,
+    }]);
+    let world = World::healthy()
+        .with("/n1/host/obstacles", obstacles)
+        .with("/n3", json!("stopped"))
+        .with_failed_pings("n1", &["n3"]);
+    world.assert_findings(&[NeighbourWrong, AgentDown], "n1: ");
+
+    let found = world
+        .with(
+            "/nodes/0/metadata/annotations",
+            json!({"svcnet.io/roles": "server,announcer"}),
+        )
+        .assert_findings(
+            &[NeighbourWrong],
+            "n1: the entry drops traffic to 172.30.0.13 (on n3)",
+        );
+    assert_eq!(found[0].command.as_deref(), Some(command));
+}
+
 fn with_forbidden_agent() -> World {
     World::healthy().with("/n3", json!("forbidden"))
 }

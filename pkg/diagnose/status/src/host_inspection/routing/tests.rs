@@ -1,5 +1,7 @@
 //! Sets up each obstacle in a network namespace.
 
+use std::io::ErrorKind;
+use std::net::TcpStream;
 use std::process::Command;
 
 use svcnet_netlink::netns::NetNs;
@@ -81,6 +83,59 @@ fn each_obstacle_is_named_with_the_command_that_removes_it() {
             assert!(
                 inspect().iter().all(|remaining| remaining.kind != kind),
                 "{fault}"
+            );
+        });
+    }
+}
+
+#[test]
+fn a_wrong_permanent_neighbour_entry_is_an_obstacle() {
+    let cases = [
+        ("172.30.0.12", "true", Certainty::Certain),
+        ("172.30.0.100", "true", Certainty::Harmless),
+        (
+            "172.30.0.1",
+            "ip route add 172.30.0.12 via 172.30.0.1",
+            Certainty::Suspected,
+        ),
+    ];
+
+    for (address, setup, certainty) in cases {
+        on_node(|| {
+            let neighbour = NetNs::unnamed().unwrap();
+            let mut rtnl = Rtnl::open().unwrap();
+            let lan = rtnl.link("lan").unwrap().unwrap();
+            rtnl.move_link(lan.index, &neighbour).unwrap();
+            let script =
+                format!("ip link set lan address 02:00:00:00:00:12 up; ip address add {address}/24 dev lan");
+            neighbour.run(|| shell(&script)).unwrap();
+            shell(setup);
+
+            // The kernel activates the link asynchronously, and retransmits until then.
+            let error = TcpStream::connect((address, 9)).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+
+            let pin = format!("ip neigh replace {address} nud permanent dev eth0 lladdr");
+            shell(&format!("{pin} 02:00:00:00:00:12"));
+            assert!(
+                inspect()
+                    .iter()
+                    .all(|found| found.kind != ObstacleKind::Neighbour)
+            );
+
+            shell(&format!("{pin} 02:00:00:00:00:99"));
+            let obstacle = inspect().pop().unwrap();
+            assert_eq!(
+                (obstacle.kind, obstacle.certainty),
+                (ObstacleKind::Neighbour, certainty)
+            );
+            assert!(obstacle.cause.contains("is at 02:00:00:00:00:12"), "{obstacle:?}");
+
+            shell(obstacle.command.as_ref().unwrap());
+            assert!(
+                inspect()
+                    .iter()
+                    .all(|found| found.kind != ObstacleKind::Neighbour)
             );
         });
     }

@@ -1,0 +1,290 @@
+//! Finds permanent neighbor entries with a wrong link-layer address. The kernel never verifies such an entry,
+//! and the receiver drops the frames without a trace.
+//!
+//! A pod's only neighbor is its node, so its entries are compared with the node's links. A host's neighbors
+//! are solicited through a packet socket, because the kernel's own resolution would replace the entry.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use svcnet_cni::ipam::Lease;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::link::{Link, Mac, mac_text};
+use svcnet_netlink::neigh::Neighbour;
+use svcnet_netlink::netns::NetNs;
+use svcnet_netlink::packet::arp::{Arp, Operation};
+use svcnet_netlink::packet::ndp::{Message, Ndp};
+use svcnet_netlink::packet::{LinkSocket, Protocol};
+use tokio::time::{Instant, timeout_at};
+
+use crate::reason::{Reason, reason};
+
+/// How long to collect replies. A host with several interfaces in one network replies with each of them.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(400);
+/// The maximum number of entries to verify per link and address family.
+const ENTRIES_MAX: usize = 256;
+/// Enough for an ARP packet, or a neighbor advertisement with its options.
+const FRAME_BYTES_MAX: usize = 256;
+
+/// A permanent neighbor entry that differs from the link-layer address of its neighbor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrongNeighbour {
+    link: String,
+    address: IpAddr,
+    mac: Mac,
+    /// The link-layer address that the neighbor has.
+    actual: Mac,
+    /// `None` if the entry is in the host's network namespace.
+    pod: Option<PodNamespace>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct PodNamespace {
+    name: String,
+    path: PathBuf,
+}
+
+/// The result of soliciting the neighbor of a permanent entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Verification {
+    Confirmed,
+    Wrong(WrongNeighbour),
+    /// The neighbor is down, or does not reply to solicitations.
+    NoReply,
+}
+
+impl WrongNeighbour {
+    /// Finds the wrong entries of a link in the network namespace of the calling thread. It sends packets
+    /// only if the link has permanent entries, and then blocks for up to a second.
+    pub fn on_link(rtnl: &mut Rtnl, link: &Link) -> anyhow::Result<Vec<Self>> {
+        let entries = rtnl.neighbours(link.index)?;
+
+        let mut wrong = Vec::new();
+        for is_ipv6 in [false, true] {
+            // Entries with a group address are deliberate, for example for Wake-on-LAN.
+            let selected: Vec<Neighbour> = entries
+                .iter()
+                .filter(|entry| entry.address.is_ipv6() == is_ipv6 && is_unicast(entry.mac))
+                .take(ENTRIES_MAX)
+                .copied()
+                .collect();
+            for verification in verify(rtnl, link, &selected)? {
+                if let Verification::Wrong(entry) = verification {
+                    wrong.push(entry);
+                }
+            }
+        }
+        Ok(wrong)
+    }
+
+    /// Finds the entries of a pod whose frames its node does not accept. `node_links` are the node's links.
+    pub fn in_pod(lease: &Lease, node_links: &[Link]) -> anyhow::Result<Vec<Self>> {
+        let mut rtnl = Rtnl::open_in(&NetNs::open_path(&lease.netns)?)?;
+        let Some(link) = rtnl.link(lease.attachment.ifname())? else {
+            return Ok(Vec::new());
+        };
+        let Some(port) = link_at(node_links, link.lower) else {
+            return Ok(Vec::new());
+        };
+        let Some(actual) = link_at(node_links, port.master).and_then(|bridge| bridge.mac) else {
+            return Ok(Vec::new());
+        };
+
+        let mut wrong = Vec::new();
+        for entry in rtnl.neighbours(link.index)? {
+            // A bridge also accepts the address of the port on which a frame arrives.
+            if entry.mac == actual || Some(entry.mac) == port.mac {
+                continue;
+            }
+
+            let pod = PodNamespace {
+                name: pod_name(lease),
+                path: lease.netns.clone(),
+            };
+            wrong.push(Self {
+                pod: Some(pod),
+                ..Self::new(&link, &entry, actual)
+            });
+        }
+        Ok(wrong)
+    }
+
+    fn new(link: &Link, entry: &Neighbour, actual: Mac) -> Self {
+        Self {
+            link: link.name.clone(),
+            address: entry.address,
+            mac: entry.mac,
+            actual,
+            pod: None,
+        }
+    }
+
+    /// The IP address of the neighbor.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// The command that deletes the entry. It runs on the host, also for the entry of a pod.
+    pub fn delete_command(&self) -> String {
+        let command = format!("ip neigh del {} dev {}", self.address, self.link);
+        match &self.pod {
+            Some(pod) => format!("nsenter --net={} {command}", pod.path.display()),
+            None => command,
+        }
+    }
+
+    pub(crate) fn reason(&self, node: &str) -> Reason {
+        let pod = self.pod.as_ref().map(|pod| &pod.name);
+        let mac = mac_text(self.mac).to_string();
+        reason!(
+            NeighbourWrong,
+            {node, pod, address: self.address, link: self.link, mac},
+            "on {node}, {self}"
+        )
+        .hint(format!("on {node}: {}", self.delete_command()))
+    }
+}
+
+impl fmt::Display for WrongNeighbour {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { link, address, .. } = self;
+        let mac = mac_text(self.mac);
+        write!(
+            f,
+            "the permanent neighbor entry `{address} lladdr {mac} dev {link}`"
+        )?;
+        if let Some(pod) = &self.pod {
+            write!(f, " in the pod {}", pod.name)?;
+        }
+        write!(f, " is wrong ({address} is at {})", mac_text(self.actual))
+    }
+}
+
+/// Solicits the neighbors of permanent entries, which must be of one address family. Returns one result for
+/// each entry. It blocks, and must not be called in a task.
+pub(crate) fn verify(
+    rtnl: &mut Rtnl,
+    link: &Link,
+    entries: &[Neighbour],
+) -> anyhow::Result<Vec<Verification>> {
+    let unverified = vec![Verification::NoReply; entries.len()];
+    let Some(first) = entries.first() else {
+        return Ok(unverified);
+    };
+    let Some(own_mac) = link.mac else {
+        return Ok(unverified);
+    };
+    if link.no_arp || !link.lower_up {
+        return Ok(unverified);
+    }
+
+    let own_ipv6 = ipv6_address(rtnl, link)?;
+    let requests: Vec<Vec<u8>> = entries
+        .iter()
+        .filter_map(|entry| solicitation(entry.address, own_mac, own_ipv6))
+        .collect();
+    let protocol = match first.address {
+        IpAddr::V4(_) => Protocol::Arp,
+        IpAddr::V6(_) => Protocol::Ndp,
+    };
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let _context = runtime.enter();
+    let socket = LinkSocket::open(link.index, protocol)?;
+    for request in &requests {
+        socket.send(request)?;
+    }
+    Ok(runtime.block_on(collect_replies(&socket, link, entries))?)
+}
+
+async fn collect_replies(
+    socket: &LinkSocket,
+    link: &Link,
+    entries: &[Neighbour],
+) -> io::Result<Vec<Verification>> {
+    let deadline = Instant::now() + REPLY_TIMEOUT;
+    let mut results = vec![Verification::NoReply; entries.len()];
+    let mut frame = [0; FRAME_BYTES_MAX];
+
+    // The timeout alone would not expire while frames keep arriving.
+    while Instant::now() < deadline && results.iter().any(|result| *result != Verification::Confirmed) {
+        let Ok(length) = timeout_at(deadline, socket.receive(&mut frame)).await else {
+            break;
+        };
+        let Some((address, mac)) = parse_reply(&frame[..length?]) else {
+            continue;
+        };
+        let Some(index) = entries.iter().position(|entry| entry.address == address) else {
+            continue;
+        };
+
+        if entries[index].mac == mac {
+            results[index] = Verification::Confirmed;
+        } else if results[index] == Verification::NoReply {
+            results[index] = Verification::Wrong(WrongNeighbour::new(link, &entries[index], mac));
+        }
+    }
+    Ok(results)
+}
+
+/// The frame that requests a link-layer address. For IPv6 it is not a probe, which would make a neighbor give
+/// up an address that is still tentative (RFC 4862, section 5.4.3).
+fn solicitation(address: IpAddr, own_mac: Mac, own_ipv6: Option<Ipv6Addr>) -> Option<Vec<u8>> {
+    match address {
+        IpAddr::V4(address) => Some(Arp::probe(address, own_mac).encode().to_vec()),
+        IpAddr::V6(address) => {
+            let message = Ndp {
+                source: own_ipv6?,
+                link_address: Some(own_mac),
+                ..Ndp::probe(address, own_mac)
+            };
+            Some(message.encode())
+        }
+    }
+}
+
+/// The IP address and the link-layer address in an ARP reply or a neighbor advertisement.
+fn parse_reply(frame: &[u8]) -> Option<(IpAddr, Mac)> {
+    if let Some(arp) = Arp::parse(frame)
+        && arp.operation == Operation::Reply
+    {
+        return Some((arp.sender.into(), arp.sender_mac));
+    }
+
+    let ndp = Ndp::parse(frame)?;
+    match ndp.message {
+        Message::Advertisement { .. } => Some((ndp.target.into(), ndp.link_address?)),
+        Message::Solicitation => None,
+    }
+}
+
+fn ipv6_address(rtnl: &mut Rtnl, link: &Link) -> anyhow::Result<Option<Ipv6Addr>> {
+    for own in rtnl.addresses(Some(link.index))? {
+        if let IpAddr::V6(address) = own.net.addr() {
+            return Ok(Some(address));
+        }
+    }
+    Ok(None)
+}
+
+fn is_unicast(mac: Mac) -> bool {
+    mac[0] & 1 == 0
+}
+
+fn link_at(links: &[Link], index: Option<u32>) -> Option<&Link> {
+    links.iter().find(|link| Some(link.index) == index)
+}
+
+/// The `namespace/name` of a lease's pod, or else the path of its network namespace.
+pub(crate) fn pod_name(lease: &Lease) -> String {
+    match &lease.pod {
+        Some(pod) => format!("{}/{}", pod.namespace, pod.name),
+        None => lease.netns.display().to_string(),
+    }
+}
