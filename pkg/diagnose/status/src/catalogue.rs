@@ -207,6 +207,8 @@ catalogue! {
         "free the port, or choose another; `svcnet ports` on the node lists its users";
 
     NeighbourWrong: Error, Node, "Permanent neighbor entry is wrong", "delete the entry";
+    ApiAccessDenied: Error, Host, "Access to the API is denied",
+        "use a kubeconfig of this cluster whose credentials are valid, and may list Services, EndpointSlices and Nodes";
 }
 
 impl FindingId {
@@ -230,6 +232,7 @@ impl FindingId {
     /// the catalogue, except for causes that were appended to it.
     pub fn rank(self) -> u16 {
         match self {
+            Self::ApiAccessDenied => Self::ApiUnreachable as u16,
             Self::NeighbourWrong => Self::HostRouteConflict as u16,
             _ => self as u16,
         }

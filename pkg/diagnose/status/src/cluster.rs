@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use svcnet_agent_api::{Agents, QueryError, query_local};
-use svcnet_join::AccessRefused;
 use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, component};
 use svcnet_proxy::inspect::Facts;
-use svcnet_runtime::{connect, reason, reported};
+use svcnet_runtime::{connect, reported};
 use svcnet_why::Cluster;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
 
+use crate::api_failure::{ApiFailure, api_error_text};
 use crate::catalogue::{FindingId, Section};
 use crate::checks::paths;
 use crate::cluster_findings::{ClusterFindings, write_lines};
 use crate::cluster_view::ClusterView;
 use crate::count;
 use crate::evidence::{AGENT_TIMEOUT, query_all};
-use crate::finding::{self, Finding, ObjectRef};
+use crate::finding::{self, Finding};
 use crate::host::findings::report_findings;
 use crate::host::{HostStatus, StatusSource};
 use crate::host_inspection::{HOST, HostInspection, HostQuery};
@@ -114,11 +114,7 @@ impl ClusterStatus {
 
         status.findings = match &status.cluster {
             Ok(cluster) => cluster.findings.clone(),
-            Err(error) => vec![Finding::new(
-                FindingId::ApiUnreachable,
-                ObjectRef::cluster(),
-                api_error_text(error),
-            )],
+            Err(error) => vec![ApiFailure::of(error).finding(api_error_text(error))],
         };
 
         // The cluster's findings say whether a failed query means that the agent is down.
@@ -239,14 +235,6 @@ async fn read(host: &HostStatus, local_node: Option<&str>, kubeconfig: &Path) ->
     Ok(view)
 }
 
-/// What failed and why, without the layers of the HTTP client, which repeat each other.
-pub(crate) fn api_error_text(error: &anyhow::Error) -> String {
-    match error.source() {
-        Some(cause) => format!("{error}: {}", reason(cause)),
-        None => error.to_string(),
-    }
-}
-
 impl HostSection {
     fn of_node(node: &str, response: Option<&Result<NodeReport, QueryError>>) -> Self {
         let roles = match response {
@@ -316,7 +304,7 @@ impl ClusterStatus {
         write_lines(f, not_yet_shown)?;
 
         writeln!(f, "\nAPI: {}", api_error_text(error))?;
-        if !error.is::<AccessRefused>() && self.has_joined {
+        if ApiFailure::of(error) == ApiFailure::NoResponse && self.has_joined {
             writeln!(
                 f,
                 "  Check that a server is running there and that its firewall allows TCP port {API_PORT}. If \
@@ -366,41 +354,4 @@ impl fmt::Display for ProxyStatus {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-    use tokio::net::TcpSocket;
-
-    use super::*;
-
-    #[test]
-    fn an_unreachable_api_is_reported_without_repetition() {
-        // The socket reserves the port, but does not listen.
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let server = format!("https://{}", socket.local_addr().unwrap());
-
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("kubeconfig");
-        let kubeconfig = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "clusters": [{"name": "test", "cluster": {"server": server, "insecure-skip-tls-verify": true}}],
-            "users": [{"name": "test", "user": {"token": "test"}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-        });
-        std::fs::write(&path, kubeconfig.to_string()).unwrap();
-
-        let host = HostStatus::of_node("n1", Err("not running".to_string()));
-        let status = ClusterStatus::read(&host, |_| path.clone());
-
-        let expected = format!(
-            "query the API server of {}: cannot connect: Connection refused (os error 111)",
-            path.display()
-        );
-        let text = status.to_string();
-        assert!(text.contains(&format!("\nAPI: {expected}\n")), "{text}");
-
-        let json: Value = serde_json::from_str(&crate::json(&host, &status).unwrap()).unwrap();
-        assert_eq!(json["apiError"], expected);
-        assert_eq!(json["findings"][0]["cause"], expected);
-    }
-}
+mod tests;

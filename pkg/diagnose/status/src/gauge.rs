@@ -22,12 +22,13 @@ use svcnet_sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use crate::api_failure::ApiFailure;
 use crate::catalogue::FindingId;
 use crate::checks;
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::evidence::query_all;
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::Finding;
 use crate::host::HostStatus;
 
 const PATH: &str = "/metrics/findings";
@@ -157,15 +158,18 @@ impl FindingsGauge {
 
 async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     let has_ingress = health.components().contains_key(component::INGRESS);
-    let view = timeout(
-        API_TIMEOUT,
-        ClusterView::read_as_node(agents.client(), has_ingress),
-    )
-    .await;
-    let Ok(Ok(mut view)) = view else {
-        let mut findings = HostStatus::of_node(&node, Ok(health.components())).findings(&node);
-        findings.push(Finding::new(FindingId::ApiUnreachable, ObjectRef::cluster(), ""));
-        return findings;
+    let read = ClusterView::read_as_node(agents.client(), has_ingress);
+    let view = match timeout(API_TIMEOUT, read).await {
+        Ok(view) => view.map_err(|error| ApiFailure::of_request(&error)),
+        Err(_) => Err(ApiFailure::NoResponse),
+    };
+    let mut view = match view {
+        Ok(view) => view,
+        Err(failure) => {
+            let mut findings = HostStatus::of_node(&node, Ok(health.components())).findings(&node);
+            findings.push(failure.finding(String::new()));
+            return findings;
+        }
     };
 
     // Under another Kubernetes an agent may not query the others, so each one reports its own node.
@@ -247,6 +251,16 @@ mod tests {
         ] {
             assert!(series.contains(&line), "{line} is not in {text}");
         }
+    }
+
+    #[tokio::test]
+    async fn rejected_credentials_are_not_an_unreachable_api() {
+        let body = r#"{"status": "Failure", "code": 401}"#;
+        let server: Router = Router::new().fallback((StatusCode::UNAUTHORIZED, body));
+        let agents = Agents::new(kube::Client::new(server, "default"));
+
+        let findings = collect(agents, "n1".to_string(), Health::default()).await;
+        assert_eq!(findings.last().unwrap().id, FindingId::ApiAccessDenied);
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,8 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::refusals::Refused;
 use svcnet_runtime::undecodable::Undecodable;
 
-use crate::cluster::{ClusterStatus, api_error_text};
+use crate::api_failure::api_error_text;
+use crate::cluster::ClusterStatus;
 use crate::cluster_findings::{ClusterFindings, Sections};
 use crate::finding::Finding;
 use crate::host::HostStatus;

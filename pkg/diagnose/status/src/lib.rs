@@ -8,6 +8,7 @@
 //! | `inventory`, `extensions` | the input that nothing watches: webhooks, definitions, APIServices, volumes and tokens |
 //! | `evidence`, `agent_messages` | queries the agents, and parses the plain text in their responses |
 //! | `node_report`, `build`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
+//! | `api_failure` | why the API cannot be read |
 //! | `checks` | derives the findings: pure |
 //! | `host` | what the svcnet process of one host reports about its roles |
 //! | `survey` | the findings of a cluster; `cluster_findings` prints them |
@@ -23,6 +24,7 @@
 )]
 
 mod agent_messages;
+mod api_failure;
 mod build;
 mod catalogue;
 mod checks;

@@ -11,6 +11,7 @@ pub(crate) use svcnet_ingress::responses::RecentResponses;
 use svcnet_runtime::ResourceName;
 use svcnet_why::gather::kinds::{INGRESS_CLASSES, INGRESSES};
 use svcnet_why::gather::loader::{Failure, Kind, Listings, Resource};
+use svcnet_why::gather::request_reason;
 
 const CREDENTIALS_REJECTED: &str = "the API server rejected the credentials, which were revoked or have \
     expired; copy the server's kubeconfig again, or create another there: svcnet token create -o kubeconfig";
@@ -75,7 +76,7 @@ impl RoutingObjects {
         let why = match Failure::of(error) {
             Failure::Unauthorized(_) => CREDENTIALS_REJECTED.to_string(),
             Failure::Refused(_) => format!("this user may not list {what}"),
-            _ => format!("cannot list {what}: {}", svcnet_runtime::reason(error)),
+            _ => format!("cannot list {what}: {}", request_reason(error)),
         };
         self.unread.get_or_insert(why);
     }

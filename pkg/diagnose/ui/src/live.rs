@@ -20,7 +20,7 @@ use tokio::time::MissedTickBehavior;
 use crate::address_book::AddressBook;
 use crate::entry_points::{Routing, entry_points};
 use crate::node_paths::AgentRow;
-use crate::observations::aggregate;
+use crate::observations::{Denial, aggregate};
 use crate::policy_matrix::policy_matrix;
 use crate::problems::problems;
 use crate::samples::{AgentReports, INTERVAL_MIN, ObservationConfig, Samples};
@@ -80,7 +80,7 @@ impl LiveView {
             samples: Samples::new(Agents::new(client.clone())),
             client,
             display,
-            book: None,
+            book: Ok(Arc::default()),
             balancing: None,
             workloads: None,
             view_model: ViewModel::default(),
@@ -150,8 +150,8 @@ struct Builder {
     watches: Watches,
     samples: Samples,
     display: DisplayKind,
-    /// Set only for a browser whose user may list Pods and NetworkPolicies.
-    book: Option<Arc<AddressBook>>,
+    /// Stays empty for a terminal.
+    book: Result<Arc<AddressBook>, Denial>,
     balancing: Option<CachedBalancing>,
     workloads: Option<Workloads>,
     inventories: watch::Receiver<Option<Inventory>>,
@@ -226,10 +226,7 @@ impl Builder {
         let balancing = cached.state.clone();
         self.balancing = Some(cached);
 
-        let may_list_policies = !matches!(
-            snapshot.failure(POLICIES.resource().name),
-            Some(Failure::Unauthorized(_) | Failure::Refused(_))
-        );
+        let policy_denial = snapshot.failure(POLICIES.resource().name).and_then(Denial::of);
         let started_at = Instant::now();
         let mut objects = spawn_blocking(move || {
             // Freeing a large snapshot takes too long for a worker.
@@ -238,7 +235,7 @@ impl Builder {
         })
         .await??;
         if self.display == DisplayKind::Browser {
-            objects = self.update_address_book(objects, may_list_policies).await?;
+            objects = self.update_address_book(objects, policy_denial).await?;
         }
         let assembly_time = started_at.elapsed();
 
@@ -264,17 +261,16 @@ impl Builder {
     async fn update_address_book(
         &mut self,
         objects: Objects,
-        may_list_policies: bool,
+        policy_denial: Option<Denial>,
     ) -> anyhow::Result<Objects> {
         let (objects, book, config) = spawn_blocking(move || {
-            let is_permitted = objects.pods_refused.is_none() && may_list_policies;
-            let book = if is_permitted {
-                Some(AddressBook::of(&objects.cluster))
-            } else {
-                None
+            let pod_failure = objects.pods_refused.as_ref().map(Failure::of);
+            let book = match pod_failure.as_ref().and_then(Denial::of).or(policy_denial) {
+                Some(denial) => Err(denial),
+                None => Ok(AddressBook::of(&objects.cluster)),
             };
             let config = ObservationConfig {
-                flows: book.as_ref().map(|book| Arc::new(book.query())),
+                flows: book.as_ref().ok().map(|book| Arc::new(book.query())),
                 has_policies: !objects.cluster.policies.is_empty(),
             };
             (objects, book, config)
@@ -295,7 +291,8 @@ impl Builder {
         let started_at = Instant::now();
         let nodes = self.samples.observations();
         let book = self.book.clone();
-        let aggregates = spawn_blocking(move || aggregate(&nodes, book.as_deref())).await?;
+        let aggregates =
+            spawn_blocking(move || aggregate(&nodes, book.as_deref().map_err(|denial| *denial))).await?;
 
         self.view_model.responses = Arc::new(aggregates.responses);
         self.view_model.flows = Arc::new(aggregates.flows);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use svcnet_agent_api::QueryError;
 use svcnet_ingress::responses::RecentResponses;
 use svcnet_policy::drops::RecentDrops;
+use svcnet_why::gather::loader::Failure;
 
 use crate::address_book::AddressBook;
 use crate::conntrack_flows::FlowTable;
@@ -36,6 +37,13 @@ pub(crate) struct Aggregates {
     pub(crate) gaps: BTreeMap<String, String>,
 }
 
+/// Why the viewer cannot list Pods or NetworkPolicies, which the rows of flows and drops would reveal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Denial {
+    Unauthorized,
+    Forbidden,
+}
+
 /// The nodes whose data is missing or incomplete, by reason.
 #[derive(Default)]
 struct MissingData<'a>(BTreeMap<String, BTreeSet<&'a str>>);
@@ -50,11 +58,32 @@ impl NodeObservations {
     }
 }
 
-/// Aggregates the observations. `book` is `None` if the viewer may not list Pods or NetworkPolicies, which
-/// the rows would reveal.
+impl Denial {
+    pub(crate) fn of(failure: &Failure) -> Option<Self> {
+        match failure {
+            Failure::Unauthorized(_) => Some(Self::Unauthorized),
+            Failure::Refused(_) => Some(Self::Forbidden),
+            _ => None,
+        }
+    }
+
+    fn notice(self) -> &'static str {
+        match self {
+            Self::Unauthorized => {
+                "Traffic between workloads and policy drops are not shown: the API server rejected the \
+                 credentials, which were revoked or have expired."
+            }
+            Self::Forbidden => {
+                "Traffic between workloads and policy drops require permission to list pods and \
+                 networkpolicies."
+            }
+        }
+    }
+}
+
 pub(crate) fn aggregate(
     nodes: &BTreeMap<String, NodeObservations>,
-    book: Option<&AddressBook>,
+    book: Result<&AddressBook, Denial>,
 ) -> Aggregates {
     let mut missing = MissingData::default();
     let responses = nodes.iter().filter_map(|(node, observations)| {
@@ -66,11 +95,14 @@ pub(crate) fn aggregate(
     };
     aggregates.add_gap("responses", "Status codes", &missing);
 
-    let Some(book) = book else {
-        let text = "Traffic between workloads and policy drops require permission to list pods and \
-             networkpolicies.";
-        aggregates.gaps.insert("flows".to_string(), text.to_string());
-        return aggregates;
+    let book = match book {
+        Ok(book) => book,
+        Err(denial) => {
+            aggregates
+                .gaps
+                .insert("flows".to_string(), denial.notice().to_string());
+            return aggregates;
+        }
     };
 
     let mut flows = Flows::new(book);
@@ -172,7 +204,7 @@ mod tests {
 
     #[test]
     fn older_agents_and_truncated_answers_are_gaps() {
-        let gaps = aggregate(&nodes(), Some(&AddressBook::default())).gaps;
+        let gaps = aggregate(&nodes(), Ok(&AddressBook::default())).gaps;
         assert_eq!(
             gaps.values().collect::<Vec<_>>(),
             [
@@ -184,8 +216,17 @@ mod tests {
         );
     }
 
+    fn notice_after(failure: &Failure) -> String {
+        let denial = Denial::of(failure).unwrap();
+        aggregate(&nodes(), Err(denial)).gaps["flows"].clone()
+    }
+
     #[test]
-    fn flows_need_the_right_to_list_pods() {
-        assert!(aggregate(&nodes(), None).gaps["flows"].contains("permission to list pods"));
+    fn flows_need_valid_credentials_and_the_right_to_list_pods() {
+        let forbidden = notice_after(&Failure::Refused(String::new()));
+        assert!(forbidden.contains("permission to list pods"), "{forbidden}");
+
+        let rejected = notice_after(&Failure::Unauthorized(String::new()));
+        assert!(rejected.contains("rejected the credentials"), "{rejected}");
     }
 }

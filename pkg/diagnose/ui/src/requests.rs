@@ -13,6 +13,7 @@ use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTE
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serde_json::json;
 use svcnet_agent_api::Agents;
+use svcnet_why::gather::request_reason;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::document::Document;
@@ -139,7 +140,7 @@ async fn handle_why(client: kube::Client, query: &str) -> Response {
 
     match run_query(&Agents::new(client), &from, &to, probe).await {
         Ok(report) => json_response(StatusCode::OK, &report),
-        Err(error) => error_response(StatusCode::BAD_REQUEST, &svcnet_runtime::reason(&*error)),
+        Err(error) => error_response(StatusCode::BAD_REQUEST, &request_reason(&*error)),
     }
 }
 

@@ -56,7 +56,7 @@ pub use host_addresses::{ADDRESSES, API_ADDRESS, own_addresses};
 pub use node_query::NodeQuery;
 pub use policies::{PolicyObjects, policy_objects, tracked_connections};
 pub use query::{ClientHost, Query, report};
-pub use requests::{ask, block_on};
+pub use requests::{RequestFailed, ask, block_on, request_reason};
 #[cfg(feature = "ingress")]
 pub use url::{answer_url, is_url};
 

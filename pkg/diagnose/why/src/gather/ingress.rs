@@ -21,6 +21,7 @@ use super::agents::Assessment;
 use super::collector::Collector;
 use super::fetch::{FETCH, Fetch};
 use super::query::{Query, unknown_host};
+use super::requests::request_reason;
 use super::url::{Policies, is_url, read_objects};
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
@@ -59,7 +60,8 @@ impl Collector<'_> {
     ) -> anyhow::Result<(Uri, Resolution)> {
         let objects = tokio::time::timeout(API_TIMEOUT, read_objects(self.agents.client()))
             .await
-            .context("the API server is not responding")??;
+            .context("the API server is not responding")?
+            .map_err(|error| anyhow::anyhow!("query the API server: {}", request_reason(&*error)))?;
         let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
         let policies = policies.as_ref();
         if is_url(url) {

@@ -12,7 +12,9 @@ use futures::future::join_all;
 use kube::Resource as _;
 use kube::api::{DynamicObject, ListParams};
 use serde::de::DeserializeOwned;
-use svcnet_runtime::{ResourceName, lenient, reason};
+use svcnet_runtime::{ResourceName, lenient};
+
+use super::requests::request_reason;
 
 pub type AnyObject = Arc<dyn Any + Send + Sync>;
 
@@ -75,7 +77,7 @@ impl Failure {
             kube::Error::Api(status) if status.code == 404 => Self::NotServed,
             kube::Error::Api(status) if status.code == 401 => Self::Unauthorized(status.message.clone()),
             kube::Error::Api(status) if status.code == 403 => Self::Refused(status.message.clone()),
-            error => Self::Unreachable(reason(error)),
+            error => Self::Unreachable(request_reason(error)),
         }
     }
 }

@@ -1,12 +1,32 @@
 //! Runs the API requests of a short-lived command, with a kubeconfig.
 
+use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kube::config::Kubeconfig;
 use svcnet_join::AccessRefused;
+use svcnet_runtime::{reason, servers};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A failed request, with the server's address. It has no source, because the layers of the HTTP client repeat
+/// each other.
+#[derive(Debug, thiserror::Error)]
+#[error("{action}: {cause}")]
+pub struct RequestFailed {
+    action: String,
+    cause: String,
+    status_code: Option<u16>,
+}
+
+impl RequestFailed {
+    /// The status of the response. `None` if the server has not responded.
+    pub fn status_code(&self) -> Option<u16> {
+        self.status_code
+    }
+}
 
 pub fn block_on<T>(requests: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -21,12 +41,108 @@ pub async fn ask<T, E: Into<anyhow::Error>>(
     kubeconfig: &Path,
     requests: impl Future<Output = Result<T, E>>,
 ) -> anyhow::Result<T> {
-    let result = match tokio::time::timeout(TIMEOUT, requests).await {
-        Ok(result) => result.map_err(Into::into),
-        Err(elapsed) => Err(elapsed).context("the API server is not responding"),
+    match tokio::time::timeout(TIMEOUT, requests).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(error)) => Err(explain(kubeconfig, error.into())),
+        Err(_) => {
+            let text = format!("it is not responding after {} s", TIMEOUT.as_secs());
+            Err(explain(kubeconfig, anyhow::Error::msg(text)))
+        }
+    }
+}
+
+fn explain(kubeconfig: &Path, error: anyhow::Error) -> anyhow::Error {
+    if let Some(refused) = AccessRefused::of(&error, kubeconfig) {
+        return refused.into();
+    }
+
+    let path = kubeconfig.display();
+    let action = match server_addresses(kubeconfig) {
+        Some(addresses) => format!("query the API server {addresses} of {path}"),
+        None => format!("query the API server of {path}"),
     };
-    result.map_err(|error| match AccessRefused::of(&error, kubeconfig) {
-        Some(refused) => refused.into(),
-        None => error.context(format!("query the API server of {}", kubeconfig.display())),
-    })
+    let Some(request_error) = error.downcast_ref::<kube::Error>() else {
+        return error.context(action);
+    };
+
+    let status_code = match request_error {
+        kube::Error::Api(status) => Some(status.code),
+        _ => None,
+    };
+    let failure = RequestFailed {
+        action,
+        cause: request_reason(request_error),
+        status_code,
+    };
+    failure.into()
+}
+
+/// Like [`reason`], without the names of kube's error variants, such as `ServiceError`.
+pub fn request_reason(error: &(dyn Error + 'static)) -> String {
+    match error.downcast_ref::<kube::Error>() {
+        Some(kube::Error::Service(cause)) => reason(&**cause),
+        Some(kube::Error::HyperError(cause)) => reason(cause),
+        _ => reason(error),
+    }
+}
+
+/// The URL of a kubeconfig's server, followed by the hosts of the other servers that it lists.
+fn server_addresses(path: &Path) -> Option<String> {
+    let kubeconfig = svcnet_runtime::kubeconfig::read(path).ok()?;
+    let url = server_url(&kubeconfig)?;
+
+    let hosts = servers::hosts(&kubeconfig);
+    let others: Vec<&str> = hosts
+        .iter()
+        .filter(|host| Some(*host) != hosts.first())
+        .map(String::as_str)
+        .collect();
+    if others.is_empty() {
+        return Some(url.to_string());
+    }
+    Some(format!("{url} (or {})", others.join(", ")))
+}
+
+fn server_url(kubeconfig: &Kubeconfig) -> Option<&str> {
+    let current = kubeconfig.current_context.as_ref()?;
+    let context = kubeconfig
+        .contexts
+        .iter()
+        .find(|context| context.name == *current)?;
+    let name = &context.context.as_ref()?.cluster;
+    let cluster = kubeconfig.clusters.iter().find(|cluster| cluster.name == *name)?;
+    cluster.cluster.as_ref()?.server.as_deref()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_error_has_the_servers_and_the_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
+        let urls = ["https://127.0.0.1:6443", "https://127.0.0.2:6443"].map(str::to_string);
+        let kubeconfig = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "clusters": [{"name": "test", "cluster": servers::fields(&urls)}],
+            "users": [{"name": "test", "user": {"token": "test"}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        });
+        std::fs::write(&path, kubeconfig.to_string()).unwrap();
+
+        let error = kube::Error::Service(Box::new(io::Error::other("connection reset")));
+        let error = block_on(ask(&path, async { Err::<(), _>(error) })).unwrap_err();
+        assert_eq!(
+            format!("{error:#}"),
+            format!(
+                "query the API server https://127.0.0.1:6443 (or 127.0.0.2) of {}: connection reset",
+                path.display()
+            )
+        );
+    }
 }

@@ -1,0 +1,127 @@
+//! `svcnet status` against API servers that fail.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::thread;
+
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+
+use super::*;
+
+/// The output of the command.
+struct Output {
+    text: String,
+    json: Value,
+}
+
+impl Output {
+    fn ids(&self) -> Vec<&str> {
+        let findings = self.json["findings"].as_array().unwrap();
+        findings
+            .iter()
+            .map(|finding| finding["id"].as_str().unwrap())
+            .collect()
+    }
+}
+
+fn status_of(server: &str) -> Output {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("kubeconfig");
+    let kubeconfig = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "clusters": [{"name": "test", "cluster": {"server": server, "insecure-skip-tls-verify": true}}],
+        "users": [{"name": "test", "user": {"token": "test"}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+    });
+    std::fs::write(&path, kubeconfig.to_string()).unwrap();
+
+    let host = HostStatus::of_node("n1", Err("not running".to_string()));
+    let status = ClusterStatus::read(&host, |_| path.clone());
+    Output {
+        text: status.to_string(),
+        json: serde_json::from_str(&crate::json(&host, &status).unwrap()).unwrap(),
+    }
+}
+
+/// Starts a server that responds with the status and body for each path, and returns its URL. Its thread
+/// exits with the process.
+fn start_server(respond: impl Fn(&str) -> (StatusCode, Value) + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let Ok(mut stream) = stream else { continue };
+            let head: Vec<String> = BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else {
+                continue;
+            };
+
+            let (code, body) = respond(path);
+            let body = body.to_string();
+            let length = body.len();
+            _ = write!(
+                stream,
+                "HTTP/1.1 {code}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+            );
+        }
+    });
+    url
+}
+
+fn failure(code: StatusCode) -> (StatusCode, Value) {
+    (
+        code,
+        json!({"status": "Failure", "code": code.as_u16(), "message": "not now"}),
+    )
+}
+
+#[test]
+fn an_unreachable_api_is_reported_with_its_address() {
+    // The socket reserves the port, but does not listen.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let server = format!("https://{}", socket.local_addr().unwrap());
+
+    let output = status_of(&server);
+    assert_eq!(output.ids(), ["ApiUnreachable", "AgentDown"]);
+
+    let error = output.json["apiError"].as_str().unwrap();
+    assert!(
+        error.starts_with(&format!("query the API server {server} of /")),
+        "{error}"
+    );
+    assert!(
+        error.ends_with("/kubeconfig: cannot connect: Connection refused (os error 111)"),
+        "{error}"
+    );
+    assert_eq!(output.json["findings"][0]["cause"], error);
+    assert!(
+        output.text.contains(&format!("\nAPI: {error}\n")),
+        "{}",
+        output.text
+    );
+}
+
+#[test]
+fn a_server_that_denies_access_is_not_unreachable() {
+    for (code, id, cause) in [
+        (StatusCode::UNAUTHORIZED, "ApiAccessDenied", "refuses the token"),
+        (StatusCode::FORBIDDEN, "ApiAccessDenied", "not now"),
+        (StatusCode::SERVICE_UNAVAILABLE, "ApiUnreachable", "not now"),
+    ] {
+        let output = status_of(&start_server(move |_| failure(code)));
+        assert_eq!(output.ids(), [id, "AgentDown"], "{code}");
+        assert!(
+            output.json["apiError"].as_str().unwrap().contains(cause),
+            "{}",
+            output.json
+        );
+    }
+}
