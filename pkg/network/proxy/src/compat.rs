@@ -189,20 +189,21 @@ mod tests {
         }
     }
 
+    fn decide(policy: &AdmissionPolicy, client: IpAddr, port: u16) -> PolicyDecision {
+        let endpoint = SocketAddr::from(([10, 244, 1, 2], port));
+        policy.decide(Client::Address(client), endpoint, Protocol::Tcp)
+    }
+
     #[test]
     fn an_admission_acts_as_a_connection_policy() {
         let policy = AdmissionPolicy(Arc::new(OnlyHttp));
         let client = IpAddr::from([10, 244, 0, 2]);
-        let decide = |port| {
-            policy.decide(
-                Client::Address(client),
-                ([10, 244, 1, 2], port).into(),
-                Protocol::Tcp,
-            )
-        };
 
-        assert_eq!(decide(80), PolicyDecision::Allowed { from: Some(client) });
-        assert_eq!(decide(81), PolicyDecision::Denied);
+        assert_eq!(
+            decide(&policy, client, 80),
+            PolicyDecision::Allowed { from: Some(client) }
+        );
+        assert_eq!(decide(&policy, client, 81), PolicyDecision::Denied);
         assert_eq!(*policy.changes().borrow(), 7);
     }
 }

@@ -47,13 +47,25 @@ fn settings() -> Settings {
     }
 }
 
-/// The frontends of `default/web` on node `n1` in zone `a`, a line each.
-fn render_spec(spec: serde_json::Value, endpoints: serde_json::Value) -> String {
-    let service = json!({ "metadata": { "namespace": "default", "name": "web" }, "spec": spec });
-    render_service(service, endpoints)
+fn web_service(spec: serde_json::Value) -> serde_json::Value {
+    json!({ "metadata": { "namespace": "default", "name": "web" }, "spec": spec })
 }
 
+fn render_spec(spec: serde_json::Value, endpoints: serde_json::Value) -> String {
+    render_service(web_service(spec), endpoints)
+}
+
+/// The frontends of `default/web`, a line each.
 fn render_service(service: serde_json::Value, endpoints: serde_json::Value) -> String {
+    let lines: Vec<String> = frontends_of(service, endpoints)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    lines.join("\n")
+}
+
+/// The frontends of `default/web` on node `n1` in zone `a`.
+fn frontends_of(service: serde_json::Value, endpoints: serde_json::Value) -> Vec<Frontend> {
     let mut view = View::new("n1");
     let mut dirty = BTreeSet::new();
     let node = json!({
@@ -66,11 +78,29 @@ fn render_service(service: serde_json::Value, endpoints: serde_json::Value) -> S
     view.change_slices(slice("web", endpoints), &mut dirty);
     assert_eq!(dirty.len(), 1);
 
-    let lines: Vec<String> = frontends("default/web", &view, &settings())
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    lines.join("\n")
+    frontends("default/web", &view, &settings())
+}
+
+/// Sets the Node's annotation, which must affect `default/web`.
+fn set_ingress_ports(view: &mut View, ports: &str) {
+    let node = json!({
+        "metadata": {"name": "n1", "annotations": {"svcnet.io/ingress-ports": ports}},
+    });
+    let mut dirty = BTreeSet::new();
+
+    view.change_node(object(node), &mut dirty);
+    assert!(dirty.contains("default/web"), "{ports}");
+}
+
+fn node_ports(view: &View) -> Vec<u16> {
+    let mut node_ports = Vec::new();
+    for frontend in frontends("default/web", view, &settings()) {
+        if let FrontendKey::NodePort { port, .. } = frontend.key {
+            assert_eq!(frontend.outside, None, "any node's pods serve it");
+            node_ports.push(port);
+        }
+    }
+    node_ports
 }
 
 #[test]
@@ -79,42 +109,27 @@ fn a_port_that_the_ingress_forwards_is_a_node_port() {
     let mut dirty = BTreeSet::new();
     let port = json!({ "port": 22, "appProtocol": "svcnet.io/forwarded" });
     let spec = json!({ "clusterIPs": ["10.96.0.5"], "ports": [port], "externalTrafficPolicy": "Local" });
-    let service = json!({ "metadata": { "namespace": "default", "name": "web" }, "spec": spec });
-    view.change_services(object(service), &mut dirty);
+    view.change_services(object(web_service(spec)), &mut dirty);
     view.change_slices(
         slice("web", json!([ready_endpoint("10.244.1.2", "n2")])),
         &mut dirty,
     );
 
-    let mut set_ingress_ports = |ports: &str| {
-        let node =
-            json!({ "metadata": { "name": "n1", "annotations": { "svcnet.io/ingress-ports": ports } } });
-        let mut dirty = BTreeSet::new();
-        view.change_node(object(node), &mut dirty);
+    set_ingress_ports(&mut view, "80,22/TCP=default/web");
+    assert_eq!(node_ports(&view), [22]);
 
-        let mut node_ports = Vec::new();
-        for frontend in frontends("default/web", &view, &settings()) {
-            if let FrontendKey::NodePort { port, .. } = frontend.key {
-                assert_eq!(frontend.outside, None, "any node's pods serve it");
-                node_ports.push(port);
-            }
-        }
-        (dirty.contains("default/web"), node_ports)
-    };
-
-    assert_eq!(set_ingress_ports("80,22/TCP=default/web"), (true, vec![22]));
-    assert_eq!(
-        set_ingress_ports("22,22/UDP=default/web,22/TCP=default/other"),
-        (true, vec![])
-    );
+    set_ingress_ports(&mut view, "22,22/UDP=default/web,22/TCP=default/other");
+    assert!(node_ports(&view).is_empty());
 }
 
 #[test]
 fn each_address_and_port_becomes_a_frontend() {
     let spec = json!({
-        "type": "LoadBalancer", "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"],
+        "type": "LoadBalancer",
+        "clusterIP": "10.96.1.1",
+        "clusterIPs": ["10.96.1.1"],
         "externalIPs": ["203.0.113.7"],
-        "ports": [{ "port": 80, "nodePort": 30080, "protocol": "TCP" }],
+        "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}],
     });
 
     assert_eq!(
@@ -133,9 +148,12 @@ fn each_address_and_port_becomes_a_frontend() {
 
 fn node_port_spec(internal: &str) -> serde_json::Value {
     json!({
-        "type": "NodePort", "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"],
-        "externalTrafficPolicy": "Local", "internalTrafficPolicy": internal,
-        "ports": [{ "port": 80, "nodePort": 30080 }],
+        "type": "NodePort",
+        "clusterIP": "10.96.1.1",
+        "clusterIPs": ["10.96.1.1"],
+        "externalTrafficPolicy": "Local",
+        "internalTrafficPolicy": internal,
+        "ports": [{"port": 80, "nodePort": 30080}],
     })
 }
 
@@ -150,7 +168,8 @@ fn external_policy_local_applies_to_external_clients() {
             ])
         ),
         "10.96.1.1:80 tcp (default/web) to 10.244.1.5:8080 (local), 10.244.2.5:8080\n\
-         ip node port 30080 tcp (default/web) to 10.244.1.5:8080 (local), 10.244.2.5:8080; external clients to 10.244.1.5:8080 (local)"
+         ip node port 30080 tcp (default/web) to 10.244.1.5:8080 (local), 10.244.2.5:8080; \
+         external clients to 10.244.1.5:8080 (local)"
     );
 
     assert_eq!(
@@ -211,7 +230,10 @@ fn terminating_endpoints_serve_only_without_ready_ones() {
 #[test]
 fn session_affinity_has_a_timeout() {
     let spec = json!({
-        "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"], "sessionAffinity": "ClientIP", "ports": [{ "port": 80 }],
+        "clusterIP": "10.96.1.1",
+        "clusterIPs": ["10.96.1.1"],
+        "sessionAffinity": "ClientIP",
+        "ports": [{"port": 80}],
     });
 
     assert_eq!(
@@ -254,13 +276,17 @@ fn services_of_other_proxies_are_skipped() {
     );
 }
 
-/// The action of `default/web` at 10.96.1.1:80, with only the addresses of its endpoints.
-fn render_endpoints(endpoints: serde_json::Value) -> String {
-    let spec = json!({ "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"], "ports": [{ "port": 80 }] });
-    render_spec(spec, endpoints)
-        .replace("10.96.1.1:80 tcp (default/web) ", "")
-        .replace(":8080", "")
-        .replace(" (local)", "")
+/// Asserts that a ClusterIP with these endpoints forwards to the `expected` addresses.
+fn assert_forwards_to(endpoints: serde_json::Value, expected: &[&str], case: &str) {
+    let frontends = frontends_of(web_service(cluster_ip_spec()), endpoints);
+    assert_eq!(frontends.len(), 1, "{case}");
+
+    let actual: Vec<IpAddr> = frontends[0]
+        .endpoints()
+        .map(|endpoint| endpoint.at.ip())
+        .collect();
+    let expected: Vec<IpAddr> = expected.iter().map(|ip| ip.parse().unwrap()).collect();
+    assert_eq!(actual, expected, "{case}");
 }
 
 fn hints(names: &[&str]) -> Vec<serde_json::Value> {
@@ -278,77 +304,59 @@ fn topology_hints_apply_if_every_endpoint_has_one() {
     let a = "10.0.0.1";
     let b = "10.0.0.2";
     let c = "10.0.0.3";
-    let all = "to 10.0.0.1, 10.0.0.2, 10.0.0.3";
 
-    for (endpoints, expected, case) in [
-        (
-            json!([
-                hinted_endpoint(a, "n2", &["a"], &[]),
-                hinted_endpoint(b, "n3", &["b", "a"], &[]),
-                hinted_endpoint(c, "n4", &["b"], &[])
-            ]),
-            "to 10.0.0.1, 10.0.0.2",
-            "my zone",
-        ),
-        (
-            json!([
-                hinted_endpoint(a, "n2", &["a"], &[]),
-                hinted_endpoint(b, "n3", &["b"], &[]),
-                ready_endpoint(c, "n4")
-            ]),
-            all,
-            "one has none",
-        ),
-        (
-            json!([
-                hinted_endpoint(a, "n2", &["b"], &[]),
-                hinted_endpoint(b, "n3", &["b"], &[]),
-                hinted_endpoint(c, "n4", &["c"], &[])
-            ]),
-            all,
-            "none is for my zone",
-        ),
-        (
-            json!([
-                hinted_endpoint(a, "n1", &["a"], &["n1"]),
-                hinted_endpoint(b, "n3", &["a"], &["n3"]),
-                hinted_endpoint(c, "n4", &["b"], &["n4"])
-            ]),
-            "to 10.0.0.1",
-            "my node",
-        ),
-        (
-            json!([
-                hinted_endpoint(a, "n2", &["a"], &["n2"]),
-                hinted_endpoint(b, "n3", &["a"], &["n3"]),
-                hinted_endpoint(c, "n4", &["b"], &["n4"])
-            ]),
-            "to 10.0.0.1, 10.0.0.2",
-            "no node hint for mine, but a zone hint",
-        ),
-        (
-            json!([
-                hinted_endpoint(a, "n2", &["a"], &[]),
-                hinted_endpoint(b, "n3", &["b"], &[]),
-                endpoint(
-                    c,
-                    "n4",
-                    json!({ "ready": false, "serving": true, "terminating": true })
-                ),
-            ]),
-            "to 10.0.0.1",
-            "a terminating endpoint needs no hint",
-        ),
-    ] {
-        assert_eq!(render_endpoints(endpoints), expected, "{case}");
-    }
+    let endpoints = json!([
+        hinted_endpoint(a, "n2", &["a"], &[]),
+        hinted_endpoint(b, "n3", &["b", "a"], &[]),
+        hinted_endpoint(c, "n4", &["b"], &[]),
+    ]);
+    assert_forwards_to(endpoints, &[a, b], "this zone");
+
+    let endpoints = json!([
+        hinted_endpoint(a, "n2", &["a"], &[]),
+        hinted_endpoint(b, "n3", &["b"], &[]),
+        ready_endpoint(c, "n4"),
+    ]);
+    assert_forwards_to(endpoints, &[a, b, c], "one has no hint");
+
+    let endpoints = json!([
+        hinted_endpoint(a, "n2", &["b"], &[]),
+        hinted_endpoint(b, "n3", &["b"], &[]),
+        hinted_endpoint(c, "n4", &["c"], &[]),
+    ]);
+    assert_forwards_to(endpoints, &[a, b, c], "no hint is for this zone");
+
+    let endpoints = json!([
+        hinted_endpoint(a, "n1", &["a"], &["n1"]),
+        hinted_endpoint(b, "n3", &["a"], &["n3"]),
+        hinted_endpoint(c, "n4", &["b"], &["n4"]),
+    ]);
+    assert_forwards_to(endpoints, &[a], "this node");
+
+    let endpoints = json!([
+        hinted_endpoint(a, "n2", &["a"], &["n2"]),
+        hinted_endpoint(b, "n3", &["a"], &["n3"]),
+        hinted_endpoint(c, "n4", &["b"], &["n4"]),
+    ]);
+    assert_forwards_to(endpoints, &[a, b], "a hint for this zone, but none for this node");
+
+    let terminating = json!({ "ready": false, "serving": true, "terminating": true });
+    let endpoints = json!([
+        hinted_endpoint(a, "n2", &["a"], &[]),
+        hinted_endpoint(b, "n3", &["b"], &[]),
+        endpoint(c, "n4", terminating),
+    ]);
+    assert_forwards_to(endpoints, &[a], "a terminating endpoint needs no hint");
 }
 
 #[test]
 fn policy_local_ignores_hints_and_falls_back_to_terminating_endpoints() {
     let spec = json!({
-        "type": "NodePort", "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"],
-        "externalTrafficPolicy": "Local", "ports": [{ "port": 80, "nodePort": 30080 }],
+        "type": "NodePort",
+        "clusterIP": "10.96.1.1",
+        "clusterIPs": ["10.96.1.1"],
+        "externalTrafficPolicy": "Local",
+        "ports": [{"port": 80, "nodePort": 30080}],
     });
     let terminating = json!({ "ready": false, "serving": true, "terminating": true });
 
@@ -371,10 +379,11 @@ fn render_annotated(annotations: serde_json::Value) -> String {
     let mut second = ready_endpoint("10.0.0.2", "n2");
     second["zone"] = json!("b");
     let service = json!({
-        "metadata": { "namespace": "default", "name": "web", "annotations": annotations },
+        "metadata": {"namespace": "default", "name": "web", "annotations": annotations},
         "spec": {
-            "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"],
-            "ports": [{ "name": "dns", "port": 53, "protocol": "UDP" }],
+            "clusterIP": "10.96.1.1",
+            "clusterIPs": ["10.96.1.1"],
+            "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}],
         },
     });
     render_service(service, json!([first, second]))
@@ -418,13 +427,18 @@ fn annotations_set_weights_and_schedulers() {
 #[test]
 fn external_addresses_must_be_allowed_and_source_ranges_include_the_balancer() {
     let service = json!({
-        "metadata": { "namespace": "default", "name": "web" },
+        "metadata": {"namespace": "default", "name": "web"},
         "spec": {
-            "type": "LoadBalancer", "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"],
-            "externalIPs": ["203.0.113.7", "198.51.100.1"], "loadBalancerSourceRanges": ["172.30.0.0/24"],
-            "ports": [{ "port": 80 }],
+            "type": "LoadBalancer",
+            "clusterIP": "10.96.1.1",
+            "clusterIPs": ["10.96.1.1"],
+            "externalIPs": ["203.0.113.7", "198.51.100.1"],
+            "loadBalancerSourceRanges": ["172.30.0.0/24"],
+            "ports": [{"port": 80}],
         },
-        "status": { "loadBalancer": { "ingress": [{ "ip": "192.0.2.9" }, { "ip": "192.0.2.10", "ipMode": "Proxy" }] } },
+        "status": {
+            "loadBalancer": {"ingress": [{"ip": "192.0.2.9"}, {"ip": "192.0.2.10", "ipMode": "Proxy"}]},
+        },
     });
 
     assert_eq!(
@@ -438,14 +452,20 @@ fn external_addresses_must_be_allowed_and_source_ranges_include_the_balancer() {
 fn render_with_source_ranges(field: &[&str]) -> String {
     let service = json!({
         "metadata": {
-            "namespace": "default", "name": "web",
-            "annotations": { "service.beta.kubernetes.io/load-balancer-source-ranges": "172.30.0.0/24, 172.31.0.0/24" },
+            "namespace": "default",
+            "name": "web",
+            "annotations": {
+                "service.beta.kubernetes.io/load-balancer-source-ranges": "172.30.0.0/24, 172.31.0.0/24",
+            },
         },
         "spec": {
-            "type": "LoadBalancer", "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"],
-            "loadBalancerSourceRanges": field, "ports": [{ "port": 80 }],
+            "type": "LoadBalancer",
+            "clusterIP": "10.96.1.1",
+            "clusterIPs": ["10.96.1.1"],
+            "loadBalancerSourceRanges": field,
+            "ports": [{"port": 80}],
         },
-        "status": { "loadBalancer": { "ingress": [{ "ip": "192.0.2.9" }] } },
+        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}},
     });
     render_service(service, json!([ready_endpoint("10.0.0.1", "n2")]))
 }
@@ -455,7 +475,8 @@ fn the_annotation_restricts_clients_unless_the_field_does() {
     assert_eq!(
         render_with_source_ranges(&[]),
         "10.96.1.1:80 tcp (default/web) to 10.0.0.1:8080\n\
-         192.0.2.9:80 tcp (default/web) to 10.0.0.1:8080; only clients in 172.30.0.0/24 172.31.0.0/24 192.0.2.9/32"
+         192.0.2.9:80 tcp (default/web) to 10.0.0.1:8080; \
+         only clients in 172.30.0.0/24 172.31.0.0/24 192.0.2.9/32"
     );
 
     assert_eq!(

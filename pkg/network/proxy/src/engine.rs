@@ -404,7 +404,8 @@ impl Engine {
             let used = self.backend.nearest(requested);
             if used != requested {
                 warnings.push(format!(
-                    "this proxy mode does not support the scheduler {requested}; using {used}, the closest one"
+                    "this proxy mode does not support the scheduler {requested}; using {used}, \
+                     the closest one"
                 ));
             }
         }

@@ -1,7 +1,7 @@
 use svcnet_runtime::Change;
 
 use super::*;
-use crate::fake::{Fake, service};
+use crate::fake::{Call, Fake, service};
 
 fn engine() -> (Engine, Fake) {
     let fake = Fake::default();
@@ -18,7 +18,7 @@ fn synced_engine() -> (Engine, Fake) {
     engine.apply_change(Update::Services(Change::Reset(Vec::new())));
     engine.apply_change(Update::Slices(Change::Reset(Vec::new())));
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["converge"]);
+    assert_eq!(fake.calls(), [Call::Converge]);
     (engine, fake)
 }
 
@@ -41,7 +41,7 @@ fn nothing_is_applied_before_both_lists_are_complete() {
     engine.apply_change(Update::Slices(Change::Reset(Vec::new())));
     assert!(engine.is_pending());
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["converge"]);
+    assert_eq!(fake.calls(), [Call::Converge]);
     assert_eq!(fake.names(), ["default/a"]);
     assert!(!engine.is_pending());
 }
@@ -52,7 +52,7 @@ fn updates_without_effect_are_not_applied() {
 
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.1", None))));
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["change"]);
+    assert_eq!(fake.calls(), [Call::Change]);
 
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.1", None))));
     engine.apply_change(Update::Services(Change::Reset(vec![service(
@@ -94,12 +94,15 @@ fn a_failed_change_leads_to_a_comparison_then_to_new_tables() {
 
     engine.apply_change(Update::Services(Change::Apply(service("b", "10.96.0.2", None))));
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["change", "converge", "scratch"]);
+    assert_eq!(
+        fake.calls(),
+        [Call::Change, Call::Converge, Call::ConvergeFromScratch]
+    );
     assert_eq!(fake.names(), ["default/a", "default/b"]);
 
     engine.apply_change(Update::Services(Change::Delete(service("a", "10.96.0.1", None))));
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["change"], "changes are incremental again");
+    assert_eq!(fake.calls(), [Call::Change], "changes are incremental again");
 }
 
 #[test]
@@ -107,11 +110,11 @@ fn foreign_changes_lead_to_a_comparison() {
     let (mut engine, fake) = synced_engine();
     assert!(!engine.check().unwrap());
 
-    fake.0.lock().unwrap().has_drifted = true;
+    fake.drift();
     assert!(engine.check().unwrap());
     assert!(engine.is_pending());
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["converge"]);
+    assert_eq!(fake.calls(), [Call::Converge]);
 }
 
 fn external_ip_owner(fake: &Fake) -> String {
@@ -157,10 +160,14 @@ fn the_delay_of_a_slice_is_reported_once() {
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.9", None))));
     let slice = serde_json::json!({
         "metadata": {
-            "namespace": "default", "name": "a-1", "labels": { "kubernetes.io/service-name": "a" },
-            "annotations": { "endpoints.kubernetes.io/last-change-trigger-time": "2026-01-01T00:00:00Z" },
+            "namespace": "default",
+            "name": "a-1",
+            "labels": {"kubernetes.io/service-name": "a"},
+            "annotations": {"endpoints.kubernetes.io/last-change-trigger-time": "2026-01-01T00:00:00Z"},
         },
-        "addressType": "IPv4", "ports": [], "endpoints": [],
+        "addressType": "IPv4",
+        "ports": [],
+        "endpoints": [],
     });
     let slice: std::sync::Arc<EndpointSlice> = std::sync::Arc::new(serde_json::from_value(slice).unwrap());
 
@@ -198,5 +205,5 @@ fn the_first_sync_waits_for_the_zone_of_the_node() {
     // The list of a node that is not registered yet is empty.
     engine.apply_change(Update::Node(Change::Reset(Vec::new())));
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["converge"]);
+    assert_eq!(fake.calls(), [Call::Converge]);
 }

@@ -72,7 +72,8 @@ impl RefusedExternalIps {
             }
 
             let message = format!(
-                "Node {} ignores spec.externalIPs {}: start svcnet there with an --external-ip-range that contains them",
+                "Node {} ignores spec.externalIPs {}: start svcnet there with an --external-ip-range \
+                 that contains them",
                 self.node,
                 listed.join(", ")
             );
@@ -119,8 +120,8 @@ mod tests {
         assert_eq!(notice.about.uid.as_deref(), Some("u1"));
         assert_eq!(
             notice.message,
-            "Node n1 ignores spec.externalIPs 198.51.100.1, 2001:db8::1: start svcnet there with an --external-ip-range that \
-             contains them"
+            "Node n1 ignores spec.externalIPs 198.51.100.1, 2001:db8::1: start svcnet there with an \
+             --external-ip-range that contains them"
         );
 
         refused.update(&Change::Apply(mixed.clone()));

@@ -1,7 +1,7 @@
 //! A backend for tests: it stores frontends, rejects invalid ones, and fails on request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use nix::errno::Errno;
 use svcnet_netlink::nft;
@@ -10,22 +10,34 @@ use crate::backend::{Backend, Report};
 use crate::error::Error;
 use crate::model::{Frontend, FrontendKey};
 
+/// A call of the backend that changes its frontends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    Converge,
+    ConvergeFromScratch,
+    Change,
+}
+
 /// The calls of the backend, and how it is to respond next. Shared between a test and the backend.
 #[derive(Debug, Default)]
-pub(crate) struct Inner {
-    pub(crate) programmed: BTreeMap<FrontendKey, Frontend>,
-    pub(crate) calls: Vec<&'static str>,
-    pub(crate) failures: usize,
-    pub(crate) has_drifted: bool,
+struct Inner {
+    programmed: BTreeMap<FrontendKey, Frontend>,
+    calls: Vec<Call>,
+    failures: usize,
+    has_drifted: bool,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fake(pub(crate) Arc<Mutex<Inner>>);
+pub(crate) struct Fake(Arc<Mutex<Inner>>);
 
 impl Fake {
-    fn call(&self, name: &'static str) -> Result<std::sync::MutexGuard<'_, Inner>, Error> {
-        let mut inner = self.0.lock().unwrap();
-        inner.calls.push(name);
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap()
+    }
+
+    fn call(&self, call: Call) -> Result<MutexGuard<'_, Inner>, Error> {
+        let mut inner = self.lock();
+        inner.calls.push(call);
         if inner.failures > 0 {
             inner.failures -= 1;
             return Err(Error::Nftables(nft::Error::Refused {
@@ -38,18 +50,21 @@ impl Fake {
     }
 
     /// The calls since the previous check.
-    pub(crate) fn calls(&self) -> Vec<&'static str> {
-        std::mem::take(&mut self.0.lock().unwrap().calls)
+    pub(crate) fn calls(&self) -> Vec<Call> {
+        std::mem::take(&mut self.lock().calls)
     }
 
     pub(crate) fn fail(&self, times: usize) {
-        self.0.lock().unwrap().failures = times;
+        self.lock().failures = times;
+    }
+
+    /// Simulates a change by another program.
+    pub(crate) fn drift(&self) {
+        self.lock().has_drifted = true;
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
-        self.0
-            .lock()
-            .unwrap()
+        self.lock()
             .programmed
             .values()
             .map(|f| f.name.to_string())
@@ -67,7 +82,13 @@ impl Backend for Fake {
         frontends: &mut dyn Iterator<Item = Frontend>,
         from_scratch: bool,
     ) -> Result<Report, Error> {
-        let mut inner = self.call(if from_scratch { "scratch" } else { "converge" })?;
+        let call = if from_scratch {
+            Call::ConvergeFromScratch
+        } else {
+            Call::Converge
+        };
+        let mut inner = self.call(call)?;
+
         inner.programmed.clear();
         for frontend in frontends {
             let duplicate = inner.programmed.insert(frontend.key, frontend);
@@ -81,7 +102,7 @@ impl Backend for Fake {
     }
 
     fn change(&mut self, changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, Error> {
-        let mut inner = self.call("change")?;
+        let mut inner = self.call(Call::Change)?;
         for (key, frontend) in changes {
             match frontend {
                 Some(frontend) => {
@@ -99,7 +120,7 @@ impl Backend for Fake {
     }
 
     fn touched(&mut self) -> Result<bool, Error> {
-        Ok(std::mem::take(&mut self.0.lock().unwrap().has_drifted))
+        Ok(std::mem::take(&mut self.lock().has_drifted))
     }
 }
 
@@ -110,8 +131,8 @@ pub(crate) fn service(
     external_ip: Option<&str>,
 ) -> Arc<k8s_openapi::api::core::v1::Service> {
     let service = serde_json::json!({
-        "metadata": { "namespace": "default", "name": name },
-        "spec": { "clusterIPs": [cluster_ip], "externalIPs": external_ip.as_slice(), "ports": [{ "port": 80 }] },
+        "metadata": {"namespace": "default", "name": name},
+        "spec": {"clusterIPs": [cluster_ip], "externalIPs": external_ip.as_slice(), "ports": [{"port": 80}]},
     });
     Arc::new(serde_json::from_value(service).unwrap())
 }

@@ -1,5 +1,5 @@
-//! Watches which ports of this node the proxy may serve, and the addresses of the host. The node's port arbiter
-//! (`svcnet_ports`) decides between the roles that request the same port.
+//! Watches which ports of this node the proxy may serve, and the addresses of the host. The node's port
+//! arbiter (`svcnet_ports`) decides between the roles that request the same port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -48,7 +48,8 @@ pub(crate) struct HeldPortsWatch {
 }
 
 impl HeldPorts {
-    /// `None` until the Services have been claimed for the first time. The Node's annotations apply until then.
+    /// `None` until the Services have been claimed for the first time. The Node's annotations apply until
+    /// then.
     fn from_ledger(ledger: &Ledger) -> Option<Self> {
         if !ledger.knows(Role::Services) {
             return None;

@@ -95,8 +95,8 @@ impl LocalEndpoints {
 }
 
 impl PortsWithoutLocalEndpoints {
-    /// Counts the affected ports. `has_no_local` means that policy `Local` applies to external clients and this
-    /// node has no endpoint for them. An announced address then uses endpoints on other nodes.
+    /// Counts the affected ports. `has_no_local` means that policy `Local` applies to external clients and
+    /// this node has no endpoint for them. An announced address then uses endpoints on other nodes.
     fn of(frontends: &[Frontend], has_no_local: bool) -> Self {
         let mut internal = BTreeSet::new();
         let mut external = BTreeSet::new();

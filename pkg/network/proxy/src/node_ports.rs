@@ -128,10 +128,13 @@ impl fmt::Display for NodePortAddresses {
 mod tests {
     use super::*;
 
-    fn networks_of(text: &str) -> Option<String> {
+    fn networks_of(text: &str) -> Option<Vec<IpNet>> {
         let addresses: NodePortAddresses = text.parse().unwrap();
-        let networks = addresses.networks(&["192.0.2.1".parse().unwrap(), "fd00::1".parse().unwrap()]);
-        networks.map(|nets| nets.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+        addresses.networks(&["192.0.2.1".parse().unwrap(), "fd00::1".parse().unwrap()])
+    }
+
+    fn cidrs(cidrs: &[&str]) -> Vec<IpNet> {
+        cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect()
     }
 
     #[test]
@@ -139,13 +142,19 @@ mod tests {
         assert_eq!(networks_of(""), None);
         assert_eq!(networks_of("all"), None);
         assert_eq!(networks_of("10.0.0.5/8,all"), None);
-        assert_eq!(networks_of("primary").unwrap(), "192.0.2.1/32 fd00::1/128");
-        assert_eq!(networks_of("localhost").unwrap(), "127.0.0.0/8 ::1/128");
+        assert_eq!(
+            networks_of("primary").unwrap(),
+            cidrs(&["192.0.2.1/32", "fd00::1/128"])
+        );
+        assert_eq!(
+            networks_of("localhost").unwrap(),
+            cidrs(&["127.0.0.0/8", "::1/128"])
+        );
         assert_eq!(
             networks_of("10.0.0.5/8, primary ,fd00::/16").unwrap(),
-            "10.0.0.0/8 192.0.2.1/32 fd00::/16 fd00::1/128"
+            cidrs(&["10.0.0.0/8", "192.0.2.1/32", "fd00::/16", "fd00::1/128"])
         );
-        assert_eq!(networks_of("10.0.0.5/8").unwrap(), "10.0.0.0/8");
+        assert_eq!(networks_of("10.0.0.5/8").unwrap(), cidrs(&["10.0.0.0/8"]));
 
         let error = "eth0".parse::<NodePortAddresses>().unwrap_err();
         assert_eq!(

@@ -184,7 +184,9 @@ impl Proxy {
                     condition.send_replace(node.map(|node| NodeCondition::of(node, CONDITION)));
                     Message::Update(Update::Node(change))
                 }
-                Ok(()) = configs.changed() => Message::Config(configs.borrow_and_update().clone().unwrap_or_default()),
+                Ok(()) = configs.changed() => {
+                    Message::Config(configs.borrow_and_update().clone().unwrap_or_default())
+                }
                 else => break,
             };
 

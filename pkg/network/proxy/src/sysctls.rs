@@ -124,7 +124,7 @@ mod tests {
                 let relays = sysctls.clone();
                 assert!(!relays.restore(Mode::Userspace, &[arp_ignore]).unwrap());
                 assert_eq!(sysctl::read(arp_ignore).unwrap(), "1");
-                assert_eq!(sysctls.unneeded([arp_ignore].into_iter()), [""; 0]);
+                assert!(sysctls.unneeded([arp_ignore].into_iter()).is_empty());
 
                 sysctls.set_needed(Mode::Ipvs, [arp_ignore], false);
                 assert_eq!(sysctls.unneeded([arp_ignore].into_iter()), [arp_ignore]);

@@ -82,8 +82,7 @@ mod tests {
         }
 
         for text in ["", "15", "1x", "s", "1s2", "soon", "1.2.3s"] {
-            let error = Timeouts::seconds(text).unwrap_err();
-            assert!(error.to_string().contains("not a duration"), "{text}: {error}");
+            assert_eq!(Timeouts::seconds(text), Err(BadTimeout::NoDuration(text.into())));
         }
 
         assert_eq!(

@@ -333,6 +333,7 @@ mod tests {
         }
 
         assert!(node.upgrade().is_none());
-        assert!(view.slices.capacity() < 100 && view.slice_owner.capacity() < 100);
+        assert!(view.slices.capacity() < 100);
+        assert!(view.slice_owner.capacity() < 100);
     }
 }

@@ -19,7 +19,12 @@ impl Warnings {
     pub(crate) fn update(&mut self, name: &Name, warnings: Vec<String>) {
         let before = self.by_service.remove(name).unwrap_or_default();
         for warning in warnings.iter().filter(|warning| !before.contains(warning)) {
-            tracing::warn!(object.kind = "Service", object.name = %name, reason = warning, "part of a Service is ignored");
+            tracing::warn!(
+                object.kind = "Service",
+                object.name = %name,
+                reason = warning,
+                "part of a Service is ignored"
+            );
         }
         for resolved in before.iter().filter(|warning| !warnings.contains(warning)) {
             tracing::info!(object.kind = "Service", object.name = %name, reason = resolved, "resolved");

@@ -124,15 +124,20 @@ mod tests {
 
     use super::*;
 
-    fn probe_response(proxy_health: &ProxyHealth, probe: Probe, now: Timestamp) -> (u16, serde_json::Value) {
-        let response = respond(probe, proxy_health, now);
-        let status = response.status().as_u16();
+    fn status_code(proxy_health: &ProxyHealth, probe: Probe, now: Timestamp) -> StatusCode {
+        respond(probe, proxy_health, now).status()
+    }
+
+    fn json_body(response: Response) -> serde_json::Value {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let body = runtime
-            .block_on(response.into_body().collect())
-            .unwrap()
-            .to_bytes();
-        (status, serde_json::from_slice(&body).unwrap())
+        let body = runtime.block_on(response.into_body().collect()).unwrap();
+        serde_json::from_slice(&body.to_bytes()).unwrap()
+    }
+
+    /// The time that many seconds after the start of the proxy.
+    fn at(seconds: i64) -> Timestamp {
+        let start: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        start + seconds.seconds()
     }
 
     fn node(value: serde_json::Value) -> Node {
@@ -142,42 +147,47 @@ mod tests {
     #[test]
     fn a_proxy_that_lags_behind_is_unhealthy() {
         let proxy_health = ProxyHealth::default();
-        let start = "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap();
-        let at = |seconds: i64| start + seconds.seconds();
-
         assert_eq!(
-            probe_response(&proxy_health, Probe::Healthz, at(0)).0,
-            200,
+            status_code(&proxy_health, Probe::Healthz, at(0)),
+            StatusCode::OK,
             "while it starts"
         );
 
         proxy_health.updated(at(0));
         proxy_health.queued(at(10));
         proxy_health.queued(at(60));
-        let (status, body) = probe_response(&proxy_health, Probe::Healthz, at(69));
-        assert_eq!(status, 200);
+        let response = respond(Probe::Healthz, &proxy_health, at(69));
+        assert_eq!(response.status(), StatusCode::OK);
+
         let now = "2026-01-01T00:01:09Z";
         let updated = "2026-01-01T00:00:00Z";
         let family = json!({"lastUpdated": updated, "healthy": true});
         assert_eq!(
-            body,
+            json_body(response),
             json!({
-                "lastUpdated": now, "currentTime": now, "nodeEligible": true, "healthy": true,
+                "lastUpdated": now,
+                "currentTime": now,
+                "nodeEligible": true,
+                "healthy": true,
                 "status": {"IPv4": family, "IPv6": family},
             })
         );
 
-        let (status, body) = probe_response(&proxy_health, Probe::Livez, at(70));
-        assert_eq!(status, 503, "the oldest change has been pending for a minute");
-        assert_eq!(body["lastUpdated"], updated);
+        let response = respond(Probe::Livez, &proxy_health, at(70));
         assert_eq!(
-            (&body["healthy"], &body["status"]["IPv4"]["healthy"]),
-            (&json!(false), &json!(false))
+            response.status(),
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the oldest change has been pending for a minute"
         );
+
+        let body = json_body(response);
+        assert_eq!(body["lastUpdated"], updated);
+        assert_eq!(body["healthy"], false);
+        assert_eq!(body["status"]["IPv4"]["healthy"], false);
         assert_eq!(body.get("nodeEligible"), None);
 
         proxy_health.updated(at(70));
-        assert_eq!(probe_response(&proxy_health, Probe::Livez, at(200)).0, 200);
+        assert_eq!(status_code(&proxy_health, Probe::Livez, at(200)), StatusCode::OK);
     }
 
     #[test]
@@ -190,12 +200,13 @@ mod tests {
 
         for deleted_node in [tainted, deleted] {
             proxy_health.set_node(&node(deleted_node));
-            let (status, body) = probe_response(&proxy_health, Probe::Healthz, now);
-            assert_eq!((status, &body["nodeEligible"]), (503, &json!(false)));
-            assert_eq!(probe_response(&proxy_health, Probe::Livez, now).0, 200);
+            let response = respond(Probe::Healthz, &proxy_health, now);
+            assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+            assert_eq!(json_body(response)["nodeEligible"], false);
+            assert_eq!(status_code(&proxy_health, Probe::Livez, now), StatusCode::OK);
 
             proxy_health.set_node(&node(json!({})));
-            assert_eq!(probe_response(&proxy_health, Probe::Healthz, now).0, 200);
+            assert_eq!(status_code(&proxy_health, Probe::Healthz, now), StatusCode::OK);
         }
     }
 }

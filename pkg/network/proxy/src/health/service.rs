@@ -230,8 +230,9 @@ mod tests {
                 let (_, body) = text.split_once("\r\n\r\n").unwrap();
                 let body: serde_json::Value = serde_json::from_str(body).unwrap();
                 let expected = json!({
-                    "service": { "namespace": "shop", "name": "web" },
-                    "localEndpoints": 2, "serviceProxyHealthy": true,
+                    "service": {"namespace": "shop", "name": "web"},
+                    "localEndpoints": 2,
+                    "serviceProxyHealthy": true,
                 });
                 assert_eq!(body, expected);
 

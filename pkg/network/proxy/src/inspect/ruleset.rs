@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Value, json};
 use svcnet_netlink::ipvs::{Connections, Destination, Flags, Forward, Service};
 use svcnet_netlink::nft::{self, Listing};
 
 use crate::error::Error;
-use crate::ipvs::{self, LINK, ServiceListing};
+use crate::ipvs::{self, LINK, ServiceListing, Timeouts};
+use crate::model::Protocol;
 use crate::nftables;
 use crate::userspace::inspect::{self as relays, Listening};
 
@@ -19,6 +21,59 @@ pub struct Ruleset {
     tables: Vec<Listing>,
     relay_addresses: BTreeSet<IpAddr>,
     listening: BTreeSet<Listening>,
+}
+
+#[derive(Serialize)]
+struct RulesetJson<'a> {
+    nftables: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ipvs: Option<IpvsJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    relays: Option<RelaysJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct IpvsJson<'a> {
+    timeouts: Timeouts,
+    services: Vec<ServiceJson<'a>>,
+    addresses: Option<&'a BTreeSet<IpAddr>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ServiceJson<'a> {
+    protocol: &'static str,
+    at: String,
+    scheduler: &'a str,
+    destinations: Vec<DestinationJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    persistence_seconds: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    flags: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DestinationJson {
+    address: IpAddr,
+    port: u16,
+    forward: &'static str,
+    weight: u32,
+    active_connections: u32,
+    inactive_connections: u32,
+}
+
+#[derive(Serialize)]
+struct RelaysJson<'a> {
+    addresses: &'a BTreeSet<IpAddr>,
+    listening: Vec<ListenerJson>,
+}
+
+#[derive(Serialize)]
+struct ListenerJson {
+    protocol: Protocol,
+    address: IpAddr,
+    port: u16,
 }
 
 impl Ruleset {
@@ -52,20 +107,23 @@ impl Ruleset {
         let mut objects = vec![metainfo];
         objects.extend(self.tables.iter().flat_map(Listing::objects));
 
-        let mut json = Map::new();
-        json.insert("nftables".into(), objects.into());
-        if let Some(listing) = &self.ipvs {
-            json.insert("ipvs".into(), listing_json(listing));
-        }
-        if !self.relay_addresses.is_empty() {
-            let listening: Vec<Value> = self.listening.iter().map(listener_json).collect();
-            json.insert(
-                "relays".into(),
-                json!({ "addresses": self.relay_addresses, "listening": listening }),
-            );
+        let ruleset = RulesetJson {
+            nftables: objects,
+            ipvs: self.ipvs.as_ref().map(listing_json),
+            relays: self.relays_json(),
+        };
+        json!(ruleset)
+    }
+
+    fn relays_json(&self) -> Option<RelaysJson<'_>> {
+        if self.relay_addresses.is_empty() {
+            return None;
         }
 
-        json.into()
+        Some(RelaysJson {
+            addresses: &self.relay_addresses,
+            listening: self.listening.iter().map(listener_json).collect(),
+        })
     }
 }
 
@@ -75,56 +133,51 @@ fn read_tables() -> Result<Vec<Listing>, nft::Error> {
     Ok(tables)
 }
 
-fn listener_json((protocol, at): &Listening) -> Value {
-    json!({"protocol": protocol.to_string(), "address": at.ip(), "port": at.port()})
+fn listener_json((protocol, at): &Listening) -> ListenerJson {
+    ListenerJson {
+        protocol: *protocol,
+        address: at.ip(),
+        port: at.port(),
+    }
 }
 
-fn listing_json(listing: &ServiceListing) -> Value {
-    let timeouts = listing.timeouts;
-    let services: Vec<Value> = listing
-        .services
-        .iter()
-        .map(|(service, destinations)| service_json(service, destinations))
-        .collect();
-
-    json!({
-        "timeouts": {"tcp": timeouts.tcp, "tcpFin": timeouts.tcp_fin, "udp": timeouts.udp},
-        "services": services,
-        "addresses": listing.bound,
-    })
+fn listing_json(listing: &ServiceListing) -> IpvsJson<'_> {
+    IpvsJson {
+        timeouts: Timeouts {
+            tcp: listing.timeouts.tcp,
+            tcp_fin: listing.timeouts.tcp_fin,
+            udp: listing.timeouts.udp,
+        },
+        services: listing
+            .services
+            .iter()
+            .map(|(service, destinations)| service_json(service, destinations))
+            .collect(),
+        addresses: listing.bound.as_ref(),
+    }
 }
 
-fn service_json(service: &Service, destinations: &[(Destination, Connections)]) -> Value {
+fn service_json<'a>(service: &'a Service, destinations: &[(Destination, Connections)]) -> ServiceJson<'a> {
     let (protocol, at) = ipvs::describe(service.identity);
-    let flags = flags(service);
-
-    let mut json = Map::new();
-    json.insert("protocol".into(), json!(protocol));
-    json.insert("at".into(), json!(at));
-    json.insert("scheduler".into(), json!(service.scheduler));
-    json.insert(
-        "destinations".into(),
-        destinations.iter().map(destination_json).collect(),
-    );
-    if let Some(persistence) = service.persistence {
-        json.insert("persistenceSeconds".into(), json!(persistence.seconds));
+    ServiceJson {
+        protocol,
+        at,
+        scheduler: &service.scheduler,
+        destinations: destinations.iter().map(destination_json).collect(),
+        persistence_seconds: service.persistence.map(|persistence| persistence.seconds),
+        flags: flags(service),
     }
-    if !flags.is_empty() {
-        json.insert("flags".into(), json!(flags));
-    }
-
-    json.into()
 }
 
-fn destination_json((to, connections): &(Destination, Connections)) -> Value {
-    json!({
-        "address": to.at.ip(),
-        "port": to.at.port(),
-        "forward": forward(to.forward),
-        "weight": to.weight,
-        "activeConnections": connections.active,
-        "inactiveConnections": connections.inactive,
-    })
+fn destination_json((to, connections): &(Destination, Connections)) -> DestinationJson {
+    DestinationJson {
+        address: to.at.ip(),
+        port: to.at.port(),
+        forward: forward(to.forward),
+        weight: to.weight,
+        active_connections: connections.active,
+        inactive_connections: connections.inactive,
+    }
 }
 
 fn forward(forward: Forward) -> &'static str {

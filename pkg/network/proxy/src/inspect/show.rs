@@ -127,8 +127,8 @@ pub struct EndpointSummary {
     pub connections: Option<usize>,
 }
 
-/// Groups frontends by Service port. They must be sorted by name. `is_programmed` returns whether a frontend is up to
-/// date in the kernel, if known.
+/// Groups frontends by Service port. They must be sorted by name. `is_programmed` returns whether a frontend
+/// is up to date in the kernel, if known.
 pub fn show(
     frontends: &[Frontend],
     services: &[Arc<core::Service>],

@@ -9,17 +9,27 @@ fn service(name: &str, spec: &Value, status: &Value) -> Arc<core::Service> {
     Arc::new(serde_json::from_value(object).unwrap())
 }
 
-fn slice(service: &str, endpoints: &[(&str, &str, &str)]) -> Arc<EndpointSlice> {
-    let endpoints: Vec<Value> = endpoints
-        .iter()
-        .map(|(ip, pod, node)| {
-            json!({"addresses": [ip], "conditions": {"ready": true}, "nodeName": node,
-                   "targetRef": {"kind": "Pod", "name": pod}})
-        })
-        .collect();
+fn endpoint(ip: &str, pod: &str, node: &str) -> Value {
+    json!({
+        "addresses": [ip],
+        "conditions": {"ready": true},
+        "nodeName": node,
+        "targetRef": {"kind": "Pod", "name": pod},
+    })
+}
+
+/// An endpoint of a manually managed slice, without pod and node.
+fn manual_endpoint(ip: &str) -> Value {
+    json!({"addresses": [ip], "conditions": {"ready": true}})
+}
+
+fn slice(service: &str, endpoints: &[Value]) -> Arc<EndpointSlice> {
     let object = json!({
-        "metadata": {"namespace": "default", "name": format!("{service}-1"),
-                     "labels": {"kubernetes.io/service-name": service}},
+        "metadata": {
+            "namespace": "default",
+            "name": format!("{service}-1"),
+            "labels": {"kubernetes.io/service-name": service},
+        },
         "addressType": "IPv4",
         "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
         "endpoints": endpoints,
@@ -49,8 +59,11 @@ fn render(services: &[Arc<core::Service>], slices: &[Arc<EndpointSlice>]) -> Str
 #[test]
 fn a_service_is_shown_with_frontends_and_endpoints() {
     let spec = json!({
-        "type": "LoadBalancer", "clusterIP": "10.104.3.7", "clusterIPs": ["10.104.3.7"],
-        "externalTrafficPolicy": "Local", "sessionAffinity": "ClientIP",
+        "type": "LoadBalancer",
+        "clusterIP": "10.104.3.7",
+        "clusterIPs": ["10.104.3.7"],
+        "externalTrafficPolicy": "Local",
+        "sessionAffinity": "ClientIP",
         "loadBalancerSourceRanges": ["192.0.2.0/24"],
         "ports": [{"name": "http", "port": 80, "nodePort": 31853, "protocol": "TCP"}],
     });
@@ -58,7 +71,10 @@ fn a_service_is_shown_with_frontends_and_endpoints() {
     let services = [service("web", &spec, &status)];
     let slices = [slice(
         "web",
-        &[("10.244.1.2", "web1", "n2"), ("10.244.2.2", "web2", "n3")],
+        &[
+            endpoint("10.244.1.2", "web1", "n2"),
+            endpoint("10.244.2.2", "web2", "n3"),
+        ],
     )];
 
     assert_eq!(
@@ -75,8 +91,12 @@ default/web:http   session affinity 10800 s
 }
 
 fn local_spec(address: &str, port: u16) -> Value {
-    json!({"clusterIP": address, "clusterIPs": [address], "internalTrafficPolicy": "Local",
-               "ports": [{"name": "http", "port": port, "protocol": "TCP"}]})
+    json!({
+        "clusterIP": address,
+        "clusterIPs": [address],
+        "internalTrafficPolicy": "Local",
+        "ports": [{"name": "http", "port": port, "protocol": "TCP"}],
+    })
 }
 
 #[test]
@@ -86,7 +106,7 @@ fn missing_endpoints_and_missing_rules_are_shown() {
         service("empty", &local_spec("10.96.0.5", 80), &none),
         service("far", &local_spec("10.96.0.6", 443), &none),
     ];
-    let slices = [slice("far", &[("10.244.2.2", "web2", "n3")])];
+    let slices = [slice("far", &[endpoint("10.244.2.2", "web2", "n3")])];
 
     assert_eq!(
         render(&services, &slices),
@@ -111,18 +131,17 @@ fn manual_slices_do_not_hide_pods() {
         service("other", &http_spec("10.96.0.9"), &json!({})),
     ];
 
-    let mut manual = EndpointSlice::clone(&slice("other", &[("10.244.0.2", "", ""), ("10.244.0.3", "", "")]));
-    for endpoint in manual.endpoints.iter_mut().flatten() {
-        endpoint.target_ref = None;
-        endpoint.node_name = None;
-    }
-    let managed = slice("app", &[("10.244.0.2", "web1", "n1")]);
-    let manual = Arc::new(manual);
+    let manual = slice(
+        "other",
+        &[manual_endpoint("10.244.0.2"), manual_endpoint("10.244.0.3")],
+    );
+    let managed = slice("app", &[endpoint("10.244.0.2", "web1", "n1")]);
 
     for slices in [[managed.clone(), manual.clone()], [manual, managed]] {
         let targets = endpoint_slice::targets(slices.iter().map(AsRef::as_ref));
         let web1 = targets[&IpAddr::from([10, 244, 0, 2])];
-        assert_eq!((web1.pod, web1.node), (Some("web1"), Some("n1")));
+        assert_eq!(web1.pod, Some("web1"));
+        assert_eq!(web1.node, Some("n1"));
 
         let on = OnNode {
             name: "n2",
@@ -131,8 +150,11 @@ fn manual_slices_do_not_hide_pods() {
         };
         let frontends = frontends(on, services.to_vec(), slices.to_vec());
         let mut shown = show(&frontends, &services, &slices, None, |_| None);
-        let pod = json!({"metadata": {"name": "web2"}, "spec": {"nodeName": "n3", "containers": []},
-            "status": {"podIP": "10.244.0.3"}});
+        let pod = json!({
+            "metadata": {"name": "web2"},
+            "spec": {"nodeName": "n3", "containers": []},
+            "status": {"podIP": "10.244.0.3"},
+        });
         name_pods(&mut shown, &[serde_json::from_value(pod).unwrap()]);
 
         let endpoints = shown.iter().flat_map(|service| &service.endpoints);

@@ -119,7 +119,7 @@ pub(crate) fn desired_service(at: Virtual, frontend: &Frontend, host: &Host) -> 
     let bound = matches!(frontend.key, FrontendKey::Address { .. }) && !host.addresses.contains(&at.ip);
     DesiredService {
         name: frontend.name.clone(),
-        scheduler,
+        scheduler: scheduler.name(),
         flags: schedule::flags(scheduler),
         persistence: frontend
             .affinity_seconds

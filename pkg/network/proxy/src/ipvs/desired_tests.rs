@@ -1,3 +1,5 @@
+use ipnet::IpNet;
+
 use super::*;
 use crate::scheduler::Scheduler;
 
@@ -18,12 +20,17 @@ fn endpoint(at: &str, local: bool) -> Endpoint {
     }
 }
 
-fn balance(endpoints: &[(&str, bool)]) -> Action {
-    Action::Balance(endpoints.iter().map(|(at, local)| endpoint(at, *local)).collect())
+fn local() -> Endpoint {
+    endpoint("10.244.0.1:80", true)
 }
 
-const LOCAL: (&str, bool) = ("10.244.0.1:80", true);
-const REMOTE: (&str, bool) = ("10.244.1.1:80", false);
+fn remote() -> Endpoint {
+    endpoint("10.244.1.1:80", false)
+}
+
+fn balance(endpoints: &[Endpoint]) -> Action {
+    Action::Balance(endpoints.to_vec())
+}
 
 fn frontend(action: Action, outside: Option<Action>) -> Frontend {
     Frontend {
@@ -48,8 +55,8 @@ fn tcp_service(frontend: &Frontend) -> DesiredService {
     desired_service(at("203.0.113.7:80", Protocol::Tcp), frontend, &Host::default())
 }
 
-fn endpoints_of(desired: &DesiredService) -> Vec<String> {
-    desired.destinations.keys().map(SocketAddr::to_string).collect()
+fn endpoints_of(desired: &DesiredService) -> Vec<SocketAddr> {
+    desired.destinations.keys().copied().collect()
 }
 
 fn lists(desired: &DesiredService) -> Vec<List> {
@@ -65,14 +72,17 @@ fn lists(desired: &DesiredService) -> Vec<List> {
 
 #[test]
 fn policy_local_uses_local_endpoints_if_there_are_any() {
-    let with_local = tcp_service(&frontend(balance(&[LOCAL, REMOTE]), Some(balance(&[LOCAL]))));
-    assert_eq!(endpoints_of(&with_local), ["10.244.0.1:80"]);
+    let with_local = tcp_service(&frontend(
+        balance(&[local(), remote()]),
+        Some(balance(&[local()])),
+    ));
+    assert_eq!(endpoints_of(&with_local), [local().at]);
     assert_eq!(lists(&with_local), [List::Frontends]);
 
-    let without_local = tcp_service(&frontend(balance(&[REMOTE]), Some(Action::Drop)));
+    let without_local = tcp_service(&frontend(balance(&[remote()]), Some(Action::Drop)));
     assert_eq!(
         endpoints_of(&without_local),
-        ["10.244.1.1:80"],
+        [remote().at],
         "pods and this node still reach the endpoint"
     );
     assert_eq!(lists(&without_local), [List::Frontends, List::DroppedOutside]);
@@ -92,7 +102,7 @@ fn frontends_without_endpoints_refuse_and_those_without_local_ones_drop() {
 
 #[test]
 fn affinity_uses_the_full_client_address() {
-    let v4 = tcp_service(&frontend(balance(&[LOCAL]), None));
+    let v4 = tcp_service(&frontend(balance(&[local()]), None));
     assert_eq!(
         v4.persistence,
         Some(Persistence {
@@ -104,7 +114,7 @@ fn affinity_uses_the_full_client_address() {
     let at = at("[fd00::1]:80", Protocol::Tcp);
     let v6 = desired_service(
         at,
-        &frontend(balance(&[("[fd00::2]:80", true)]), None),
+        &frontend(balance(&[endpoint("[fd00::2]:80", true)]), None),
         &Host::default(),
     );
     assert_eq!(
@@ -135,9 +145,34 @@ fn a_node_port_is_a_virtual_service_on_each_node_address() {
     let expected = ["10.0.0.1:30053", "172.30.0.11:30053"].map(|text| at(text, Protocol::Udp));
 
     assert_eq!(virtuals(key, &host), expected);
-    let owner = |at| frontend_of(at, &host, |existing| *existing == key);
-    assert_eq!(owner(expected[0]), Some(key));
-    assert_eq!(owner(at("10.0.0.9:30053", Protocol::Udp)), None);
+    assert_eq!(
+        frontend_of(expected[0], &host, |existing| *existing == key),
+        Some(key)
+    );
+
+    let elsewhere = at("10.0.0.9:30053", Protocol::Udp);
+    assert_eq!(frontend_of(elsewhere, &host, |existing| *existing == key), None);
+}
+
+fn cidr(text: &str) -> IpNet {
+    text.parse().unwrap()
+}
+
+/// The networks that the tables allow for a frontend with this source range.
+fn allowed_sources(range: IpNet, host: &Host) -> Vec<IpNet> {
+    let frontend = Frontend {
+        sources: Some([range].into()),
+        ..frontend(balance(&[local()]), None)
+    };
+
+    desired_service(at("203.0.113.7:80", Protocol::Tcp), &frontend, host)
+        .element_keys
+        .into_iter()
+        .filter_map(|element_key| match element_key {
+            ElementKey::Source(_, net) => Some(net),
+            _ => None,
+        })
+        .collect()
 }
 
 #[test]
@@ -146,26 +181,19 @@ fn source_ranges_that_contain_the_node_admit_its_own_connections() {
         node: ["172.30.0.11".parse().unwrap(), "fd00:30::11".parse().unwrap()].into(),
         ..Host::default()
     };
-    let sources = |ranges: &[&str]| {
-        let frontend = Frontend {
-            sources: Some(ranges.iter().map(|net| net.parse().unwrap()).collect()),
-            ..frontend(balance(&[LOCAL]), None)
-        };
-        let desired = desired_service(at("203.0.113.7:80", Protocol::Tcp), &frontend, &host);
-        let nets = desired
-            .element_keys
-            .iter()
-            .filter_map(|element_key| match element_key {
-                ElementKey::Source(_, net) => Some(net.to_string()),
-                _ => None,
-            });
-        nets.collect::<Vec<_>>()
-    };
 
-    assert_eq!(sources(&["10.0.0.0/8"]), ["10.0.0.0/8"]);
-    assert_eq!(sources(&["172.30.0.0/24"]), ["172.30.0.0/24", "203.0.113.7/32"]);
+    let without_node = cidr("10.0.0.0/8");
+    assert_eq!(allowed_sources(without_node, &host), [without_node]);
+
+    let with_node = cidr("172.30.0.0/24");
+    assert_eq!(
+        allowed_sources(with_node, &host),
+        [with_node, cidr("203.0.113.7/32")]
+    );
+
     // One range that covers both: nf_tables rejects overlapping ones.
-    assert_eq!(sources(&["0.0.0.0/0"]), ["0.0.0.0/0"]);
+    let everything = cidr("0.0.0.0/0");
+    assert_eq!(allowed_sources(everything, &host), [everything]);
 }
 
 fn udp_frontend(scheduler: Scheduler) -> Frontend {
@@ -176,8 +204,8 @@ fn udp_frontend(scheduler: Scheduler) -> Frontend {
             port: 80,
         },
         scheduler,
-        draining: [endpoint(REMOTE.0, false)].into(),
-        ..frontend(balance(&[LOCAL]), None)
+        draining: [remote()].into(),
+        ..frontend(balance(&[local()]), None)
     }
 }
 

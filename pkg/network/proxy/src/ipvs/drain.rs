@@ -217,28 +217,25 @@ mod tests {
         }
     }
 
-    fn observed_service(at: Virtual, weights: &[u32]) -> (Virtual, ObservedService) {
+    fn observed_service(at: Virtual, weights: &[u32]) -> ObservedService {
         let service = Service {
             identity: Identity::Address(at),
             scheduler: "rr".into(),
             flags: Flags::default(),
             persistence: None,
         };
-        let destinations = (1u8..).zip(weights).map(|(last, weight)| {
+
+        let mut destinations = BTreeMap::new();
+        for (last, &weight) in (1u8..).zip(weights) {
             let to = std::net::SocketAddr::from(([10, 244, 1, last], 8080));
-            (
-                to,
-                (Destination::masquerade(to, *weight), Some(Connections::default())),
-            )
-        });
-        let destinations = destinations.collect();
-        (
-            at,
-            ObservedService {
-                service,
-                destinations,
-            },
-        )
+            let destination = Destination::masquerade(to, weight);
+            destinations.insert(to, (destination, Some(Connections::default())));
+        }
+
+        ObservedService {
+            service,
+            destinations,
+        }
     }
 
     fn set_weight_zero(at: Virtual) -> Operation {
@@ -263,7 +260,7 @@ mod tests {
         let balancer = Balancer {
             link: true,
             bound: [busy.ip, idle.ip].into(),
-            services: all.map(|at| observed_service(at, &[1, 0])).into(),
+            services: all.map(|at| (at, observed_service(at, &[1, 0]))).into(),
         };
         let listed = [busy, idle, udp, sctp, node_port].into();
 
@@ -293,7 +290,7 @@ mod tests {
 
         // Once they get no new connections, nothing is left to do.
         let services = [busy, node_port, foreign]
-            .map(|at| observed_service(at, &[0, 0]))
+            .map(|at| (at, observed_service(at, &[0, 0])))
             .into();
         let later = Balancer { services, ..balancer };
         let result = plan(&later, &listed, &[busy, node_port].into());

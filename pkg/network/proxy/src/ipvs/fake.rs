@@ -86,10 +86,16 @@ impl Fake {
         for step in steps(plan).into_iter().take(count) {
             match step {
                 Step::Tables(rebuild, elements) => self.commit(rebuild, elements),
-                Step::Link => assert!(!std::mem::replace(&mut self.link, true), "a second link"),
+                Step::Link => {
+                    assert!(!self.link, "a second link");
+                    self.link = true;
+                }
                 Step::Unbind(ip) => assert!(self.bound.remove(&ip), "{ip} is not on the link"),
                 Step::Op(op) => self.apply_operation(op),
-                Step::Bind(ip) => assert!(self.link && self.bound.insert(ip), "{ip} already exists"),
+                Step::Bind(ip) => {
+                    assert!(self.link, "no link for {ip}");
+                    assert!(self.bound.insert(ip), "{ip} already exists");
+                }
             }
             self.assert_no_port_exposed();
         }
@@ -172,7 +178,8 @@ impl Fake {
             }
             Operation::SetDestination(identity, to) => {
                 let observed = self.services.get_mut(&address_of(identity)).expect("a service");
-                observed.destinations.get_mut(&to.at).expect("a destination").0 = *to;
+                let (destination, _) = observed.destinations.get_mut(&to.at).expect("a destination");
+                *destination = *to;
             }
             Operation::DeleteDestination(identity, at) => {
                 let observed = self.services.get_mut(&address_of(identity)).expect("a service");
@@ -185,14 +192,9 @@ impl Fake {
     }
 
     pub(super) fn set_connections(&mut self, service: Virtual, to: SocketAddr, active: u32, inactive: u32) {
-        let destination = self
-            .services
-            .get_mut(&service)
-            .unwrap()
-            .destinations
-            .get_mut(&to)
-            .unwrap();
-        destination.1 = Some(Connections {
+        let observed = self.services.get_mut(&service).unwrap();
+        let (_, connections) = observed.destinations.get_mut(&to).unwrap();
+        *connections = Some(Connections {
             active,
             inactive,
             persistent: 0,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
+use std::net::{IpAddr, SocketAddr};
 
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::ipvs::{
@@ -10,8 +11,8 @@ use svcnet_netlink::ipvs::{
 use svcnet_netlink::nft::{Family, Listing};
 use svcnet_sort::CompactSort as _;
 
-use super::desired::{self, Host};
-use super::plan::{Balancer, Plan};
+use super::desired::{self, ElementKey, Host};
+use super::plan::{Balancer, Elements, Plan};
 use super::support::PROBE_MARK_INSPECT;
 use super::{Config, Error, Ipvs, LINK, State, Unavailable, layout, observe};
 use crate::backend::Difference;
@@ -98,16 +99,16 @@ impl Difference for Differences {
     }
 
     fn of(&self, key: FrontendKey) -> Vec<String> {
-        let names: Vec<String> = desired::virtuals(key, &self.host)
-            .into_iter()
-            .flat_map(|at| [format!(" {at} "), format!(" {} ", at.ip)])
-            .collect();
-
-        self.plan
-            .operations()
-            .into_iter()
-            .filter(|operation| names.iter().any(|name| format!("{operation} ").contains(name)))
-            .collect()
+        let services = desired::virtuals(key, &self.host);
+        let own = Plan {
+            before: elements_of(&self.plan.before, &services),
+            unbind: addresses_of(&self.plan.unbind, &services),
+            ops: operations_of(&self.plan.ops, &services),
+            bind: addresses_of(&self.plan.bind, &services),
+            after: elements_of(&self.plan.after, &services),
+            ..Plan::default()
+        };
+        own.operations()
     }
 
     fn held(&self, key: FrontendKey) -> Option<String> {
@@ -135,6 +136,41 @@ impl Difference for Differences {
     }
 }
 
+/// The changes of elements that concern these services or their addresses.
+fn elements_of(elements: &Elements, services: &[Virtual]) -> Elements {
+    let mut own = elements.clone();
+    own.deletes.retain(|element_key| concerns(*element_key, services));
+    own.adds
+        .retain(|(element_key, _)| concerns(*element_key, services));
+    own
+}
+
+fn concerns(element_key: ElementKey, services: &[Virtual]) -> bool {
+    match element_key {
+        ElementKey::Bound(ip) | ElementKey::Hairpin(ip) => has_address(services, ip),
+        _ => element_key.frontend().is_some_and(|at| services.contains(&at)),
+    }
+}
+
+fn addresses_of(addresses: &[IpAddr], services: &[Virtual]) -> Vec<IpAddr> {
+    addresses
+        .iter()
+        .copied()
+        .filter(|ip| has_address(services, *ip))
+        .collect()
+}
+
+fn has_address(services: &[Virtual], ip: IpAddr) -> bool {
+    services.iter().any(|at| at.ip == ip)
+}
+
+fn operations_of(ops: &[Operation], services: &[Virtual]) -> Vec<Operation> {
+    ops.iter()
+        .filter(|op| matches!(op.identity(), Identity::Address(at) if services.contains(&at)))
+        .cloned()
+        .collect()
+}
+
 /// All virtual services, including those of other programs, and the addresses on our link.
 #[derive(Debug, Clone)]
 pub struct ServiceListing {
@@ -143,7 +179,7 @@ pub struct ServiceListing {
     /// The services and their destinations, sorted by address.
     pub services: Vec<(Service, Vec<(Destination, Connections)>)>,
     /// The addresses on our link, if it exists.
-    pub bound: Option<BTreeSet<std::net::IpAddr>>,
+    pub bound: Option<BTreeSet<IpAddr>>,
 }
 
 /// Lists the virtual services; `None` if the kernel has no IPVS or no services.
@@ -190,7 +226,7 @@ pub(crate) fn describe(identity: Identity) -> (&'static str, String) {
                 132 => "SCTP",
                 _ => "?",
             };
-            (protocol, std::net::SocketAddr::new(ip, port).to_string())
+            (protocol, SocketAddr::new(ip, port).to_string())
         }
         Identity::Mark { mark, .. } => ("FWM", mark.to_string()),
     }

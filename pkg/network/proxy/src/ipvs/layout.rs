@@ -5,7 +5,8 @@
 //! ```text
 //! output (before conntrack), input:  replace loopback addresses, and restore them
 //! prerouting, output (before IPVS):  restrict, refuse
-//! postrouting (before srcnat):       masquerade hairpins, this node's own, and connections whose replies must return here
+//! postrouting (before srcnat):       masquerade hairpins, this node's own, and connections whose replies
+//!                                    must return here
 //! ```
 //!
 //! IPVS records its destinations in conntrack (`net.ipv4.vs.conntrack`), so `ct original` holds the

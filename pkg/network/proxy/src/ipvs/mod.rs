@@ -118,7 +118,7 @@ pub struct Ipvs {
 
 #[derive(Debug, Default)]
 struct Schedulers {
-    known: BTreeSet<&'static str>,
+    probed: BTreeSet<Scheduler>,
     missing: MissingSchedulers,
 }
 
@@ -252,11 +252,11 @@ impl Ipvs {
         let before = self.schedulers.missing.len();
         for frontend in frontends {
             let requested = frontend.scheduler;
-            if requested == Scheduler::Random || self.schedulers.known.contains(requested.name()) {
+            if requested == Scheduler::Random || self.schedulers.probed.contains(&requested) {
                 continue;
             }
 
-            self.schedulers.known.insert(requested.name());
+            self.schedulers.probed.insert(requested);
             if !has_scheduler(&mut self.kernel.balancer, requested.name(), self.probe_mark)? {
                 self.schedulers.missing.insert(requested.name());
                 tracing::warn!(

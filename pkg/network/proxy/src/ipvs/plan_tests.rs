@@ -158,10 +158,8 @@ fn a_draining_endpoint_that_returns_serves_again() {
     );
 
     assert!(fake.collect_garbage(&mut state).is_empty());
-    assert_eq!(
-        fake.converge(&[web(&[1, 5])], &State::default()).1,
-        Plan::default()
-    );
+    let (_, plan) = fake.converge(&[web(&[1, 5])], &State::default());
+    assert_eq!(plan, Plan::default());
 }
 
 fn udp_frontend(numbers: &[u8]) -> Frontend {
@@ -181,10 +179,13 @@ fn destinations_that_cannot_drain_are_deleted_at_once() {
         let mut fake = Fake::default();
         let (mut state, _) = fake.converge(&[build(&[1, 5])], &State::default());
         let plan = fake.change(&mut state, build(&[1]));
-        assert!(
-            text(&plan).starts_with("delete destination 10.244.0.5:8080"),
-            "{plan}"
+
+        let service = Identity::Address(at(build(&[]).key));
+        assert_eq!(
+            plan.ops,
+            [Operation::DeleteDestination(service, endpoint(5, 1).at)]
         );
+        assert_eq!(plan.len(), 1, "{plan}");
     }
 }
 
@@ -286,6 +287,10 @@ fn node_addresses_are_not_added_to_the_link() {
     assert_eq!(fake.services.len(), 1);
 }
 
+fn destinations(fake: &Fake, key: FrontendKey) -> Vec<SocketAddr> {
+    fake.services[&at(key)].destinations.keys().copied().collect()
+}
+
 #[test]
 fn external_addresses_take_precedence_over_node_ports() {
     let by_address = frontend(address(NODE, Protocol::Tcp, 30080), balance(&[5]));
@@ -298,32 +303,31 @@ fn external_addresses_take_precedence_over_node_ports() {
 
     let mut fake = Fake::default();
     let (mut state, _) = fake.converge(&[by_port.clone(), by_address.clone()], &State::default());
-    let destinations = |fake: &Fake| {
-        fake.services[&at(by_address.key)]
-            .destinations
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-    };
-
-    assert_eq!(destinations(&fake), [endpoint(5, 1).at]);
+    assert_eq!(destinations(&fake, by_address.key), [endpoint(5, 1).at]);
 
     let (plan, _) = state.change(vec![(by_address.key, None)]);
     fake.apply(&plan);
     fake.collect_garbage(&mut state);
-    assert_eq!(destinations(&fake), [endpoint(1, 1).at]);
-    assert_eq!(fake.converge(&[by_port], &State::default()).1, Plan::default());
+    assert_eq!(destinations(&fake, by_address.key), [endpoint(1, 1).at]);
+
+    let (_, plan) = fake.converge(&[by_port], &State::default());
+    assert_eq!(plan, Plan::default());
 }
 
 fn keys() -> impl Strategy<Value = FrontendKey> {
     let protocols = prop_oneof![Just(Protocol::Tcp), Just(Protocol::Udp), Just(Protocol::Sctp)];
     let ips = prop_oneof![
-        4 => Just("10.96.0.1"), 4 => Just("10.96.0.2"), 1 => Just(NODE), 1 => Just("fd00:96::1"),
+        4 => Just("10.96.0.1"),
+        4 => Just("10.96.0.2"),
+        1 => Just(NODE),
+        1 => Just("fd00:96::1"),
     ];
     prop_oneof![
         4 => (ips, protocols.clone(), 80u16..83).prop_map(|(ip, protocol, port)| address(ip, protocol, port)),
         1 => (protocols, 80u16..83).prop_map(|(protocol, port)| FrontendKey::NodePort {
-            family: Family::Ip, protocol, port,
+            family: Family::Ip,
+            protocol,
+            port,
         }),
     ]
 }
@@ -362,7 +366,9 @@ prop_compose! {
         action in actions(key),
         outside in proptest::option::weighted(0.3, actions(key)),
         scheduler in prop_oneof![
-            3 => Just(Scheduler::Random), 1 => Just(Scheduler::Sh), 1 => Just(Scheduler::Dh),
+            3 => Just(Scheduler::Random),
+            1 => Just(Scheduler::Sh),
+            1 => Just(Scheduler::Dh),
         ],
         affinity_seconds in proptest::option::weighted(0.2, 1u32..3),
         sources in proptest::option::weighted(0.2, 0u8..3),
@@ -380,7 +386,7 @@ prop_compose! {
             sources: sources.map(|bits| [source_range(bits)].into()),
             ..frontend(key, action)
         };
-        (key, exists.then_some(frontend))
+        if exists { (key, Some(frontend)) } else { (key, None) }
     }
 }
 
@@ -408,9 +414,9 @@ proptest! {
             let batch: BTreeMap<FrontendKey, Option<Frontend>> = batch.into_iter().collect();
             for (key, frontend) in &batch {
                 match frontend {
-                    Some(frontend) => drop(all.insert(*key, frontend.clone())),
-                    None => drop(all.remove(key)),
-                }
+                    Some(frontend) => all.insert(*key, frontend.clone()),
+                    None => all.remove(key),
+                };
             }
 
             let (plan, _) = state.change(batch.into_iter().collect());
@@ -418,7 +424,8 @@ proptest! {
 
             let (verified, _) = state.balance(&fake.balancer(), |_| true);
             let drained = verified.ops.iter().all(|op| matches!(op, Operation::DeleteDestination(..)));
-            prop_assert!(drained && verified.len() == verified.ops.len(), "verification finds no drift: {}", verified);
+            prop_assert!(drained, "verification finds no drift: {}", verified);
+            prop_assert_eq!(verified.len(), verified.ops.len(), "only IPVS changes: {}", verified);
             fake.apply(&verified);
         }
 
@@ -465,6 +472,8 @@ proptest! {
         for _ in 0..2 {
             fake.collect_garbage(&mut state);
         }
-        prop_assert!(fake.services.is_empty() && fake.bound.is_empty() && fake.elements.is_empty());
+        prop_assert!(fake.services.is_empty());
+        prop_assert!(fake.bound.is_empty());
+        prop_assert!(fake.elements.is_empty());
     }
 }

@@ -16,35 +16,33 @@ pub(crate) fn nearest<'a>(
     requested: Scheduler,
     endpoints: impl IntoIterator<Item = &'a Endpoint>,
     missing: &MissingSchedulers,
-) -> &'static str {
-    let name = requested.name();
-    if requested != Scheduler::Random && !missing.contains(name) {
-        return name;
+) -> Scheduler {
+    if requested != Scheduler::Random && !missing.contains(requested.name()) {
+        return requested;
     }
 
     let mut weights = endpoints.into_iter().map(|endpoint| endpoint.weight);
     let first = weights.next();
     if weights.all(|weight| Some(weight) == first) {
-        Scheduler::Rr.name()
+        Scheduler::Rr
     } else {
-        Scheduler::Wrr.name()
+        Scheduler::Wrr
     }
 }
 
 /// Flags that make source-hashing schedulers skip draining endpoints. Otherwise, new clients hashed to them
 /// would get no response.
-pub(crate) fn flags(name: &str) -> Flags {
-    if name == Scheduler::Sh.name() || name == Scheduler::Mh.name() {
-        Flags::SCHED_1
-    } else {
-        Flags::default()
+pub(crate) fn flags(scheduler: Scheduler) -> Flags {
+    match scheduler {
+        Scheduler::Sh | Scheduler::Mh => Flags::SCHED_1,
+        _ => Flags::default(),
     }
 }
 
 /// Whether endpoints can drain. `dh` would still send new connections to an endpoint of weight zero, where
 /// they are dropped, and has no flag to prevent that.
-pub(crate) fn can_drain(name: &str) -> bool {
-    name != Scheduler::Dh.name()
+pub(crate) fn can_drain(scheduler: Scheduler) -> bool {
+    scheduler != Scheduler::Dh
 }
 
 #[cfg(test)]
@@ -65,17 +63,32 @@ mod tests {
     #[test]
     fn schedulers_that_ipvs_lacks_become_round_robin() {
         let none = MissingSchedulers::new();
-        assert_eq!(nearest(Scheduler::Random, &endpoints(&[1, 1, 1]), &none), "rr");
-        assert_eq!(nearest(Scheduler::Random, &endpoints(&[1, 1, 2]), &none), "wrr");
-        assert_eq!(nearest(Scheduler::Random, &endpoints(&[]), &none), "rr");
+        assert_eq!(
+            nearest(Scheduler::Random, &endpoints(&[1, 1, 1]), &none),
+            Scheduler::Rr
+        );
+        assert_eq!(
+            nearest(Scheduler::Random, &endpoints(&[1, 1, 2]), &none),
+            Scheduler::Wrr
+        );
+        assert_eq!(nearest(Scheduler::Random, &endpoints(&[]), &none), Scheduler::Rr);
 
         for scheduler in Scheduler::ALL.into_iter().filter(|s| *s != Scheduler::Random) {
-            assert_eq!(nearest(scheduler, &endpoints(&[1, 2]), &none), scheduler.name());
+            assert_eq!(nearest(scheduler, &endpoints(&[1, 2]), &none), scheduler);
         }
 
-        let missing = MissingSchedulers::from(["lblc"]);
-        assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 2]), &missing), "rr");
-        assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 3]), &missing), "wrr");
-        assert_eq!(nearest(Scheduler::Lblcr, &endpoints(&[2, 3]), &missing), "lblcr");
+        let missing = MissingSchedulers::from([Scheduler::Lblc.name()]);
+        assert_eq!(
+            nearest(Scheduler::Lblc, &endpoints(&[2, 2]), &missing),
+            Scheduler::Rr
+        );
+        assert_eq!(
+            nearest(Scheduler::Lblc, &endpoints(&[2, 3]), &missing),
+            Scheduler::Wrr
+        );
+        assert_eq!(
+            nearest(Scheduler::Lblcr, &endpoints(&[2, 3]), &missing),
+            Scheduler::Lblcr
+        );
     }
 }

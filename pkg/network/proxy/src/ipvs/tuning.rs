@@ -32,8 +32,8 @@ impl fmt::Display for SetTimeouts {
 }
 
 impl SetTimeouts {
-    /// Plans the timeouts, given the recorded original values in `recorded`. Returns `None` if nothing needs to
-    /// change.
+    /// Plans the timeouts, given the recorded original values in `recorded`. Returns `None` if nothing needs
+    /// to change.
     fn plan(
         desired: Timeouts,
         current: kernel::Timeouts,
@@ -193,7 +193,8 @@ mod tests {
         let desired = Timeouts { udp: 60, ..unset };
         let changed = kernel::Timeouts { udp: 60, ..before };
         let set = SetTimeouts::plan(desired, before, None).unwrap();
-        assert_eq!((set.to, set.previous), (changed, Some(before)));
+        assert_eq!(set.to, changed);
+        assert_eq!(set.previous, Some(before));
         assert_eq!(
             SetTimeouts::plan(desired, changed, Some(before)),
             None,
@@ -209,7 +210,8 @@ mod tests {
         );
 
         let set = SetTimeouts::plan(unset, changed, Some(before)).unwrap();
-        assert_eq!((set.to, set.previous), (before, None));
+        assert_eq!(set.to, before);
+        assert_eq!(set.previous, None);
 
         let restored = SetTimeouts::plan(unset, before, Some(before)).unwrap();
         assert_eq!(restored.previous, None, "the record is deleted");

@@ -127,8 +127,7 @@ impl ConfigMapWatch {
         let parsed = match &found {
             None => Ok((String::new(), KubeProxyConfig::default())),
             Some(object) => KubeProxyConfig::text(object)
-                .and_then(|text| Ok((text.to_string(), KubeProxyConfig::parse(text)?)))
-                .map_err(|error| error.to_string()),
+                .and_then(|text| Ok((text.to_string(), KubeProxyConfig::parse(text)?))),
         };
 
         match parsed {
@@ -149,7 +148,8 @@ impl ConfigMapWatch {
                     );
                 }
             }
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 self.stop_waiting();
                 if self.error.as_ref() == Some(&reason) {
                     return;
@@ -191,7 +191,7 @@ mod tests {
     use std::path::Path;
     use std::sync::{Arc, Mutex};
 
-    use http::{Request, Response};
+    use http::{Request, Response, StatusCode};
     use kube::client::Body;
     use serde_json::{Value, json};
     use svcnet_runtime::events::Notice;
@@ -226,7 +226,7 @@ mod tests {
             kube::Client::new(service, "default")
         }
 
-        fn respond(&self, request: &Request<Body>) -> Option<(u16, Value)> {
+        fn respond(&self, request: &Request<Body>) -> Option<(StatusCode, Value)> {
             let path = request.uri().path();
             let query = request.uri().query().unwrap_or_default();
             assert!(
@@ -241,8 +241,14 @@ mod tests {
             );
             let is_allowed = if is_list { self.may_list } else { self.may_get };
             if !is_allowed {
-                let status = json!({"kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden", "message": "no"});
-                return Some((403, status));
+                let status = json!({
+                    "kind": "Status",
+                    "status": "Failure",
+                    "code": 403,
+                    "reason": "Forbidden",
+                    "message": "no",
+                });
+                return Some((StatusCode::FORBIDDEN, status));
             }
 
             if query.contains("watch=true") {
@@ -251,30 +257,37 @@ mod tests {
 
             let object = self.mode.lock().unwrap().map(|mode| {
                 json!({
-                    "apiVersion": "v1", "kind": "ConfigMap",
+                    "apiVersion": "v1",
+                    "kind": "ConfigMap",
                     "metadata": {"name": "kube-proxy", "namespace": "kube-system", "resourceVersion": "1"},
                     "data": {"config.conf": format!("mode: {mode}")},
                 })
             });
-            Some(match (is_list, object) {
-                (true, object) => {
-                    let items: Vec<Value> = object.into_iter().collect();
-                    (
-                        200,
-                        json!({"kind": "ConfigMapList", "apiVersion": "v1", "metadata": {"resourceVersion": "1"}, "items": items}),
-                    )
-                }
-                (false, Some(object)) => (200, object),
-                (false, None) => (
-                    404,
-                    json!({"kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound"}),
-                ),
-            })
+            if is_list {
+                let list = json!({
+                    "kind": "ConfigMapList",
+                    "apiVersion": "v1",
+                    "metadata": {"resourceVersion": "1"},
+                    "items": object.as_slice(),
+                });
+                return Some((StatusCode::OK, list));
+            }
+
+            let Some(object) = object else {
+                let status = json!({
+                    "kind": "Status",
+                    "status": "Failure",
+                    "code": 404,
+                    "reason": "NotFound",
+                });
+                return Some((StatusCode::NOT_FOUND, status));
+            };
+            Some((StatusCode::OK, object))
         }
     }
 
-    /// The first configuration received, and an Event.
-    fn first_config(server: &Server, dir: &Path) -> (KubeProxyConfig, Option<Notice>) {
+    /// The first configuration that a watch receives. It must not cause an Event.
+    fn first_config(server: &Server, dir: &Path) -> KubeProxyConfig {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -287,7 +300,9 @@ mod tests {
             let config = tokio::time::timeout(Duration::from_secs(30), configs.wait_for(Option::is_some));
             let config = config.await.unwrap().unwrap().clone().unwrap();
             task.abort();
-            (config, notices.try_next())
+
+            assert_eq!(notices.try_next(), None);
+            config
         })
     }
 
@@ -314,12 +329,8 @@ mod tests {
                 may_get,
                 mode: mode.clone(),
             };
-            let (config, notices) = first_config(&server, dir().path());
-            assert_eq!(
-                (config.mode, notices),
-                (expected, None),
-                "list {may_list}, get {may_get}"
-            );
+            let config = first_config(&server, dir().path());
+            assert_eq!(config.mode, expected, "list {may_list}, get {may_get}");
         }
 
         let server = Server {
@@ -327,7 +338,7 @@ mod tests {
             ..Server::default()
         };
         assert_eq!(
-            first_config(&server, dir().path()).0,
+            first_config(&server, dir().path()),
             KubeProxyConfig::default(),
             "there is none"
         );
@@ -346,16 +357,14 @@ mod tests {
 
         let unavailable = Server::default();
         assert_eq!(
-            first_config(&unavailable, dir.path()).0.mode,
+            first_config(&unavailable, dir.path()).mode,
             Some(Mode::Userspace),
             "the cached configuration applies"
         );
 
-        let (mut source, configs) = ConfigMapWatch::new(
-            server.client_outside_a_runtime(),
-            &cache(dir.path()),
-            Recorder::new("test").0,
-        );
+        let (recorder, _) = Recorder::new("test");
+        let client = server.client_outside_a_runtime();
+        let (mut source, configs) = ConfigMapWatch::new(client.clone(), &cache(dir.path()), recorder.clone());
         source.receive(Some(config_map("what")));
         assert_eq!(
             configs.borrow().clone().unwrap().mode,
@@ -366,8 +375,7 @@ mod tests {
         source.receive(None);
         assert_eq!(*configs.borrow(), Some(KubeProxyConfig::default()));
 
-        let (_, restarted) =
-            ConfigMapWatch::new(source.client.clone(), &cache(dir.path()), Recorder::new("test").0);
+        let (_, restarted) = ConfigMapWatch::new(client, &cache(dir.path()), recorder);
         assert_eq!(*restarted.borrow(), Some(KubeProxyConfig::default()));
     }
 

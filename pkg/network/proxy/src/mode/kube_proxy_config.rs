@@ -165,23 +165,22 @@ mode: \"MODE\"
 nodePortAddresses: null
 ";
 
-    fn parse(mode: &str, scheduler: &str) -> Result<KubeProxyConfig, String> {
+    fn parse(mode: &str, scheduler: &str) -> Result<KubeProxyConfig, Error> {
         let text = KUBEADM.replace("MODE", mode).replace("SCHEDULER", scheduler);
-        KubeProxyConfig::parse(&text).map_err(|error| error.to_string())
+        KubeProxyConfig::parse(&text)
     }
 
     #[test]
     fn the_config_file_of_kube_proxy_is_read() {
-        assert_eq!(parse("", ""), Ok(KubeProxyConfig::default()));
+        assert_eq!(parse("", "").unwrap(), KubeProxyConfig::default());
 
         let config = parse("ipvs", "wlc").unwrap();
-        assert_eq!(
-            (config.mode, config.scheduler),
-            (Some(Mode::Ipvs), Some(Scheduler::Wlc))
-        );
+        assert_eq!(config.mode, Some(Mode::Ipvs));
+        assert_eq!(config.scheduler, Some(Scheduler::Wlc));
 
         let config = parse("iptables", "").unwrap();
-        assert_eq!((config.mode, config.iptables), (Some(Mode::Nftables), true));
+        assert_eq!(config.mode, Some(Mode::Nftables));
+        assert!(config.iptables);
 
         assert_eq!(KubeProxyConfig::parse("").unwrap(), KubeProxyConfig::default());
         assert_eq!(
@@ -205,28 +204,27 @@ nodePortAddresses: null
 
     #[test]
     fn errors_name_the_invalid_field() {
-        let error = parse("ipsv", "").unwrap_err();
+        let message = parse("ipsv", "").unwrap_err().to_string();
         assert_eq!(
-            error,
+            message,
             "config.conf: mode: \"ipsv\" is not a proxy mode: use nftables, ipvs or userspace"
         );
+
+        let message = parse("", "fastest").unwrap_err().to_string();
         assert!(
-            parse("", "fastest")
-                .unwrap_err()
-                .starts_with("config.conf: ipvs.scheduler: \"fastest\"")
+            message.starts_with("config.conf: ipvs.scheduler: \"fastest\""),
+            "{message}"
         );
-        assert!(
-            KubeProxyConfig::parse("mode: [")
-                .unwrap_err()
-                .to_string()
-                .starts_with("config.conf: ")
-        );
+
+        let message = KubeProxyConfig::parse("mode: [").unwrap_err().to_string();
+        assert!(message.starts_with("config.conf: "), "{message}");
+
+        let error = KubeProxyConfig::parse("ipvs: {tcpFinTimeout: 2 min}").unwrap_err();
         assert_eq!(
-            KubeProxyConfig::parse("ipvs: {tcpFinTimeout: 2 min}")
-                .unwrap_err()
-                .to_string(),
+            error.to_string(),
             "config.conf: ipvs.tcpFinTimeout: \"2 min\" is not a duration like 15m or 1h30m0s"
         );
+
         assert!(matches!(
             KubeProxyConfig::text(&ConfigMap::default()),
             Err(Error::NoKey)

@@ -102,12 +102,11 @@ mod tests {
     #[test]
     fn the_condition_says_whether_the_mode_is_as_configured() {
         let condition = condition(&fallback_choice());
+
+        assert_eq!(condition.status, "False");
         assert_eq!(
-            (condition.status.as_str(), condition.message.as_str()),
-            (
-                "False",
-                "asked for ipvs, using nftables: no ipvs: not in this kernel"
-            )
+            condition.message,
+            "asked for ipvs, using nftables: no ipvs: not in this kernel"
         );
     }
 
@@ -119,7 +118,8 @@ mod tests {
         let notice = notices.try_next().unwrap();
 
         assert_eq!(notice.about.uid.as_deref(), Some("n2"));
-        assert_eq!((notice.is_warning, notice.reason), (true, "ProxyModeFallback"));
+        assert!(notice.is_warning);
+        assert_eq!(notice.reason, "ProxyModeFallback");
         let end = "not in this kernel, previously userspace";
         assert!(notice.message.ends_with(end), "{}", notice.message);
     }

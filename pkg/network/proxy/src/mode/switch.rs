@@ -198,7 +198,11 @@ impl Modes {
         }
 
         self.choice.unavailable = unavailable;
-        tracing::error!(asked = %requested, used = %self.choice.used, "cannot switch the proxy mode, keeping the current one");
+        tracing::error!(
+            asked = %requested,
+            used = %self.choice.used,
+            "cannot switch the proxy mode, keeping the current one"
+        );
         false
     }
 

@@ -1,5 +1,5 @@
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -67,12 +67,21 @@ fn udp_responder(socket: &UdpSocket) -> Option<String> {
     Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
+fn relay_addresses() -> Vec<IpAddr> {
+    Rtnl::open().unwrap().local_addresses(LocalFor::Relays).unwrap()
+}
+
 fn service() -> Update {
     let service = json!({
-        "metadata": { "namespace": "default", "name": "web" },
-        "spec": { "clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1"], "ports": [
-            { "name": "t", "port": 80, "protocol": "TCP" }, { "name": "u", "port": 80, "protocol": "UDP" },
-        ]},
+        "metadata": {"namespace": "default", "name": "web"},
+        "spec": {
+            "clusterIP": "10.96.1.1",
+            "clusterIPs": ["10.96.1.1"],
+            "ports": [
+                {"name": "t", "port": 80, "protocol": "TCP"},
+                {"name": "u", "port": 80, "protocol": "UDP"},
+            ],
+        },
     });
     Update::Services(Change::Reset(vec![Arc::new(
         serde_json::from_value(service).unwrap(),
@@ -82,13 +91,16 @@ fn service() -> Update {
 fn slice(endpoint: &str) -> Update {
     let slice = json!({
         "metadata": {
-            "namespace": "default", "name": "web-1", "labels": { "kubernetes.io/service-name": "web" },
+            "namespace": "default",
+            "name": "web-1",
+            "labels": {"kubernetes.io/service-name": "web"},
         },
         "addressType": "IPv4",
         "ports": [
-            { "name": "t", "port": 8080, "protocol": "TCP" }, { "name": "u", "port": 8080, "protocol": "UDP" },
+            {"name": "t", "port": 8080, "protocol": "TCP"},
+            {"name": "u", "port": 8080, "protocol": "UDP"},
         ],
-        "endpoints": [{ "addresses": [endpoint], "conditions": {} }],
+        "endpoints": [{"addresses": [endpoint], "conditions": {}}],
     });
     Update::Slices(Change::Reset(vec![Arc::new(
         serde_json::from_value(slice).unwrap(),
@@ -148,13 +160,7 @@ fn one_mode_takes_over_from_another() {
             engine.apply_change(slice("10.244.1.5"));
             engine.sync().unwrap();
             modes.remove_leftovers(&engine);
-            assert!(
-                Rtnl::open()
-                    .unwrap()
-                    .local_addresses(LocalFor::Relays)
-                    .unwrap()
-                    .is_empty()
-            );
+            assert!(relay_addresses().is_empty());
 
             let mut translated = TcpStream::connect(VIP).unwrap();
             assert_echoes(&mut translated);
@@ -196,18 +202,15 @@ fn one_mode_takes_over_from_another() {
 
             drop(relayed);
             wait_until("the addresses of the relays are removed", || {
-                Rtnl::open()
-                    .unwrap()
-                    .local_addresses(LocalFor::Relays)
-                    .unwrap()
-                    .is_empty()
+                relay_addresses().is_empty()
             });
             wait_until("the sysctls are restored", || {
                 sysctl::read("net/ipv4/conf/all/arp_ignore").unwrap() == "0"
             });
             assert_echoes(&mut new);
 
-            drop((engine, modes));
+            drop(engine);
+            drop(modes);
             assert_eq!(cleanup(&Sysctls::new(dir.path())).unwrap(), [Mode::Nftables]);
             assert_eq!(cleanup(&Sysctls::new(dir.path())).unwrap(), []);
             assert_eq!(run("nft", "list tables"), "table ip overlay\n");
@@ -230,10 +233,8 @@ fn an_unavailable_mode_falls_back_to_another() {
             engine.sync().unwrap();
 
             assert!(modes.switch(Mode::Ipvs, &mut engine));
-            assert_eq!(
-                (modes.choice().requested, modes.choice().used),
-                (Mode::Ipvs, Mode::Nftables)
-            );
+            assert_eq!(modes.choice().requested, Mode::Ipvs);
+            assert_eq!(modes.choice().used, Mode::Nftables);
             assert_eq!(modes.choice().unavailable.len(), 1);
             assert_eq!(engine.mode(), "nftables");
 

@@ -10,7 +10,7 @@
 //! sticky:            meta priority set CLIENT map @affinity
 //!                    meta priority set FRONTEND . meta priority map @endpoint-ids goto sticky-endpoint
 //!                    delete @affinity { CLIENT }
-//! sticky-endpoint:   meta priority set FRONTEND . meta priority map @endpoint-ids      # from the index that was chosen
+//! sticky-endpoint:   meta priority set FRONTEND . meta priority map @endpoint-ids   # from the chosen index
 //!                    jump record -> affinity-10800: update @affinity { CLIENT timeout 3h : meta priority }
 //!                    dnat to FRONTEND . meta priority map @endpoints
 //! ```

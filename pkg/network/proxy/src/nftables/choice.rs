@@ -18,17 +18,18 @@ use crate::scheduler::{Scheduler, mix};
 
 /// Maximum number of indexes for a weighted frontend, unless it has more endpoints than that.
 const SLOTS_MAX: u32 = 1024;
-/// The number of round-robin counters. Frontends with the same chain share a rule and its counter, so they are
-/// hashed into this many shards. Two frontends in the same shard still share a counter.
+/// The number of round-robin counters. Frontends with the same chain share a rule and its counter, so they
+/// are hashed into this many shards. Two frontends in the same shard still share a counter.
 pub(crate) const COUNTER_SHARDS: u8 = 128;
 
 /// The method to choose an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Choice {
     Random,
-    /// Round-robin.
+    /// Round-robin. Released under this name, and a variant with fields cannot have an alias.
+    #[doc(alias = "RoundRobin")]
     Turn {
-        /// The counter's number, below [`COUNTER_SHARDS`].
+        /// The counter shard, below [`COUNTER_SHARDS`].
         lane: u8,
     },
     /// By a hash of the source address.
@@ -59,7 +60,7 @@ impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Random => Ok(()),
-            Self::Turn { lane } => write!(f, "turn{lane}-"),
+            Self::Turn { lane: shard } => write!(f, "turn{shard}-"),
             Self::Source => f.write_str("source-"),
         }
     }
@@ -206,51 +207,62 @@ mod tests {
     use super::*;
 
     fn endpoints(weights: &[u16]) -> Vec<Endpoint> {
-        let weights = (1u16..).zip(weights);
-        weights
-            .map(|(n, weight)| Endpoint {
-                at: SocketAddr::from(([10, 0, n.to_be_bytes()[0], n.to_be_bytes()[1]], 80)),
-                local: false,
-                weight: *weight,
+        (1u16..)
+            .zip(weights)
+            .map(|(number, &weight)| {
+                let [high, low] = number.to_be_bytes();
+                Endpoint {
+                    at: SocketAddr::from(([10, 0, high, low], 80)),
+                    local: false,
+                    weight,
+                }
             })
             .collect()
     }
 
-    fn last_octet(at: &SocketAddr) -> String {
-        at.ip().to_string().rsplit('.').next().unwrap().to_string()
-    }
-
-    fn last_octets(scheduler: Scheduler, weights: &[u16]) -> String {
-        let table = table(scheduler, &endpoints(weights));
-        table.iter().map(last_octet).collect::<Vec<_>>().join(" ")
+    /// The table for endpoints with these weights, with each endpoint as its position in `weights`.
+    fn order(scheduler: Scheduler, weights: &[u16]) -> Vec<usize> {
+        let endpoints = endpoints(weights);
+        table(scheduler, &endpoints)
+            .into_iter()
+            .map(|at| endpoints.iter().position(|endpoint| endpoint.at == at).unwrap())
+            .collect()
     }
 
     #[test]
     fn weighted_round_robin_interleaves_endpoints() {
-        assert_eq!(last_octets(Scheduler::Wrr, &[5, 1, 1]), "1 1 1 2 3 1 1");
-        assert_eq!(last_octets(Scheduler::Wrr, &[30, 10]), "1 1 2 1");
+        assert_eq!(order(Scheduler::Wrr, &[5, 1, 1]), [0, 0, 0, 1, 2, 0, 0]);
+        assert_eq!(order(Scheduler::Wrr, &[30, 10]), [0, 0, 1, 0]);
         assert_eq!(
-            last_octets(Scheduler::Wrr, &[7, 7, 7]),
-            "1 2 3",
+            order(Scheduler::Wrr, &[7, 7, 7]),
+            [0, 1, 2],
             "equal weights have no effect"
         );
-        assert_eq!(
-            last_octets(Scheduler::Rr, &[5, 1, 1]),
-            "1 2 3",
-            "rr ignores weights"
-        );
-        assert_eq!(last_octets(Scheduler::Random, &[2, 1]).len(), "1 1 2".len());
+        assert_eq!(order(Scheduler::Rr, &[5, 1, 1]), [0, 1, 2], "rr ignores weights");
+        assert_eq!(order(Scheduler::Random, &[2, 1]).len(), 3);
     }
 
+    const SUPPORTED: [Scheduler; 5] = [
+        Scheduler::Random,
+        Scheduler::Rr,
+        Scheduler::Wrr,
+        Scheduler::Sh,
+        Scheduler::Mh,
+    ];
+
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig {
+            cases: 32,
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
 
         #[test]
         fn endpoints_are_chosen_in_proportion(weights in proptest::collection::vec(1u16..=u16::MAX, 1..80)) {
             let endpoints = endpoints(&weights);
             let all: BTreeSet<SocketAddr> = endpoints.iter().map(|endpoint| endpoint.at).collect();
 
-            for scheduler in [Scheduler::Random, Scheduler::Rr, Scheduler::Wrr, Scheduler::Sh, Scheduler::Mh] {
+            for scheduler in SUPPORTED {
                 let table = table(scheduler, &endpoints);
                 prop_assert_eq!(table.len(), table_len(scheduler, &endpoints));
                 prop_assert!(table.len() <= ENDPOINTS_MAX);

@@ -5,7 +5,7 @@
 //!                                   (to an address of this node) -> node-ports, the same with @ports
 //! n3 (shared: three endpoints):     meta priority set numgen random mod 3 -> endpoint
 //! endpoint:                         dnat to KEY . meta priority map @endpoints
-//! postrouting (before srcnat):      masquerade hairpins, and connections whose replies must return through this node
+//! postrouting (before srcnat):      masquerade hairpins, and connections whose replies must return here
 //! refuse (nat chains after dnat):   frontends without endpoints
 //! ```
 //!
@@ -17,8 +17,8 @@
 //! mark` is left to the operator.
 //!
 //! All chains are of type nat, so that only the first packet of a connection passes them. That includes the
-//! chains that refuse: nf_tables allows drop and reject there, and a packet that reaches them after dstnat was
-//! not translated.
+//! chains that refuse: nf_tables allows drop and reject there, and a packet that reaches them after dstnat
+//! was not translated.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -148,7 +148,8 @@ fn base_chains() -> [Chain; 6] {
     [
         Chain::base("prerouting", Nat, Hook::Prerouting, PRIORITY_DSTNAT),
         Chain::base("output", Nat, Hook::Output, PRIORITY_DSTNAT),
-        // Run before other tables masquerade: once a chain translates a connection, later chains do not see it.
+        // Run before other tables masquerade: once a chain translates a connection, later chains do not see
+        // it.
         Chain::base("postrouting", Nat, Hook::Postrouting, PRIORITY_SRCNAT - 1),
         Chain::base("input", Nat, Hook::Input, PRIORITY_SRCNAT),
         Chain::base("refuse-prerouting", Nat, Hook::Prerouting, PRIORITY_DSTNAT + 10),

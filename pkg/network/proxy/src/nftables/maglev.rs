@@ -94,7 +94,8 @@ mod tests {
 
     fn endpoints(count: u16) -> Vec<SocketAddr> {
         (0..count)
-            .map(|n| SocketAddr::from(([10, 244, n.to_be_bytes()[0], n.to_be_bytes()[1]], 8080)))
+            .map(u16::to_be_bytes)
+            .map(|[high, low]| SocketAddr::from(([10, 244, high, low], 8080)))
             .collect()
     }
 
@@ -153,7 +154,7 @@ mod tests {
             let moved = before
                 .iter()
                 .zip(&after)
-                .filter(|(b, a)| b != a && **b != at)
+                .filter(|(old, new)| old != new && **old != at)
                 .count();
             assert!(
                 moved * 12 < before.len(),

@@ -94,12 +94,22 @@ impl Difference for Plan {
     }
 
     fn of(&self, key: FrontendKey) -> Vec<String> {
-        let key = key.to_string();
-        self.to_string()
-            .lines()
-            .filter(|line| line.contains(&key))
-            .map(str::to_string)
-            .collect()
+        let own = Self {
+            deletes: self
+                .deletes
+                .iter()
+                .filter(|element_key| element_key.frontend() == Some(key))
+                .copied()
+                .collect(),
+            adds: self
+                .adds
+                .iter()
+                .filter(|(element_key, _, _)| element_key.frontend() == Some(key))
+                .cloned()
+                .collect(),
+            ..Self::default()
+        };
+        own.to_string().lines().map(str::to_string).collect()
     }
 
     fn missing(&self, family: Family) -> Option<String> {
@@ -378,9 +388,9 @@ pub(crate) fn converge(
     (state, plan, removed)
 }
 
-/// The plan that deletes objects that were unused for the whole grace period. The period exists because a packet
-/// may have looked up a chain just before its last frontend was deleted, and because a hairpin packet is
-/// masqueraded only in postrouting.
+/// The plan that deletes objects that were unused for the whole grace period. The period exists because a
+/// packet may have looked up a chain just before its last frontend was deleted, and because a hairpin packet
+/// is masqueraded only in postrouting.
 pub(crate) fn collect_garbage(state: &mut State) -> Plan {
     let mut plan = Plan::default();
     for shared in state.unused.expire() {

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
@@ -72,29 +72,70 @@ fn source(family: Family, number: u8) -> ipnet::IpNet {
 }
 
 /// The properties of a frontend, without its key.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct FrontendSpec {
     endpoints: BTreeSet<u8>,
     outside: Option<BTreeSet<u8>>,
     affinity_seconds: Option<u32>,
-    /// An index into [`MASQUERADES`].
-    masquerade: u8,
-    /// Selects the name, the scheduler, source ranges and weights.
-    variant: u8,
+    masquerade: Masquerade,
+    variant: Variant,
 }
 
-const MASQUERADES: [Masquerade; 3] = [
-    Masquerade::ByServiceNetwork,
-    Masquerade::AllButPods,
-    Masquerade::OwnOnly,
-];
-const SCHEDULERS: [Scheduler; 5] = [
-    Scheduler::Random,
-    Scheduler::Rr,
-    Scheduler::Wrr,
-    Scheduler::Sh,
-    Scheduler::Random,
-];
+impl FrontendSpec {
+    /// A ClusterIP with these endpoints and default settings.
+    fn cluster_ip(endpoints: BTreeSet<u8>) -> Self {
+        Self {
+            endpoints,
+            outside: None,
+            affinity_seconds: None,
+            masquerade: Masquerade::ByServiceNetwork,
+            variant: Variant::Random,
+        }
+    }
+}
+
+/// The scheduler, source ranges and weights of a frontend. Each variant also has its own Service name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    Random,
+    RoundRobinWithSourceRange,
+    WeightedRoundRobin,
+    WeightedSourceHash,
+    WeightedRandom,
+}
+
+impl Variant {
+    fn scheduler(self) -> Scheduler {
+        match self {
+            Self::Random | Self::WeightedRandom => Scheduler::Random,
+            Self::RoundRobinWithSourceRange => Scheduler::Rr,
+            Self::WeightedRoundRobin => Scheduler::Wrr,
+            Self::WeightedSourceHash => Scheduler::Sh,
+        }
+    }
+
+    fn is_weighted(self) -> bool {
+        !matches!(self, Self::Random | Self::RoundRobinWithSourceRange)
+    }
+}
+
+fn variants() -> impl Strategy<Value = Variant> {
+    prop::sample::select(vec![
+        Variant::Random,
+        Variant::RoundRobinWithSourceRange,
+        Variant::WeightedRoundRobin,
+        Variant::WeightedSourceHash,
+        Variant::WeightedRandom,
+    ])
+}
+
+fn masquerades() -> impl Strategy<Value = Masquerade> {
+    prop::sample::select(vec![
+        Masquerade::ByServiceNetwork,
+        Masquerade::AllButPods,
+        Masquerade::OwnOnly,
+    ])
+}
 
 fn endpoint_numbers() -> impl Strategy<Value = BTreeSet<u8>> {
     btree_set(0u8..12, 0..6)
@@ -105,8 +146,8 @@ prop_compose! {
         endpoints in endpoint_numbers(),
         outside in proptest::option::of(endpoint_numbers()),
         affinity_seconds in proptest::option::of(1u32..4),
-        masquerade in 0u8..3,
-        variant in 0u8..5,
+        masquerade in masquerades(),
+        variant in variants(),
     ) -> FrontendSpec {
         FrontendSpec { endpoints, outside, affinity_seconds, masquerade, variant }
     }
@@ -116,13 +157,13 @@ fn frontend(key: FrontendKey, spec: &FrontendSpec) -> Frontend {
     let family = key.family();
     let mut frontend = Frontend {
         key,
-        name: format!("ns/service-{}", spec.variant).into(),
+        name: format!("ns/service-{}", spec.variant as u8).into(),
         action: Action::Reject,
         outside: None,
-        scheduler: SCHEDULERS[usize::from(spec.variant)],
+        scheduler: spec.variant.scheduler(),
         affinity_seconds: spec.affinity_seconds,
-        masquerade: MASQUERADES[usize::from(spec.masquerade)],
-        inside: spec.masquerade == 0,
+        masquerade: spec.masquerade,
+        inside: spec.masquerade == Masquerade::ByServiceNetwork,
         sources: None,
         draining: Box::default(),
     };
@@ -131,10 +172,10 @@ fn frontend(key: FrontendKey, spec: &FrontendSpec) -> Frontend {
         frontend.action = Action::Balance(endpoints(family, &spec.endpoints));
         frontend.outside = spec.outside.as_ref().map(|numbers| action(family, numbers));
     }
-    if spec.variant == 1 && matches!(key, FrontendKey::Address { .. }) {
-        frontend.sources = Some([source(family, spec.masquerade)].into());
+    if spec.variant == Variant::RoundRobinWithSourceRange && matches!(key, FrontendKey::Address { .. }) {
+        frontend.sources = Some([source(family, spec.masquerade as u8)].into());
     }
-    if spec.variant >= 2 {
+    if spec.variant.is_weighted() {
         vary_weights(&mut frontend.action);
         if let Some(outside) = &mut frontend.outside {
             vary_weights(outside);
@@ -154,11 +195,11 @@ fn vary_weights(action: &mut Action) {
 
 /// A frontend at the first key with these endpoints and default settings.
 fn default_frontend(endpoints: &BTreeSet<u8>) -> Frontend {
-    let spec = FrontendSpec {
-        endpoints: endpoints.clone(),
-        ..FrontendSpec::default()
-    };
-    frontend(key(0), &spec)
+    frontend(key(0), &FrontendSpec::cluster_ip(endpoints.clone()))
+}
+
+fn frontends_of(specs: &BTreeMap<u8, FrontendSpec>) -> impl Iterator<Item = Frontend> {
+    specs.iter().map(|(number, spec)| frontend(key(*number), spec))
 }
 
 /// A fake kernel that rejects what the real one rejects: adding existing objects, deleting missing ones,
@@ -283,13 +324,12 @@ impl Model {
                     }
                 }
                 (ElementKey::Id(key, pool, _), Value::Id(id)) => {
-                    let element = |element_key| self.elements.get(&element_key).map(|(value, _)| *value);
                     assert_eq!(
-                        element(ElementKey::Id(*key, *pool, *id)),
+                        self.value(ElementKey::Id(*key, *pool, *id)),
                         Some(*value),
                         "{element_key}: a valid id"
                     );
-                    let endpoint = element(ElementKey::Endpoint(*key, *id));
+                    let endpoint = self.value(ElementKey::Endpoint(*key, *id));
                     assert!(endpoint.is_some(), "{element_key}: of an endpoint");
                 }
                 (ElementKey::Endpoint(key, _), _) => {
@@ -302,6 +342,10 @@ impl Model {
                 _ => {}
             }
         }
+    }
+
+    fn value(&self, element_key: ElementKey) -> Option<Value> {
+        self.elements.get(&element_key).map(|(value, _)| *value)
     }
 
     fn observed(&self) -> Observed {
@@ -330,18 +374,17 @@ impl Model {
 
     /// The state without the order of endpoints within a frontend, and without objects that await deletion.
     fn normalize(&self, state: &State) -> NormalizedState {
-        let mut elements = BTreeSet::new();
+        let mut elements = HashSet::new();
         for (element_key, (value, name)) in &self.elements {
             let is_hairpin = matches!(element_key, ElementKey::Hairpin(_));
             if is_hairpin && state.unused.contains(&Shared::Element(*element_key)) {
                 continue;
             }
 
-            elements.insert(match element_key {
-                ElementKey::Endpoint(key, index) | ElementKey::Id(key, _, index) => {
-                    format!("{key} {} {value} {name}", index / Pool::Local.first())
-                }
-                element_key => format!("{element_key} {value} {name}"),
+            elements.insert(NormalizedElement {
+                key: without_position(*element_key),
+                value: *value,
+                name: name.clone(),
             });
         }
 
@@ -360,15 +403,29 @@ impl Model {
 struct NormalizedState {
     shared_chains: BTreeSet<SharedChainAt>,
     affinity_timeouts: BTreeSet<(Family, u32)>,
-    elements: BTreeSet<String>,
+    elements: HashSet<NormalizedElement>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct NormalizedElement {
+    key: ElementKey,
+    value: Value,
+    name: String,
+}
+
+/// Reduces the index of an endpoint to the number of its pool.
+fn without_position(element_key: ElementKey) -> ElementKey {
+    let pool_size = Pool::Local.first();
+    match element_key {
+        ElementKey::Endpoint(key, index) => ElementKey::Endpoint(key, index / pool_size),
+        ElementKey::Id(key, pool, index) => ElementKey::Id(key, pool, index / pool_size),
+        other => other,
+    }
 }
 
 fn from_scratch(frontends: &BTreeMap<u8, FrontendSpec>) -> (Model, State) {
     let mut model = Model::default();
-    let all = frontends
-        .iter()
-        .map(|(number, spec)| frontend(key(*number), spec));
-    let (state, plan, removed) = converge(model.observed(), all);
+    let (state, plan, removed) = converge(model.observed(), frontends_of(frontends));
     assert_eq!(removed, []);
     model.apply(&plan);
     (model, state)
@@ -395,16 +452,19 @@ proptest! {
         let mut frontends = start;
 
         for (batch, idle_seconds) in batches {
-            let changes: Vec<_> =
-                batch.iter().map(|(n, c)| (key(*n), c.as_ref().map(|c| frontend(key(*n), c)))).collect();
+            let mut changes = Vec::new();
+            for (number, spec) in &batch {
+                let key = key(*number);
+                changes.push((key, spec.as_ref().map(|spec| frontend(key, spec))));
+            }
             let plan = change(&mut state, changes);
             model.apply(&plan);
 
             for (number, spec) in batch {
                 match spec {
-                    Some(spec) => drop(frontends.insert(number, spec)),
-                    None => drop(frontends.remove(&number)),
-                }
+                    Some(spec) => frontends.insert(number, spec),
+                    None => frontends.remove(&number),
+                };
             }
 
             for _ in 0..idle_seconds {
@@ -415,8 +475,7 @@ proptest! {
             let (scratch, scratch_state) = from_scratch(&frontends);
             prop_assert_eq!(model.normalize(&state), scratch.normalize(&scratch_state));
 
-            let all = frontends.iter().map(|(number, spec)| frontend(key(*number), spec));
-            let (_, second_plan, _) = converge(model.observed(), all);
+            let (_, second_plan, _) = converge(model.observed(), frontends_of(&frontends));
             prop_assert!(second_plan.is_empty(), "the fixed point: {}", second_plan);
         }
     }
@@ -436,8 +495,7 @@ proptest! {
             }
         }
 
-        let all = || desired.iter().map(|(number, spec)| frontend(key(*number), spec));
-        let (mut state, plan, _) = converge(model.observed(), all());
+        let (mut state, plan, _) = converge(model.observed(), frontends_of(&desired));
         model.apply(&plan);
         let (scratch, scratch_state) = from_scratch(&desired);
         prop_assert_eq!(model.normalize(&state), scratch.normalize(&scratch_state));
@@ -445,16 +503,19 @@ proptest! {
         for _ in 0..2 {
             model.apply(&collect_garbage(&mut state));
         }
-        prop_assert_eq!(&model.shared_chains, &scratch.shared_chains, "unused chains are deleted in idle time");
-        prop_assert_eq!(hairpins(&model), hairpins(&scratch), "so do hairpins");
+        prop_assert_eq!(&model.shared_chains, &scratch.shared_chains, "unused chains are deleted");
+        prop_assert_eq!(hairpins(&model), hairpins(&scratch), "unused hairpins are deleted");
 
-        let (_, second_plan, _) = converge(model.observed(), all());
+        let (_, second_plan, _) = converge(model.observed(), frontends_of(&desired));
         prop_assert!(second_plan.is_empty(), "the fixed point: {}", second_plan);
     }
 
     /// Adding or removing one endpoint takes a few operations, whatever the number of endpoints.
     #[test]
-    fn one_endpoint_takes_a_few_operations(mut numbers in btree_set(0u8..100, 2..90), removed in any::<prop::sample::Index>()) {
+    fn one_endpoint_takes_a_few_operations(
+        mut numbers in btree_set(0u8..100, 2..90),
+        removed in any::<prop::sample::Index>(),
+    ) {
         let mut state = State::default();
         let _ = change(&mut state, [(key(0), Some(default_frontend(&numbers)))]);
 
@@ -465,7 +526,8 @@ proptest! {
         numbers.insert(removed);
         let addition = change(&mut state, [(key(0), Some(default_frontend(&numbers)))]);
 
-        prop_assert!(removal.len() <= 8 && addition.len() <= 8, "{removal}\n{addition}");
+        prop_assert!(removal.len() <= 8, "{removal}");
+        prop_assert!(addition.len() <= 8, "{addition}");
     }
 }
 
@@ -473,9 +535,8 @@ proptest! {
 fn a_plan_prints_its_operations() {
     let two = default_frontend(&[1, 2].into());
     let spec = FrontendSpec {
-        endpoints: [1, 2, 3].into(),
-        masquerade: 1,
-        ..FrontendSpec::default()
+        masquerade: Masquerade::AllButPods,
+        ..FrontendSpec::cluster_ip([1, 2, 3].into())
     };
     let three = frontend(key(0), &spec);
     let mut state = State::default();

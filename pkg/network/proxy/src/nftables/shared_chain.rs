@@ -104,7 +104,7 @@ impl Spread {
         let affinity = if self.affinity { AFFINITY } else { 0 };
         let choice = match self.choice {
             Choice::Random => 0,
-            Choice::Turn { lane } => ROUND_ROBIN | u32::from(lane) << SHARD_SHIFT,
+            Choice::Turn { lane: shard } => ROUND_ROBIN | u32::from(shard) << SHARD_SHIFT,
             Choice::Source => SOURCE,
         };
         u32::from(self.count) | affinity | choice
@@ -315,39 +315,59 @@ impl fmt::Display for SharedChain {
 mod tests {
     use super::*;
 
-    /// Whether the encoded rules have a lookup, which makes the kernel walk the whole map when they are
-    /// added.
-    fn has_lookup(rules: &[Rule]) -> bool {
-        let name = format!("{:?}", b"lookup");
-        format!("{rules:?}").contains(name.trim_matches(['[', ']']))
+    /// The rules that choose one of three endpoints, with affinity, for the packets that `matched` selects.
+    fn choosing_rules(matched: Rule, choice: Choice, pool: Pool) -> Vec<Rule> {
+        let kind = FrontendKind::Address;
+        let index = Field::Choice {
+            by: choice.chosen_by(),
+            modulus: 3,
+            offset: index_code(pool.first()),
+        };
+
+        vec![
+            matched.clone().jump(kind.sticky_chain(pool)),
+            matched
+                .set_priority(Family::Ip, index)
+                .goto(kind.sticky_endpoint_chain(pool)),
+        ]
     }
 
+    fn empty_rule(shared_chain: SharedChain) -> Rule {
+        Rule::new(shared_chain.chain(FrontendKind::Address).unwrap())
+    }
+
+    /// These chains only match sources, choose an index and jump. A lookup would make the kernel walk the
+    /// whole map when they are added.
     #[test]
     fn short_lived_chains_contain_no_lookups() {
-        let count = 3;
-        let affinity = true;
-        let pods = ["10.244.0.0/16".parse().unwrap()];
+        let kind = FrontendKind::Address;
+        let pods: IpNet = "10.244.0.0/16".parse().unwrap();
 
         for choice in [Choice::Random, Choice::Turn { lane: 1 }, Choice::Source] {
             let spread = Spread {
-                count,
-                affinity,
+                count: 3,
+                affinity: true,
                 choice,
             };
-            let shared_chains = [
-                SharedChain::Balance(spread),
-                SharedChain::Policy(spread),
-                SharedChain::Local(spread),
-            ];
-            for shared_chain in shared_chains {
-                let rules = shared_chain.rules(FrontendKind::Address, Family::Ip, &pods);
-                assert!(!rules.is_empty());
-                assert!(!has_lookup(&rules), "{shared_chain}");
-            }
-        }
 
-        let static_rule = to_endpoint("endpoint", FrontendKind::Address, Family::Ip, Pool::All);
-        assert!(has_lookup(&static_rule), "a lookup is recognised");
+            let balance = SharedChain::Balance(spread);
+            let expected = choosing_rules(empty_rule(balance), choice, Pool::All);
+            assert_eq!(balance.rules(kind, Family::Ip, &[pods]), expected);
+
+            let local = SharedChain::Local(spread);
+            let expected = choosing_rules(empty_rule(local), choice, Pool::Local);
+            assert_eq!(local.rules(kind, Family::Ip, &[pods]), expected);
+
+            let policy = SharedChain::Policy(spread);
+            let mut expected = choosing_rules(empty_rule(policy).saddr(pods), choice, Pool::All);
+            expected.extend(choosing_rules(
+                empty_rule(policy).from_this_host(),
+                choice,
+                Pool::All,
+            ));
+            expected.push(empty_rule(policy).goto(kind.outside_chain()));
+            assert_eq!(policy.rules(kind, Family::Ip, &[pods]), expected);
+        }
     }
 
     #[test]

@@ -236,28 +236,30 @@ impl Uplink {
 mod tests {
     use super::*;
 
-    /// `eth2`, `eth3`, `eth4`, the tunnel `tun5` and the bridge `docker6`.
-    fn links() -> Vec<Link> {
-        (2..)
-            .zip(["eth2", "eth3", "eth4", "tun5", "docker6"])
-            .map(|(index, name)| link(index, name))
-            .collect()
-    }
+    const ETH2: u32 = 2;
+    const ETH3: u32 = 3;
+    const ETH4: u32 = 4;
+    const TUNNEL: u32 = 5;
+    const DOCKER: u32 = 6;
+    /// The link of a multipath route.
+    const MULTIPATH: u32 = 0;
+    /// `RTPROT_BOOT`, the protocol of routes that `ip route` adds.
+    const PROTOCOL_BOOT: u8 = 3;
 
-    fn link(index: u32, name: &str) -> Link {
+    fn link(index: u32) -> Link {
         Link {
             index,
-            name: name.to_string(),
+            name: format!("link{index}"),
             mac: None,
             mtu: 1500,
             up: true,
             lower_up: true,
             loopback: false,
-            no_arp: name == "tun5",
+            no_arp: index == TUNNEL,
             master: None,
             lower: None,
             peer_netns: None,
-            kind: if name == "docker6" {
+            kind: if index == DOCKER {
                 Kind::Bridge
             } else {
                 Kind::Device
@@ -266,111 +268,171 @@ mod tests {
         }
     }
 
-    /// Parses `DESTINATION GATEWAY LINK TABLE`. The gateway is `-` for none, or `kernel` for a connected network.
-    fn parse_route(text: &str, metric: u32) -> (u32, Route) {
-        let words: Vec<&str> = text.split(' ').collect();
-        let table = words.get(3).map_or(MAIN, |table| table.parse().unwrap());
-        let route = Route {
-            gateway: words[1].parse().ok(),
-            protocol: if words[1] == "kernel" { PROTOCOL_KERNEL } else { 3 },
-            metric,
-            ..Route::on_link(words[0].parse().unwrap(), words[2].parse().unwrap())
-        };
-        (table, route)
+    /// A route of the host, in the main table unless it is moved.
+    #[derive(Debug, Clone, Copy)]
+    struct HostRoute {
+        table: u32,
+        route: Route,
     }
 
-    fn format_uplink(uplink: &Uplink) -> String {
-        let routes: Vec<String> = uplink
-            .routes
-            .iter()
-            .map(|route| match route.gateway {
-                Some(gateway) => format!("{} via {gateway}", route.destination),
-                None => route.destination.to_string(),
-            })
-            .collect();
-        format!("{}: {}", uplink.name, routes.join(", "))
+    impl HostRoute {
+        fn in_table(self, table: u32) -> Self {
+            Self { table, ..self }
+        }
+    }
+
+    fn on_link(destination: &str, link: u32) -> HostRoute {
+        let route = Route {
+            protocol: PROTOCOL_BOOT,
+            ..Route::on_link(destination.parse().unwrap(), link)
+        };
+        HostRoute { table: MAIN, route }
+    }
+
+    fn via(destination: &str, gateway: &str, link: u32) -> HostRoute {
+        let mut host_route = on_link(destination, link);
+        host_route.route.gateway = Some(gateway.parse().unwrap());
+        host_route
+    }
+
+    /// The kernel's route to the network of an address.
+    fn connected(destination: &str, link: u32) -> HostRoute {
+        let mut host_route = on_link(destination, link);
+        host_route.route.protocol = PROTOCOL_KERNEL;
+        host_route
+    }
+
+    fn lan_default() -> HostRoute {
+        via("0.0.0.0/0", "10.0.0.1", ETH2)
+    }
+
+    fn lan() -> HostRoute {
+        connected("10.0.0.0/24", ETH2)
+    }
+
+    fn docker() -> HostRoute {
+        connected("172.17.0.0/16", DOCKER)
     }
 
     /// The uplinks of a host with these routes, which are listed in order of preference.
-    fn uplinks_for(routes: &[&str]) -> Vec<String> {
-        let routes: Vec<_> = (0..)
-            .zip(routes)
-            .map(|(metric, text)| parse_route(text, metric))
-            .collect();
-        desired(&routes, &links())
+    fn uplinks_for(host_routes: &[HostRoute]) -> Vec<Uplink> {
+        let mut routes = Vec::new();
+        for (metric, &HostRoute { table, route }) in (0..).zip(host_routes) {
+            routes.push((table, Route { metric, ..route }));
+        }
+        let links = [ETH2, ETH3, ETH4, TUNNEL, DOCKER].map(link);
+
+        desired(&routes, &links)
             .by_family
-            .values()
+            .into_values()
             .flatten()
-            .map(format_uplink)
             .collect()
     }
 
-    const DEFAULT: &str = "0.0.0.0/0 10.0.0.1 2";
-    const LAN: &str = "10.0.0.0/24 kernel 2";
-    const DOCKER: &str = "172.17.0.0/16 kernel 6";
-    const FIRST: &str = "eth2: 0.0.0.0/0 via 10.0.0.1, 10.0.0.0/24";
+    /// An uplink whose table has svcnet's copies of these routes.
+    fn uplink(index: u32, host_routes: &[HostRoute]) -> Uplink {
+        let routes = host_routes
+            .iter()
+            .map(|HostRoute { route, .. }| match route.gateway {
+                Some(gateway) => Route::via(route.destination, gateway, route.link),
+                None => Route::on_link(route.destination, route.link),
+            });
+
+        Uplink {
+            link: index,
+            name: link(index).name,
+            routes: routes.collect(),
+        }
+    }
+
+    fn lan_uplink() -> Uplink {
+        uplink(ETH2, &[lan_default(), lan()])
+    }
 
     #[test]
     fn ordinary_hosts_have_no_uplinks() {
         for routes in [
-            &[][..],
-            &[DEFAULT, LAN, DOCKER, "0.0.0.0/0 10.0.0.2 2"],
-            &[
-                DEFAULT,
-                LAN,
-                "192.0.2.0/24 kernel 3",
-                "198.51.100.0/24 192.0.2.1 3",
+            vec![],
+            vec![lan_default(), lan(), docker(), via("0.0.0.0/0", "10.0.0.2", ETH2)],
+            vec![
+                lan_default(),
+                lan(),
+                connected("192.0.2.0/24", ETH3),
+                via("198.51.100.0/24", "192.0.2.1", ETH3),
             ],
-            &[DEFAULT, LAN, "10.8.0.0/24 kernel 5"],
-            &["0.0.0.0/0 - 5", LAN],
-            &["0.0.0.0/0 - 0", "0.0.0.0/0 192.0.2.1 3"],
+            vec![lan_default(), lan(), connected("10.8.0.0/24", TUNNEL)],
+            vec![on_link("0.0.0.0/0", TUNNEL), lan()],
+            vec![
+                on_link("0.0.0.0/0", MULTIPATH),
+                via("0.0.0.0/0", "192.0.2.1", ETH3),
+            ],
         ] {
-            assert_eq!(uplinks_for(routes), [""; 0], "{routes:?}");
+            assert!(uplinks_for(&routes).is_empty(), "{routes:?}");
         }
     }
 
     #[test]
     fn other_links_with_default_routes_are_uplinks() {
+        let second = via("0.0.0.0/0", "192.0.2.1", ETH3);
+        assert_eq!(uplinks_for(&[lan_default(), second]), [uplink(ETH3, &[second])]);
+
+        let first_v6 = via("::/0", "fe80::1", ETH2);
+        let second_v6 = via("::/0", "fe80::2", ETH3);
         assert_eq!(
-            uplinks_for(&[DEFAULT, "0.0.0.0/0 192.0.2.1 3"]),
-            ["eth3: 0.0.0.0/0 via 192.0.2.1"]
+            uplinks_for(&[lan_default(), first_v6, second_v6]),
+            [uplink(ETH3, &[second_v6])]
         );
+
+        let other_table = via("0.0.0.0/0", "192.0.2.9", ETH3).in_table(101);
         assert_eq!(
-            uplinks_for(&[DEFAULT, "::/0 fe80::1 2", "::/0 fe80::2 3"]),
-            ["eth3: ::/0 via fe80::2"]
-        );
-        assert_eq!(
-            uplinks_for(&[DEFAULT, LAN, "0.0.0.0/0 192.0.2.9 3 101", "0.0.0.0/0 192.0.2.1 3"]),
-            [FIRST, "eth3: 0.0.0.0/0 via 192.0.2.1"]
+            uplinks_for(&[lan_default(), lan(), other_table, second]),
+            [lan_uplink(), uplink(ETH3, &[second])]
         );
     }
 
     #[test]
     fn a_vpn_makes_the_other_links_uplinks() {
-        let wg_quick = uplinks_for(&[
-            DEFAULT,
-            LAN,
-            DOCKER,
-            "192.0.2.0/24 kernel 3",
-            "0.0.0.0/0 - 5 51820",
-        ]);
-        assert_eq!(wg_quick, [FIRST, "eth3: 192.0.2.0/24", "tun5: 0.0.0.0/0"]);
+        let second_lan = connected("192.0.2.0/24", ETH3);
+        let wg_quick = on_link("0.0.0.0/0", TUNNEL).in_table(51820);
         assert_eq!(
-            uplinks_for(&[DEFAULT, LAN, "0.0.0.0/1 - 5", "128.0.0.0/1 - 5"])[0],
-            FIRST
+            uplinks_for(&[lan_default(), lan(), docker(), second_lan, wg_quick]),
+            [
+                lan_uplink(),
+                uplink(ETH3, &[second_lan]),
+                uplink(TUNNEL, &[wg_quick])
+            ]
         );
-        assert_eq!(uplinks_for(&[DEFAULT, LAN, "10.0.0.0/24 - 5 52"]), [FIRST]);
-        assert_eq!(uplinks_for(&[DEFAULT, LAN, "203.0.113.0/24 10.8.0.1 5"]), [FIRST]);
 
-        let replaced = uplinks_for(&["0.0.0.0/0 10.8.0.1 5", LAN, "198.51.100.7/32 10.0.0.1 2"]);
-        assert_eq!(replaced, [format!("{FIRST}, 198.51.100.7/32 via 10.0.0.1")]);
+        let lower_half = on_link("0.0.0.0/1", TUNNEL);
+        let upper_half = on_link("128.0.0.0/1", TUNNEL);
+        assert_eq!(
+            uplinks_for(&[lan_default(), lan(), lower_half, upper_half])[0],
+            lan_uplink()
+        );
+
+        let lan_through_vpn = on_link("10.0.0.0/24", TUNNEL).in_table(52);
+        assert_eq!(
+            uplinks_for(&[lan_default(), lan(), lan_through_vpn]),
+            [lan_uplink()]
+        );
+
+        let split_tunnel = via("203.0.113.0/24", "10.8.0.1", TUNNEL);
+        assert_eq!(uplinks_for(&[lan_default(), lan(), split_tunnel]), [lan_uplink()]);
+
+        // The VPN replaces the default route, and leaves a host route to its server.
+        let vpn_default = via("0.0.0.0/0", "10.8.0.1", TUNNEL);
+        let to_server = via("198.51.100.7/32", "10.0.0.1", ETH2);
+        assert_eq!(
+            uplinks_for(&[vpn_default, lan(), to_server]),
+            [uplink(ETH2, &[lan_default(), lan(), to_server])]
+        );
     }
 
     #[test]
     fn the_rules_precede_those_of_other_programs() {
-        assert_eq!(
-            [None, Some(5210), Some(113), Some(0)].map(priority),
-            [115, 115, 112, 0]
-        );
+        assert_eq!(priority(None), 115);
+        assert_eq!(priority(Some(5210)), 115);
+        assert_eq!(priority(Some(113)), 112);
+        assert_eq!(priority(Some(0)), 0);
     }
 }

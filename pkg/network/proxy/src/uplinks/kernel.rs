@@ -108,14 +108,14 @@ fn read_routes(rtnl: &mut Rtnl) -> Result<Vec<(u32, Route)>, rt::Error> {
 /// the replies, whose source represents a link. Loose filtering only needs any route to those.
 fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sysctls>) -> anyhow::Result<()> {
     // New links inherit `default`.
-    let values: BTreeSet<String> = links
+    let filters: Vec<ReversePathFilter> = links
         .iter()
         .map(|link| link.name.as_str())
         .chain(["all", "default"])
         .map(rp_filter)
         .collect();
 
-    let is_filtering = values.contains("1") || values.contains("2");
+    let is_filtering = filters.iter().any(|filter| *filter != ReversePathFilter::Off);
     if is_filtering
         && let Some(source) = source(Family::Ip, 1)
         && !matches!(rtnl.route_to(source), Ok(Some(_)))
@@ -123,7 +123,7 @@ fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sys
         bail!("reverse path filtering needs a route to 240.115.0.0/16, such as a default route");
     }
 
-    if values.contains("1") && rp_filter("all") != "2" {
+    if filters.contains(&ReversePathFilter::Strict) && rp_filter("all") != ReversePathFilter::Loose {
         let Some(sysctls) = sysctls else {
             bail!("reverse path filtering is strict; set net.ipv4.conf.all.rp_filter=2");
         };
@@ -137,8 +137,20 @@ fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sys
     Ok(())
 }
 
-fn rp_filter(link: &str) -> String {
-    sysctl::read(&format!("net/ipv4/conf/{link}/rp_filter")).unwrap_or_default()
+/// A value of the sysctl `rp_filter`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReversePathFilter {
+    Off,
+    Strict,
+    Loose,
+}
+
+fn rp_filter(link: &str) -> ReversePathFilter {
+    match sysctl::read(&format!("net/ipv4/conf/{link}/rp_filter")).as_deref() {
+        Ok("1") => ReversePathFilter::Strict,
+        Ok("2") => ReversePathFilter::Loose,
+        _ => ReversePathFilter::Off,
+    }
 }
 
 fn observe(rtnl: &mut Rtnl, routes: &[(u32, Route)]) -> Result<Routing, rt::Error> {

@@ -2,11 +2,11 @@
 //! link on which the request arrived.
 //!
 //! The kernel routes a reply by its destination. The reply to a client behind the router of one link may take
-//! the default route of another, where it is lost. So a set records the link of each client, and replies to it
-//! have a source address that represents that link while they are routed: a routing rule, ahead of all
+//! the default route of another, where it is lost. So a set records the link of each client, and replies to
+//! it have a source address that represents that link while they are routed: a routing rule, ahead of all
 //! others, sends them to a table with the link's own routes. NAT then replaces that source with the Service's
-//! address as usual; for connections without NAT, a rule does that. Neither `meta mark` nor `ct mark` is used,
-//! because VPN clients use them.
+//! address as usual; for connections without NAT, a rule does that. Neither `meta mark` nor `ct mark` is
+//! used, because VPN clients use them.
 //!
 //! ```text
 //! prerouting: iifname eth1, to a Service:  update @from-3 { client . address timeout 1d }
@@ -181,10 +181,16 @@ fn report(result: &anyhow::Result<UplinkState>, reported: &mut Option<String>) {
     let reason = result.as_ref().err().map(ToString::to_string);
     match result {
         Ok(state) if state.changed && !state.uplinks.is_empty() => {
-            tracing::info!(uplinks = %state.uplinks, "replies leave through the link on which the requests arrive");
+            tracing::info!(
+                uplinks = %state.uplinks,
+                "replies leave through the link on which the requests arrive"
+            );
         }
         Err(error) if reason != *reported => {
-            tracing::warn!(%error, "replies to clients may be lost on this host with multiple uplinks or a VPN, retrying");
+            tracing::warn!(
+                %error,
+                "replies to clients may be lost on this host with multiple uplinks or a VPN, retrying"
+            );
         }
         _ => {}
     }

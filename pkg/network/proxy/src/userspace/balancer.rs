@@ -252,21 +252,25 @@ mod tests {
         }
     }
 
+    /// How often each endpoint is chosen for 40 connections.
+    fn count_picks(balancer: &mut Balancer, pool: &[Endpoint], scheduler: Scheduler) -> Vec<usize> {
+        let mut counts = vec![0; pool.len()];
+        for random in 0..40 {
+            let at = balancer.choose(&context(pool, scheduler, 1, random)).unwrap();
+            let index = pool.iter().position(|endpoint| endpoint.at == at).unwrap();
+            counts[index] += 1;
+        }
+        counts
+    }
+
     #[test]
     fn endpoints_take_turns_by_weight() {
         let pool = endpoints(&[1, 3, 0]);
         let mut balancer = Balancer::default();
-        let mut count_picks = |scheduler| {
-            let mut counts = [0; 4];
-            for n in 0..40 {
-                counts[usize::from(last_octet(balancer.choose(&context(&pool, scheduler, 1, n))))] += 1;
-            }
-            counts
-        };
 
-        assert_eq!(count_picks(Scheduler::Random), [0, 10, 30, 0]);
-        assert_eq!(count_picks(Scheduler::Rr), [0, 20, 20, 0]);
-        assert_eq!(count_picks(Scheduler::Wrr), [0, 10, 30, 0]);
+        assert_eq!(count_picks(&mut balancer, &pool, Scheduler::Random), [10, 30, 0]);
+        assert_eq!(count_picks(&mut balancer, &pool, Scheduler::Rr), [20, 20, 0]);
+        assert_eq!(count_picks(&mut balancer, &pool, Scheduler::Wrr), [10, 30, 0]);
 
         let none = endpoints(&[0]);
         assert_eq!(balancer.choose(&context(&none, Scheduler::Random, 1, 7)), None);
@@ -286,11 +290,8 @@ mod tests {
                 let at = balancer.choose(&context(&pool, scheduler, 1, 0)).unwrap();
                 balancer.connection_opened(at);
             }
-            assert_eq!(
-                [balancer.active(pool[0].at), balancer.active(pool[1].at)],
-                expected,
-                "{scheduler}"
-            );
+            let active: Vec<u64> = pool.iter().map(|endpoint| balancer.active(endpoint.at)).collect();
+            assert_eq!(active, expected, "{scheduler}");
 
             balancer.connection_closed(pool[1].at);
             assert_eq!(
@@ -343,30 +344,37 @@ mod tests {
         assert_eq!(one.choose(&context(&before, Scheduler::Dh, 2, 0)), same);
     }
 
+    /// The context of another connection of the same client.
+    fn later(first: ChoiceContext<'_>, seconds: u64, random: u64) -> ChoiceContext<'_> {
+        ChoiceContext {
+            now: first.now + Duration::from_secs(seconds),
+            random,
+            ..first
+        }
+    }
+
     #[test]
     fn affinity_ends_after_its_timeout_or_with_its_endpoint() {
         let pool = endpoints(&[1, 1]);
         let mut balancer = Balancer::default();
-        let start = Instant::now();
-        let at = |seconds, random| ChoiceContext {
+        let first = ChoiceContext {
             affinity: Some(Duration::from_secs(10)),
-            now: start + Duration::from_secs(seconds),
-            ..context(&pool, Scheduler::Random, 1, random)
+            ..context(&pool, Scheduler::Random, 1, 0)
         };
 
-        assert_eq!(last_octet(balancer.choose(&at(0, 0))), 1);
-        assert_eq!(last_octet(balancer.choose(&at(9, 1))), 1);
+        assert_eq!(last_octet(balancer.choose(&first)), 1);
+        assert_eq!(last_octet(balancer.choose(&later(first, 9, 1))), 1);
         assert_eq!(
-            last_octet(balancer.choose(&at(18, 1))),
+            last_octet(balancer.choose(&later(first, 18, 1))),
             1,
             "each connection restarts the timeout"
         );
-        assert_eq!(last_octet(balancer.choose(&at(28, 1))), 2);
+        assert_eq!(last_octet(balancer.choose(&later(first, 28, 1))), 2);
 
         let excluded = [pool[1].at];
         let retry = ChoiceContext {
             excluded: &excluded,
-            ..at(29, 1)
+            ..later(first, 29, 1)
         };
         assert_eq!(
             last_octet(balancer.choose(&retry)),
@@ -376,7 +384,7 @@ mod tests {
 
         let removed = ChoiceContext {
             endpoints: &pool[1..],
-            ..at(30, 0)
+            ..later(first, 30, 0)
         };
         assert_eq!(last_octet(balancer.choose(&removed)), 2);
     }

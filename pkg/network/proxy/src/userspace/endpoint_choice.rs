@@ -124,8 +124,8 @@ impl EndpointChoice {
         self.state.lock().rules = rules;
     }
 
-    /// Selects an endpoint for a connection to `local` that the client may reach, except for those in `excluded`,
-    /// which were already tried.
+    /// Selects an endpoint for a connection to `local` that the client may reach, except for those in
+    /// `excluded`, which were already tried.
     pub(crate) fn choose(
         self: &Arc<Self>,
         client: IpAddr,

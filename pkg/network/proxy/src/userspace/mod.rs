@@ -149,7 +149,8 @@ impl Userspace {
         let rtnl = Rtnl::open()?;
         tracing::warn!(
             "userspace mode relays connections through sockets: it is slower than the kernel modes, pods see \
-                this node's address instead of the client's, and a restart closes connections after --drain-timeout"
+             this node's address instead of the client's, and a restart closes connections after \
+             --drain-timeout"
         );
 
         relays.shared.sources.register_backend();
@@ -310,7 +311,8 @@ impl Drop for Userspace {
     }
 }
 
-/// Restores addresses that other programs delete, and retries failed operations, until the backend is dropped.
+/// Restores addresses that other programs delete, and retries failed operations, until the backend is
+/// dropped.
 async fn repair(inner: Weak<Mutex<Inner>>, sources: Sources) {
     let mut monitor = ChangeMonitor::open(&[Group::Route, Group::Address].map(Topic::Of))
         .inspect_err(

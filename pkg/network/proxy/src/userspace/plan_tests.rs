@@ -33,7 +33,10 @@ fn apply(plan: &Plan, observed: &mut Observed) {
                 assert_eq!(current.at, filter.at, "{key} listens elsewhere");
                 *current = filter;
             }
-            Operation::SetRules(key, rules) => observed.sockets.get_mut(&key).unwrap().1 = rules,
+            Operation::SetRules(key, rules) => {
+                let (_, current) = observed.sockets.get_mut(&key).unwrap();
+                *current = rules;
+            }
             Operation::Close(key) => assert!(observed.sockets.remove(&key).is_some(), "{key} is closed"),
         }
     }
@@ -97,10 +100,14 @@ fn desired_frontends() -> impl Strategy<Value = Option<DesiredFrontend>> {
     prop_oneof![3 => relay, 1 => Just(Some(DesiredFrontend::Refuse)), 2 => Just(None)]
 }
 
+fn changes() -> impl Strategy<Value = Vec<(FrontendKey, Option<DesiredFrontend>)>> {
+    prop::collection::vec((keys(), desired_frontends()), 1..4)
+}
+
 proptest! {
     /// Incremental changes give the same result as a start from scratch.
     #[test]
-    fn changes_add_up_to_the_full_result(batches in prop::collection::vec(prop::collection::vec((keys(), desired_frontends()), 1..4), 1..12)) {
+    fn changes_add_up_to_the_full_result(batches in prop::collection::vec(changes(), 1..12)) {
         let mut desired = Desired::default();
         let mut observed = Observed::default();
 

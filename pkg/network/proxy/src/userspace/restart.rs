@@ -57,7 +57,9 @@ pub(super) fn hand_over(relays: Arc<Relays>, mut sockets: OpenSockets) {
         };
         tokio::select! {
             () = drained => {}
-            () = handover.drain_timeout() => tracing::info!("closing relayed connections that are still in use"),
+            () = handover.drain_timeout() => {
+                tracing::info!("closing relayed connections that are still in use");
+            }
         }
     });
 }

@@ -86,7 +86,10 @@ impl Sources {
         let mut inner = self.0.lock();
         for ip in inner.connections.keys().copied().collect::<Vec<_>>() {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
-                tracing::warn!(%error, "cannot restore the source address that other nodes expect from relays");
+                tracing::warn!(
+                    %error,
+                    "cannot restore the source address that other nodes expect from relays"
+                );
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The threads of the relays. During a restart they continue in the keeper, the process that holds the sockets
-//! until the next agent takes them over.
+//! The threads of the relays. During a restart they continue in the keeper, the process that holds the
+//! sockets until the next agent takes them over.
 
 use std::io;
 use std::sync::Arc;

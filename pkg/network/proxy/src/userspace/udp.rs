@@ -430,17 +430,19 @@ mod tests {
 
     #[test]
     fn only_streams_are_kept_for_long() {
-        let seconds = Duration::from_secs;
-        assert_eq!(idle_timeout(false, seconds(0)), seconds(30), "no reply");
+        let short = Duration::from_secs(30);
+        let long = Duration::from_secs(120);
+
+        assert_eq!(idle_timeout(false, Duration::ZERO), short, "no reply");
         assert_eq!(
-            idle_timeout(true, seconds(1)),
-            seconds(30),
+            idle_timeout(true, Duration::from_secs(1)),
+            short,
             "a request and its reply"
         );
-        assert_eq!(idle_timeout(true, seconds(3)), seconds(120), "a stream");
+        assert_eq!(idle_timeout(true, Duration::from_secs(3)), long, "a stream");
         assert_eq!(
-            idle_timeout(false, seconds(3)),
-            seconds(30),
+            idle_timeout(false, Duration::from_secs(3)),
+            short,
             "a stream without replies"
         );
     }

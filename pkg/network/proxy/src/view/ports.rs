@@ -158,27 +158,39 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::{Value, from_value, json};
+    use svcnet_netlink::nft::Family;
     use svcnet_runtime::Change;
 
     use super::*;
     use crate::desired::{Settings, frontends};
-    use crate::model::Protocol;
+    use crate::model::{FrontendKey, Protocol};
 
     const PORT: Port = Port(8080, Protocol::Tcp);
 
     fn service(name: &str, address: Value) -> Change<k8s_openapi::api::core::v1::Service> {
         let service = json!({
             "metadata": {"namespace": "a", "name": name},
-            "spec": {"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"], "ports": [{"port": 8080, "nodePort": 30080}]},
+            "spec": {
+                "type": "LoadBalancer",
+                "clusterIPs": ["10.96.0.7"],
+                "ports": [{"port": 8080, "nodePort": 30080}],
+            },
             "status": {"loadBalancer": {"ingress": address}},
         });
         Change::Apply(Arc::new(from_value(service).unwrap()))
     }
 
-    fn frontend_keys(view: &View) -> String {
+    fn frontend_keys(view: &View) -> Vec<FrontendKey> {
         let all = frontends("a/web", view, &Settings::default());
-        let all: Vec<String> = all.iter().map(|frontend| frontend.key.to_string()).collect();
-        all.join(", ")
+        all.iter().map(|frontend| frontend.key).collect()
+    }
+
+    fn key(ip: IpAddr) -> FrontendKey {
+        FrontendKey::Address {
+            ip,
+            protocol: Protocol::Tcp,
+            port: 8080,
+        }
     }
 
     fn address(last: u8) -> IpAddr {
@@ -201,25 +213,33 @@ mod tests {
             confined: ["a/web".to_string()].into(),
             ..ports.clone()
         };
+        let cluster_ip = key(IpAddr::from([10, 96, 0, 7]));
+
         view.change_held_ports(confined, &mut dirty);
-        assert_eq!(frontend_keys(&view), "10.96.0.7:8080 tcp");
+        assert_eq!(frontend_keys(&view), [cluster_ip]);
 
         view.change_held_ports(ports, &mut dirty);
         assert_eq!(
             frontend_keys(&view),
-            "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp, 192.0.2.2:8080 tcp"
+            [cluster_ip, key(address(1)), key(address(2))]
         );
 
         dirty.clear();
         view.change_services(service("pool", json!([{"ip": "192.0.2.2"}])), &mut dirty);
         assert!(dirty.contains("a/web"));
-        assert_eq!(frontend_keys(&view), "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp");
+        assert_eq!(frontend_keys(&view), [cluster_ip, key(address(1))]);
 
         view.limit_addresses(&"primary".parse().unwrap(), &mut dirty);
-        assert_eq!(frontend_keys(&view), "10.96.0.7:8080 tcp");
+        assert_eq!(frontend_keys(&view), [cluster_ip]);
 
         dirty.clear();
         view.change_held_ports(HeldPorts::default(), &mut dirty);
-        assert!(dirty.contains("a/web") && frontend_keys(&view).contains("node port 30080"));
+        assert!(dirty.contains("a/web"));
+        let node_port = FrontendKey::NodePort {
+            family: Family::Ip,
+            protocol: Protocol::Tcp,
+            port: 30080,
+        };
+        assert!(frontend_keys(&view).contains(&node_port));
     }
 }

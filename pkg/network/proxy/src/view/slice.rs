@@ -156,7 +156,8 @@ impl Names {
         self.released += slice.ports.len() + slice.endpoints.len();
     }
 
-    /// Like [`remove_unused`](Self::remove_unused), but so rarely that the cost is proportional to the changes.
+    /// Like [`remove_unused`](Self::remove_unused), but so rarely that the cost is proportional to the
+    /// changes.
     pub(super) fn remove_unused_if_due(&mut self) {
         if self.released > self.known.len() / 16 {
             self.remove_unused();

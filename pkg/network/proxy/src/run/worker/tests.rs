@@ -4,7 +4,7 @@ use svcnet_runtime::{Change, Health};
 
 use super::*;
 use crate::Settings;
-use crate::fake::{Fake, service};
+use crate::fake::{Call, Fake, service};
 use crate::run::QUEUE_LENGTH;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,13 +29,14 @@ fn spawn_worker() -> Fixture {
     let fake = Fake::default();
     let health = Health::default();
     let engine = Engine::new("n1", Settings::default(), Box::new(fake.clone()));
+    let (recorder, _) = Recorder::new("test");
     let outputs = Outputs {
         health: health.component("proxy"),
         proxy_health: ProxyHealth::default(),
         checks: watch::Sender::default(),
         choice: watch::Sender::default(),
         relayed: watch::Sender::default(),
-        recorder: Recorder::new("test").0,
+        recorder,
         node: "n1".to_string(),
     };
 
@@ -50,6 +51,11 @@ fn spawn_worker() -> Fixture {
     }
 }
 
+fn is_ready(health: &Health) -> bool {
+    let (is_ready, _) = health.report();
+    is_ready
+}
+
 fn send(sender: &mpsc::Sender<Message>, update: Update) {
     sender.blocking_send(Message::Update(update)).ok().unwrap();
 }
@@ -62,7 +68,7 @@ fn the_proxy_is_ready_after_the_first_sync() {
         sender,
         thread,
     } = spawn_worker();
-    assert!(!health.report().0);
+    assert!(!is_ready(&health));
 
     fake.fail(3);
     send(
@@ -71,17 +77,11 @@ fn the_proxy_is_ready_after_the_first_sync() {
     );
     send(&sender, Update::Slices(Change::Reset(Vec::new())));
     wait_until("a retry succeeds", || fake.names() == ["default/a"]);
-    wait_until("it is ready", || health.report().0);
+    wait_until("it is ready", || is_ready(&health));
 
     for number in 0..100 {
-        send(
-            &sender,
-            Update::Services(Change::Apply(service(
-                &format!("s{number}"),
-                &format!("10.96.1.{number}"),
-                None,
-            ))),
-        );
+        let service = service(&format!("s{number}"), &format!("10.96.1.{number}"), None);
+        send(&sender, Update::Services(Change::Apply(service)));
     }
     wait_until("all Services are programmed", || fake.names().len() == 101);
 
@@ -96,12 +96,12 @@ fn foreign_changes_are_checked() {
     } = spawn_worker();
     send(&sender, Update::Services(Change::Reset(Vec::new())));
     send(&sender, Update::Slices(Change::Reset(Vec::new())));
-    wait_until("the first sync", || fake.calls().contains(&"converge"));
+    wait_until("the first sync", || fake.calls().contains(&Call::Converge));
 
     sender.blocking_send(Message::CheckDrift).ok().unwrap();
-    fake.0.lock().unwrap().has_drifted = true;
+    fake.drift();
     sender.blocking_send(Message::CheckDrift).ok().unwrap();
-    wait_until("the drift is repaired", || fake.calls().contains(&"converge"));
+    wait_until("the drift is repaired", || fake.calls().contains(&Call::Converge));
 
     drop(sender);
     thread.join().unwrap();
