@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use svcnet_netlink::ipvs::{Destination, Identity, Operation};
 use svcnet_proxy::ipvs::LINK;
-use svcnet_proxy::{Frontend, FrontendKey, Mode, inspect};
+use svcnet_proxy::{Frontend, FrontendKey, Mode, Protocol, inspect};
 
 use crate::world::{self, A, B, C, World, ip, service, slice, with_node_ports};
 use crate::{VIP, at, kernel, listing, with_scheduler};
@@ -38,6 +38,16 @@ fn frontend_key(frontends: &[Frontend], name: &str) -> FrontendKey {
         .find(|frontend| &*frontend.name == name)
         .unwrap()
         .key
+}
+
+fn diff(world: &World, on: inspect::OnNode<'_>, desired: &[Frontend]) -> Box<dyn inspect::Difference> {
+    world
+        .node
+        .run(|| {
+            let mut kernel = inspect::Kernel::open(on, Mode::Ipvs).unwrap();
+            kernel.diff(desired.iter().cloned()).unwrap()
+        })
+        .unwrap()
 }
 
 #[test]
@@ -74,19 +84,10 @@ fn diff_shows_differences_in_ipvs_mode() {
     let slices = slices.into_iter().map(world::object).collect();
     let desired = inspect::frontends(on, services, slices);
 
-    let diff = |world: &World| {
-        world
-            .node
-            .run(|| {
-                let mut kernel = inspect::Kernel::open(on, Mode::Ipvs).unwrap();
-                kernel.diff(desired.iter().cloned()).unwrap()
-            })
-            .unwrap()
-    };
     let web = frontend_key(&desired, "default/web:http");
     let hashed = frontend_key(&desired, "default/hashed:http");
 
-    let unchanged = diff(&world);
+    let unchanged = diff(&world, on, &desired);
     assert!(unchanged.is_empty(), "{unchanged}");
     assert_eq!(
         unchanged.held(web).unwrap(),
@@ -98,33 +99,37 @@ fn diff_shows_differences_in_ipvs_mode() {
 
     // A foreign change is reported for the Service it affects, and not reverted.
     let to = Destination::masquerade(format!("{A}:8080").parse().unwrap(), 7);
-    let foreign = Operation::SetDestination(Identity::Address(at(VIP, 6)), to);
+    let foreign = Operation::SetDestination(Identity::Address(at(VIP, Protocol::Tcp)), to);
     kernel(&world).apply(&[foreign]).unwrap();
     for _ in 0..2 {
-        let weight = diff(&world);
+        let weight = diff(&world, on, &desired);
         assert_eq!(
             weight.of(web),
             ["set destination 10.244.1.5:8080 weight 1 of 10.96.1.1:80 tcp"]
         );
-        assert!(weight.concerns(web) && !weight.concerns(hashed), "{weight}");
+        assert!(weight.concerns(web), "{weight}");
+        assert!(!weight.concerns(hashed), "{weight}");
     }
 
     ip(&world.node, &format!("addr del 10.96.1.2/32 dev {LINK}"));
-    assert_eq!(diff(&world).of(hashed), ["add 10.96.1.2 to the link"]);
+    assert_eq!(
+        diff(&world, on, &desired).of(hashed),
+        ["add 10.96.1.2 to the link"]
+    );
 
     let element = "delete element ip svcnet-ipvs bound { 10.96.1.2 }";
     world::run(&world.node, "nft", &element.split(' ').collect::<Vec<_>>());
-    assert_eq!(diff(&world).of(hashed).len(), 2);
+    assert_eq!(diff(&world, on, &desired).of(hashed).len(), 2);
 
     ip(&world.node, &format!("link del {LINK}"));
     assert_eq!(
-        diff(&world).missing(web.family()).as_deref(),
+        diff(&world, on, &desired).missing(web.family()).as_deref(),
         Some("the link kube-ipvs0")
     );
 
     world::run(&world.node, "nft", &["flush", "ruleset"]);
     assert_eq!(
-        diff(&world).missing(web.family()).as_deref(),
+        diff(&world, on, &desired).missing(web.family()).as_deref(),
         Some("the table ip svcnet-ipvs")
     );
 }

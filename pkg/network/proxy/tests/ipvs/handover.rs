@@ -6,18 +6,24 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use svcnet_proxy::ipvs::{self, Drained, LINK};
-use svcnet_proxy::{FrontendKey, Nftables};
+use svcnet_proxy::{FrontendKey, Nftables, Protocol};
 
 use crate::world::{
-    self, A, B, C, TIMEOUT, World, connect, connect_udp, request, request_on, request_udp, service,
+    self, A, B, C, Server, TIMEOUT, World, connect, connect_udp, request, request_on, request_udp, service,
     with_node_ports,
 };
 use crate::{NODE_PORT, VIP, backend, listing, reached_endpoints, web, weights};
 
-/// A world with a Service that also has a node port, and open connections to it from outside, a pod and the node.
+/// A world with a Service that also has a node port, and open connections to it from outside, a pod and the
+/// node.
 struct Handover {
     world: World,
-    open: Vec<(TcpStream, String)>,
+    open: Vec<Connection>,
+}
+
+struct Connection {
+    stream: TcpStream,
+    server: Server,
 }
 
 impl Handover {
@@ -37,8 +43,8 @@ impl Handover {
         ];
         let open = from.map(|(from, to)| {
             let mut stream = connect(from, to, TIMEOUT).unwrap();
-            let name = request_on(&mut stream).unwrap().name;
-            (stream, name)
+            let server = request_on(&mut stream).unwrap().server;
+            Connection { stream, server }
         });
         Self {
             world,
@@ -61,8 +67,12 @@ impl Handover {
     }
 
     fn assert_connections_survive(&mut self) {
-        for (stream, name) in &mut self.open {
-            assert_eq!(request_on(stream).unwrap().name, *name, "the connection survives");
+        for Connection { stream, server } in &mut self.open {
+            assert_eq!(
+                request_on(stream).unwrap().server,
+                *server,
+                "the connection survives"
+            );
         }
     }
 }
@@ -96,9 +106,13 @@ fn nftables_takes_over_and_open_connections_go_on() {
         .node
         .run(|| svcnet_proxy::nftables::forget(keys.iter().copied()).unwrap())
         .unwrap();
-    assert!(weights(world, VIP, 6).iter().all(|(_, weight)| *weight == 0));
     assert!(
-        weights(world, VIP, 17).is_empty(),
+        weights(world, VIP, Protocol::Tcp)
+            .iter()
+            .all(|(_, weight)| *weight == 0)
+    );
+    assert!(
+        weights(world, VIP, Protocol::Udp).is_empty(),
         "UDP has no connections to keep"
     );
     request_udp(&udp_client, TIMEOUT).unwrap();
@@ -129,18 +143,21 @@ fn connections_taken_over_by_nftables_return_or_end() {
             .unwrap()
     );
     assert!(
-        weights(&handover.world, VIP, 6)
+        weights(&handover.world, VIP, Protocol::Tcp)
             .iter()
             .all(|(_, weight)| *weight == 1)
     );
     handover.assert_connections_survive();
-    assert_eq!(reached_endpoints(&handover.world.client, VIP), ["a", "b", "c"]);
+    assert_eq!(
+        reached_endpoints(&handover.world.client, VIP),
+        [Server::A, Server::B, Server::C]
+    );
 
     handover.switch_to_nftables();
     assert_eq!(handover.drain_ipvs(), Drained::Pending(2));
 
     // Closed by a reset, which the kernel soon forgets.
-    for (stream, _) in handover.open.drain(..) {
+    for Connection { stream, .. } in handover.open.drain(..) {
         let linger = socket2::SockRef::from(&stream);
         linger.set_linger(Some(Duration::ZERO)).unwrap();
     }

@@ -3,12 +3,13 @@
 use std::io::ErrorKind;
 
 use serde_json::json;
+use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_proxy::ipvs;
 
 use crate::reached_endpoints;
 use crate::world::{
-    self, A, B, C, NODE, Response, TIMEOUT, World, connect, connect_udp, request, request_on, request_udp,
-    run, service, slice, with_node_ports,
+    self, A, B, C, NODE, Response, Server, TIMEOUT, World, connect, connect_udp, request, request_on,
+    request_udp, run, service, slice, with_node_ports,
 };
 
 const LOOPBACKS: [(&str, &str); 2] = [
@@ -32,8 +33,8 @@ fn local_routes(world: &World) -> String {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn node_ports_answer_on_both_loopbacks() {
     let mut world = crate::world();
-    world::serve(&world.a, "a", "fd00:244:1::5");
-    world::serve(&world.b, "b", "fd00:244:1::6");
+    world::serve(&world.a, Server::A, "fd00:244:1::5");
+    world::serve(&world.b, Server::B, "fd00:244:1::6");
 
     for policy in ["Cluster", "Local"] {
         apply_dual_stack_service(
@@ -44,7 +45,11 @@ fn node_ports_answer_on_both_loopbacks() {
         world.apply_slice(slice("web", &["fd00:244:1::5", "fd00:244:1::6"]));
 
         for (to, peer) in LOOPBACKS {
-            assert_eq!(reached_endpoints(&world.node, to), ["a", "b"], "{to} {policy}");
+            assert_eq!(
+                reached_endpoints(&world.node, to),
+                [Server::A, Server::B],
+                "{to} {policy}"
+            );
             assert_eq!(request(&world.node, to).unwrap().peer, peer, "{to} {policy}");
             let socket = connect_udp(&world.node, to);
             for _ in 0..3 {
@@ -55,25 +60,25 @@ fn node_ports_answer_on_both_loopbacks() {
     }
 
     // Other ports there belong to the host.
-    world::serve(&world.node, "node", "127.0.0.1");
+    world::serve(&world.node, Server::Node, "127.0.0.1");
     assert_eq!(
         request(&world.node, "127.0.0.1:8080").unwrap(),
-        Response::new("node", "127.0.0.1")
+        Response::new(Server::Node, "127.0.0.1")
     );
 
     // One port with an endpoint in this node's own network, one with an endpoint on another node.
     world.apply_slice(slice("web", &[C]));
     assert_eq!(
         request(&world.node, "127.0.0.1:30080").unwrap(),
-        Response::new("c", "172.31.0.1"),
+        Response::new(Server::C, "172.31.0.1"),
         "elsewhere"
     );
 
-    world::serve(&world.node, "node", NODE);
+    world::serve(&world.node, Server::Node, NODE);
     world.apply_slice(slice("web", &[NODE]));
     assert_eq!(
         reached_endpoints(&world.node, "127.0.0.1:30080"),
-        ["node"],
+        [Server::Node],
         "the node itself"
     );
 }
@@ -113,6 +118,16 @@ fn node_ports_without_endpoints_refuse_until_cleanup() {
     }
 }
 
+fn is_served(from: &OwnedNetNs, to: &str) -> bool {
+    match request(from, to) {
+        Ok(_) => true,
+        Err(error) => {
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}");
+            false
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn node_ports_answer_only_on_selected_addresses() {
@@ -122,14 +137,6 @@ fn node_ports_answer_only_on_selected_addresses() {
         world.restart_with_node_ports_on(addresses);
         let spec = with_node_ports(json!({ "type": "NodePort" }));
         world.apply_all(vec![service("web", "10.96.1.1", spec)], vec![slice("web", &[A])]);
-
-        let is_served = |from, to: &str| match request(from, to) {
-            Ok(_) => true,
-            Err(error) => {
-                assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to} {addresses}");
-                false
-            }
-        };
 
         assert_eq!(
             is_served(&world.node, "127.0.0.1:30080"),

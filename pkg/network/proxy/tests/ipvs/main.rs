@@ -1,5 +1,5 @@
-//! The IPVS backend against a real kernel: services read back, and real connections from all kinds of clients.
-//! `test/vm/run ipvs-kernel` runs these tests in a virtual machine.
+//! The IPVS backend against a real kernel: services read back, and real connections from all kinds of
+//! clients. `test/vm/run ipvs-kernel` runs these tests in a virtual machine.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -18,7 +18,7 @@ mod world;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ use svcnet_proxy::inspect::affinity_of_client;
 use svcnet_proxy::ipvs::{self, Config, Ipvs, LINK};
 use svcnet_proxy::{Backend, Mode, Protocol};
 use world::{
-    A, B, C, CLIENT, NODE, Response, TIMEOUT, World, connect, connect_udp, ip, request, request_on,
+    A, B, C, CLIENT, NODE, Response, Server, TIMEOUT, World, connect, connect_udp, ip, request, request_on,
     request_udp, service, slice, with_node_ports,
 };
 
@@ -64,17 +64,17 @@ fn listing(world: &World) -> String {
     world::run(&world.node, "ipvsadm", &["-Ln"])
 }
 
-fn at(text: &str, protocol: u8) -> Virtual {
+fn at(text: &str, protocol: Protocol) -> Virtual {
     let at: std::net::SocketAddr = text.parse().unwrap();
     Virtual {
         ip: at.ip(),
-        protocol,
+        protocol: protocol.number(),
         port: at.port(),
     }
 }
 
 /// The weight of each of a virtual service's destinations, by address.
-fn weights(world: &World, text: &str, protocol: u8) -> Vec<(String, u32)> {
+fn weights(world: &World, text: &str, protocol: Protocol) -> Vec<(String, u32)> {
     let found = kernel(world)
         .destinations(Identity::Address(at(text, protocol)))
         .unwrap();
@@ -91,10 +91,10 @@ fn with_scheduler(mut service: Value, scheduler: &str) -> Value {
     service
 }
 
-/// The names of all endpoints that answer. Scheduling is round-robin, so a few connections find them all.
-fn reached_endpoints(ns: &OwnedNetNs, to: &str) -> Vec<String> {
-    let names: BTreeSet<String> = (0..6).map(|_| request(ns, to).unwrap().name).collect();
-    names.into_iter().collect()
+/// All servers that respond, sorted. Scheduling is round-robin, so a few connections find them all.
+fn reached_endpoints(ns: &OwnedNetNs, to: &str) -> Vec<Server> {
+    let servers: BTreeSet<Server> = (0..6).map(|_| request(ns, to).unwrap().server).collect();
+    servers.into_iter().collect()
 }
 
 /// A world with a Service that has these endpoints.
@@ -138,28 +138,40 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
         (&world.node, "the node"),
         (&world.client, "outside"),
     ] {
-        assert_eq!(reached_endpoints(from, VIP), ["a", "b", "c"], "from {what}");
+        assert_eq!(
+            reached_endpoints(from, VIP),
+            [Server::A, Server::B, Server::C],
+            "from {what}"
+        );
     }
 
     for _ in 0..4 {
-        let Response { name, peer } = request(&world.a, VIP).unwrap();
-        let expected = if name == "a" { "10.244.1.1" } else { A };
+        let Response { server, peer } = request(&world.a, VIP).unwrap();
+        let expected = if server == Server::A { "10.244.1.1" } else { A };
         assert_eq!(
             peer, expected,
-            "{name}: a pod that reaches itself is masqueraded, others are not"
+            "{server:?}: a pod that reaches itself is masqueraded, others are not"
         );
 
-        let Response { name, peer } = request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap();
-        let expected = if name == "a" { "10.244.1.1" } else { A };
-        assert_eq!(peer, expected, "{name} over UDP");
+        let Response { server, peer } = request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap();
+        let expected = if server == Server::A { "10.244.1.1" } else { A };
+        assert_eq!(peer, expected, "{server:?} over UDP");
 
-        let Response { name, peer } = request(&world.client, VIP).unwrap();
-        let expected = if name == "c" { "172.31.0.1" } else { "10.244.1.1" };
-        assert_eq!(peer, expected, "{name}: outside clients are masqueraded");
+        let Response { server, peer } = request(&world.client, VIP).unwrap();
+        let expected = if server == Server::C {
+            "172.31.0.1"
+        } else {
+            "10.244.1.1"
+        };
+        assert_eq!(peer, expected, "{server:?}: outside clients are masqueraded");
 
-        let Response { name, peer } = request(&world.node, VIP).unwrap();
-        let expected = if name == "c" { "172.31.0.1" } else { "10.244.1.1" };
-        assert_eq!(peer, expected, "{name}: the node uses its own address");
+        let Response { server, peer } = request(&world.node, VIP).unwrap();
+        let expected = if server == Server::C {
+            "172.31.0.1"
+        } else {
+            "10.244.1.1"
+        };
+        assert_eq!(peer, expected, "{server:?}: the node uses its own address");
     }
 }
 
@@ -167,8 +179,8 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn two_endpoints_take_turns() {
     let world = web(&[A, B]);
-    let responders: Vec<String> = (0..10)
-        .map(|_| request(&world.client, VIP).unwrap().name)
+    let responders: Vec<Server> = (0..10)
+        .map(|_| request(&world.client, VIP).unwrap().server)
         .collect();
     for pair in responders.windows(2) {
         assert_ne!(pair[0], pair[1], "{responders:?}");
@@ -191,10 +203,8 @@ fn two_endpoints_take_turns() {
 
     // All of our tables can be listed, with names.
     let rules = world.listing();
-    assert!(
-        rules.contains("table ip svcnet-ipvs") && rules.contains("default/web:http"),
-        "{rules}"
-    );
+    assert!(rules.contains("table ip svcnet-ipvs"), "{rules}");
+    assert!(rules.contains("default/web:http"), "{rules}");
 }
 
 #[test]
@@ -211,7 +221,7 @@ fn schedulers_are_changed_in_place() {
         let services = kernel(&world).services().unwrap();
         let found = services
             .iter()
-            .find(|s| s.identity == Identity::Address(at(VIP, 6)))
+            .find(|s| s.identity == Identity::Address(at(VIP, Protocol::Tcp)))
             .unwrap();
         assert_eq!(found.scheduler, scheduler);
         request(&world.client, VIP).unwrap_or_else(|error| panic!("by {scheduler}: {error}"));
@@ -252,29 +262,37 @@ fn node_ports_answer_on_each_address_of_the_node() {
         (&world.node, "the node"),
         (&world.b, "a pod"),
     ] {
-        assert_eq!(reached_endpoints(from, &port), ["a", "c"], "from {what}");
+        assert_eq!(
+            reached_endpoints(from, &port),
+            [Server::A, Server::C],
+            "from {what}"
+        );
     }
     assert_eq!(
         reached_endpoints(&world.b, "10.244.1.1:30080"),
-        ["a", "c"],
+        [Server::A, Server::C],
         "the pods' side of the node"
     );
 
     for _ in 0..4 {
-        let Response { name, peer } = request(&world.client, &port).unwrap();
-        let expected = if name == "a" { "10.244.1.1" } else { "172.31.0.1" };
+        let Response { server, peer } = request(&world.client, &port).unwrap();
+        let expected = if server == Server::A {
+            "10.244.1.1"
+        } else {
+            "172.31.0.1"
+        };
         assert_eq!(peer, expected, "policy Cluster masquerades");
         request_udp(&connect_udp(&world.client, &port), TIMEOUT).unwrap();
     }
 
     // An address that the node gets later.
     ip(&world.node, "addr add 172.30.0.77/24 dev lan");
-    assert!(
-        world.node.run(|| ()).is_ok() && world.engine().check().unwrap(),
-        "the foreign change is noticed"
-    );
+    assert!(world.engine().check().unwrap(), "the foreign change is noticed");
     world.sync();
-    assert_eq!(reached_endpoints(&world.client, "172.30.0.77:30080"), ["a", "c"]);
+    assert_eq!(
+        reached_endpoints(&world.client, "172.30.0.77:30080"),
+        [Server::A, Server::C]
+    );
 
     ip(&world.node, "addr del 172.30.0.77/24 dev lan");
     assert!(world.engine().check().unwrap(), "this change is noticed, too");
@@ -298,7 +316,7 @@ fn external_policy_local_keeps_source_addresses() {
         for _ in 0..3 {
             assert_eq!(
                 request(&world.client, &to).unwrap(),
-                Response::new("a", CLIENT),
+                Response::new(Server::A, CLIENT),
                 "{to}"
             );
         }
@@ -316,12 +334,23 @@ fn external_policy_local_keeps_source_addresses() {
     );
 
     for to in [node_port.as_str(), "203.0.113.7:80"] {
-        assert_eq!(request(&world.b, to).unwrap().name, "c", "{to} from a pod");
-        assert_eq!(request(&world.node, to).unwrap().name, "c", "{to} from the node");
+        assert_eq!(
+            request(&world.b, to).unwrap().server,
+            Server::C,
+            "{to} from a pod"
+        );
+        assert_eq!(
+            request(&world.node, to).unwrap().server,
+            Server::C,
+            "{to} from the node"
+        );
     }
 
     // An announced address, which is about to move to the other node.
-    assert_eq!(request(&world.client, "203.0.113.7:80").unwrap().name, "c");
+    assert_eq!(
+        request(&world.client, "203.0.113.7:80").unwrap().server,
+        Server::C
+    );
 }
 
 #[test]
@@ -367,7 +396,10 @@ fn nothing_but_the_services_ports_is_open_at_their_addresses() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn session_affinity_keeps_clients_at_their_endpoint() {
     let mut world = world();
-    let affinity = json!({ "sessionAffinity": "ClientIP", "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 600 } } });
+    let affinity = json!({
+        "sessionAffinity": "ClientIP",
+        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 600}},
+    });
     let sticky = service("web", "10.96.1.1", affinity);
     world.apply_service(sticky.clone());
     world.apply_slice(slice("web", &[A, B]));
@@ -384,8 +416,10 @@ fn session_affinity_keeps_clients_at_their_endpoint() {
     );
 
     // When its endpoint is removed, the client moves to another.
-    let name = request(&world.client, VIP).unwrap().name;
-    let (removed, remaining, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
+    let server = request(&world.client, VIP).unwrap().server;
+    let other = if server == Server::A { Server::B } else { Server::A };
+    let removed = server.address();
+    let remaining = other.address();
     assert_eq!(affinity_endpoint(&world).as_deref(), Some(removed));
     world.apply_slice(slice("web", &[remaining]));
     assert_eq!(reached_endpoints(&world.client, VIP), [other]);
@@ -395,7 +429,7 @@ fn session_affinity_keeps_clients_at_their_endpoint() {
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_slice(slice("web", &[removed]));
     world.apply_service(sticky.clone());
-    assert_eq!(reached_endpoints(&world.client, VIP), [name.as_str()]);
+    assert_eq!(reached_endpoints(&world.client, VIP), [server]);
 
     world.apply_all(Vec::new(), Vec::new());
     world.apply_all(vec![sticky], vec![slice("web", &[remaining])]);
@@ -418,15 +452,17 @@ fn affinity_endpoint(world: &World) -> Option<String> {
 fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
     let mut world = web(&[A, B]);
     let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
-    let name = request_on(&mut established).unwrap().name;
-    let (removed, remaining, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
+    let server = request_on(&mut established).unwrap().server;
+    let other = if server == Server::A { Server::B } else { Server::A };
+    let removed = server.address();
+    let remaining = other.address();
 
     world.apply_slice(slice("web", &[remaining]));
     let mut expected = [(removed.to_string(), 0), (remaining.to_string(), 1)];
     expected.sort();
-    assert_eq!(weights(&world, VIP, 6), expected);
+    assert_eq!(weights(&world, VIP, Protocol::Tcp), expected);
     assert_eq!(
-        weights(&world, VIP, 17),
+        weights(&world, VIP, Protocol::Udp),
         [(remaining.to_string(), 1)],
         "UDP does not drain"
     );
@@ -442,10 +478,14 @@ fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
         0
     );
     world.collect_garbage();
-    assert_eq!(weights(&world, VIP, 6), expected, "the endpoint drains");
     assert_eq!(
-        request_on(&mut established).unwrap().name,
-        name,
+        weights(&world, VIP, Protocol::Tcp),
+        expected,
+        "the endpoint drains"
+    );
+    assert_eq!(
+        request_on(&mut established).unwrap().server,
+        server,
         "the connection survives"
     );
 
@@ -455,12 +495,20 @@ fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
     drop(established);
 
     let deadline = Instant::now() + 4 * TIMEOUT;
-    while weights(&world, VIP, 6).len() > 1 {
+    while weights(&world, VIP, Protocol::Tcp).len() > 1 {
         assert!(Instant::now() < deadline, "{}", listing(&world));
         std::thread::sleep(Duration::from_millis(500));
         world.collect_garbage();
     }
-    assert_eq!(weights(&world, VIP, 6), [(remaining.to_string(), 1)]);
+    assert_eq!(weights(&world, VIP, Protocol::Tcp), [(remaining.to_string(), 1)]);
+}
+
+/// The kernel may forget a connection only on the first packet to the removed endpoint.
+fn wait_for_endpoint(socket: &UdpSocket, server: Server) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !request_udp(socket, Duration::from_millis(300)).is_ok_and(|response| response.server == server) {
+        assert!(Instant::now() < deadline, "still not at {server:?}");
+    }
 }
 
 #[test]
@@ -470,26 +518,19 @@ fn udp_clients_come_to_the_endpoints_that_there_are() {
     let socket = connect_udp(&world.client, VIP);
     socket.send(b"?").unwrap();
     world.apply_service(service("web", "10.96.1.1", json!({})));
-    let wait_for_endpoint = |name: &str| {
-        let deadline = Instant::now() + TIMEOUT;
-        // The kernel may forget the connection only on the first packet to the removed endpoint.
-        while !request_udp(&socket, Duration::from_millis(300)).is_ok_and(|response| response.name == name) {
-            assert!(Instant::now() < deadline, "still not at {name}");
-        }
-    };
 
     // Packets sent before the first endpoint existed left an unanswered conntrack entry.
     let report = world.apply_slice(slice("web", &[C]));
     assert!(report.cleared > 0, "{report:?}");
-    wait_for_endpoint("c");
+    wait_for_endpoint(&socket, Server::C);
 
     world.apply_slice(slice("web", &[A]));
-    wait_for_endpoint("a");
+    wait_for_endpoint(&socket, Server::A);
 }
 
 fn set_weight_zero(ip: &str) -> Operation {
     let destination = Destination::masquerade(format!("{ip}:8080").parse().unwrap(), 0);
-    Operation::SetDestination(Identity::Address(at(VIP, 6)), destination)
+    Operation::SetDestination(Identity::Address(at(VIP, Protocol::Tcp)), destination)
 }
 
 #[test]
@@ -514,7 +555,10 @@ fn a_restart_writes_nothing_and_repairs_what_is_wrong() {
         .unwrap();
     world.restart();
     assert_eq!(world.apply_all(services, slices).operations, 2);
-    assert_eq!(weights(&world, VIP, 6), [(A.to_string(), 1), (B.to_string(), 1)]);
+    assert_eq!(
+        weights(&world, VIP, Protocol::Tcp),
+        [(A.to_string(), 1), (B.to_string(), 1)]
+    );
     request_on(&mut established).expect("the connection survives");
 }
 
@@ -574,26 +618,34 @@ fn source_ranges_admit_some_clients() {
 fn ipv6_works_too() {
     let mut world = world();
     world.apply_service(service("six", "fd00:96::1", json!({ "ipFamilies": ["IPv6"] })));
-    world::serve(&world.a, "a6", "fd00:244:1::5");
-    world::serve(&world.b, "b6", "fd00:244:1::6");
+    world::serve(&world.a, Server::A, "fd00:244:1::5");
+    world::serve(&world.b, Server::B, "fd00:244:1::6");
     world.apply_slice(slice("six", &["fd00:244:1::5", "fd00:244:1::6"]));
 
     let vip = "[fd00:96::1]:80";
-    assert_eq!(reached_endpoints(&world.a, vip), ["a6", "b6"], "from a pod");
-    assert_eq!(reached_endpoints(&world.node, vip), ["a6", "b6"], "from the node");
+    assert_eq!(
+        reached_endpoints(&world.a, vip),
+        [Server::A, Server::B],
+        "from a pod"
+    );
+    assert_eq!(
+        reached_endpoints(&world.node, vip),
+        [Server::A, Server::B],
+        "from the node"
+    );
     request_udp(&connect_udp(&world.b, vip), TIMEOUT).unwrap();
 
     let error = connect(&world.a, "[fd00:96::1]:81", TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 
     for _ in 0..8 {
-        let Response { name, peer } = request(&world.a, vip).unwrap();
-        let expected = if name == "a6" {
+        let Response { server, peer } = request(&world.a, vip).unwrap();
+        let expected = if server == Server::A {
             "fd00:244:1::1"
         } else {
             "fd00:244:1::5"
         };
-        assert_eq!(peer, expected, "{name}");
+        assert_eq!(peer, expected, "{server:?}");
     }
 }
 
@@ -608,7 +660,7 @@ fn cleanup_removes_only_our_virtual_services() {
     ));
     world.apply_slice(slice("web", &[A]));
     let foreign = Service {
-        identity: Identity::Address(at(&format!("{NODE}:3306"), 6)),
+        identity: Identity::Address(at(&format!("{NODE}:3306"), Protocol::Tcp)),
         scheduler: "wlc".into(),
         flags: svcnet_netlink::ipvs::Flags::default(),
         persistence: None,

@@ -9,7 +9,9 @@ use serde_json::json;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{A, B, C, CLIENT, NODE, TIMEOUT, World, service, slice};
+use crate::world::{
+    A, B, C, CLIENT, NODE, Response, Server, TIMEOUT, World, format_response, parse_response, service, slice,
+};
 use crate::{NODE_PORT, VIP};
 
 /// A socket bound to a single address: SCTP announces all of its addresses to the peer, and those are not
@@ -21,8 +23,8 @@ fn socket(address: &str, port: u16) -> std::io::Result<Socket> {
     Ok(socket)
 }
 
-/// Answers on port 8080 with `NAME PEER`.
-fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
+/// Answers on port 8080 with a [`Response`].
+fn serve(ns: &OwnedNetNs, server: Server, address: &str) {
     let listener = ns.run(|| socket(address, 8080).unwrap()).unwrap();
     listener.listen(16).unwrap();
     std::thread::spawn(move || {
@@ -31,7 +33,7 @@ fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
                 let peer = peer.as_socket().unwrap().ip();
                 let mut byte = [0];
                 while matches!(stream.read(&mut byte), Ok(1)) {
-                    let response = format!("{name} {peer}");
+                    let response = format_response(server, peer);
                     if stream.write_all(response.as_bytes()).is_err() {
                         return;
                     }
@@ -41,8 +43,7 @@ fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
     });
 }
 
-/// The endpoint that answers, and the client address it saw.
-fn request(ns: &OwnedNetNs, from: &str, to: &str) -> (String, String) {
+fn request(ns: &OwnedNetNs, from: &str, to: &str) -> Response {
     let mut stream = ns.run(|| socket(from, 0).unwrap()).unwrap();
     let at: SocketAddr = to.parse().unwrap();
     let connected = stream.connect_timeout(&at.into(), TIMEOUT);
@@ -53,14 +54,12 @@ fn request(ns: &OwnedNetNs, from: &str, to: &str) -> (String, String) {
 
     let mut response = [0; 64];
     let length = stream.read(&mut response).unwrap();
-    let response = String::from_utf8_lossy(&response[..length]).into_owned();
-    let (name, peer) = response.split_once(' ').unwrap();
-    (name.to_string(), peer.to_string())
+    parse_response(&String::from_utf8_lossy(&response[..length]))
 }
 
 /// Sends requests until each of these responses has been received.
-fn wait_for_responses(ns: &OwnedNetNs, from: &str, to: &str, expected: [(&str, &str); 2]) {
-    let expected: BTreeSet<(String, String)> = expected.map(|(a, b)| (a.to_string(), b.to_string())).into();
+fn wait_for_responses(ns: &OwnedNetNs, from: &str, to: &str, expected: &[Response]) {
+    let expected: BTreeSet<Response> = expected.iter().cloned().collect();
     let start = Instant::now();
     let mut found = BTreeSet::new();
 
@@ -75,8 +74,8 @@ fn wait_for_responses(ns: &OwnedNetNs, from: &str, to: &str, expected: [(&str, &
 }
 
 fn associations_reach_every_endpoint(mut world: World) {
-    serve(&world.a, "a", A);
-    serve(&world.c, "c", C);
+    serve(&world.a, Server::A, A);
+    serve(&world.c, Server::C, C);
 
     let ports = json!([{ "name": "s", "port": 80, "protocol": "SCTP", "nodePort": 30080 }]);
     world.apply_service(service(
@@ -88,19 +87,22 @@ fn associations_reach_every_endpoint(mut world: World) {
     endpoints["ports"] = json!([{ "name": "s", "port": 8080, "protocol": "SCTP" }]);
     world.apply_slice(endpoints.clone());
 
-    let masqueraded = [("a", "10.244.1.1"), ("c", "172.31.0.1")];
-    wait_for_responses(&world.b, B, VIP, [("a", B), ("c", B)]);
-    wait_for_responses(&world.b, B, NODE_PORT, [("a", B), ("c", B)]);
-    wait_for_responses(&world.client, CLIENT, VIP, masqueraded);
-    wait_for_responses(&world.client, CLIENT, NODE_PORT, masqueraded);
-    wait_for_responses(&world.node, NODE, VIP, masqueraded);
+    let preserved = [Response::new(Server::A, B), Response::new(Server::C, B)];
+    let masqueraded = [
+        Response::new(Server::A, "10.244.1.1"),
+        Response::new(Server::C, "172.31.0.1"),
+    ];
+    wait_for_responses(&world.b, B, VIP, &preserved);
+    wait_for_responses(&world.b, B, NODE_PORT, &preserved);
+    wait_for_responses(&world.client, CLIENT, VIP, &masqueraded);
+    wait_for_responses(&world.client, CLIENT, NODE_PORT, &masqueraded);
+    wait_for_responses(&world.node, NODE, VIP, &masqueraded);
 
     // A removed endpoint gets no new associations.
     endpoints["endpoints"] = json!([{ "addresses": [C], "nodeName": "n2", "conditions": {} }]);
     world.apply_slice(endpoints);
     for _ in 0..4 {
-        let (name, _) = request(&world.client, CLIENT, NODE_PORT);
-        assert_eq!(name, "c");
+        assert_eq!(request(&world.client, CLIENT, NODE_PORT).server, Server::C);
     }
 }
 

@@ -1,13 +1,15 @@
 //! How endpoints are chosen, by real connections.
 
-use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpStream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{self, A, B, C, World, reached_endpoints, request, run, service, slice, with_annotations};
+use crate::world::{
+    self, A, B, C, Server, World, reached_endpoints, request, run, service, slice, with_annotations,
+};
 
 const VIP: &str = "10.96.1.1:80";
 
@@ -16,8 +18,15 @@ fn service_with_scheduler(scheduler: &str, weights: &str) -> serde_json::Value {
     with_annotations(service("web", "10.96.1.1", json!({})), annotations)
 }
 
-fn request_many(ns: &OwnedNetNs, count: usize) -> Vec<String> {
-    (0..count).map(|_| request(ns, VIP).unwrap().name).collect()
+fn request_many(ns: &OwnedNetNs, count: usize) -> Vec<Server> {
+    (0..count).map(|_| request(ns, VIP).unwrap().server).collect()
+}
+
+fn count(responders: &[Server], server: Server) -> usize {
+    responders
+        .iter()
+        .filter(|responder| **responder == server)
+        .count()
 }
 
 #[test]
@@ -34,11 +43,11 @@ fn round_robin_is_independent_of_other_services() {
 
     let mut order = Vec::new();
     for _ in 0..9 {
-        order.push(request(&world.b, VIP).unwrap().name);
+        order.push(request(&world.b, VIP).unwrap().server);
         request(&world.b, "10.96.1.2:80").unwrap();
     }
 
-    let first: BTreeSet<&String> = order[..3].iter().collect();
+    let first: BTreeSet<&Server> = order[..3].iter().collect();
     assert_eq!(first.len(), 3, "{order:?}");
     assert!((3..9).all(|n| order[n] == order[n - 3]), "{order:?}");
 }
@@ -50,22 +59,19 @@ fn weighted_round_robin_is_exact_and_weight_zero_gets_no_connections() {
     world.apply_service(service_with_scheduler("wrr", "node/n1=3, 10.244.1.6=0"));
 
     let responders = request_many(&world.b, 40);
-    let count = |name: &str| responders.iter().filter(|n| *n == name).count();
-    assert_eq!((count("a"), count("b"), count("c")), (30, 0, 10));
+    assert_eq!(count(&responders, Server::A), 30);
+    assert_eq!(count(&responders, Server::B), 0);
+    assert_eq!(count(&responders, Server::C), 10);
 
     // An established connection keeps its endpoint when weights change.
     world.apply_service(service_with_scheduler("wrr", ""));
     let mut stream = world::connect(&world.a, VIP, world::TIMEOUT).unwrap();
-    let name = world::request_on(&mut stream).unwrap().name;
-    let address = match name.as_str() {
-        "a" => A,
-        "b" => B,
-        _ => C,
-    };
+    let server = world::request_on(&mut stream).unwrap().server;
+    let address = server.address();
 
     world.apply_service(service_with_scheduler("wrr", &format!("{address}=0")));
-    assert_eq!(world::request_on(&mut stream).unwrap().name, name);
-    assert!(!reached_endpoints(&world.a, VIP).contains(&name));
+    assert_eq!(world::request_on(&mut stream).unwrap().server, server);
+    assert!(!reached_endpoints(&world.a, VIP).contains(&server));
 }
 
 #[test]
@@ -80,7 +86,7 @@ fn source_hashing_keeps_clients_at_their_endpoint() {
     for scheduler in ["sh", "mh"] {
         world.apply_service(service_with_scheduler(scheduler, ""));
         for ns in [&world.a, &world.b, &world.client] {
-            let responders: BTreeSet<String> = request_many(ns, 12).into_iter().collect();
+            let responders: BTreeSet<Server> = request_many(ns, 12).into_iter().collect();
             assert_eq!(responders.len(), 1, "{scheduler}: {responders:?}");
         }
 
@@ -97,7 +103,7 @@ fn source_hashing_keeps_clients_at_their_endpoint() {
 }
 
 /// The endpoint that answers a connection from `source`.
-fn request_from(ns: &OwnedNetNs, source: &str) -> String {
+fn request_from(ns: &OwnedNetNs, source: &str) -> Server {
     let from: SocketAddr = format!("{source}:0").parse().unwrap();
     let to: SocketAddr = VIP.parse().unwrap();
 
@@ -109,36 +115,34 @@ fn request_from(ns: &OwnedNetNs, source: &str) -> String {
             TcpStream::from(socket)
         })
         .unwrap();
-    world::request_on(&mut stream).unwrap().name
+    world::request_on(&mut stream).unwrap().server
 }
 
 /// The endpoint at each position of the table.
-fn maglev_table(world: &World) -> Vec<String> {
+fn maglev_table(world: &World) -> Vec<SocketAddr> {
     let listing = run(&world.node, "nft", &["list", "map", "ip", "svcnet", "endpoints"]);
-    let tcp = listing
+    let slots: BTreeMap<usize, SocketAddr> = listing
         .split(['{', ','])
-        .filter(|part| part.contains("10.96.1.1 . tcp"));
-    let mut slots: Vec<(usize, String)> = tcp
-        .map(|part| {
-            let priority = part
-                .split(" . ")
-                .nth(3)
-                .unwrap()
-                .split_whitespace()
-                .next()
-                .unwrap();
-            let endpoint = part
-                .rsplit(": ")
-                .next()
-                .unwrap()
-                .trim_end_matches([' ', '}', '\n', '\t']);
-            let index = priority.rsplit(':').next().unwrap();
-            (usize::from_str_radix(index, 16).unwrap(), endpoint.to_string())
-        })
+        .filter(|element| element.contains("10.96.1.1 . tcp"))
+        .map(parse_element)
         .collect();
+    slots.into_values().collect()
+}
 
-    slots.sort();
-    slots.into_iter().map(|(_, endpoint)| endpoint).collect()
+/// Parses index and endpoint from `10.96.1.1 . tcp . 80 . 5000:3f comment "…" : 10.244.1.5 . 8080`.
+fn parse_element(element: &str) -> (usize, SocketAddr) {
+    let (key, endpoint) = element.rsplit_once(": ").unwrap();
+    let priority = first_word(key.split(" . ").nth(3).unwrap());
+    let index = priority.rsplit(':').next().unwrap();
+    let index = usize::from_str_radix(index, 16).unwrap();
+
+    let (ip, port) = endpoint.split_once(" . ").unwrap();
+    let at = SocketAddr::new(ip.parse().unwrap(), first_word(port).parse().unwrap());
+    (index, at)
+}
+
+fn first_word(text: &str) -> &str {
+    text.split_whitespace().next().unwrap()
 }
 
 #[test]
@@ -151,10 +155,11 @@ fn the_maglev_table_does_not_depend_on_history() {
 
     world.apply_slice(slice("web", &[A, C]));
     let two = maglev_table(&world);
+    let removed: IpAddr = B.parse().unwrap();
     let moved = three
         .iter()
         .zip(&two)
-        .filter(|(b, a)| b != a && !b.starts_with(B))
+        .filter(|(old, new)| old != new && old.ip() != removed)
         .count();
     assert!(moved < 1021 / 8, "{moved} of 1021 entries moved needlessly");
 

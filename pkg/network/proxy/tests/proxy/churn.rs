@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{self, A, B, C, NODE, TIMEOUT, World, reached_endpoints, request_on, service, slice};
+use crate::world::{self, B, NODE, Server, TIMEOUT, World, reached_endpoints, request_on, service, slice};
 
 const VIP: &str = "10.96.1.1:80";
 const ROUNDS: usize = 120;
@@ -25,40 +25,24 @@ const PORTS: std::ops::Range<u16> = 1024..65_000;
 const PAUSE: Duration = Duration::from_micros(500);
 
 /// The endpoints of the Service in one round.
-#[derive(Clone, Copy)]
-struct Endpoints {
-    names: &'static [&'static str],
-    addresses: &'static [&'static str],
-}
-
-fn endpoints_in(round: usize) -> Endpoints {
-    const ROTATION: [Endpoints; 6] = [
-        Endpoints {
-            names: &["a"],
-            addresses: &[A],
-        },
-        Endpoints {
-            names: &["a", "b"],
-            addresses: &[A, B],
-        },
-        Endpoints {
-            names: &["b"],
-            addresses: &[B],
-        },
-        Endpoints {
-            names: &["b", "c"],
-            addresses: &[B, C],
-        },
-        Endpoints {
-            names: &["a", "b", "c"],
-            addresses: &[A, B, C],
-        },
-        Endpoints {
-            names: &["c"],
-            addresses: &[C],
-        },
+fn endpoints_in(round: usize) -> &'static [Server] {
+    const ROTATION: [&[Server]; 6] = [
+        &[Server::A],
+        &[Server::A, Server::B],
+        &[Server::B],
+        &[Server::B, Server::C],
+        &[Server::A, Server::B, Server::C],
+        &[Server::C],
     ];
     ROTATION[round % ROTATION.len()]
+}
+
+fn slice_in(round: usize) -> Value {
+    let addresses: Vec<&str> = endpoints_in(round)
+        .iter()
+        .map(|server| server.address())
+        .collect();
+    slice("web", &addresses)
 }
 
 /// Progress of the changes.
@@ -88,6 +72,10 @@ impl Client {
         )
     }
 
+    fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+
     /// Returns the number of connections made.
     fn join(self) -> usize {
         self.0.join().unwrap()
@@ -109,11 +97,11 @@ fn connect_until_stopped(progress: &Progress) -> usize {
             Err(error) => panic!("connection {count} from port {port}, in round {oldest}: {error}"),
         };
 
-        let name = request_on(&mut stream).unwrap().name;
+        let server = request_on(&mut stream).unwrap().server;
         let newest = progress.started.load(Ordering::SeqCst);
         assert!(
-            (oldest..=newest).any(|round| endpoints_in(round).names.contains(&&*name)),
-            "{name} answered in rounds {oldest} to {newest}, when it was not an endpoint"
+            (oldest..=newest).any(|round| endpoints_in(round).contains(&server)),
+            "{server:?} answered in rounds {oldest} to {newest}, when it was not an endpoint"
         );
 
         // Close with a reset: a client has few ports, and TIME_WAIT would hold each for a minute.
@@ -145,7 +133,7 @@ fn connect_from(port: u16) -> io::Result<TcpStream> {
 fn churn(mut after_round: impl FnMut(&mut World, usize)) -> World {
     let mut world = World::new();
     world.apply_service(web());
-    world.apply_slice(slice("web", endpoints_in(0).addresses));
+    world.apply_slice(slice_in(0));
 
     let progress = Arc::new(Progress::default());
     // Clients on the node, outside it, and on the endpoints, which may reach themselves while they are being
@@ -156,11 +144,11 @@ fn churn(mut after_round: impl FnMut(&mut World, usize)) -> World {
 
     for round in 1..=ROUNDS {
         progress.started.store(round, Ordering::SeqCst);
-        world.apply_slice(slice("web", endpoints_in(round).addresses));
+        world.apply_slice(slice_in(round));
         progress.done.store(round, Ordering::SeqCst);
         after_round(&mut world, round);
         // A client has failed or run out of ports.
-        if clients.iter().any(|client| client.0.is_finished()) {
+        if clients.iter().any(Client::is_finished) {
             break;
         }
     }
@@ -181,7 +169,7 @@ fn no_connection_is_lost_while_endpoints_come_and_go() {
     let mut world = churn(|world, round| {
         if round % 100 == 0 {
             world.restart();
-            let report = world.apply_all(vec![web()], vec![slice("web", endpoints_in(round).addresses)]);
+            let report = world.apply_all(vec![web()], vec![slice_in(round)]);
             assert_eq!(report.operations, 0);
         }
     });
@@ -189,7 +177,7 @@ fn no_connection_is_lost_while_endpoints_come_and_go() {
     world.apply_slice(slice("web", &[B]));
     assert_eq!(
         reached_endpoints(&world.a, VIP),
-        ["b"],
+        [Server::B],
         "removed endpoints get none"
     );
 }

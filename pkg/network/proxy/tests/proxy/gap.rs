@@ -17,7 +17,7 @@ use serde_json::json;
 use svcnet_netlink::conntrack;
 use svcnet_netlink::nft::{Family, Socket};
 
-use crate::world::{A, TIMEOUT, World, connect, ip, request_on, run, service, slice};
+use crate::world::{A, Server, TIMEOUT, World, connect, ip, request_on, run, service, slice};
 
 const VIP: &str = "10.96.1.1:80";
 
@@ -90,7 +90,11 @@ fn open_connections_survive_the_loss_of_the_table() {
 
         repair_table(&mut world);
         let response = request_on(&mut stream).unwrap();
-        assert_eq!(response.name, "a", "with a foreign NAT table: {has_foreign_nat}");
+        assert_eq!(
+            response.server,
+            Server::A,
+            "with a foreign NAT table: {has_foreign_nat}"
+        );
     }
 }
 
@@ -112,7 +116,7 @@ fn connections_opened_without_the_table_are_served_once_it_is_back() {
 
     repair_table(&mut world);
     let mut stream = connecting.join().unwrap().unwrap();
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
 }
 
 /// Connects from the node to the address, from the given source port.
@@ -148,5 +152,5 @@ fn a_source_port_used_for_a_dead_endpoint_reaches_a_live_one() {
     assert_eq!(count_unreplied(&world), 0);
 
     let mut stream = connect_from(&world, port, TIMEOUT).unwrap();
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
-use svcnet_proxy::inspect::Kernel;
+use svcnet_proxy::inspect::{Difference, Kernel};
 use svcnet_proxy::{Frontend, FrontendKey, Mode, inspect, nftables};
 
 use crate::world::{self, A, B, C, World, run, service, slice, with_annotations, with_node_ports};
@@ -12,8 +12,11 @@ use crate::world::{self, A, B, C, World, run, service, slice, with_annotations, 
 /// One Service of each kind.
 fn sample_objects() -> (Vec<Value>, Vec<Value>) {
     let sticky = json!({ "sessionAffinity": "ClientIP" });
-    let local = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Local",
-                        "loadBalancerSourceRanges": ["192.0.2.0/25", "203.0.113.7/32"] });
+    let local = json!({
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "loadBalancerSourceRanges": ["192.0.2.0/25", "203.0.113.7/32"],
+    });
     let mut local = service("local", "10.96.1.3", with_node_ports(local));
     local["status"] = json!({"loadBalancer": {"ingress": [{"ip": "172.30.0.200"}]}});
     let services = vec![
@@ -22,8 +25,8 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         local,
         service("empty", "10.96.1.4", json!({})),
         service("six", "fd00:96::1", sticky),
-        service_with_scheduler("turns", "10.96.1.5", "rr"),
-        service_with_scheduler("six-turns", "fd00:96::2", "rr"),
+        service_with_scheduler("rr", "10.96.1.5", "rr"),
+        service_with_scheduler("six-rr", "fd00:96::2", "rr"),
         service_with_scheduler("hashed", "10.96.1.6", "sh"),
         service_with_scheduler("six-hashed", "fd00:96::3", "sh"),
         service_with_scheduler("maglev", "10.96.1.8", "mh"),
@@ -33,8 +36,8 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         slice("sticky", &[A, C]),
         slice("local", &[B, C]),
         slice("six", &["fd00:244:1::5"]),
-        slice("turns", &[A, B, C]),
-        slice("six-turns", &["fd00:244:1::5", "fd00:244:1::6"]),
+        slice("rr", &[A, B, C]),
+        slice("six-rr", &["fd00:244:1::5", "fd00:244:1::6"]),
         slice("hashed", &[A, B, C]),
         slice("six-hashed", &["fd00:244:1::5", "fd00:244:1::6"]),
         slice("maglev", &[A, C]),
@@ -59,10 +62,9 @@ fn normalize_object(object: &Value) -> Option<String> {
     let (_, inner) = object.as_object_mut()?.iter_mut().next()?;
     let inner = inner.as_object_mut()?;
 
-    for extra in ["comment", "typeof"] {
-        if extra == "typeof" || inner.get("name").is_some_and(|name| name == "svcnet") {
-            inner.remove(extra);
-        }
+    inner.remove("typeof");
+    if inner.get("name").is_some_and(|name| name == "svcnet") {
+        inner.remove("comment");
     }
     if let Some(Value::Array(elements)) = inner.get_mut("elem") {
         elements.sort_by_cached_key(Value::to_string);
@@ -82,7 +84,7 @@ fn normalize_object(object: &Value) -> Option<String> {
             .is_some_and(|comment| comment == "the endpoint was removed")
         || inner
             .get("chain")
-            .is_some_and(|c| c.to_string().contains("affinity-"));
+            .is_some_and(|chain| chain.as_str().is_some_and(|name| name.contains("affinity-")));
     if differs_in_nft {
         return None;
     }
@@ -209,19 +211,25 @@ fn diff_shows_differences_and_changes_nothing() {
     for _ in 0..2 {
         let plan = tables.diff(desired.clone()).unwrap();
         assert_eq!(plan.len(), 1, "{plan}");
-        assert!(plan.concerns(web) && !plan.concerns(sticky), "{plan}");
+        assert!(plan.concerns(web), "{plan}");
+        assert!(!plan.concerns(sticky), "{plan}");
     }
 
     run(&world.node, "nft", &["flush", "ruleset"]);
     let plan = tables.diff(desired.clone()).unwrap();
-    assert!(
-        plan.missing(web.family()).is_some() && plan.concerns(sticky),
-        "{plan}"
-    );
+    assert!(plan.missing(web.family()).is_some(), "{plan}");
+    assert!(plan.concerns(sticky), "{plan}");
 }
 
 fn key(desired: &[Frontend], name: &str) -> FrontendKey {
     desired.iter().find(|f| &*f.name == name).unwrap().key
+}
+
+fn userspace_diff(world: &World, desired: &[Frontend]) -> Box<dyn Difference> {
+    in_node_netns(world, || {
+        let mut kernel = Kernel::open(on_node(&config()), Mode::Userspace).unwrap();
+        kernel.diff(desired.iter().cloned()).unwrap()
+    })
 }
 
 #[test]
@@ -235,19 +243,14 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
 
     let desired = frontends(&services, &slices);
     world.apply_all(services.clone(), slices.clone());
-    let diff = |desired: &[Frontend]| {
-        in_node_netns(&world, || {
-            let mut kernel = Kernel::open(on_node(&config()), Mode::Userspace).unwrap();
-            kernel.diff(desired.iter().cloned()).unwrap()
-        })
-    };
 
-    let all = diff(&desired);
+    let all = userspace_diff(&world, &desired);
     assert!(all.is_empty(), "{all}");
     assert_eq!(all.impossible().len(), 1, "SCTP is not relayed");
     let web = key(&desired, "default/web:http");
     let empty = key(&desired, "default/empty:http");
-    assert!(!all.concerns(web) && !all.concerns(empty));
+    assert!(!all.concerns(web));
+    assert!(!all.concerns(empty));
 
     let node_ports = desired
         .iter()
@@ -269,7 +272,7 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
     slices.push(slice("late", &[A]));
     let extended = frontends(&more, &slices);
 
-    let missing = diff(&extended);
+    let missing = userspace_diff(&world, &extended);
     let added_key = key(&extended, "default/late:http");
     assert_eq!(
         missing.to_string(),
@@ -279,18 +282,27 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
         missing.of(added_key),
         ["add 10.96.1.10", "open 10.96.1.10:80 tcp"]
     );
-    assert!(missing.concerns(added_key) && !missing.concerns(web));
+    assert!(missing.concerns(added_key));
+    assert!(!missing.concerns(web));
 
     let without: Vec<Frontend> = desired
         .iter()
         .filter(|f| !f.name.starts_with("default/web:"))
         .cloned()
         .collect();
-    let stale = diff(&without);
+    let stale = userspace_diff(&world, &without);
     assert_eq!(
         stale.to_string(),
         "close 10.96.1.1:80 tcp\nclose 10.96.1.1:80 udp\ndelete 10.96.1.1\n"
     );
+}
+
+fn count_connections(world: &World, all: &[Frontend], frontend: &Frontend) -> usize {
+    let connections = in_node_netns(world, || inspect::count(all).unwrap());
+    frontend
+        .endpoints()
+        .map(|endpoint| connections.to(frontend.key, endpoint.at))
+        .sum()
 }
 
 #[test]
@@ -313,16 +325,12 @@ fn live_connections_are_counted_and_closed_ones_are_not() {
                 .unwrap()
         })
         .collect();
-    let count_connections = |world: &World| -> usize {
-        let connections = in_node_netns(world, || inspect::count(&desired).unwrap());
-        web.endpoints().map(|e| connections.to(web.key, e.at)).sum()
-    };
 
-    assert_eq!(count_connections(&world), open.len());
+    assert_eq!(count_connections(&world, &desired, &web), open.len());
 
     drop(open);
     let deadline = std::time::Instant::now() + world::TIMEOUT;
-    while count_connections(&world) > 0 {
+    while count_connections(&world, &desired, &web) > 0 {
         assert!(
             std::time::Instant::now() < deadline,
             "closed connections still count"

@@ -1,151 +1,286 @@
 //! Random sequences of changes against the kernel: after each, the kernel holds what a freshly started proxy
 //! would program.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::IpAddr;
+use std::process::Command;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use proptest::sample::select;
 use serde_json::{Value, json};
 use svcnet_netlink::netns::OwnedNetNs;
-use svcnet_proxy::nftables::ElementKey;
-use svcnet_proxy::{
-    Backend, Engine, FrontendKey, HostSettings, Nftables, NodePortAddresses, Settings, Update,
-};
+use svcnet_netlink::nft::Family;
+use svcnet_proxy::nftables::{self, ElementKey, SharedChainAt};
+use svcnet_proxy::{Backend, Engine, HostSettings, Nftables, NodePortAddresses, Settings, Update};
 use svcnet_runtime::Change;
+
+/// The number of indexes in each pool of a frontend's endpoints.
+const POOL_SIZE: u32 = 1 << 15;
+/// The last index of the smallest Maglev table.
+const MAGLEV_LAST: u32 = 1020;
 
 #[derive(Debug, Clone)]
 enum Step {
-    Service {
-        name: u8,
-        kind: u8,
-        external: u8,
-        scheduling: u8,
-    },
-    DeleteService {
-        name: u8,
-    },
-    Slice {
-        name: u8,
-        part: u8,
-        endpoints: BTreeSet<u8>,
-        conditions: u8,
-        hints: u8,
-    },
-    Node {
-        zone: u8,
-        address: u8,
-    },
-    DeleteSlice {
-        name: u8,
-        part: u8,
-    },
+    Service(ServiceSpec),
+    DeleteService(u8),
+    Slice(SliceSpec),
+    DeleteSlice(SliceKey),
+    Node(NodeSpec),
     Restart,
-    Flush(u8),
+    /// Another program runs this `nft` command.
+    Flush(&'static str),
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ServiceSpec {
+    number: u8,
+    feature: Feature,
+    external_ip: Option<&'static str>,
+    scheduling: Scheduling,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Feature {
+    Plain,
+    Affinity,
+    ExternalLocal,
+    InternalLocal,
+    SourceRanges,
+    Headless,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Scheduling {
+    Random,
+    RoundRobin,
+    SourceHash,
+    WeightedRoundRobin,
+    WeightedRandom,
+    Maglev,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SliceKey {
+    service: u8,
+    family: Family,
+}
+
+#[derive(Debug, Clone)]
+struct SliceSpec {
+    key: SliceKey,
+    endpoints: BTreeSet<u8>,
+    condition: Condition,
+    hints: Hints,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Condition {
+    Ready,
+    ServingTerminating,
+    NotReady,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Hints {
+    None,
+    Zones,
+    Nodes,
+    /// Only every other endpoint has a zone hint.
+    Incomplete,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct NodeSpec {
+    zone: u8,
+    address: IpAddr,
+}
+
+fn service_specs() -> impl Strategy<Value = ServiceSpec> {
+    let features = select(vec![
+        Feature::Plain,
+        Feature::Affinity,
+        Feature::ExternalLocal,
+        Feature::InternalLocal,
+        Feature::SourceRanges,
+        Feature::Headless,
+    ]);
+    // All Services compete for the first address. The other one is outside every accepted range.
+    let external_ips = select(vec![None, Some("203.0.113.1"), Some("198.51.100.1")]);
+    let others = select(vec![
+        Scheduling::RoundRobin,
+        Scheduling::SourceHash,
+        Scheduling::WeightedRoundRobin,
+        Scheduling::WeightedRandom,
+        Scheduling::Maglev,
+    ]);
+    let schedulings = prop_oneof![7 => Just(Scheduling::Random), 5 => others];
+
+    (0u8..5, features, external_ips, schedulings).prop_map(|(number, feature, external_ip, scheduling)| {
+        ServiceSpec {
+            number,
+            feature,
+            external_ip,
+            scheduling,
+        }
+    })
+}
+
+fn slice_keys() -> impl Strategy<Value = SliceKey> {
+    let families = select(vec![Family::Ip, Family::Ip6]);
+    (0u8..5, families).prop_map(|(service, family)| SliceKey { service, family })
+}
+
+fn slice_specs() -> impl Strategy<Value = SliceSpec> {
+    let endpoints = proptest::collection::btree_set(0u8..10, 0..6);
+    let conditions = select(vec![
+        Condition::Ready,
+        Condition::ServingTerminating,
+        Condition::NotReady,
+    ]);
+    let hints = select(vec![Hints::None, Hints::Zones, Hints::Nodes, Hints::Incomplete]);
+
+    (slice_keys(), endpoints, conditions, hints).prop_map(|(key, endpoints, condition, hints)| SliceSpec {
+        key,
+        endpoints,
+        condition,
+        hints,
+    })
+}
+
+fn node_specs() -> impl Strategy<Value = NodeSpec> {
+    (0u8..3, 0u8..2).prop_map(|(zone, network)| NodeSpec {
+        zone,
+        address: IpAddr::from([172, 30, network, 11]),
+    })
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let endpoints = proptest::collection::btree_set(0u8..10, 0..6);
+    let commands = select(vec![
+        "flush ruleset",
+        "flush map ip svcnet services",
+        "delete table ip6 svcnet",
+    ]);
+
     prop_oneof![
-        4 => (0u8..5, 0u8..6, 0u8..3, 0u8..12)
-            .prop_map(|(name, kind, external, scheduling)| Step::Service { name, kind, external, scheduling }),
-        1 => (0u8..5).prop_map(|name| Step::DeleteService { name }),
-        6 => (0u8..5, 0u8..2, endpoints, 0u8..3, 0u8..4).prop_map(|(name, part, endpoints, conditions, hints)| {
-            Step::Slice { name, part, endpoints, conditions, hints }
-        }),
-        1 => (0u8..3, 0u8..2).prop_map(|(zone, address)| Step::Node { zone, address }),
-        1 => (0u8..5, 0u8..2).prop_map(|(name, part)| Step::DeleteSlice { name, part }),
+        4 => service_specs().prop_map(Step::Service),
+        1 => (0u8..5).prop_map(Step::DeleteService),
+        6 => slice_specs().prop_map(Step::Slice),
+        1 => node_specs().prop_map(Step::Node),
+        1 => slice_keys().prop_map(Step::DeleteSlice),
         1 => Just(Step::Restart),
-        1 => (0u8..3).prop_map(Step::Flush),
+        1 => commands.prop_map(Step::Flush),
     ]
 }
 
-fn service(name: u8, kind: u8, external: u8, scheduling: u8) -> Value {
+fn service(service: ServiceSpec) -> Value {
+    let number = service.number;
     let mut spec = json!({
-        "type": "ClusterIP", "clusterIP": format!("10.96.0.{name}"),
-        "clusterIPs": [format!("10.96.0.{name}"), format!("fd00:96::{name}")],
+        "type": "ClusterIP",
+        "clusterIP": format!("10.96.0.{number}"),
+        "clusterIPs": [format!("10.96.0.{number}"), format!("fd00:96::{number}")],
         "ports": [
-            { "name": "a", "port": 80, "nodePort": 30_000 + u32::from(name) },
-            { "name": "b", "port": 53, "protocol": "UDP", "nodePort": 31_000 + u32::from(name) },
-            { "name": "c", "port": 53, "protocol": "SCTP", "nodePort": 31_000 + u32::from(name) },
+            {"name": "a", "port": 80, "nodePort": 30_000 + u32::from(number)},
+            {"name": "b", "port": 53, "protocol": "UDP", "nodePort": 31_000 + u32::from(number)},
+            {"name": "c", "port": 53, "protocol": "SCTP", "nodePort": 31_000 + u32::from(number)},
         ],
     });
 
-    match kind {
-        1 => spec["sessionAffinity"] = json!("ClientIP"),
-        2 => spec["externalTrafficPolicy"] = json!("Local"),
-        3 => spec["internalTrafficPolicy"] = json!("Local"),
-        4 => spec["loadBalancerSourceRanges"] = json!(["172.30.0.0/24", "fd00:30::/64"]),
-        5 => spec["clusterIP"] = json!("None"),
-        _ => {}
+    match service.feature {
+        Feature::Plain => {}
+        Feature::Affinity => spec["sessionAffinity"] = json!("ClientIP"),
+        Feature::ExternalLocal => spec["externalTrafficPolicy"] = json!("Local"),
+        Feature::InternalLocal => spec["internalTrafficPolicy"] = json!("Local"),
+        Feature::SourceRanges => spec["loadBalancerSourceRanges"] = json!(["172.30.0.0/24", "fd00:30::/64"]),
+        Feature::Headless => spec["clusterIP"] = json!("None"),
     }
 
-    if external > 0 {
-        // All Services compete for the first address. The other one is outside every accepted range.
-        let address = ["203.0.113.1", "198.51.100.1"][usize::from(external - 1)];
+    if let Some(address) = service.external_ip {
         spec["externalIPs"] = json!([address]);
         spec["type"] = json!("LoadBalancer");
     }
 
-    let ingress = json!({ "loadBalancer": { "ingress": [{ "ip": format!("203.0.113.{}", 100 + name) }] } });
-    let annotations = match scheduling {
-        1 => json!({ "svcnet.io/scheduler": "rr" }),
-        2 => json!({ "svcnet.io/scheduler": "sh" }),
-        3 => json!({ "svcnet.io/scheduler": "wrr", "svcnet.io/weights": "pod-1=3, node/n0=2" }),
-        4 => json!({ "svcnet.io/weights": "zone/z1=0, pod-2=5" }),
+    let annotations = match service.scheduling {
+        Scheduling::RoundRobin => json!({"svcnet.io/scheduler": "rr"}),
+        Scheduling::SourceHash => json!({"svcnet.io/scheduler": "sh"}),
+        Scheduling::WeightedRoundRobin => json!({
+            "svcnet.io/scheduler": "wrr",
+            "svcnet.io/weights": "pod-1=3, node/n0=2",
+        }),
+        Scheduling::WeightedRandom => json!({"svcnet.io/weights": "zone/z1=0, pod-2=5"}),
         // Maglev tables are large: one Service is enough.
-        5 if name == 0 => json!({ "svcnet.io/scheduler": "mh" }),
-        _ => json!({}),
+        Scheduling::Maglev if number == 0 => json!({"svcnet.io/scheduler": "mh"}),
+        Scheduling::Maglev | Scheduling::Random => json!({}),
     };
-    let metadata = json!({ "namespace": "ns", "name": format!("s{name}"), "annotations": annotations });
-    json!({ "metadata": metadata, "spec": spec, "status": ingress })
-}
 
-fn node(zone: u8, address: u8) -> Value {
     json!({
-        "metadata": { "name": "n1", "labels": { "topology.kubernetes.io/zone": format!("z{zone}") } },
-        "status": { "addresses": [{ "type": "InternalIP", "address": format!("172.30.{address}.11") }] },
+        "metadata": {"namespace": "ns", "name": format!("s{number}"), "annotations": annotations},
+        "spec": spec,
+        "status": {"loadBalancer": {"ingress": [{"ip": format!("203.0.113.{}", 100 + number)}]}},
     })
 }
 
-fn slice(name: u8, part: u8, endpoints: &BTreeSet<u8>, conditions: u8, hints: u8) -> Value {
-    let conditions = match conditions {
-        0 => json!({ "ready": true }),
-        1 => json!({ "ready": false, "serving": true, "terminating": true }),
-        _ => json!({ "ready": false }),
+fn node(NodeSpec { zone, address }: NodeSpec) -> Value {
+    json!({
+        "metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": format!("z{zone}")}},
+        "status": {"addresses": [{"type": "InternalIP", "address": address}]},
+    })
+}
+
+fn endpoint(slice: &SliceSpec, number: u8) -> Value {
+    let address = match slice.key.family {
+        Family::Ip => format!("10.244.{}.{number}", number % 2),
+        Family::Ip6 => format!("fd00:244:{}::{number}", number % 2),
+    };
+    let node = format!("n{}", number % 2);
+    let zone = format!("z{}", number % 3);
+
+    let conditions = match slice.condition {
+        Condition::Ready => json!({"ready": true}),
+        Condition::ServingTerminating => json!({"ready": false, "serving": true, "terminating": true}),
+        Condition::NotReady => json!({"ready": false}),
+    };
+    let hints = match slice.hints {
+        Hints::None => json!({}),
+        Hints::Zones => json!({"forZones": [{"name": zone}]}),
+        Hints::Nodes => json!({"forNodes": [{"name": node}]}),
+        Hints::Incomplete if number.is_multiple_of(2) => json!({}),
+        Hints::Incomplete => json!({"forZones": [{"name": "z1"}]}),
     };
 
-    // Part 0 is IPv4 and part 1 is IPv6.
-    let address = |n: &u8| {
-        if part == 0 {
-            format!("10.244.{}.{n}", n % 2)
-        } else {
-            format!("fd00:244:{}::{n}", n % 2)
-        }
-    };
-    let endpoint = |n: &u8| {
-        let hints = match hints {
-            0 => json!({}),
-            1 => json!({ "forZones": [{ "name": format!("z{}", n % 3) }] }),
-            2 => json!({ "forNodes": [{ "name": format!("n{}", n % 2) }] }),
-            _ if n.is_multiple_of(2) => json!({}),
-            _ => json!({ "forZones": [{ "name": "z1" }] }),
-        };
-        json!({
-            "addresses": [address(n)], "nodeName": format!("n{}", n % 2), "zone": format!("z{}", n % 3),
-            "targetRef": { "kind": "Pod", "name": format!("pod-{n}") }, "conditions": conditions, "hints": hints,
-        })
-    };
+    json!({
+        "addresses": [address],
+        "nodeName": node,
+        "zone": zone,
+        "targetRef": {"kind": "Pod", "name": format!("pod-{number}")},
+        "conditions": conditions,
+        "hints": hints,
+    })
+}
 
-    let endpoints: Vec<Value> = endpoints.iter().map(endpoint).collect();
+fn slice(slice: &SliceSpec) -> Value {
+    let SliceKey { service, family } = slice.key;
+    let address_type = match family {
+        Family::Ip => "IPv4",
+        Family::Ip6 => "IPv6",
+    };
+    let endpoints: Vec<Value> = slice
+        .endpoints
+        .iter()
+        .map(|number| endpoint(slice, *number))
+        .collect();
+
     json!({
         "metadata": {
-            "namespace": "ns", "name": format!("s{name}-{part}"),
-            "labels": { "kubernetes.io/service-name": format!("s{name}") },
+            "namespace": "ns",
+            "name": format!("s{service}-{family}"),
+            "labels": {"kubernetes.io/service-name": format!("s{service}")},
         },
-        "addressType": if part == 0 { "IPv4" } else { "IPv6" },
+        "addressType": address_type,
         "ports": [
-            { "name": "a", "port": 8080 }, { "name": "b", "port": 5353, "protocol": "UDP" },
-            { "name": "c", "port": 5353, "protocol": "SCTP" },
+            {"name": "a", "port": 8080},
+            {"name": "b", "port": 5353, "protocol": "UDP"},
+            {"name": "c", "port": 5353, "protocol": "SCTP"},
         ],
         "endpoints": endpoints,
     })
@@ -179,8 +314,8 @@ fn settings() -> Settings {
 #[derive(Default)]
 struct Cluster {
     services: BTreeMap<u8, Value>,
-    slices: BTreeMap<(u8, u8), Value>,
-    node: Option<Value>,
+    slices: BTreeMap<SliceKey, Value>,
+    node: Option<NodeSpec>,
 }
 
 impl Cluster {
@@ -188,7 +323,8 @@ impl Cluster {
     fn start(&self, ns: &OwnedNetNs) -> (Engine, usize) {
         let mut engine = Engine::new("n1", settings(), Box::new(open(ns))).awaiting_node();
         engine.set_node_ports(node_ports());
-        let nodes = self.node.iter().map(object).collect();
+
+        let nodes = self.node.iter().map(|spec| object(&node(*spec))).collect();
         engine.apply_change(Update::Node(Change::Reset(nodes)));
         engine.apply_change(Update::Services(Change::Reset(
             self.services.values().map(object).collect(),
@@ -196,21 +332,69 @@ impl Cluster {
         engine.apply_change(Update::Slices(Change::Reset(
             self.slices.values().map(object).collect(),
         )));
+
         let operations = engine.sync().unwrap().operations;
         (engine, operations)
     }
+
+    /// Applies a step to the cluster, and to the proxy that runs in `ns`.
+    fn apply(&mut self, step: &Step, engine: &mut Engine, ns: &OwnedNetNs) {
+        match step {
+            Step::Service(spec) => {
+                let service = service(*spec);
+                engine.apply_change(Update::Services(Change::Apply(object(&service))));
+                self.services.insert(spec.number, service);
+            }
+            Step::DeleteService(number) => {
+                if let Some(service) = self.services.remove(number) {
+                    engine.apply_change(Update::Services(Change::Delete(object(&service))));
+                }
+            }
+            Step::Slice(spec) => {
+                let slice = slice(spec);
+                engine.apply_change(Update::Slices(Change::Apply(object(&slice))));
+                self.slices.insert(spec.key, slice);
+            }
+            Step::DeleteSlice(key) => {
+                if let Some(slice) = self.slices.remove(key) {
+                    engine.apply_change(Update::Slices(Change::Delete(object(&slice))));
+                }
+            }
+            Step::Node(spec) => {
+                engine.apply_change(Update::Node(Change::Apply(object(&node(*spec)))));
+                self.node = Some(*spec);
+            }
+            Step::Restart => {
+                let (restarted, _) = self.start(ns);
+                *engine = restarted;
+            }
+            Step::Flush(command) => {
+                let status = ns.run(|| Command::new("nft").args(command.split(' ')).status());
+                assert!(status.unwrap().unwrap().success(), "{command}");
+                engine.check().unwrap();
+            }
+        }
+    }
 }
 
-/// The kernel's state, ignoring the order of endpoints within a frontend.
-fn kernel_state(ns: &OwnedNetNs, node: Option<&Value>) -> BTreeSet<String> {
+/// The kernel's state, without the order of endpoints within a frontend.
+#[derive(Debug, PartialEq, Eq)]
+struct KernelState {
+    elements: HashSet<Element>,
+    shared_chains: BTreeSet<SharedChainAt>,
+    affinity_timeouts: BTreeSet<(Family, u32)>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Element {
+    key: ElementKey,
+    value: nftables::Value,
+    comment: Option<Box<str>>,
+}
+
+fn kernel_state(ns: &OwnedNetNs, node: Option<NodeSpec>) -> KernelState {
     let mut backend = open(ns);
-    let address = node.map(|node| {
-        node["status"]["addresses"][0]["address"]
-            .as_str()
-            .unwrap()
-            .parse()
-            .unwrap()
-    });
+    let address = node.map(|node| node.address);
     let host = HostSettings {
         node_ports: node_ports().networks(address.as_slice()),
         ..HostSettings::default()
@@ -220,45 +404,45 @@ fn kernel_state(ns: &OwnedNetNs, node: Option<&Value>) -> BTreeSet<String> {
     let observed = backend.observe().unwrap();
     assert!(observed.rebuild.is_empty(), "tables as declared");
 
-    // The order of a Maglev table matters.
-    let is_maglev = |key: &FrontendKey| observed.elements.contains_key(&ElementKey::Endpoint(*key, 1020));
-    let tables: BTreeSet<FrontendKey> = observed
-        .elements
-        .keys()
-        .filter_map(|element_key| match element_key {
-            ElementKey::Endpoint(key, _) if is_maglev(key) => Some(*key),
-            _ => None,
-        })
-        .collect();
+    let mut elements = HashSet::new();
+    for (key, (value, comment)) in &observed.elements {
+        elements.insert(Element {
+            key: without_position(*key, &observed),
+            value: *value,
+            comment: comment.clone(),
+        });
+    }
 
-    let mut state: BTreeSet<String> = observed
-        .elements
-        .into_iter()
-        .map(|(element_key, (value, comment))| match element_key {
-            ElementKey::Endpoint(key, index) | ElementKey::Id(key, _, index) if !tables.contains(&key) => {
-                format!("{key} {} {value} {comment:?}", index >> 15)
-            }
-            element_key => format!("{element_key} {value} {comment:?}"),
-        })
-        .collect();
+    KernelState {
+        elements,
+        shared_chains: observed.shared_chains,
+        affinity_timeouts: observed.affinity_timeouts,
+    }
+}
 
-    state.extend(
-        observed
-            .shared_chains
-            .iter()
-            .map(|shared_chain| format!("{shared_chain:?}")),
-    );
-    state.extend(
-        observed
-            .affinity_timeouts
-            .iter()
-            .map(|timeout| format!("{timeout:?}")),
-    );
-    state
+/// Reduces the index of an endpoint to the number of its pool, except in a Maglev table, whose order matters.
+fn without_position(element_key: ElementKey, observed: &nftables::Observed) -> ElementKey {
+    match element_key {
+        ElementKey::Endpoint(key, _) | ElementKey::Id(key, ..)
+            if observed
+                .elements
+                .contains_key(&ElementKey::Endpoint(key, MAGLEV_LAST)) =>
+        {
+            element_key
+        }
+        ElementKey::Endpoint(key, index) => ElementKey::Endpoint(key, index / POOL_SIZE),
+        ElementKey::Id(key, pool, index) => ElementKey::Id(key, pool, index / POOL_SIZE),
+        other => other,
+    }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, max_shrink_iters: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 12,
+        failure_persistence: None,
+        max_shrink_iters: 64,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn the_kernel_state_matches_a_fresh_start(steps in proptest::collection::vec(step(), 1..25)) {
@@ -268,42 +452,7 @@ proptest! {
         let (mut engine, _) = cluster.start(&ns);
 
         for step in steps {
-            match &step {
-                Step::Service { name, kind, external, scheduling } => {
-                    let service = service(*name, *kind, *external, *scheduling);
-                    engine.apply_change(Update::Services(Change::Apply(object(&service))));
-                    cluster.services.insert(*name, service);
-                }
-                Step::DeleteService { name } => {
-                    if let Some(service) = cluster.services.remove(name) {
-                        engine.apply_change(Update::Services(Change::Delete(object(&service))));
-                    }
-                }
-                Step::Slice { name, part, endpoints, conditions, hints } => {
-                    let slice = slice(*name, *part, endpoints, *conditions, *hints);
-                    engine.apply_change(Update::Slices(Change::Apply(object(&slice))));
-                    cluster.slices.insert((*name, *part), slice);
-                }
-                Step::DeleteSlice { name, part } => {
-                    if let Some(slice) = cluster.slices.remove(&(*name, *part)) {
-                        engine.apply_change(Update::Slices(Change::Delete(object(&slice))));
-                    }
-                }
-                Step::Node { zone, address } => {
-                    let node = node(*zone, *address);
-                    engine.apply_change(Update::Node(Change::Apply(object(&node))));
-                    cluster.node = Some(node);
-                }
-                Step::Restart => engine = cluster.start(&ns).0,
-                Step::Flush(what) => {
-                    let command = ["flush ruleset", "flush map ip svcnet services", "delete table ip6 svcnet"]
-                        [usize::from(*what)];
-                    let status = ns.run(|| std::process::Command::new("nft").args(command.split(' ')).status());
-                    prop_assert!(status.unwrap().unwrap().success());
-                    engine.check().unwrap();
-                }
-            }
-
+            cluster.apply(&step, &mut engine, &ns);
             engine.sync().unwrap();
 
             let (mut fresh_engine, _) = cluster.start(&fresh);
@@ -313,8 +462,12 @@ proptest! {
                 engine.collect_garbage().unwrap();
             }
 
-            prop_assert_eq!(kernel_state(&ns, cluster.node.as_ref()), kernel_state(&fresh, cluster.node.as_ref()), "after {:?}", step);
-            prop_assert_eq!(cluster.start(&ns).1, 0, "a restart on a converged kernel writes nothing");
+            let actual = kernel_state(&ns, cluster.node);
+            let expected = kernel_state(&fresh, cluster.node);
+            prop_assert_eq!(actual, expected, "after {:?}", step);
+
+            let (_, operations) = cluster.start(&ns);
+            prop_assert_eq!(operations, 0, "a restart on a converged kernel writes nothing");
         }
     }
 }

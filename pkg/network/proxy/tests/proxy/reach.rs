@@ -63,7 +63,26 @@ struct Cluster {
     zone: Option<u8>,
     internal_local: bool,
     external_local: bool,
-    range: Option<u8>,
+    range: Option<SourceRange>,
+}
+
+/// A value of `loadBalancerSourceRanges`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SourceRange {
+    OutsideClient,
+    Pods,
+    /// The network of the node and the outside client.
+    Lan,
+}
+
+impl SourceRange {
+    fn cidr(self) -> &'static str {
+        match self {
+            Self::OutsideClient => "172.30.0.100/32",
+            Self::Pods => "10.244.0.0/16",
+            Self::Lan => "172.30.0.0/24",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +90,16 @@ enum Client {
     Pod,
     Node,
     Outside,
+}
+
+impl Client {
+    fn address(self) -> IpAddr {
+        match self {
+            Self::Pod => [10, 244, 9, 9].into(),
+            Self::Node => [172, 30, 0, 11].into(),
+            Self::Outside => [172, 30, 0, 100].into(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +118,6 @@ enum Outcome {
 }
 
 const THIS_NODE: u8 = 0;
-const RANGES: [&str; 3] = ["172.30.0.100/32", "10.244.0.0/16", "172.30.0.0/24"];
 
 fn address(index: usize) -> IpAddr {
     format!("10.244.0.{}", index + 1).parse().unwrap()
@@ -168,12 +196,12 @@ fn is_allowed_source(cluster: &Cluster, client: Client, target: Target) -> bool 
         return true;
     }
 
-    let from_range = match client {
-        Client::Outside => [0, 2].as_slice(),
-        Client::Pod => &[1],
-        Client::Node => &[2],
-    };
-    cluster.range.is_none_or(|range| from_range.contains(&range))
+    match cluster.range {
+        None => true,
+        Some(SourceRange::OutsideClient) => client == Client::Outside,
+        Some(SourceRange::Pods) => client == Client::Pod,
+        Some(SourceRange::Lan) => client != Client::Pod,
+    }
 }
 
 fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
@@ -199,18 +227,24 @@ fn endpoint(index: usize, pod: &Pod) -> Value {
         Condition::NotReady => json!({ "ready": false, "serving": false, "terminating": false }),
     };
     json!({
-        "addresses": [address(index)], "nodeName": format!("n{}", pod.node), "conditions": conditions,
-        "targetRef": { "kind": "Pod", "name": format!("pod-{index}") },
-        "hints": { "forZones": hints("z", &pod.zones), "forNodes": hints("n", &pod.nodes) },
+        "addresses": [address(index)],
+        "nodeName": format!("n{}", pod.node),
+        "conditions": conditions,
+        "targetRef": {"kind": "Pod", "name": format!("pod-{index}")},
+        "hints": {"forZones": hints("z", &pod.zones), "forNodes": hints("n", &pod.nodes)},
     })
 }
 
 fn slice(part: u8, endpoints: &[Value]) -> Arc<EndpointSlice> {
     object(json!({
         "metadata": {
-            "namespace": "ns", "name": format!("s-{part}"), "labels": { "kubernetes.io/service-name": "s" },
+            "namespace": "ns",
+            "name": format!("s-{part}"),
+            "labels": {"kubernetes.io/service-name": "s"},
         },
-        "addressType": "IPv4", "ports": [{ "name": "", "port": 8080 }], "endpoints": endpoints,
+        "addressType": "IPv4",
+        "ports": [{"name": "", "port": 8080}],
+        "endpoints": endpoints,
     }))
 }
 
@@ -221,15 +255,18 @@ fn engine_for(cluster: &Cluster) -> Engine {
         .map(|n| format!("pod-{n}=0"))
         .collect();
     let service = json!({
-        "metadata": { "namespace": "ns", "name": "s", "annotations": { "svcnet.io/weights": weights.join(",") } },
+        "metadata": {"namespace": "ns", "name": "s", "annotations": {"svcnet.io/weights": weights.join(",")}},
         "spec": {
-            "type": "LoadBalancer", "clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"],
+            "type": "LoadBalancer",
+            "clusterIP": "10.96.0.1",
+            "clusterIPs": ["10.96.0.1"],
             "externalIPs": ["203.0.113.1", "198.51.100.1"],
-            "internalTrafficPolicy": policy(cluster.internal_local), "externalTrafficPolicy": policy(cluster.external_local),
-            "loadBalancerSourceRanges": cluster.range.map(|range| vec![RANGES[usize::from(range)]]),
-            "ports": [{ "port": 80, "nodePort": 30080 }],
+            "internalTrafficPolicy": policy(cluster.internal_local),
+            "externalTrafficPolicy": policy(cluster.external_local),
+            "loadBalancerSourceRanges": cluster.range.map(|range| [range.cidr()]),
+            "ports": [{"port": 80, "nodePort": 30080}],
         },
-        "status": { "loadBalancer": { "ingress": [{ "ip": "203.0.113.9" }] } },
+        "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.9"}]}},
     });
 
     let all: Vec<Value> = cluster
@@ -327,7 +364,9 @@ fn pod() -> impl Strategy<Value = Pod> {
 fn cluster() -> impl Strategy<Value = Cluster> {
     let pods = proptest::collection::vec(pod(), 0..6);
     let zone = proptest::option::weighted(0.8, 0u8..3);
-    let range = proptest::option::of(0u8..3);
+    let ranges = vec![SourceRange::OutsideClient, SourceRange::Pods, SourceRange::Lan];
+    let range = proptest::option::of(prop::sample::select(ranges));
+
     (pods, zone, any::<bool>(), any::<bool>(), range).prop_map(
         |(pods, zone, internal_local, external_local, range)| Cluster {
             pods,
@@ -340,7 +379,11 @@ fn cluster() -> impl Strategy<Value = Cluster> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1500, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 1500,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn each_client_reaches_what_the_service_promises(cluster in cluster()) {
@@ -350,16 +393,15 @@ proptest! {
 
         for target in [Target::ClusterIp, Target::NodePort, Target::LoadBalancer, Target::External] {
             let frontend = &frontends[&key(target)];
-            for (client, at) in [
-                (Client::Pod, "10.244.9.9"), (Client::Node, "172.30.0.11"), (Client::Outside, "172.30.0.100"),
-            ] {
+            for client in [Client::Pod, Client::Node, Client::Outside] {
                 let expected = expected_outcome(&cluster, client, target);
                 prop_assert_eq!(outcome(frontend, client), expected, "{:?} to {:?}", client, target);
 
-                let at: IpAddr = at.parse().unwrap();
+                let at = client.address();
                 let sources = frontend.sources.as_ref();
                 let is_allowed = sources.is_none_or(|sources| sources.iter().any(|net| net.contains(&at)));
-                prop_assert_eq!(is_allowed, is_allowed_source(&cluster, client, target), "{:?} allowed to connect to {:?}", client, target);
+                let expected = is_allowed_source(&cluster, client, target);
+                prop_assert_eq!(is_allowed, expected, "{:?} allowed to connect to {:?}", client, target);
             }
         }
     }

@@ -1,13 +1,14 @@
 //! Less common Service rules, with real packets.
 
 use std::io::ErrorKind;
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, Response, TIMEOUT, World, connect, connect_udp, reached_endpoints, request,
-    request_udp, run, service, slice, with_node_ports,
+    self, A, B, C, CLIENT, NODE, Response, Server, TIMEOUT, World, connect, connect_udp, reached_endpoints,
+    request, request_udp, run, service, slice, with_node_ports,
 };
 
 const VIP: &str = "10.96.1.1:80";
@@ -38,8 +39,8 @@ fn assert_dropped(ns: &svcnet_netlink::netns::OwnedNetNs, to: &str) {
 #[test]
 fn node_ports_answer_on_both_loopbacks() {
     let mut world = World::new();
-    world::serve(&world.a, "a", "fd00:244:1::5");
-    world::serve(&world.b, "b", "fd00:244:1::6");
+    world::serve(&world.a, Server::A, "fd00:244:1::5");
+    world::serve(&world.b, Server::B, "fd00:244:1::6");
 
     for policy in ["Cluster", "Local"] {
         let mut dual_stack = service(
@@ -56,7 +57,11 @@ fn node_ports_answer_on_both_loopbacks() {
             ("127.0.0.1:30080", "10.244.1.1"),
             ("[::1]:30080", "fd00:244:1::1"),
         ] {
-            assert_eq!(reached_endpoints(&world.node, to), ["a", "b"], "{to} {policy}");
+            assert_eq!(
+                reached_endpoints(&world.node, to),
+                [Server::A, Server::B],
+                "{to} {policy}"
+            );
             assert_eq!(request(&world.node, to).unwrap().peer, peer, "{to} {policy}");
             let socket = connect_udp(&world.node, to);
             for _ in 0..3 {
@@ -73,10 +78,10 @@ fn node_ports_answer_on_both_loopbacks() {
     let error = request(&world.node, "[::1]:30081").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 
-    world::serve(&world.node, "node", "::1");
+    world::serve(&world.node, Server::Node, "::1");
     assert_eq!(
         request(&world.node, "[::1]:8080").unwrap(),
-        Response::new("node", "::1")
+        Response::new(Server::Node, "::1")
     );
 
     let mut empty = slice("web", &["fd00:244:1::5"]);
@@ -109,6 +114,14 @@ fn is_served(world: &World, to: &str) -> bool {
     }
 }
 
+fn served<'a>(world: &World, addresses: &[&'a str]) -> Vec<&'a str> {
+    addresses
+        .iter()
+        .copied()
+        .filter(|to| is_served(world, to))
+        .collect()
+}
+
 #[test]
 fn node_ports_answer_only_on_the_configured_addresses() {
     let mut world = World::new();
@@ -121,33 +134,34 @@ fn node_ports_answer_only_on_the_configured_addresses() {
     let node = format!("{NODE}:30080");
     let loopback = "127.0.0.1:30080";
     let bridge = "10.244.1.1:30080";
+    let all = [node.as_str(), loopback, bridge];
 
     for (addresses, expected) in [
-        ("172.30.0.0/24", [true, false, false]),
-        ("localhost", [false, true, false]),
-        ("10.0.0.0/8,127.0.0.1/32", [false, true, true]),
-        ("all", [true, true, true]),
+        ("172.30.0.0/24", vec![node.as_str()]),
+        ("localhost", vec![loopback]),
+        ("10.0.0.0/8,127.0.0.1/32", vec![loopback, bridge]),
+        ("all", all.to_vec()),
     ] {
         world.restart_with_node_ports_on(addresses);
         world.apply_all(services.clone(), slices.clone());
-        let served = [&*node, loopback, bridge].map(|to| is_served(&world, to));
-        assert_eq!(served, expected, "{addresses}");
+        assert_eq!(served(&world, &all), expected, "{addresses}");
     }
 
     world.restart_with_node_ports_on("primary");
     world.apply_all(services, slices);
     assert!(!is_served(&world, &node), "the node's address is not known yet");
-    world.apply_node("a", NODE);
-    assert_eq!(
-        [&*node, loopback, bridge].map(|to| is_served(&world, to)),
-        [true, false, false]
-    );
+    world.apply_node("zone-a", NODE);
+    assert_eq!(served(&world, &all), [node.as_str()]);
 
     // The node gets another address at run time.
     world::ip(&world.node, "addr add 172.30.0.12/24 dev lan");
-    world.apply_node("a", "172.30.0.12");
-    assert!(is_served(&world, "172.30.0.12:30080") && !is_served(&world, &node));
-    assert_eq!(reached_endpoints(&world.client, "172.30.0.12:30080"), ["a", "c"]);
+    world.apply_node("zone-a", "172.30.0.12");
+    assert!(is_served(&world, "172.30.0.12:30080"));
+    assert!(!is_served(&world, &node));
+    assert_eq!(
+        reached_endpoints(&world.client, "172.30.0.12:30080"),
+        [Server::A, Server::C]
+    );
     world.listing();
 }
 
@@ -162,12 +176,12 @@ fn addresses_of_no_service_are_dropped_and_those_of_the_node_are_left_alone() {
 
     // As the DNS role assigns it.
     world::ip(&world.node, "addr add 10.96.0.10/32 dev lo");
-    world::serve(&world.node, "node", "10.96.0.10");
+    world::serve(&world.node, Server::Node, "10.96.0.10");
     assert_eq!(
         request(&world.b, "10.96.0.10:8080").unwrap(),
-        Response::new("node", B)
+        Response::new(Server::Node, B)
     );
-    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
+    assert_eq!(request(&world.b, VIP).unwrap().server, Server::A);
 }
 
 fn load_balancer(ranges: Value) -> Value {
@@ -178,21 +192,21 @@ fn load_balancer(ranges: Value) -> Value {
 #[test]
 fn source_ranges_bind_the_node_too() {
     let mut world = World::new();
-    world.apply_node("a", NODE);
+    world.apply_node("zone-a", NODE);
     world.apply_slice(slice("web", &[A, C]));
     let balancer = "203.0.113.7:80";
 
     world.apply_service(load_balancer(json!(["172.30.0.100/32"])));
-    assert_eq!(reached_endpoints(&world.client, balancer), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.client, balancer), [Server::A, Server::C]);
     assert_dropped(&world.node, balancer);
 
     world.apply_service(load_balancer(json!([format!("{NODE}/32")])));
-    assert_eq!(reached_endpoints(&world.node, balancer), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.node, balancer), [Server::A, Server::C]);
     assert_dropped(&world.client, balancer);
 
     // When the address is assigned to a link of the node, the node uses it as source.
     world::ip(&world.node, "addr add 203.0.113.7/32 dev lo");
-    assert_eq!(reached_endpoints(&world.node, balancer), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.node, balancer), [Server::A, Server::C]);
 }
 
 fn zone_hint(zone: &str) -> Value {
@@ -206,22 +220,26 @@ fn node_hint(node: &str) -> Value {
 #[test]
 fn hints_keep_clients_near_and_follow_the_zone_of_the_node() {
     let mut world = World::new();
-    world.apply_node("a", NODE);
+    world.apply_node("zone-a", NODE);
     world.apply_service(service("web", "10.96.1.1", json!({})));
 
     world.apply_slice(slice_with(
         "web",
-        &[(A, zone_hint("a")), (B, zone_hint("b")), (C, zone_hint("b"))],
+        &[
+            (A, zone_hint("zone-a")),
+            (B, zone_hint("zone-b")),
+            (C, zone_hint("zone-b")),
+        ],
     ));
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A]);
 
-    world.apply_node("b", NODE);
-    assert_eq!(reached_endpoints(&world.b, VIP), ["b", "c"]);
+    world.apply_node("zone-b", NODE);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::B, Server::C]);
 
-    world.apply_node("c", NODE);
+    world.apply_node("zone-c", NODE);
     assert_eq!(
         reached_endpoints(&world.b, VIP),
-        ["a", "b", "c"],
+        [Server::A, Server::B, Server::C],
         "no hint for this zone"
     );
 
@@ -229,7 +247,7 @@ fn hints_keep_clients_near_and_follow_the_zone_of_the_node() {
         "web",
         &[(A, node_hint("n1")), (B, node_hint("n1")), (C, node_hint("n2"))],
     ));
-    assert_eq!(reached_endpoints(&world.node, VIP), ["a", "b"]);
+    assert_eq!(reached_endpoints(&world.node, VIP), [Server::A, Server::B]);
 }
 
 #[test]
@@ -240,22 +258,25 @@ fn internal_policy_local_falls_back_to_terminating_endpoints() {
     world.apply_slice(slice("web", &[A, C]));
 
     for ns in [&world.a, &world.b, &world.node] {
-        assert_eq!(reached_endpoints(ns, VIP), ["a"]);
+        assert_eq!(reached_endpoints(ns, VIP), [Server::A]);
         assert_eq!(
             reached_endpoints(ns, "203.0.113.7:80"),
-            ["a", "c"],
+            [Server::A, Server::C],
             "only the ClusterIP is for internal traffic"
         );
-        assert_eq!(reached_endpoints(ns, &format!("{NODE}:30080")), ["a", "c"]);
+        assert_eq!(
+            reached_endpoints(ns, &format!("{NODE}:30080")),
+            [Server::A, Server::C]
+        );
     }
 
     world.apply_slice(slice_with("web", &[(A, terminating()), (C, json!({}))]));
     assert_eq!(
         reached_endpoints(&world.b, VIP),
-        ["a"],
+        [Server::A],
         "the last local endpoint serves until it is removed"
     );
-    assert_eq!(reached_endpoints(&world.b, "203.0.113.7:80"), ["c"]);
+    assert_eq!(reached_endpoints(&world.b, "203.0.113.7:80"), [Server::C]);
 
     world.apply_slice(slice("web", &[C]));
     assert_dropped(&world.b, VIP);
@@ -272,12 +293,12 @@ fn external_policy_local_falls_back_to_terminating_endpoints() {
     let node_port = format!("{NODE}:30080");
     for _ in 0..5 {
         let response = request(&world.client, &node_port).unwrap();
-        assert_eq!(response, Response::new("a", CLIENT), "a node port");
+        assert_eq!(response, Response::new(Server::A, CLIENT), "a node port");
     }
     for to in ["203.0.113.7:80", &node_port] {
         assert_eq!(
             reached_endpoints(&world.b, to),
-            ["c"],
+            [Server::C],
             "pods use the ready endpoint"
         );
     }
@@ -285,21 +306,27 @@ fn external_policy_local_falls_back_to_terminating_endpoints() {
     // The address is about to move there: the terminating endpoint may refuse connections.
     assert_eq!(
         reached_endpoints(&world.client, "203.0.113.7:80"),
-        ["c"],
+        [Server::C],
         "an announced address"
     );
 
     // No endpoint is ready anywhere.
     world.apply_slice(slice_with("web", &[(A, terminating()), (C, terminating())]));
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a", "c"]);
-    assert_eq!(reached_endpoints(&world.client, "203.0.113.7:80"), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A, Server::C]);
+    assert_eq!(reached_endpoints(&world.client, "203.0.113.7:80"), [Server::A]);
 
     world.apply_slice(slice("web", &[C]));
     assert_eq!(
         reached_endpoints(&world.client, "203.0.113.7:80"),
-        ["c"],
+        [Server::C],
         "the last one here is gone"
     );
+}
+
+fn assert_reach(clients: &[&UdpSocket], server: Server, case: &str) {
+    for client in clients {
+        assert_eq!(request_udp(client, TIMEOUT).unwrap().server, server, "{case}");
+    }
 }
 
 #[test]
@@ -314,20 +341,15 @@ fn draining_endpoints_keep_their_udp_clients() {
 
     let inside = connect_udp(&world.b, VIP);
     let outside = connect_udp(&world.client, &format!("{NODE}:30080"));
-    let assert_reaches = |name: &str, case: &str| {
-        for socket in [&inside, &outside] {
-            assert_eq!(request_udp(socket, TIMEOUT).unwrap().name, name, "{case}");
-        }
-    };
-
-    assert_reaches("a", "the only one");
+    let clients = [&inside, &outside];
+    assert_reach(&clients, Server::A, "the only one");
 
     let report = world.apply_slice(slice_with("web", &[(A, terminating()), (C, json!({}))]));
     assert_eq!(report.cleared, 0);
-    assert_reaches("a", "a terminating endpoint keeps its clients");
+    assert_reach(&clients, Server::A, "a terminating endpoint keeps its clients");
     assert_eq!(
-        request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap().name,
-        "c",
+        request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap().server,
+        Server::C,
         "a new client"
     );
 
@@ -335,21 +357,22 @@ fn draining_endpoints_keep_their_udp_clients() {
     world.restart();
     let web = service("web", "10.96.1.1", with_node_ports(json!({ "type": "NodePort" })));
     let report = world.apply_all(vec![web], vec![slice("web", &[C])]);
-    assert_eq!((report.operations, report.cleared), (0, 2));
-    assert_reaches("c", "the endpoint was removed");
+    assert_eq!(report.operations, 0);
+    assert_eq!(report.cleared, 2);
+    assert_reach(&clients, Server::C, "the endpoint was removed");
 
     // Policy Local forbids remote endpoints to outside clients, not to pods: only the former's entry is
     // cleared.
     let local = json!({ "type": "NodePort", "externalTrafficPolicy": "Local" });
     world.apply_slice(slice("web", &[B, C]));
-    assert_reaches("c", "both are right");
+    assert_reach(&clients, Server::C, "both are right");
     let report = world.apply_service(service("web", "10.96.1.1", with_node_ports(local)));
     assert_eq!(report.cleared, 1);
     assert_eq!(
         request_udp(&outside, TIMEOUT).unwrap(),
-        Response::new("b", CLIENT)
+        Response::new(Server::B, CLIENT)
     );
-    assert_eq!(request_udp(&inside, TIMEOUT).unwrap().name, "c");
+    assert_eq!(request_udp(&inside, TIMEOUT).unwrap().server, Server::C);
 }
 
 #[test]
@@ -359,15 +382,15 @@ fn draining_endpoints_keep_their_udp_clients_in_userspace() {
     world.apply_slice(slice("web", &[A]));
 
     let client = connect_udp(&world.b, VIP);
-    assert_eq!(request_udp(&client, TIMEOUT).unwrap().name, "a");
+    assert_eq!(request_udp(&client, TIMEOUT).unwrap().server, Server::A);
 
     world.apply_slice(slice_with("web", &[(A, terminating()), (C, json!({}))]));
     let new_client = connect_udp(&world.b, VIP);
-    assert_eq!(request_udp(&new_client, TIMEOUT).unwrap().name, "c");
-    assert_eq!(request_udp(&client, TIMEOUT).unwrap().name, "a");
+    assert_eq!(request_udp(&new_client, TIMEOUT).unwrap().server, Server::C);
+    assert_eq!(request_udp(&client, TIMEOUT).unwrap().server, Server::A);
 
     world.apply_slice(slice("web", &[C]));
-    assert_eq!(request_udp(&client, TIMEOUT).unwrap().name, "c");
+    assert_eq!(request_udp(&client, TIMEOUT).unwrap().server, Server::C);
 }
 
 fn named_slice(service: &str, name: &str, ips: &[String]) -> Value {
@@ -391,15 +414,16 @@ fn hundreds_of_endpoints_in_several_slices_and_several_services_on_one_endpoint(
 
     let pod = svcnet_netlink::netns::OwnedNetNs::unique("svcnet-px").unwrap();
     world::ip(&pod, "link set lo up");
-    world::attach_pod(&world.node, &pod, "10.244.1.7");
+    let pod_ip = Server::Extra.address();
+    world::attach_pod(&world.node, &pod, pod_ip);
     for ip in addresses
         .iter()
-        .filter(|ip| ![A, B, "10.244.1.7"].contains(&ip.as_str()))
+        .filter(|ip| ![A, B, pod_ip].contains(&ip.as_str()))
     {
         world::ip(&pod, &format!("addr add {ip}/32 dev lo"));
-        world::ip(&world.node, &format!("route add {ip}/32 via 10.244.1.7"));
+        world::ip(&world.node, &format!("route add {ip}/32 via {pod_ip}"));
     }
-    world::serve(&pod, "all", "0.0.0.0");
+    world::serve(&pod, Server::Extra, "0.0.0.0");
 
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_service(service("same", "10.96.1.2", json!({})));
@@ -410,9 +434,9 @@ fn hundreds_of_endpoints_in_several_slices_and_several_services_on_one_endpoint(
 
     for vip in [VIP, "10.96.1.2:80"] {
         for _ in 0..60 {
-            let Response { name, peer } = request(&world.b, vip).unwrap();
-            let expected = if name == "b" { "10.244.1.1" } else { B };
-            assert_eq!(peer, expected, "{name}");
+            let Response { server, peer } = request(&world.b, vip).unwrap();
+            let expected = if server == Server::B { "10.244.1.1" } else { B };
+            assert_eq!(peer, expected, "{server:?}");
         }
     }
 
@@ -430,6 +454,9 @@ fn load_balancers_work_without_node_ports() {
     world.apply_service(service("web", "10.96.1.1", spec));
     world.apply_slice(slice("web", &[A, C]));
 
-    assert_eq!(reached_endpoints(&world.client, "203.0.113.7:80"), ["a", "c"]);
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a", "c"]);
+    assert_eq!(
+        reached_endpoints(&world.client, "203.0.113.7:80"),
+        [Server::A, Server::C]
+    );
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A, Server::C]);
 }

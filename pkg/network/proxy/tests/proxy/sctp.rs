@@ -59,7 +59,7 @@ fn send(socket: &Socket, to: Ipv4Addr, bytes: &[u8]) {
 }
 
 /// Receives the next packet of that kind and port, verifies its checksum, and returns its source.
-fn receive(socket: &Socket, kind: u8, to_port: u16) -> (Ipv4Addr, u16) {
+fn receive(socket: &Socket, kind: u8, to_port: u16) -> SocketAddrV4 {
     let start = Instant::now();
     loop {
         assert!(
@@ -81,7 +81,9 @@ fn receive(socket: &Socket, kind: u8, to_port: u16) -> (Ipv4Addr, u16) {
         let sum = u32::from_le_bytes(sctp[8..12].try_into().unwrap());
         sctp[8..12].fill(0);
         assert_eq!(sum, crc32c(&sctp), "the checksum follows the ports");
-        return (Ipv4Addr::new(bytes[12], bytes[13], bytes[14], bytes[15]), from);
+
+        let source = Ipv4Addr::new(bytes[12], bytes[13], bytes[14], bytes[15]);
+        return SocketAddrV4::new(source, from);
     }
 }
 
@@ -111,25 +113,25 @@ fn sctp_is_translated_there_and_back_and_follows_its_endpoints() {
 
     // From a pod to the ClusterIP: its source address is kept.
     send(&b, "10.96.1.1".parse().unwrap(), &packet(INIT, 5000, 80, 0));
-    assert_eq!(receive(&a, INIT, 8080), (pod, 5000));
+    assert_eq!(receive(&a, INIT, 8080), SocketAddrV4::new(pod, 5000));
     send(&a, pod, &packet(INIT_ACK, 8080, 5000, 7));
-    assert_eq!(receive(&b, INIT_ACK, 5000), ("10.96.1.1".parse().unwrap(), 80));
+    assert_eq!(
+        receive(&b, INIT_ACK, 5000),
+        SocketAddrV4::new(Ipv4Addr::new(10, 96, 1, 1), 80)
+    );
 
     // From outside to the node port: masqueraded.
     send(&client, node, &packet(INIT, 5001, 30080, 0));
-    let (source, port) = receive(&a, INIT, 8080);
-    assert_eq!(source, "10.244.1.1".parse::<Ipv4Addr>().unwrap());
-    send(&a, source, &packet(INIT_ACK, 8080, port, 7));
-    assert_eq!(receive(&client, INIT_ACK, 5001), (node, 30080));
+    let source = receive(&a, INIT, 8080);
+    assert_eq!(*source.ip(), Ipv4Addr::new(10, 244, 1, 1));
+    send(&a, *source.ip(), &packet(INIT_ACK, 8080, source.port(), 7));
+    assert_eq!(receive(&client, INIT_ACK, 5001), SocketAddrV4::new(node, 30080));
 
     // A client that starts over from the same port gets the new endpoint.
     let report = world.apply_slice(endpoints(&[C]));
     assert_eq!(report.cleared, 2);
     send(&client, node, &packet(INIT, 5001, 30080, 0));
-    assert_eq!(
-        receive(&c, INIT, 8080).0,
-        "172.31.0.1".parse::<Ipv4Addr>().unwrap()
-    );
+    assert_eq!(*receive(&c, INIT, 8080).ip(), Ipv4Addr::new(172, 31, 0, 1));
 
     // Policy Local keeps the source.
     world.apply_slice(endpoints(&[A, C]));
@@ -137,5 +139,8 @@ fn sctp_is_translated_there_and_back_and_follows_its_endpoints() {
         json!({ "type": "NodePort", "externalTrafficPolicy": "Local" }),
     ));
     send(&client, node, &packet(INIT, 5002, 30080, 0));
-    assert_eq!(receive(&a, INIT, 8080), (CLIENT.parse().unwrap(), 5002));
+    assert_eq!(
+        receive(&a, INIT, 8080),
+        SocketAddrV4::new(CLIENT.parse().unwrap(), 5002)
+    );
 }

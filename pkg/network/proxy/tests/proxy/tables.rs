@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::world::{
-    A, B, C, NODE, World, reached_endpoints, request, run, serve, service, slice, with_annotations,
+    A, B, C, NODE, Server, World, reached_endpoints, request, run, serve, service, slice, with_annotations,
     with_node_ports,
 };
 
@@ -24,11 +24,11 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         service("empty", "10.96.1.4", json!({})),
         service("six", "fd00:96::1", json!({ "sessionAffinity": "ClientIP" })),
         with_annotations(
-            service("turns", "10.96.1.5", json!({})),
+            service("rr", "10.96.1.5", json!({})),
             json!({ "svcnet.io/scheduler": "rr" }),
         ),
         with_annotations(
-            service("six-turns", "fd00:96::2", json!({})),
+            service("six-rr", "fd00:96::2", json!({})),
             json!({ "svcnet.io/scheduler": "rr" }),
         ),
         with_annotations(
@@ -40,7 +40,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
             json!({ "svcnet.io/scheduler": "sh" }),
         ),
         with_annotations(
-            service("weighed", "10.96.1.7", json!({})),
+            service("weighted", "10.96.1.7", json!({})),
             json!({ "svcnet.io/scheduler": "wrr", "svcnet.io/weights": format!("{A}=2") }),
         ),
         with_annotations(
@@ -53,11 +53,11 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         slice("sticky", &[A, C]),
         slice("local", &[B, C]),
         slice("six", &["fd00:244:1::5", "fd00:244:1::6"]),
-        slice("turns", &[A, B, C]),
-        slice("six-turns", &["fd00:244:1::5", "fd00:244:1::6"]),
+        slice("rr", &[A, B, C]),
+        slice("six-rr", &["fd00:244:1::5", "fd00:244:1::6"]),
         slice("hashed", &[A, B, C]),
         slice("six-hashed", &["fd00:244:1::5", "fd00:244:1::6"]),
-        slice("weighed", &[A, B]),
+        slice("weighted", &[A, B]),
         slice("maglev", &[A, C]),
     ];
     (services, slices)
@@ -84,7 +84,7 @@ fn a_restart_with_correct_kernel_state_writes_nothing() {
     fewer[0] = slice("web", &[A, C]);
     let report = world.apply_all(services, fewer);
     assert!((1..20).contains(&report.operations), "{report:?}");
-    assert_eq!(reached_endpoints(&world.a, VIP), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.a, VIP), [Server::A, Server::C]);
 }
 
 fn sorted_listing(world: &World) -> Vec<String> {
@@ -116,21 +116,26 @@ fn foreign_changes_are_noticed_and_repaired() {
         "delete element ip svcnet services { 10.96.1.1 . tcp . 80 }",
         "add rule ip svcnet n3 drop",
         "add element ip svcnet services { 10.96.7.7 . tcp . 80 : 5000:0003 }",
-        "add table ip stranger",
     ] {
         run(&world.node, "nft", &damage.split(' ').collect::<Vec<_>>());
-        assert_eq!(
-            world.engine().check().unwrap(),
-            !damage.contains("stranger"),
-            "{damage}"
-        );
+        assert!(world.engine().check().unwrap(), "{damage}");
 
         world.sync();
-        if !damage.contains("stranger") {
-            assert_eq!(sorted_listing(&world), expected, "{damage}");
-        }
-        assert_eq!(reached_endpoints(&world.a, VIP), ["a", "b", "c"], "{damage}");
+        assert_eq!(sorted_listing(&world), expected, "{damage}");
+        assert_eq!(
+            reached_endpoints(&world.a, VIP),
+            [Server::A, Server::B, Server::C],
+            "{damage}"
+        );
     }
+
+    run(&world.node, "nft", &["add", "table", "ip", "other"]);
+    assert!(!world.engine().check().unwrap(), "another table is ignored");
+    world.sync();
+    assert_eq!(
+        reached_endpoints(&world.a, VIP),
+        [Server::A, Server::B, Server::C]
+    );
 }
 
 #[test]
@@ -163,6 +168,11 @@ fn the_ruleset_prints_completely() {
     ] {
         assert!(listing.contains(line), "{line:?} is not in\n{listing}");
     }
+}
+
+fn has_packets(world: &World, counter: &str) -> bool {
+    let listed = run(&world.node, "nft", &["list", "counter", "ip", "probe", counter]);
+    !listed.contains("packets 0 ")
 }
 
 /// The lookups use the packet priority as scratch space: it must not leave the host, nor reach queues and
@@ -199,16 +209,12 @@ fn packets_leave_without_our_priority() {
     for _ in 0..2 {
         let _ = request(&world.client, &format!("{NODE}:30080"));
     }
-    let has_packets = |counter| {
-        let listed = run(&world.node, "nft", &["list", "counter", "ip", "probe", counter]);
-        !listed.contains("packets 0 ")
-    };
 
-    assert!(has_packets("translated"), "packets passed the probe");
-    assert!(!has_packets("priorities"), "no packet has our priority");
+    assert!(has_packets(&world, "translated"), "packets passed the probe");
+    assert!(!has_packets(&world, "priorities"), "no packet has our priority");
 }
 
-fn sticky_endpoints(world: &World) -> [Vec<String>; 2] {
+fn sticky_endpoints(world: &World) -> [Vec<Server>; 2] {
     ["10.96.1.2:80", "[fd00:96::1]:80"].map(|to| reached_endpoints(&world.b, to))
 }
 
@@ -217,17 +223,18 @@ fn sticky_endpoints(world: &World) -> [Vec<String>; 2] {
 #[test]
 fn a_saved_ruleset_loads_again() {
     let mut world = World::new();
-    serve(&world.a, "a", "fd00:244:1::5");
-    serve(&world.b, "b", "fd00:244:1::6");
+    serve(&world.a, Server::A, "fd00:244:1::5");
+    serve(&world.b, Server::B, "fd00:244:1::6");
     let (mut services, slices) = sample_objects();
     let ranges = json!({
-        "type": "LoadBalancer", "loadBalancerSourceRanges": ["172.30.0.0/24", "10.244.0.0/16"],
+        "type": "LoadBalancer",
+        "loadBalancerSourceRanges": ["172.30.0.0/24", "10.244.0.0/16"],
     });
     services.push(service("ranges", "10.96.1.9", ranges));
     world.apply_all(services.clone(), slices.clone());
 
     let before = sticky_endpoints(&world);
-    assert!(before.iter().all(|names| names.len() == 1), "{before:?}");
+    assert!(before.iter().all(|servers| servers.len() == 1), "{before:?}");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), format!("flush ruleset\n{}", world.listing())).unwrap();
@@ -238,7 +245,10 @@ fn a_saved_ruleset_loads_again() {
             world.restart();
             world.apply_all(services.clone(), slices.clone());
         }
-        assert_eq!(reached_endpoints(&world.a, VIP), ["a", "b", "c"]);
+        assert_eq!(
+            reached_endpoints(&world.a, VIP),
+            [Server::A, Server::B, Server::C]
+        );
         assert_eq!(sticky_endpoints(&world), before);
     }
 }
@@ -258,13 +268,19 @@ fn changes_among_ten_thousand_services_are_small() {
     let mut world = World::new();
     let (services, slices) = many_services();
     world.apply_all(services, slices);
-    assert_eq!(reached_endpoints(&world.a, "10.100.39.250:80"), ["a", "b", "c"]);
+    assert_eq!(
+        reached_endpoints(&world.a, "10.100.39.250:80"),
+        [Server::A, Server::B, Server::C]
+    );
     assert!(!world.engine().check().unwrap(), "there was no foreign change");
 
     let report = world.apply_slice(slice("s9999", &[A, B]));
     assert!(report.operations <= 16, "{report:?}");
     assert!(report.bytes < 8_000, "{report:?}");
-    assert_eq!(reached_endpoints(&world.a, "10.100.39.250:80"), ["a", "b"]);
+    assert_eq!(
+        reached_endpoints(&world.a, "10.100.39.250:80"),
+        [Server::A, Server::B]
+    );
     world.apply_slice(slice("s9999", &[A, B, C]));
 
     world.restart();
@@ -278,7 +294,7 @@ fn cleanup_removes_our_tables_and_nothing_else() {
     let mut world = World::new();
     let (services, slices) = sample_objects();
     world.apply_all(services, slices);
-    run(&world.node, "nft", &["add", "table", "ip", "stranger"]);
+    run(&world.node, "nft", &["add", "table", "ip", "other"]);
 
     assert!(
         world
@@ -286,7 +302,7 @@ fn cleanup_removes_our_tables_and_nothing_else() {
             .run(|| svcnet_proxy::nftables::cleanup().unwrap())
             .unwrap()
     );
-    assert_eq!(world.listing().trim(), "table ip stranger {\n}");
+    assert_eq!(world.listing().trim(), "table ip other {\n}");
 
     assert!(
         !world
@@ -305,23 +321,23 @@ fn two_services_with_one_address_are_resolved_by_name() {
     let mut world = World::new();
     world.apply_service(service_with_external_ip("zebra", "10.96.1.1"));
     world.apply_slice(slice("zebra", &[A]));
-    assert_eq!(reached_endpoints(&world.b, "203.0.113.20:80"), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, "203.0.113.20:80"), [Server::A]);
 
     world.apply_slice(slice("ant", &[B]));
     world.apply_service(service_with_external_ip("ant", "10.96.1.2"));
     assert_eq!(
         reached_endpoints(&world.a, "203.0.113.20:80"),
-        ["b"],
+        [Server::B],
         "the first Service by name has it"
     );
 
     world.apply_slice(slice("zebra", &[C]));
-    assert_eq!(reached_endpoints(&world.a, "203.0.113.20:80"), ["b"]);
+    assert_eq!(reached_endpoints(&world.a, "203.0.113.20:80"), [Server::B]);
 
     world.apply_service(service("ant", "10.96.1.2", json!({})));
     assert_eq!(
         reached_endpoints(&world.a, "203.0.113.20:80"),
-        ["c"],
+        [Server::C],
         "the other Service gets it once it is released"
     );
 }

@@ -10,8 +10,8 @@ use svcnet_proxy::inspect::affinity_of_client;
 use svcnet_proxy::{Mode, Protocol, uplinks};
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, Response, TIMEOUT, World, connect, connect_udp, reached_endpoints, request,
-    request_on, request_udp, serve, service, slice, with_node_ports,
+    self, A, B, C, CLIENT, NODE, Response, Server, TIMEOUT, World, connect, connect_udp, reached_endpoints,
+    request, request_on, request_udp, serve, service, slice, with_node_ports,
 };
 
 const VIP: &str = "10.96.1.1:80";
@@ -37,27 +37,31 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_slice(slice("web", &[A, B, C]));
 
-    assert_eq!(reached_endpoints(&world.a, VIP), ["a", "b", "c"], "from a pod");
+    assert_eq!(
+        reached_endpoints(&world.a, VIP),
+        [Server::A, Server::B, Server::C],
+        "from a pod"
+    );
     assert_eq!(
         reached_endpoints(&world.node, VIP),
-        ["a", "b", "c"],
+        [Server::A, Server::B, Server::C],
         "from the node"
     );
 
     // Pods keep their source address, wherever the endpoint is.
     for _ in 0..20 {
-        let Response { name, peer } = request(&world.a, VIP).unwrap();
-        let expected = if name == "a" { "10.244.1.1" } else { A };
+        let Response { server, peer } = request(&world.a, VIP).unwrap();
+        let expected = if server == Server::A { "10.244.1.1" } else { A };
         assert_eq!(
             peer, expected,
-            "{name} (a pod that reaches itself is masqueraded, others are not)"
+            "{server:?} (a pod that reaches itself is masqueraded, others are not)"
         );
 
-        let Response { name, peer } = request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap();
+        let Response { server, peer } = request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap();
         assert_eq!(
             peer,
-            if name == "a" { "10.244.1.1" } else { A },
-            "{name} over UDP"
+            if server == Server::A { "10.244.1.1" } else { A },
+            "{server:?} over UDP"
         );
     }
 
@@ -65,7 +69,7 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
     world::ip(&world.client, &format!("route add 10.96.0.0/12 via {NODE}"));
     assert_eq!(
         reached_endpoints(&world.client, VIP),
-        ["a", "b", "c"],
+        [Server::A, Server::B, Server::C],
         "from outside"
     );
 }
@@ -76,12 +80,15 @@ fn a_pod_reaches_itself() {
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_slice(slice("web", &[A]));
 
-    assert_eq!(request(&world.a, VIP).unwrap(), Response::new("a", "10.244.1.1"));
+    assert_eq!(
+        request(&world.a, VIP).unwrap(),
+        Response::new(Server::A, "10.244.1.1")
+    );
     assert_eq!(
         request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap(),
-        Response::new("a", "10.244.1.1")
+        Response::new(Server::A, "10.244.1.1")
     );
-    assert_eq!(request(&world.b, VIP).unwrap(), Response::new("a", B));
+    assert_eq!(request(&world.b, VIP).unwrap(), Response::new(Server::A, B));
 }
 
 #[test]
@@ -97,26 +104,34 @@ fn node_ports_answer_on_every_address_of_the_node() {
     let port = format!("{NODE}:30080");
     assert_eq!(
         reached_endpoints(&world.client, &port),
-        ["a", "c"],
+        [Server::A, Server::C],
         "from outside"
     );
-    assert_eq!(reached_endpoints(&world.node, &port), ["a", "c"], "from the node");
+    assert_eq!(
+        reached_endpoints(&world.node, &port),
+        [Server::A, Server::C],
+        "from the node"
+    );
     assert_eq!(
         reached_endpoints(&world.node, "127.0.0.1:30080"),
-        ["a", "c"],
+        [Server::A, Server::C],
         "from the node through loopback"
     );
     assert_eq!(
         reached_endpoints(&world.b, "10.244.1.1:30080"),
-        ["a", "c"],
+        [Server::A, Server::C],
         "from a pod"
     );
 
     for _ in 0..10 {
-        let Response { name, peer } = request(&world.client, &port).unwrap();
+        let Response { server, peer } = request(&world.client, &port).unwrap();
         assert_eq!(
             peer,
-            if name == "a" { "10.244.1.1" } else { "172.31.0.1" },
+            if server == Server::A {
+                "10.244.1.1"
+            } else {
+                "172.31.0.1"
+            },
             "policy Cluster masquerades"
         );
         request_udp(&connect_udp(&world.client, &port), TIMEOUT).unwrap();
@@ -143,27 +158,33 @@ fn policy_local_keeps_source_addresses_and_drops_without_local_endpoints() {
         for _ in 0..10 {
             assert_eq!(
                 request(&world.client, to).unwrap(),
-                Response::new("a", CLIENT),
+                Response::new(Server::A, CLIENT),
                 "{to}"
             );
         }
-        assert_eq!(reached_endpoints(&world.b, to), ["a", "c"], "{to} from a pod");
+        assert_eq!(
+            reached_endpoints(&world.b, to),
+            [Server::A, Server::C],
+            "{to} from a pod"
+        );
         assert_eq!(
             reached_endpoints(&world.node, to),
-            ["a", "c"],
+            [Server::A, Server::C],
             "{to} from the node"
         );
     }
 
     world.apply_slice(slice("web", &[C]));
     for to in ["203.0.113.9:80", &format!("{NODE}:30080")] {
-        let error = connect(&world.client, to, Duration::from_millis(500)).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::TimedOut, "{to}");
-        assert_eq!(request(&world.b, to).unwrap().name, "c");
+        assert_dropped(&world.client, to);
+        assert_eq!(request(&world.b, to).unwrap().server, Server::C);
     }
 
     // An announced address, which is about to move to the other node.
-    assert_eq!(request(&world.client, "203.0.113.7:80").unwrap().name, "c");
+    assert_eq!(
+        request(&world.client, "203.0.113.7:80").unwrap().server,
+        Server::C
+    );
 }
 
 #[test]
@@ -189,15 +210,16 @@ fn connections_without_endpoints_are_refused_at_once() {
     assert!(start.elapsed() < TIMEOUT);
 
     world.apply_slice(slice("web", &[A]));
-    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
+    assert_eq!(request(&world.b, VIP).unwrap().server, Server::A);
 }
 
 #[test]
 fn clients_keep_their_endpoint_until_it_is_removed() {
     let mut world = World::new();
     let affinity = json!({
-        "type": "NodePort", "sessionAffinity": "ClientIP",
-        "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 600 } },
+        "type": "NodePort",
+        "sessionAffinity": "ClientIP",
+        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 600}},
     });
     world.apply_service(service("web", "10.96.1.1", with_node_ports(affinity)));
     world.apply_slice(slice("web", &[A, B, C]));
@@ -207,9 +229,9 @@ fn clients_keep_their_endpoint_until_it_is_removed() {
         (&world.node, VIP.to_string()),
         (&world.client, format!("{NODE}:30080")),
     ] {
-        let first = request(client, &to).unwrap().name;
+        let first = request(client, &to).unwrap().server;
         assert!(
-            (0..20).all(|_| request(client, &to).unwrap().name == first),
+            (0..20).all(|_| request(client, &to).unwrap().server == first),
             "{to}"
         );
     }
@@ -217,18 +239,14 @@ fn clients_keep_their_endpoint_until_it_is_removed() {
     let listing = world.listing();
     assert!(listing.contains("timeout 10m expires"), "{listing}");
 
-    let first_endpoint = request(&world.b, VIP).unwrap().name;
-    let remaining: Vec<&str> = [A, B, C]
-        .into_iter()
-        .zip(["a", "b", "c"])
-        .filter(|(_, n)| *n != first_endpoint)
-        .map(|(at, _)| at)
-        .collect();
+    let first_endpoint = request(&world.b, VIP).unwrap().server;
+    let mut remaining = vec![A, B, C];
+    remaining.retain(|address| *address != first_endpoint.address());
 
     world.apply_slice(slice("web", &remaining));
-    let next = request(&world.b, VIP).unwrap().name;
+    let next = request(&world.b, VIP).unwrap().server;
     assert_ne!(next, first_endpoint);
-    assert!((0..20).all(|_| request(&world.b, VIP).unwrap().name == next));
+    assert!((0..20).all(|_| request(&world.b, VIP).unwrap().server == next));
 
     world.apply_service(service(
         "web",
@@ -240,29 +258,27 @@ fn clients_keep_their_endpoint_until_it_is_removed() {
 }
 
 /// The objects of two Services with session affinity, one for each address family, whose only endpoints are
-/// in the pod `name`.
-fn sticky_objects(affinity: &str, name: &str) -> (Vec<Value>, Vec<Value>) {
-    let spec = json!({
-        "type": "NodePort", "externalIPs": ["203.0.113.7"], "sessionAffinity": affinity,
-    });
+/// in the pod `server`.
+fn sticky_objects(affinity: &str, server: Server) -> (Vec<Value>, Vec<Value>) {
+    let spec = json!({"type": "NodePort", "externalIPs": ["203.0.113.7"], "sessionAffinity": affinity});
     let services = vec![
         service("web", "10.96.1.1", with_node_ports(spec)),
         service("six", "fd00:96::1", json!({ "sessionAffinity": affinity })),
     ];
-    let (ipv4, ipv6) = if name == "a" { (A, A6) } else { (B, B6) };
+    let (ipv4, ipv6) = if server == Server::A { (A, A6) } else { (B, B6) };
     (services, vec![slice("web", &[ipv4]), slice("six", &[ipv6])])
 }
 
 /// Asserts that clients reach the endpoints that the tables of the previous release recorded for them.
 fn assert_original_endpoints(world: &World, when: &str) {
-    for (client, to, name) in [
-        (&world.b, VIP, "c"),
-        (&world.a, VIP, "b"),
-        (&world.client, "172.30.0.11:30080", "a"),
-        (&world.a, "[fd00:96::1]:80", "b"),
-        (&world.b, "[fd00:96::1]:80", "a"),
+    for (client, to, server) in [
+        (&world.b, VIP, Server::C),
+        (&world.a, VIP, Server::B),
+        (&world.client, "172.30.0.11:30080", Server::A),
+        (&world.a, "[fd00:96::1]:80", Server::B),
+        (&world.b, "[fd00:96::1]:80", Server::A),
     ] {
-        assert_eq!(request(client, to).unwrap().name, name, "{to} {when}");
+        assert_eq!(request(client, to).unwrap().server, server, "{to} {when}");
     }
 }
 
@@ -271,9 +287,9 @@ fn assert_original_endpoints(world: &World, when: &str) {
 #[test]
 fn clients_keep_their_endpoint_through_an_upgrade() {
     let mut world = World::new();
-    serve(&world.a, "a", A6);
-    serve(&world.b, "b", B6);
-    let (mut services, _) = sticky_objects("ClientIP", "a");
+    serve(&world.a, Server::A, A6);
+    serve(&world.b, Server::B, B6);
+    let (mut services, _) = sticky_objects("ClientIP", Server::A);
     let slices = vec![slice("web", &[A, B, C]), slice("six", &[A6, B6])];
 
     world::run(&world.node, "nft", &["flush", "ruleset"]);
@@ -302,15 +318,15 @@ fn clients_keep_their_endpoint_through_an_upgrade() {
     assert!(!table.contains("expires"), "{table}");
 }
 
-/// Asserts that all clients reach the pod `name`, and that session affinity has recorded it.
-fn assert_all_reach(world: &World, name: &str, when: &str) {
+/// Asserts that all clients reach the pod `server`, and that session affinity has recorded it.
+fn assert_all_reach(world: &World, server: Server, when: &str) {
     for (client, from, to) in [
         (&world.b, B, VIP),
         (&world.client, CLIENT, "172.30.0.11:30080"),
         (&world.client, CLIENT, "203.0.113.7:80"),
         (&world.b, B6, "[fd00:96::1]:80"),
     ] {
-        assert_eq!(request(client, to).unwrap().name, name, "{to} {when}");
+        assert_eq!(request(client, to).unwrap().server, server, "{to} {when}");
 
         let source = from.parse().unwrap();
         let destination = to.parse().unwrap();
@@ -319,7 +335,7 @@ fn assert_all_reach(world: &World, name: &str, when: &str) {
             .run(|| affinity_of_client(Mode::Nftables, source, destination, Protocol::Tcp).unwrap())
             .unwrap()
             .map(|at| at.ip().to_string());
-        let endpoints = if name == "a" { [A, A6] } else { [B, B6] };
+        let endpoints = if server == Server::A { [A, A6] } else { [B, B6] };
         assert!(
             recorded.as_deref().is_some_and(|ip| endpoints.contains(&ip)),
             "{to} {when}: {recorded:?}"
@@ -327,8 +343,8 @@ fn assert_all_reach(world: &World, name: &str, when: &str) {
     }
 }
 
-fn apply_sticky(world: &mut World, affinity: &str, name: &str) {
-    let (services, slices) = sticky_objects(affinity, name);
+fn apply_sticky(world: &mut World, affinity: &str, server: Server) {
+    let (services, slices) = sticky_objects(affinity, server);
     world.apply_all(services, slices);
 }
 
@@ -336,24 +352,28 @@ fn apply_sticky(world: &mut World, affinity: &str, name: &str) {
 #[test]
 fn clients_do_not_return_to_endpoints_that_are_gone() {
     let mut world = World::new();
-    serve(&world.a, "a", A6);
-    serve(&world.b, "b", B6);
+    serve(&world.a, Server::A, A6);
+    serve(&world.b, Server::B, B6);
 
-    apply_sticky(&mut world, "ClientIP", "a");
-    assert_all_reach(&world, "a", "at first");
+    apply_sticky(&mut world, "ClientIP", Server::A);
+    assert_all_reach(&world, Server::A, "at first");
 
-    apply_sticky(&mut world, "None", "a");
-    apply_sticky(&mut world, "None", "b");
-    apply_sticky(&mut world, "ClientIP", "b");
-    assert_all_reach(&world, "b", "after affinity was off");
+    apply_sticky(&mut world, "None", Server::A);
+    apply_sticky(&mut world, "None", Server::B);
+    apply_sticky(&mut world, "ClientIP", Server::B);
+    assert_all_reach(&world, Server::B, "after affinity was off");
 
     world.restart();
-    apply_sticky(&mut world, "ClientIP", "a");
-    assert_all_reach(&world, "a", "after a restart of the proxy");
+    apply_sticky(&mut world, "ClientIP", Server::A);
+    assert_all_reach(&world, Server::A, "after a restart of the proxy");
 
     world.apply_all(Vec::new(), Vec::new());
-    apply_sticky(&mut world, "ClientIP", "b");
-    assert_all_reach(&world, "b", "at new Services with the same addresses and ports");
+    apply_sticky(&mut world, "ClientIP", Server::B);
+    assert_all_reach(
+        &world,
+        Server::B,
+        "at new Services with the same addresses and ports",
+    );
 }
 
 fn sticky_service(policy: &str) -> Value {
@@ -369,16 +389,16 @@ fn affinity_respects_a_new_traffic_policy() {
 
     world.apply_service(sticky_service("Cluster"));
     world.apply_slice(slice("web", &[C]));
-    assert_eq!(reached_endpoints(&world.client, &to), ["c"]);
+    assert_eq!(reached_endpoints(&world.client, &to), [Server::C]);
 
     world.apply_slice(slice("web", &[B, C]));
-    assert_eq!(reached_endpoints(&world.client, &to), ["c"]);
+    assert_eq!(reached_endpoints(&world.client, &to), [Server::C]);
 
     world.apply_service(sticky_service("Local"));
-    assert_eq!(reached_endpoints(&world.client, &to), ["b"]);
+    assert_eq!(reached_endpoints(&world.client, &to), [Server::B]);
 
     world.apply_service(sticky_service("Cluster"));
-    assert_eq!(reached_endpoints(&world.client, &to), ["b"]);
+    assert_eq!(reached_endpoints(&world.client, &to), [Server::B]);
 }
 
 /// The id of the conntrack entry for UDP to that address.
@@ -406,7 +426,7 @@ fn udp_flows_follow_endpoint_changes_and_other_flows_stay() {
     let inside = connect_udp(&world.b, VIP);
     let outside = connect_udp(&world.client, &format!("{NODE}:30080"));
     let other_client = connect_udp(&world.b, "10.96.2.2:80");
-    assert_eq!(request_udp(&other_client, TIMEOUT).unwrap().name, "a");
+    assert_eq!(request_udp(&other_client, TIMEOUT).unwrap().server, Server::A);
     let before = conntrack_id(&world, "10.96.2.2");
 
     for socket in [&inside, &outside] {
@@ -415,15 +435,15 @@ fn udp_flows_follow_endpoint_changes_and_other_flows_stay() {
 
     world.apply_slice(slice("web", &[A]));
     for socket in [&inside, &outside] {
-        assert_eq!(request_udp(socket, TIMEOUT).unwrap().name, "a");
+        assert_eq!(request_udp(socket, TIMEOUT).unwrap().server, Server::A);
     }
 
     let report = world.apply_slice(slice("web", &[C]));
     assert_eq!(report.cleared, 2);
     for socket in [&inside, &outside] {
         assert_eq!(
-            request_udp(socket, TIMEOUT).unwrap().name,
-            "c",
+            request_udp(socket, TIMEOUT).unwrap().server,
+            Server::C,
             "the endpoint moved"
         );
     }
@@ -471,15 +491,15 @@ fn established_connections_outlive_changes_and_restarts() {
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_slice(slice("web", &[A]));
     let mut stream = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
 
     world.apply_slice(slice("web", &[A, C]));
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
 
     world.apply_slice(slice("web", &[C]));
     assert_eq!(
-        request_on(&mut stream).unwrap().name,
-        "a",
+        request_on(&mut stream).unwrap().server,
+        Server::A,
         "draining endpoints keep their connections"
     );
 
@@ -488,15 +508,15 @@ fn established_connections_outlive_changes_and_restarts() {
         vec![service("web", "10.96.1.1", json!({}))],
         vec![slice("web", &[C])],
     );
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
-    assert_eq!(reached_endpoints(&world.b, VIP), ["c"]);
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::C]);
 }
 
 #[test]
 fn ipv6_services_work() {
     let mut world = World::new();
-    world::serve(&world.a, "a", "fd00:244:1::5");
-    world::serve(&world.b, "b", "fd00:244:1::6");
+    world::serve(&world.a, Server::A, "fd00:244:1::5");
+    world::serve(&world.b, Server::B, "fd00:244:1::6");
     world.apply_service(service(
         "web",
         "fd00:96::1",
@@ -505,21 +525,21 @@ fn ipv6_services_work() {
     world.apply_slice(slice("web", &["fd00:244:1::5", "fd00:244:1::6"]));
 
     let vip = "[fd00:96::1]:80";
-    assert_eq!(reached_endpoints(&world.a, vip), ["a", "b"]);
+    assert_eq!(reached_endpoints(&world.a, vip), [Server::A, Server::B]);
     assert_eq!(
         reached_endpoints(&world.node, "[fd00:244:1::1]:30080"),
-        ["a", "b"]
+        [Server::A, Server::B]
     );
 
     world.apply_slice(slice("web", &["fd00:244:1::5"]));
     assert_eq!(
         request(&world.a, vip).unwrap(),
-        Response::new("a", "fd00:244:1::1"),
+        Response::new(Server::A, "fd00:244:1::1"),
         "hairpin"
     );
     assert_eq!(
         request(&world.b, vip).unwrap(),
-        Response::new("a", "fd00:244:1::6")
+        Response::new(Server::A, "fd00:244:1::6")
     );
 
     let mut empty = slice("web", &["fd00:244:1::5"]);
@@ -540,7 +560,7 @@ fn other_ports_of_a_cluster_address_are_refused() {
     for ns in [&world.b, &world.node] {
         assert_refused(ns, "10.96.1.1:81");
     }
-    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
+    assert_eq!(request(&world.b, VIP).unwrap().server, Server::A);
 }
 
 #[test]
@@ -573,21 +593,22 @@ fn load_balancer(ranges: Value) -> Value {
     )
 }
 
+fn assert_dropped(ns: &OwnedNetNs, to: &str) {
+    let error = connect(ns, to, Duration::from_millis(500)).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::TimedOut, "{to}");
+}
+
 #[test]
 fn source_ranges_admit_only_their_addresses() {
     let mut world = World::new();
     world.apply_slice(slice("web", &[A, C]));
     let lb = "203.0.113.7:80";
-    let assert_dropped = |world: &World| {
-        let error = connect(&world.client, lb, Duration::from_millis(500)).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::TimedOut);
-    };
 
     world.apply_service(load_balancer(json!(["10.244.0.0/16"])));
-    assert_dropped(&world);
+    assert_dropped(&world.client, lb);
     assert_eq!(
         reached_endpoints(&world.b, lb),
-        ["a", "c"],
+        [Server::A, Server::C],
         "a pod is in the range"
     );
 
@@ -597,7 +618,7 @@ fn source_ranges_admit_only_their_addresses() {
         " 172.30.0.0/24 ",
         "198.51.100.1/32"
     ])));
-    assert_eq!(reached_endpoints(&world.client, lb), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.client, lb), [Server::A, Server::C]);
     assert!(
         world.listing().contains("203.0.113.7 . tcp . 80 . 172.30.0.0/16"),
         "{}",
@@ -610,15 +631,20 @@ fn source_ranges_admit_only_their_addresses() {
     assert_eq!(world.apply_all(services, slices).operations, 0);
 
     world.apply_service(load_balancer(json!(["not a network"])));
-    assert_dropped(&world);
-    assert_eq!(
-        request(&world.b, VIP).unwrap().name.len(),
-        1,
-        "the ClusterIP is not restricted"
-    );
+    assert_dropped(&world.client, lb);
+    request(&world.b, VIP).expect("the ClusterIP is not restricted");
 
     world.apply_service(load_balancer(json!([])));
-    assert_eq!(reached_endpoints(&world.client, lb), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.client, lb), [Server::A, Server::C]);
+}
+
+/// Returns the names of the uplinks.
+fn program_uplinks(world: &World) -> String {
+    world.node.run(|| uplinks::program().unwrap()).unwrap()
+}
+
+fn has_uplink_rules(world: &World) -> bool {
+    world.node.run(|| uplinks::exists().unwrap()).unwrap()
 }
 
 /// A client behind the router of a second uplink gets its answers through that router, by the table of the
@@ -630,11 +656,9 @@ fn answers_leave_by_the_uplink_of_the_request() {
     world.apply_service(service("web", "10.96.1.1", with_node_ports(spec)));
     world.apply_slice(slice("web", &[A, C]));
 
-    let node_ip = |command: &str| world::ip(&world.node, command);
-    node_ip("route add default via 172.31.0.2 dev far");
-    let program = || world.node.run(|| uplinks::program().unwrap()).unwrap();
-    let is_programmed = || world.node.run(|| uplinks::exists().unwrap()).unwrap();
-    assert_eq!((program(), is_programmed()), (String::new(), false), "one uplink");
+    world::ip(&world.node, "route add default via 172.31.0.2 dev far");
+    assert_eq!(program_uplinks(&world), "", "one uplink");
+    assert!(!has_uplink_rules(&world));
 
     // The client's own namespace is the router.
     for command in [
@@ -645,10 +669,18 @@ fn answers_leave_by_the_uplink_of_the_request() {
         world::ip(&world.client, command);
     }
 
-    node_ip("route add default via 172.30.0.100 dev lan metric 200");
-    assert_eq!((program(), is_programmed()), ("lan".to_string(), true));
+    world::ip(
+        &world.node,
+        "route add default via 172.30.0.100 dev lan metric 200",
+    );
+    assert_eq!(program_uplinks(&world), "lan");
+    assert!(has_uplink_rules(&world));
     for to in ["172.30.0.11:30080", "203.0.113.7:80"] {
-        assert_eq!(reached_endpoints(&world.client, to), ["a", "c"], "{to}");
+        assert_eq!(
+            reached_endpoints(&world.client, to),
+            [Server::A, Server::C],
+            "{to}"
+        );
     }
 
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -656,11 +688,11 @@ fn answers_leave_by_the_uplink_of_the_request() {
     world::run(&world.node, "nft", &["-f", file.path().to_str().unwrap()]);
     assert_eq!(
         reached_endpoints(&world.client, "203.0.113.7:80"),
-        ["a", "c"],
+        [Server::A, Server::C],
         "after a reload"
     );
 
     assert!(world.node.run(|| uplinks::cleanup().unwrap()).unwrap());
-    assert!(!is_programmed());
+    assert!(!has_uplink_rules(&world));
     assert!(!world::run(&world.node, "ip", &["rule"]).contains("240.115"));
 }

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::world::{A, B, C, TIMEOUT, World, connect_udp, request_udp, service, slice, with_node_ports};
+use crate::world::{
+    A, B, C, Server, TIMEOUT, World, connect_udp, request_udp, service, slice, with_node_ports,
+};
 
 const NODE_PORT: &str = "172.30.0.11:30080";
 
@@ -22,9 +24,8 @@ fn draining_slice(terminating: &str, ready: &str) -> Value {
     slice
 }
 
-/// The name of the endpoint that responds to the client.
-fn responder(client: &UdpSocket) -> String {
-    request_udp(client, TIMEOUT).unwrap().name
+fn responder(client: &UdpSocket) -> Server {
+    request_udp(client, TIMEOUT).unwrap().server
 }
 
 #[test]
@@ -41,16 +42,16 @@ fn policy_local_moves_only_external_clients_off_other_nodes() {
         let pod = connect_udp(&world.b, "10.244.1.1:30080");
         let node = connect_udp(&world.node, NODE_PORT);
         for client in [&external, &pod, &node] {
-            assert_eq!(responder(client), "c", "{case}");
+            assert_eq!(responder(client), Server::C, "{case}");
         }
 
         world.apply_slice(endpoints);
-        assert_eq!(responder(&external), "c", "{case} with policy Cluster");
+        assert_eq!(responder(&external), Server::C, "{case} with policy Cluster");
 
         world.apply_service(node_port_service("Local"));
-        assert_eq!(responder(&external), "a", "{case}");
-        assert_eq!(responder(&pod), "c", "{case}");
-        assert_eq!(responder(&node), "c", "{case}");
+        assert_eq!(responder(&external), Server::A, "{case}");
+        assert_eq!(responder(&pod), Server::C, "{case}");
+        assert_eq!(responder(&node), Server::C, "{case}");
     }
 }
 
@@ -62,10 +63,10 @@ fn a_load_balancer_moves_external_clients_to_its_first_local_endpoint() {
     world.apply_slice(slice("web", &[C]));
 
     let external = connect_udp(&world.client, "203.0.113.7:80");
-    assert_eq!(responder(&external), "c");
+    assert_eq!(responder(&external), Server::C);
 
     world.apply_slice(slice("web", &[A, C]));
-    assert_eq!(responder(&external), "a");
+    assert_eq!(responder(&external), Server::A);
 }
 
 /// The socket filter drops only the client's datagrams. Those of the endpoint would keep the session open.
@@ -105,17 +106,17 @@ fn a_draining_local_endpoint_keeps_its_clients_with_policy_local() {
 
     let external = connect_udp(&world.client, NODE_PORT);
     let pod = connect_udp(&world.b, "10.244.1.1:30080");
-    assert_eq!(responder(&external), "a");
-    assert_eq!(responder(&pod), "a");
+    assert_eq!(responder(&external), Server::A);
+    assert_eq!(responder(&pod), Server::A);
 
     // While the ready endpoint is on another node, the draining one still gets new external clients.
     for ready in [B, C] {
         world.apply_slice(draining_slice(A, ready));
-        assert_eq!(responder(&external), "a", "{ready} is ready");
-        assert_eq!(responder(&pod), "a", "{ready} is ready");
+        assert_eq!(responder(&external), Server::A, "{ready} is ready");
+        assert_eq!(responder(&pod), Server::A, "{ready} is ready");
     }
 
     world.apply_slice(slice("web", &[B]));
-    assert_eq!(responder(&external), "b");
-    assert_eq!(responder(&pod), "b");
+    assert_eq!(responder(&external), Server::B);
+    assert_eq!(responder(&pod), Server::B);
 }

@@ -1,7 +1,7 @@
 //! Real connections through userspace relays, from all kinds of clients.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use svcnet_proxy::Protocol;
 use tokio::sync::watch;
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, Response, TIMEOUT, World, connect, connect_udp, reached_endpoints, request,
-    request_on, request_udp, service, slice, with_node_ports,
+    self, A, B, C, CLIENT, NODE, Response, Server, TIMEOUT, World, connect, connect_udp, reached_endpoints,
+    request, request_on, request_udp, service, slice, with_node_ports,
 };
 
 const VIP: &str = "10.96.1.1:80";
@@ -60,15 +60,24 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
         (&world.node, "the node"),
         (&world.client, "outside"),
     ] {
-        assert_eq!(reached_endpoints(from, VIP), ["a", "b", "c"], "from {origin}");
-        let mut responders: Vec<String> = (0..40)
-            .map(|_| request_udp(&connect_udp(from, VIP), TIMEOUT).unwrap().name)
+        assert_eq!(
+            reached_endpoints(from, VIP),
+            [Server::A, Server::B, Server::C],
+            "from {origin}"
+        );
+        let mut responders: Vec<Server> = (0..40)
+            .map(|_| request_udp(&connect_udp(from, VIP), TIMEOUT).unwrap().server)
             .collect();
         responders.sort();
         responders.dedup();
-        assert_eq!(responders, ["a", "b", "c"], "over UDP from {origin}");
+        assert_eq!(
+            responders,
+            [Server::A, Server::B, Server::C],
+            "over UDP from {origin}"
+        );
     }
-    assert_eq!(request(&world.a, VIP).unwrap().peer.split('.').count(), 4);
+    let peer = request(&world.a, VIP).unwrap().peer;
+    assert!(peer.parse::<Ipv4Addr>().is_ok(), "{peer}");
 
     let other = connect(&world.a, "10.96.1.1:81", TIMEOUT).unwrap_err();
     assert!(is_connection_refused(&other), "a port without a Service: {other}");
@@ -96,11 +105,11 @@ fn node_ports_answer_on_every_address_of_the_node() {
         (&world.node, format!("{NODE}:30080")),
         (&world.b, "10.244.1.1:30080".into()),
     ] {
-        assert_eq!(request(from, &to).unwrap().name, "a", "{to}");
+        assert_eq!(request(from, &to).unwrap().server, Server::A, "{to}");
         // Connected sockets accept replies only from the address they sent to.
         assert_eq!(
-            request_udp(&connect_udp(from, &to), TIMEOUT).unwrap().name,
-            "a",
+            request_udp(&connect_udp(from, &to), TIMEOUT).unwrap().server,
+            Server::A,
             "{to} over UDP"
         );
     }
@@ -114,7 +123,7 @@ fn node_ports_answer_only_on_configured_addresses() {
     let web = service("web", "10.96.1.1", with_node_ports(json!({ "type": "NodePort" })));
     world.apply_all(vec![web], vec![slice("web", &[A])]);
 
-    assert_eq!(request(&world.node, "127.0.0.1:30080").unwrap().name, "a");
+    assert_eq!(request(&world.node, "127.0.0.1:30080").unwrap().server, Server::A);
 
     let port = format!("{NODE}:30080");
     for from in [&world.client, &world.node] {
@@ -132,10 +141,10 @@ fn node_ports_answer_only_on_configured_addresses() {
     assert_eq!(
         request_udp(&connect_udp(&world.b, "192.0.2.7:30080"), TIMEOUT)
             .unwrap()
-            .name,
-        "a"
+            .server,
+        Server::A
     );
-    assert_eq!(request(&world.node, "127.0.0.1:30080").unwrap().name, "a");
+    assert_eq!(request(&world.node, "127.0.0.1:30080").unwrap().server, Server::A);
 }
 
 #[test]
@@ -143,22 +152,22 @@ fn ipv6_services_are_relayed() {
     let mut world = World::userspace();
     let pod = "fd00:244:1::5";
     let vip = "[fd00:96::1]:80";
-    world::serve(&world.a, "a", pod);
+    world::serve(&world.a, Server::A, pod);
     let spec = with_node_ports(json!({ "type": "NodePort", "clusterIPs": ["fd00:96::1"] }));
     world.apply_service(service("web", "fd00:96::1", spec));
     world.apply_slice(slice("web", &[pod]));
 
-    assert_eq!(request(&world.b, vip).unwrap().name, "a");
+    assert_eq!(request(&world.b, vip).unwrap().server, Server::A);
     assert_eq!(
-        request_udp(&connect_udp(&world.b, vip), TIMEOUT).unwrap().name,
-        "a"
+        request_udp(&connect_udp(&world.b, vip), TIMEOUT).unwrap().server,
+        Server::A
     );
-    assert_eq!(request(&world.node, "[::1]:30080").unwrap().name, "a");
+    assert_eq!(request(&world.node, "[::1]:30080").unwrap().server, Server::A);
     assert_eq!(
         request_udp(&connect_udp(&world.node, "[::1]:30080"), TIMEOUT)
             .unwrap()
-            .name,
-        "a"
+            .server,
+        Server::A
     );
 }
 
@@ -184,10 +193,10 @@ fn relays_refuse_without_endpoints_and_drop_without_local_ones() {
     assert_eq!(error.kind(), ErrorKind::WouldBlock, "{error}");
 
     world.apply_slice(slice("web", &[A, C]));
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A]);
     assert_eq!(
-        request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap().name,
-        "a"
+        request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap().server,
+        Server::A
     );
 
     world.apply_slice(slice("web", &[]));
@@ -203,14 +212,17 @@ fn external_clients_are_dropped_without_local_endpoints() {
     world.apply_slice(slice("web", &[C]));
 
     let port = format!("{NODE}:30080");
-    assert_eq!(request(&world.node, &port).unwrap().name, "c");
-    assert_eq!(request(&world.a, "10.244.1.1:30080").unwrap().name, "c");
+    assert_eq!(request(&world.node, &port).unwrap().server, Server::C);
+    assert_eq!(request(&world.a, "10.244.1.1:30080").unwrap().server, Server::C);
     let error = connect(&world.client, &port, DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
 
     world.apply_slice(slice("web", &[B, C]));
-    assert_eq!(reached_endpoints(&world.client, &port), ["b"]);
-    assert_eq!(reached_endpoints(&world.a, "10.244.1.1:30080"), ["b", "c"]);
+    assert_eq!(reached_endpoints(&world.client, &port), [Server::B]);
+    assert_eq!(
+        reached_endpoints(&world.a, "10.244.1.1:30080"),
+        [Server::B, Server::C]
+    );
 }
 
 fn load_balancer(range: &str) -> Value {
@@ -235,16 +247,19 @@ fn source_ranges_admit_only_their_addresses() {
     );
 
     world.apply_service(load_balancer(&format!("{CLIENT}/32")));
-    assert_eq!(request(&world.client, "203.0.113.7:80").unwrap().name, "a");
+    assert_eq!(
+        request(&world.client, "203.0.113.7:80").unwrap().server,
+        Server::A
+    );
     assert_eq!(
         request_udp(&connect_udp(&world.client, "203.0.113.7:80"), TIMEOUT)
             .unwrap()
-            .name,
-        "a"
+            .server,
+        Server::A
     );
     assert_eq!(
-        request(&world.b, VIP).unwrap().name,
-        "a",
+        request(&world.b, VIP).unwrap().server,
+        Server::A,
         "source ranges do not apply to the ClusterIP"
     );
 }
@@ -256,25 +271,25 @@ fn connections_outlive_their_endpoint_and_their_service() {
     world.apply_slice(slice("web", &[A]));
 
     let mut stream = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
     let udp_client = connect_udp(&world.b, VIP);
-    assert_eq!(request_udp(&udp_client, TIMEOUT).unwrap().name, "a");
+    assert_eq!(request_udp(&udp_client, TIMEOUT).unwrap().server, Server::A);
 
     world.apply_slice(slice("web", &[C]));
     assert_eq!(
-        request_on(&mut stream).unwrap().name,
-        "a",
+        request_on(&mut stream).unwrap().server,
+        Server::A,
         "the connection drains"
     );
-    assert_eq!(reached_endpoints(&world.b, VIP), ["c"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::C]);
     assert_eq!(
-        request_udp(&udp_client, TIMEOUT).unwrap().name,
-        "c",
+        request_udp(&udp_client, TIMEOUT).unwrap().server,
+        Server::C,
         "datagrams reach the new endpoint"
     );
 
     world.apply_all(Vec::new(), Vec::new());
-    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    assert_eq!(request_on(&mut stream).unwrap().server, Server::A);
     assert_eq!(local_addresses(&world), ["10.96.1.1"], "still needed");
     wait_until("it is refused", || is_refused(&world));
 
@@ -335,7 +350,7 @@ fn each_direction_closes_separately_and_resets_are_forwarded() {
     world::ip(&world.b, "addr del 10.244.1.6/32 dev eth0");
 
     for _ in 0..6 {
-        assert_eq!(request(&world.node, VIP).unwrap().name, "a");
+        assert_eq!(request(&world.node, VIP).unwrap().server, Server::A);
     }
 }
 
@@ -349,12 +364,16 @@ fn clients_keep_their_endpoint_until_it_is_removed() {
     let first = reached_endpoints(&world.b, VIP);
     assert_eq!(first.len(), 1);
 
-    let (remaining, name) = if first == ["a"] { (C, "c") } else { (A, "a") };
-    world.apply_slice(slice("web", &[remaining]));
-    assert_eq!(reached_endpoints(&world.b, VIP), [name]);
+    let other = if first == [Server::A] {
+        Server::C
+    } else {
+        Server::A
+    };
+    world.apply_slice(slice("web", &[other.address()]));
+    assert_eq!(reached_endpoints(&world.b, VIP), [other]);
 
     world.apply_slice(slice("web", &[A, C]));
-    assert_eq!(reached_endpoints(&world.b, VIP), [name]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [other]);
 }
 
 /// Another program removes the addresses; another process holds a port and later releases it.
@@ -375,8 +394,8 @@ fn foreign_changes_are_repaired() {
     assert_eq!(
         request_udp(&connect_udp(&world.client, &format!("{NODE}:30080")), TIMEOUT)
             .unwrap()
-            .name,
-        "a"
+            .server,
+        Server::A
     );
 
     drop(foreign_listener);
@@ -387,7 +406,7 @@ fn foreign_changes_are_repaired() {
 
     world::ip(&world.node, "route del local 10.96.1.1 dev lo table local");
     wait_until("the address is back", || local_addresses(&world) == ["10.96.1.1"]);
-    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
+    assert_eq!(request(&world.b, VIP).unwrap().server, Server::A);
 }
 
 /// A link loses the address, as when this mode takes over from ipvs.
@@ -397,40 +416,41 @@ fn an_address_removed_from_a_link_becomes_local() {
     world::ip(&world.node, "address add 10.96.1.1/32 dev lo");
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_slice(slice("web", &[A]));
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A]);
     assert!(local_addresses(&world).is_empty(), "the link has it");
 
     world::ip(&world.node, "address delete 10.96.1.1/32 dev lo");
     wait_until("the address is local again", || {
         local_addresses(&world) == ["10.96.1.1"]
     });
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A]);
+}
+
+fn add_relay_address(world: &World, ip: &str) {
+    let ip = ip.parse().unwrap();
+    world
+        .node
+        .run(|| {
+            Rtnl::open()
+                .unwrap()
+                .add_local_address(LocalFor::Relays, ip, None)
+                .unwrap()
+        })
+        .unwrap();
 }
 
 /// A process that died leaves addresses behind; the next one adopts and removes them.
 #[test]
 fn state_of_an_earlier_process_is_taken_over() {
     let mut world = World::userspace();
-    let add_relay_address = |ip: &str| {
-        let ip = ip.parse().unwrap();
-        world
-            .node
-            .run(|| {
-                Rtnl::open()
-                    .unwrap()
-                    .add_local_address(LocalFor::Relays, ip, None)
-                    .unwrap()
-            })
-            .unwrap();
-    };
-    add_relay_address("10.96.1.1");
-    add_relay_address("10.96.1.2");
+    add_relay_address(&world, "10.96.1.1");
+    add_relay_address(&world, "10.96.1.2");
 
     world.restart();
     let web = service("web", "10.96.1.1", json!({}));
     world.apply_all(vec![web.clone()], vec![slice("web", &[A])]);
     assert_eq!(local_addresses(&world), ["10.96.1.1"]);
-    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
+    assert_eq!(request(&world.b, VIP).unwrap().server, Server::A);
 
     let again = world.apply_all(vec![web], vec![slice("web", &[A])]);
     assert_eq!(again.operations, 0);
@@ -507,22 +527,22 @@ fn relays_enforce_network_policies() {
             request(&world.b, VIP).unwrap(),
             request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap(),
         ];
-        for Response { name, peer } in responses {
-            assert_eq!(peer.starts_with(RELAY), name == "c", "{name} saw {peer}");
+        for Response { server, peer } in responses {
+            assert_eq!(peer == RELAY, server == Server::C, "{server:?} saw {peer}");
         }
     }
     assert_eq!(sources(&world), [RELAY.parse::<IpAddr>().unwrap()]);
 
     // One of two endpoints is denied: the other one serves. The policy is not consulted for the node itself.
     policy.deny(&[(B, C)]);
-    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
-    assert_eq!(reached_endpoints(&world.node, VIP), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), [Server::A]);
+    assert_eq!(reached_endpoints(&world.node, VIP), [Server::A, Server::C]);
 
     // Both are denied: open connections stall, new ones wait, datagrams are dropped; all resume when allowed.
     let mut established = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(request_on(&mut established).unwrap().name, "a");
+    assert_eq!(request_on(&mut established).unwrap().server, Server::A);
     let udp_client = connect_udp(&world.b, VIP);
-    assert_eq!(request_udp(&udp_client, TIMEOUT).unwrap().name, "a");
+    assert_eq!(request_udp(&udp_client, TIMEOUT).unwrap().server, Server::A);
 
     policy.deny(&[(B, C), (B, A)]);
     wait_until("datagrams are lost", || {
@@ -534,18 +554,16 @@ fn relays_enforce_network_policies() {
         assert!(is_stalled(stream));
     }
 
-    assert_eq!(
-        request(&world.a, VIP).unwrap().peer.split('.').count(),
-        4,
-        "others are served"
-    );
+    let peer = request(&world.a, VIP).expect("others are served").peer;
+    assert!(peer.parse::<Ipv4Addr>().is_ok(), "{peer}");
 
     policy.deny(&[(B, C)]);
     for stream in [&mut established, &mut pending] {
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut response = [0; 64];
         let length = stream.read(&mut response).unwrap();
-        assert!(response[..length].starts_with(b"a "), "{:?}", &response[..length]);
+        let response = world::parse_response(std::str::from_utf8(&response[..length]).unwrap());
+        assert_eq!(response.server, Server::A);
     }
     wait_until("datagrams arrive", || {
         request_udp(&udp_client, DROP_TIMEOUT).is_ok()
@@ -555,7 +573,7 @@ fn relays_enforce_network_policies() {
     policy.deny(&[]);
     world.apply_slice(slice("web", &[C]));
     let mut remote = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(request_on(&mut remote).unwrap().name, "c");
+    assert_eq!(request_on(&mut remote).unwrap().server, Server::C);
 
     let nftables = world
         .node

@@ -9,6 +9,7 @@
 //! The other node has routes to pod addresses but none to the client's network: it can answer the client's
 //! packets only if they are masqueraded.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
@@ -44,6 +45,33 @@ pub(crate) const B: &str = "10.244.1.6";
 pub(crate) const C: &str = "10.244.2.5";
 pub(crate) const NODE: &str = "172.30.0.11";
 pub(crate) const CLIENT: &str = "172.30.0.100";
+
+/// A server that responds to requests: see [`serve`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Server {
+    A,
+    B,
+    C,
+    /// A program on the node itself.
+    Node,
+    /// A pod that a test adds.
+    Extra,
+}
+
+impl Server {
+    const ALL: [Self; 5] = [Self::A, Self::B, Self::C, Self::Node, Self::Extra];
+
+    /// The server's main IPv4 address.
+    pub(crate) fn address(self) -> &'static str {
+        match self {
+            Self::A => A,
+            Self::B => B,
+            Self::C => C,
+            Self::Node => NODE,
+            Self::Extra => "10.244.1.7",
+        }
+    }
+}
 
 pub(crate) fn ip(ns: &OwnedNetNs, arguments: &str) {
     run(ns, "ip", &arguments.split(' ').collect::<Vec<_>>());
@@ -174,9 +202,9 @@ impl World {
         );
         ip_batch(&world.c, &other_node_commands);
 
-        serve(&world.a, "a", A);
-        serve(&world.b, "b", B);
-        serve(&world.c, "c", C);
+        serve(&world.a, Server::A, A);
+        serve(&world.b, Server::B, B);
+        serve(&world.c, Server::C, C);
         world
     }
 
@@ -341,10 +369,12 @@ pub(crate) fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
 /// `default/NAME` with `spec` merged in; port 80 over TCP and UDP.
 pub(crate) fn service(name: &str, cluster_ip: &str, spec: Value) -> Value {
     let mut merged = json!({
-        "clusterIP": cluster_ip, "clusterIPs": [cluster_ip], "type": "ClusterIP",
+        "clusterIP": cluster_ip,
+        "clusterIPs": [cluster_ip],
+        "type": "ClusterIP",
         "ports": [
-            { "name": "http", "port": 80, "protocol": "TCP" },
-            { "name": "udp", "port": 80, "protocol": "UDP" },
+            {"name": "http", "port": 80, "protocol": "TCP"},
+            {"name": "udp", "port": 80, "protocol": "UDP"},
         ],
     });
 
@@ -386,25 +416,26 @@ pub(crate) fn slice(service: &str, endpoints: &[&str]) -> Value {
         .collect();
     json!({
         "metadata": {
-            "namespace": "default", "name": format!("{service}-{}", if v6 { 6 } else { 4 }),
-            "labels": { "kubernetes.io/service-name": service },
+            "namespace": "default",
+            "name": format!("{service}-{}", if v6 { 6 } else { 4 }),
+            "labels": {"kubernetes.io/service-name": service},
         },
         "addressType": if v6 { "IPv6" } else { "IPv4" },
         "ports": [
-            { "name": "http", "port": 8080, "protocol": "TCP" },
-            { "name": "udp", "port": 8080, "protocol": "UDP" },
+            {"name": "http", "port": 8080, "protocol": "TCP"},
+            {"name": "udp", "port": 8080, "protocol": "UDP"},
         ],
         "endpoints": endpoints,
     })
 }
 
-/// Responds on port 8080 over TCP and UDP with `NAME PEER`. A TCP connection stays open, and each byte gets a
-/// response.
-pub(crate) fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
-    serve_at(ns, name, (address.parse::<IpAddr>().unwrap(), 8080).into());
+/// Responds on port 8080 over TCP and UDP with a [`Response`]. A TCP connection stays open, and each byte
+/// gets a response.
+pub(crate) fn serve(ns: &OwnedNetNs, server: Server, address: &str) {
+    serve_at(ns, server, (address.parse::<IpAddr>().unwrap(), 8080).into());
 }
 
-pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
+pub(crate) fn serve_at(ns: &OwnedNetNs, server: Server, at: SocketAddr) {
     let tcp = ns.run(|| TcpListener::bind(at).unwrap()).unwrap();
     let udp = ns.run(|| UdpSocket::bind(at).unwrap()).unwrap();
 
@@ -415,10 +446,8 @@ pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
                 let Ok(peer) = stream.peer_addr() else { return };
                 let mut byte = [0];
                 while matches!(stream.read(&mut byte), Ok(1)) {
-                    if stream
-                        .write_all(format!("{name} {}\n", peer.ip()).as_bytes())
-                        .is_err()
-                    {
+                    let line = format!("{}\n", format_response(server, peer.ip()));
+                    if stream.write_all(line.as_bytes()).is_err() {
                         return;
                     }
                 }
@@ -429,23 +458,22 @@ pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
     std::thread::spawn(move || {
         let mut buffer = [0; 64];
         while let Ok((_, peer)) = udp.recv_from(&mut buffer) {
-            let _ = udp.send_to(format!("{name} {}", peer.ip()).as_bytes(), peer);
+            let _ = udp.send_to(format_response(server, peer.ip()).as_bytes(), peer);
         }
     });
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Response {
-    /// The name of the endpoint that responded.
-    pub(crate) name: String,
+    pub(crate) server: Server,
     /// The client address that the endpoint saw.
     pub(crate) peer: String,
 }
 
 impl Response {
-    pub(crate) fn new(name: &str, peer: &str) -> Self {
+    pub(crate) fn new(server: Server, peer: &str) -> Self {
         Self {
-            name: name.to_string(),
+            server,
             peer: peer.to_string(),
         }
     }
@@ -475,9 +503,15 @@ pub(crate) fn request_on(stream: &mut TcpStream) -> std::io::Result<Response> {
     Ok(parse_response(&line))
 }
 
-fn parse_response(line: &str) -> Response {
-    let (name, peer) = line.split_once(' ').unwrap_or_else(|| panic!("answer {line:?}"));
-    Response::new(name, peer)
+/// The wire format of a [`Response`]: the server's main address, and the peer's address.
+pub(crate) fn format_response(server: Server, peer: IpAddr) -> String {
+    format!("{} {peer}", server.address())
+}
+
+pub(crate) fn parse_response(line: &str) -> Response {
+    let (address, peer) = line.split_once(' ').unwrap_or_else(|| panic!("answer {line:?}"));
+    let server = Server::ALL.into_iter().find(|server| server.address() == address);
+    Response::new(server.unwrap(), peer)
 }
 
 /// A connected UDP socket, to send several requests from one source port.
@@ -500,8 +534,8 @@ pub(crate) fn request_udp(socket: &UdpSocket, timeout: Duration) -> std::io::Res
     Ok(parse_response(std::str::from_utf8(&buffer[..length]).unwrap()))
 }
 
-/// The names of all endpoints that answer over many connections.
-pub(crate) fn reached_endpoints(ns: &OwnedNetNs, to: &str) -> Vec<String> {
-    let names: std::collections::BTreeSet<String> = (0..40).map(|_| request(ns, to).unwrap().name).collect();
-    names.into_iter().collect()
+/// All servers that respond over many connections, sorted.
+pub(crate) fn reached_endpoints(ns: &OwnedNetNs, to: &str) -> Vec<Server> {
+    let servers: BTreeSet<Server> = (0..40).map(|_| request(ns, to).unwrap().server).collect();
+    servers.into_iter().collect()
 }
