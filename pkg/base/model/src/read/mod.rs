@@ -5,8 +5,10 @@
 //! Values that do not parse are skipped, because the API server has rejected them or warned their author.
 
 pub mod aggregated_discovery;
+pub mod attachment;
 pub mod condition;
 pub mod config_map;
+pub mod csi;
 pub mod discovery;
 pub mod endpoint_slice;
 pub mod extension;
