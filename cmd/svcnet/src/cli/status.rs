@@ -1,13 +1,16 @@
 //! `svcnet status`: the health of this host and its cluster.
 
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_status::{ClusterStatus, HostStatus};
 use svcnet_text::terminal;
 
 use super::local_agent::{InspectFlags, Output};
 use super::{build, exit_code};
+use crate::settings;
 
 /// Show the health of this host's roles and of the cluster's nodes, Services and routes
 ///
@@ -26,28 +29,42 @@ pub(crate) struct Args {
     /// Output format
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
+    /// Data directory of this host, if svcnet is not running [default: the configured one]
+    #[arg(long, value_name = "DIR", env = "SVCNET_DATA_DIR")]
+    data_dir: Option<PathBuf>,
     #[command(flatten)]
     inspect: InspectFlags,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let data_dir = args.data_dir.clone().unwrap_or_else(configured_data_dir);
     if args.watch {
-        return build::watch_status(&args.inspect, args.output).map(|()| ExitCode::SUCCESS);
+        return build::watch_status(&args.inspect, args.output, &data_dir).map(|()| ExitCode::SUCCESS);
     }
-    args.inspect.require_cluster()?;
+    if args.data_dir.is_none() {
+        args.inspect.require_cluster()?;
+    }
 
     // A closed standard output does not change the exit status.
     let mut out = terminal::stdout();
     let host = HostStatus::read(args.inspect.metrics_bind_address);
-    // Print the host first, because the API server may be slow to respond.
+    // Only a lost quorum precedes the host, which does not wait for the other nodes' agents.
     let prints_host_first = args.output == Output::Text && args.node.is_none() && host.has_answered();
-    if prints_host_first {
-        _ = write!(out, "{host}");
-    }
+    let cluster = ClusterStatus::read_with_headline(
+        &host,
+        args.node.as_deref(),
+        &data_dir,
+        |data_dir| args.inspect.kubeconfig(data_dir),
+        |headline| {
+            if args.output == Output::Text {
+                _ = write!(out, "{headline}");
+            }
+            if prints_host_first {
+                _ = write!(out, "{host}");
+            }
+        },
+    );
 
-    let cluster = ClusterStatus::read_with_node(&host, args.node.as_deref(), |data_dir| {
-        args.inspect.kubeconfig(data_dir)
-    });
     let selected_host = cluster.host(&host);
     _ = match (args.output, selected_host) {
         (Output::Json, _) => writeln!(out, "{}", svcnet_status::json(&host, &cluster)?),
@@ -59,4 +76,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(exit_code(
         selected_host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))
+}
+
+/// A configuration file that is invalid or unreadable must not prevent the diagnosis.
+fn configured_data_dir() -> PathBuf {
+    let mut values =
+        settings::read_values(Path::new(settings::DEFAULT_FILE), &super::command()).unwrap_or_default();
+    values
+        .remove("data-dir")
+        .map_or_else(|| DEFAULT_DATA_DIR.into(), PathBuf::from)
 }

@@ -47,6 +47,7 @@ pub(crate) enum Section {
     Extension,
     Deletion,
     Feature,
+    Datastore,
 }
 
 macro_rules! catalogue {
@@ -209,6 +210,15 @@ catalogue! {
     NeighbourWrong: Error, Node, "Permanent neighbor entry is wrong", "delete the entry";
     ApiAccessDenied: Error, Host, "Access to the API is denied",
         "use a kubeconfig of this cluster whose credentials are valid, and may list Services, EndpointSlices and Nodes";
+
+    EtcdQuorumLost: Error, Datastore, "etcd has no quorum", "start the failed servers, or run `svcnet etcd reset`";
+    EtcdServerExcluded: Error, Datastore, "Server is excluded", "run `svcnet etcd rejoin` on it";
+    EtcdAlarm: Error, Datastore, "etcd has an alarm", "see `svcnet etcd members`";
+    EtcdMemberFailed: Error, Datastore, "etcd member has failed", "start its server, or repair its network";
+    EtcdTwoMembers: Warning, Datastore, "etcd has two members", "join a third server";
+    EtcdDiskSlow: Warning, Datastore, "etcd's disk is slow", "move the data directory to a faster disk";
+    DatastoreUnchecked: Warning, Datastore, "Datastore was not checked",
+        "check the server's log; with managed etcd, run `svcnet etcd members` on a server";
 }
 
 impl FindingId {
@@ -229,13 +239,16 @@ impl FindingId {
     }
 
     /// The position among findings of the same severity: causes come before their effects. That is the order of
-    /// the catalogue, except for causes that were appended to it.
+    /// the catalogue, except for causes that were appended to it. Identifiers can share a rank.
     pub fn rank(self) -> u16 {
-        match self {
-            Self::ApiAccessDenied => Self::ApiUnreachable as u16,
-            Self::NeighbourWrong => Self::HostRouteConflict as u16,
-            _ => self as u16,
-        }
+        let position = match self {
+            // Everything else depends on the datastore.
+            _ if self.section() == Section::Datastore => return 0,
+            Self::ApiAccessDenied => Self::ApiUnreachable,
+            Self::NeighbourWrong => Self::HostRouteConflict,
+            _ => self,
+        };
+        position as u16 + 1
     }
 
     pub(crate) fn section(self) -> Section {

@@ -18,6 +18,7 @@ use crate::checks::paths;
 use crate::cluster_findings::{ClusterFindings, write_lines};
 use crate::cluster_view::ClusterView;
 use crate::count;
+use crate::etcd::{EtcdReader, EtcdStatus, Headline};
 use crate::evidence::{AGENT_TIMEOUT, query_all};
 use crate::finding::{self, Finding};
 use crate::host::findings::report_findings;
@@ -37,6 +38,9 @@ pub struct ClusterStatus {
     findings: Vec<Finding>,
     /// Whether this host has joined a cluster with a token.
     has_joined: bool,
+    etcd: EtcdStatus,
+    /// Whether the text starts with the [`Headline`], because the caller has not received it.
+    includes_headline: bool,
 }
 
 /// The host that is described before the cluster.
@@ -68,10 +72,24 @@ impl ClusterStatus {
         node: Option<&str>,
         kubeconfig: impl FnOnce(&Path) -> PathBuf,
     ) -> Self {
+        Self {
+            includes_headline: true,
+            ..Self::read_with_headline(host, node, Path::new(DEFAULT_DATA_DIR), kubeconfig, |_| {})
+        }
+    }
+
+    /// Like [`Self::read_with_node`], for a caller that prints while the cluster is being read. As soon as
+    /// etcd's state is known, `on_headline` gets the text that must precede all other output, which is empty
+    /// unless the quorum is lost or this server is excluded. `data_dir` applies unless `host` reports its own.
+    pub fn read_with_headline(
+        host: &HostStatus,
+        node: Option<&str>,
+        data_dir: &Path,
+        kubeconfig: impl FnOnce(&Path) -> PathBuf,
+        on_headline: impl FnOnce(&str),
+    ) -> Self {
         let local = reported::<Facts>(&host.roles, component::PROXY);
-        let data_dir = local
-            .as_ref()
-            .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
+        let data_dir = local.as_ref().map_or(data_dir, |facts| &facts.data_dir);
         let local_node = local.as_ref().map(|facts| facts.node.as_str());
 
         let mut status = Self {
@@ -85,11 +103,19 @@ impl ClusterStatus {
             cluster: Err(anyhow::Error::msg("not read yet")),
             findings: Vec::new(),
             has_joined: svcnet_join::joined(data_dir).is_some(),
+            etcd: EtcdStatus::default(),
+            includes_headline: false,
         };
+
+        let kubeconfig = kubeconfig(data_dir);
+        let view = block_on(read(host, local_node, &kubeconfig, data_dir, |etcd| {
+            on_headline(&Headline(&etcd).to_string());
+            status.etcd = etcd;
+        }));
 
         let mut name = node.or(local_node).map(str::to_string);
         let mut response = None;
-        status.cluster = block_on(read(host, local_node, &kubeconfig(data_dir))).map(|mut view| {
+        status.cluster = view.map(|mut view| {
             view.add_roles(&host.roles);
             if name.is_none() {
                 name = node_of_this_host(&view.objects.cluster.nodes).map(str::to_string);
@@ -133,6 +159,9 @@ impl ClusterStatus {
             response = status.query_directly(local_node, *address);
         }
 
+        status
+            .findings
+            .extend(status.etcd.findings(status.cluster.is_ok()));
         finding::sort(&mut status.findings);
 
         if let Some(displayed_host) = status.host(host)
@@ -221,9 +250,31 @@ impl ClusterStatus {
     }
 }
 
+/// Reads the state of etcd and of the cluster concurrently. The former is known even if the latter fails.
+async fn read(
+    host: &HostStatus,
+    local_node: Option<&str>,
+    kubeconfig: &Path,
+    data_dir: &Path,
+    on_etcd: impl FnOnce(EtcdStatus),
+) -> anyhow::Result<ClusterView> {
+    let client = connect::client(kubeconfig).await;
+    let reader = EtcdReader::new(client.as_ref().ok().cloned(), Some(data_dir.to_path_buf()));
+
+    let etcd = async { on_etcd(reader.read().await) };
+    let cluster = async { read_cluster(host, local_node, kubeconfig, client?).await };
+    let ((), view) = tokio::join!(etcd, cluster);
+    view
+}
+
 /// Reads the API and queries all agents. `local_node` is the node of this host's agent, which is queried directly.
-async fn read(host: &HostStatus, local_node: Option<&str>, kubeconfig: &Path) -> anyhow::Result<ClusterView> {
-    let mut agents = Agents::new(connect::client(kubeconfig).await?);
+async fn read_cluster(
+    host: &HostStatus,
+    local_node: Option<&str>,
+    kubeconfig: &Path,
+    client: kube::Client,
+) -> anyhow::Result<ClusterView> {
+    let mut agents = Agents::new(client);
     if let Some(node) = local_node
         && let StatusSource::Local(address) = &host.source
     {
@@ -268,6 +319,9 @@ impl ProxyStatus {
 
 impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.includes_headline {
+            write!(f, "{}", Headline(&self.etcd))?;
+        }
         if let Some(proxy) = &self.proxy {
             write!(f, "{proxy}")?;
         }
@@ -278,6 +332,12 @@ impl fmt::Display for ClusterStatus {
         match &self.cluster {
             Ok(cluster) => write!(f, "{cluster}")?,
             Err(error) => self.write_without_api(f, error)?,
+        }
+
+        let datastore = self.etcd.findings(self.cluster.is_ok());
+        if !datastore.is_empty() && self.etcd.outage().is_none() {
+            writeln!(f, "\nDatastore:")?;
+            write_lines(f, datastore.iter())?;
         }
 
         let errors = self.findings.iter().filter(|finding| finding.is_error());
@@ -304,7 +364,8 @@ impl ClusterStatus {
         write_lines(f, not_yet_shown)?;
 
         writeln!(f, "\nAPI: {}", api_error_text(error))?;
-        if ApiFailure::of(error) == ApiFailure::NoResponse && self.has_joined {
+        let is_unexplained = ApiFailure::of(error) == ApiFailure::NoResponse && self.etcd.outage().is_none();
+        if is_unexplained && self.has_joined {
             writeln!(
                 f,
                 "  Check that a server is running there and that its firewall allows TCP port {API_PORT}. If \

@@ -171,6 +171,8 @@ impl ClusterFindings {
 
 impl fmt::Display for ClusterFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_lines(f, self.section(Section::Datastore))?;
+
         let mut rows = vec![["NODE", "STATE", "ADDRESS", "PODS"].map(str::to_string)];
         for node in &self.nodes {
             rows.push([&node.name, &node.state, &node.address, &node.pod_cidr].map(String::clone));

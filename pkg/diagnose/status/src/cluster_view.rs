@@ -11,6 +11,7 @@ use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
 
 use crate::evidence::{AgentQuery, AgentResponses, Evidence};
+use crate::finding::Finding;
 use crate::inventory::{Inventory, InventoryReader};
 use crate::node_report::{NodeReport, Reports};
 use crate::routing_objects::RoutingObjects;
@@ -28,6 +29,8 @@ pub(crate) struct ClusterView {
     pub(crate) inventory: Inventory,
     /// The optional features of all nodes, without duplicates.
     pub(crate) features: Vec<Feature>,
+    /// The findings about etcd, unless the caller reports them itself.
+    pub(crate) datastore: Vec<Finding>,
 }
 
 impl ClusterView {
@@ -62,6 +65,7 @@ impl ClusterView {
             dns: Vec::new(),
             inventory: Inventory::default(),
             features: Vec::new(),
+            datastore: Vec::new(),
         }
     }
 

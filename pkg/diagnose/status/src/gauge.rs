@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use crate::catalogue::FindingId;
 use crate::checks;
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
+use crate::etcd::EtcdReader;
 use crate::evidence::query_all;
 use crate::finding::Finding;
 use crate::host::HostStatus;
@@ -94,8 +96,9 @@ impl FindingsGauge {
 
         let node = ctx.node_name.clone();
         let health = ctx.health.clone();
+        let data_dir = ctx.data_dir.clone();
         _ = self.0.source.set(Box::new(move || {
-            collect(agents.clone(), node.clone(), health.clone()).boxed()
+            collect(agents.clone(), node.clone(), health.clone(), data_dir.clone()).boxed()
         }));
     }
 
@@ -156,7 +159,17 @@ impl FindingsGauge {
     }
 }
 
-async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
+async fn collect(agents: Agents, node: String, health: Health, data_dir: PathBuf) -> Vec<Finding> {
+    // Nodes may not read the API server's report, so only the agent of a server knows etcd's state.
+    let reader = EtcdReader::new(None, Some(data_dir));
+    let (etcd, cluster) = tokio::join!(reader.read(), cluster_findings(agents, node, health));
+
+    let mut findings = etcd.findings(true);
+    findings.extend(cluster);
+    findings
+}
+
+async fn cluster_findings(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     let has_ingress = health.components().contains_key(component::INGRESS);
     let read = ClusterView::read_as_node(agents.client(), has_ingress);
     let view = match timeout(API_TIMEOUT, read).await {
@@ -259,7 +272,7 @@ mod tests {
         let server: Router = Router::new().fallback((StatusCode::UNAUTHORIZED, body));
         let agents = Agents::new(kube::Client::new(server, "default"));
 
-        let findings = collect(agents, "n1".to_string(), Health::default()).await;
+        let findings = cluster_findings(agents, "n1".to_string(), Health::default()).await;
         assert_eq!(findings.last().unwrap().id, FindingId::ApiAccessDenied);
     }
 

@@ -16,7 +16,7 @@ use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webh
 /// Only svcnet's API server has this endpoint.
 const CALLS_PATH: &str = "/svcnet/v1/extensions";
 /// Permissions rarely change, and each refusal is a line in the audit log.
-const FORBIDDEN_RETRY_INTERVAL: Duration = Duration::from_secs(300);
+pub(crate) const FORBIDDEN_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The listed objects. Kinds that this user may not list are missing.
 #[derive(Debug, Clone, Default)]

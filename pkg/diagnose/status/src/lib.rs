@@ -8,6 +8,7 @@
 //! | `inventory`, `extensions` | the input that nothing watches: webhooks, definitions, APIServices, volumes and tokens |
 //! | `evidence`, `agent_messages` | queries the agents, and parses the plain text in their responses |
 //! | `node_report`, `build`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
+//! | `etcd` | the findings about managed etcd, which need no quorum |
 //! | `api_failure` | why the API cannot be read |
 //! | `checks` | derives the findings: pure |
 //! | `host` | what the svcnet process of one host reports about its roles |
@@ -33,6 +34,7 @@ mod cluster;
 mod cluster_findings;
 mod cluster_view;
 mod compat;
+mod etcd;
 mod evidence;
 mod extensions;
 mod finding;
@@ -57,6 +59,7 @@ pub use build::Build;
 pub use catalogue::{FindingId, Severity};
 pub use cluster::ClusterStatus;
 pub use compat::*;
+pub use etcd::{EtcdReader, EtcdStatus};
 pub use evidence::{AgentQuery, Evidence};
 pub use finding::{Finding, ObjectRef};
 pub use gauge::FindingsGauge;

@@ -33,6 +33,7 @@ impl Problem {
             | Section::Host
             | Section::FormerNode
             | Section::ServerToken
+            | Section::Datastore
             | Section::Claim
             | Section::Volume => (ProblemKind::Node, finding.node.clone()),
             Section::Service => (ProblemKind::Service, finding.service.clone()),

@@ -9,6 +9,7 @@ use svcnet_why::gather::Objects;
 
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
+use crate::etcd::EtcdReader;
 use crate::evidence::{AGENT_TIMEOUT, AgentResponses, Evidence, query_all};
 use crate::finding::Finding;
 use crate::inventory::Inventory;
@@ -24,13 +25,18 @@ pub struct Survey {
 
 /// Reads the API and queries every agent.
 pub async fn survey(agents: &Agents) -> anyhow::Result<Survey> {
-    let mut view = ClusterView::read(agents.client()).await?;
+    let reader = EtcdReader::new(Some(agents.client().clone()), None);
+    let (view, etcd) = tokio::join!(ClusterView::read(agents.client()), reader.read());
+
+    let mut view = view?;
+    view.datastore = etcd.findings(true);
     view.add(query_all(agents, view.agent_queries(), AGENT_TIMEOUT).await);
     Ok(Survey::from_view(view))
 }
 
 impl Survey {
-    /// Builds a survey from input that the caller keeps up to date. It has the findings of [`survey`].
+    /// Builds a survey from input that the caller keeps up to date. It has the findings of [`survey`],
+    /// except those of [`crate::EtcdStatus`].
     pub fn with_inventory(
         objects: Objects,
         routing: RoutingObjects,

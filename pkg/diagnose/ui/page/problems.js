@@ -84,7 +84,7 @@ function explanationOf({ kind, object, service, node, target }) {
   const named =
     services.find(({ key }) => key === service) ??
     services.find(({ entrances }) => entrances.some((entrance) => entrance.origin === origin));
-  if (!named && node) return link({ view: "nodes", find: node });
+  if (!named && (node || kind === "node")) return link({ view: "nodes", find: node });
   if (!named) return link({ view: "services", find: kind === "loadBalancer" && "LoadBalancer" });
 
   const wanted = { certificate: "HTTPS", loadBalancer: "LB" }[kind];

@@ -9,6 +9,8 @@
 //! `observations` are status codes (`route_stats`) and the traffic between workloads (`flows`), which agents
 //! compute on request (`conntrack_flows`) and `address_book` resolves.
 //!
+//! `etcd` adds its findings to the finished view model, so that they appear without a quorum.
+//!
 //! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so no data crosses
 //! permission boundaries, and nothing runs without a viewer. The modules in the middle are pure.
 //!
@@ -19,6 +21,7 @@ mod address_book;
 mod conntrack_flows;
 mod document;
 mod entry_points;
+mod etcd;
 mod flows;
 mod kinds;
 mod live;
@@ -41,5 +44,5 @@ mod watches;
 pub use conntrack_flows::{FLOWS, FlowQuery, FlowTable};
 pub use local_server::LocalServer;
 pub use requests::respond;
-pub use terminal::{WatchFormat, watch};
+pub use terminal::{WatchFormat, watch, watch_on_host};
 pub use traffic::{REQUESTS, RequestCounts};

@@ -1,13 +1,14 @@
 //! Keeps the [`ViewModel`] of one viewer up to date.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use svcnet_agent_api::Agents;
 use svcnet_ingress::gateway_view::{GATEWAYS, LISTENER_SETS, RouteKind};
-use svcnet_status::{Inventory, InventoryReader, RoutingObjects, Survey};
+use svcnet_status::{EtcdReader, Inventory, InventoryReader, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};
 use svcnet_why::gather::kinds::{INGRESSES, POLICIES, SERVICES};
@@ -19,13 +20,14 @@ use tokio::time::MissedTickBehavior;
 
 use crate::address_book::AddressBook;
 use crate::entry_points::{Routing, entry_points};
+use crate::etcd;
 use crate::node_paths::AgentRow;
 use crate::observations::{Denial, aggregate};
 use crate::policy_matrix::policy_matrix;
 use crate::problems::problems;
 use crate::samples::{AgentReports, INTERVAL_MIN, ObservationConfig, Samples};
 use crate::services;
-use crate::view_model::ViewModel;
+use crate::view_model::{API_WARNING, ViewModel};
 use crate::watches::{Snapshot, Watches};
 
 /// The debounce interval, because changes come in bursts.
@@ -51,6 +53,7 @@ type ViewModelResult = Result<Arc<ViewModel>, String>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DisplayKind {
+    /// Shows no status codes, flows or drops.
     Terminal,
     Browser,
 }
@@ -58,20 +61,23 @@ pub(crate) enum DisplayKind {
 /// The live state for one viewer. Dropping it stops all work.
 pub(crate) struct LiveView {
     view_models: watch::Receiver<ViewModelResult>,
+    etcd: etcd::Statuses,
     _tasks: JoinSet<()>,
 }
 
 impl LiveView {
-    /// Starts updates for a terminal, which shows no status codes, flows or drops.
-    pub(crate) fn start(client: kube::Client) -> Self {
-        Self::start_for(client, DisplayKind::Terminal)
-    }
-
-    pub(crate) fn start_for(client: kube::Client, display: DisplayKind) -> Self {
+    /// Starts the updates. `data_dir` is this host's, if the viewer is the user who runs this process.
+    pub(crate) fn start(client: kube::Client, display: DisplayKind, data_dir: Option<PathBuf>) -> Self {
         let (sender, view_models) = watch::channel(Ok(Arc::default()));
         let (inventories, inventory) = watch::channel(None);
         let mut tasks = JoinSet::new();
         tasks.spawn(poll_inventory(InventoryReader::new(client.clone()), inventories));
+
+        let (etcd_sender, statuses) = watch::channel(None);
+        tasks.spawn(etcd::poll(
+            EtcdReader::new(Some(client.clone()), data_dir),
+            etcd_sender,
+        ));
 
         let builder = Builder {
             inventories: inventory,
@@ -85,14 +91,17 @@ impl LiveView {
             workloads: None,
             view_model: ViewModel::default(),
         };
+        let etcd = statuses.clone();
         tasks.spawn(async move {
             if let Err(error) = builder.run(&sender).await {
-                _ = sender.send(Err(error.to_string()));
+                let text = etcd::explain(&error.to_string(), statuses).await;
+                _ = sender.send(Err(text));
             }
         });
 
         Self {
             view_models,
+            etcd,
             _tasks: tasks,
         }
     }
@@ -100,15 +109,23 @@ impl LiveView {
     /// Waits for a newer view model. Fails if the API cannot be read at the start, or when the user may no
     /// longer read it.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Arc<ViewModel>> {
-        self.view_models
-            .changed()
-            .await
-            .context("cannot compute the dashboard state")?;
+        loop {
+            let has_new_view_model = tokio::select! {
+                changed = self.view_models.changed() => {
+                    changed.context("cannot compute the dashboard state")?;
+                    true
+                }
+                Ok(()) = self.etcd.changed() => false,
+            };
 
-        self.view_models
-            .borrow_and_update()
-            .clone()
-            .map_err(|text| anyhow!(text))
+            // During an outage, no further view model may arrive.
+            let status = self.etcd.borrow_and_update().clone().unwrap_or_default();
+            if has_new_view_model || status.outage().is_some() {
+                let latest = self.view_models.borrow_and_update().clone();
+                let view_model = latest.map_err(|text| anyhow!(text))?;
+                return Ok(etcd::add_findings(view_model, &status));
+            }
+        }
     }
 }
 
@@ -356,7 +373,7 @@ fn warnings(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
             (Some(Failure::Unreachable(reason)), Need::Essential | Need::Expected) => {
                 let text =
                     format!("This is the last known state. The API server is not responding: {reason}");
-                warnings.entry(String::new()).or_insert(text);
+                warnings.entry(API_WARNING.to_string()).or_insert(text);
             }
             (Some(Failure::Unauthorized(reason) | Failure::Refused(reason)), Need::Expected) => {
                 warnings.insert(plural.to_string(), format!("Not shown: {reason}"));

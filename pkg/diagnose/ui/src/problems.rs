@@ -20,9 +20,10 @@ pub(crate) fn problems(findings: &[Finding]) -> BTreeMap<String, ProblemRow> {
     let mut rows = BTreeMap::new();
     for finding in findings {
         let key = format!(
-            "{}{:03} {}",
+            "{}{:03}{:03} {}",
             finding.severity as u8,
             finding.id.rank(),
+            finding.id as u16,
             finding.text
         );
         let Problem { kind, fault, .. } = Problem::of(finding);

@@ -100,7 +100,7 @@ fn stream_changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Re
     };
 
     let viewer = Viewer {
-        live: LiveView::start_for(client, DisplayKind::Browser),
+        live: LiveView::start(client, DisplayKind::Browser, None),
         cluster_name,
         last_sent: None,
         _permit: permit,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -11,7 +12,7 @@ use svcnet_status::Finding;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::live::LiveView;
+use crate::live::{DisplayKind, LiveView};
 use crate::screen::{self, Line, Style};
 use crate::view_model::{Table, ViewModel};
 
@@ -31,7 +32,16 @@ pub enum WatchFormat {
 
 /// Runs until the user quits or the output is closed.
 pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<()> {
-    let live = LiveView::start(client);
+    watch_on_host(client, format, None).await
+}
+
+/// Like [`watch`]. If the API server does not report on etcd, this inspects the member in `data_dir`.
+pub async fn watch_on_host(
+    client: kube::Client,
+    format: WatchFormat,
+    data_dir: Option<PathBuf>,
+) -> anyhow::Result<()> {
+    let live = LiveView::start(client, DisplayKind::Terminal, data_dir);
     let has_screen =
         io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
     let result = match format {

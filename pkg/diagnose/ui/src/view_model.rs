@@ -16,6 +16,9 @@ use crate::route_stats::RouteStats;
 use crate::services::{NodeRow, ServiceRow};
 use crate::traffic::ServiceTraffic;
 
+/// The key of the warning that the API does not work. The page then marks its state as stale.
+pub(crate) const API_WARNING: &str = "";
+
 /// A table. Successive view models share unchanged tables.
 pub(crate) type Table<T> = Arc<BTreeMap<String, T>>;
 

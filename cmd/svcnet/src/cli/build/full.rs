@@ -222,7 +222,11 @@ pub(in crate::cli) fn serve_dashboard_data(process: &Process) {
 }
 
 /// Runs `svcnet status --watch`.
-pub(in crate::cli) fn watch_status(inspect: &InspectFlags, output: Output) -> anyhow::Result<()> {
+pub(in crate::cli) fn watch_status(
+    inspect: &InspectFlags,
+    output: Output,
+    data_dir: &Path,
+) -> anyhow::Result<()> {
     inspect.require_cluster()?;
 
     let format = match output {
@@ -232,7 +236,7 @@ pub(in crate::cli) fn watch_status(inspect: &InspectFlags, output: Output) -> an
 
     block_on(async {
         let (agents, _) = inspect.agents().await?;
-        svcnet_ui::watch(agents.client().clone(), format).await
+        svcnet_ui::watch_on_host(agents.client().clone(), format, Some(data_dir.to_path_buf())).await
     })
 }
 

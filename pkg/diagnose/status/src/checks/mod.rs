@@ -53,6 +53,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(extensions::check(&view.inventory.extensions, &index));
     found.extend(deletions::check(cluster, &view.inventory.extensions));
     found.extend(features::check(&view.features));
+    found.extend_from_slice(&view.datastore);
     #[cfg(feature = "ingress")]
     certificates::explain(view, &mut found);
 

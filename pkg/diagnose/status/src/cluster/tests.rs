@@ -1,7 +1,7 @@
 //! `svcnet status` against API servers that fail.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::thread;
 
 use axum::http::StatusCode;
@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
 use super::*;
+use crate::etcd::tests::report_json;
 
 /// The output of the command.
 struct Output {
@@ -47,32 +48,36 @@ fn status_of(server: &str) -> Output {
 
 /// Starts a server that responds with the status and body for each path, and returns its URL. Its thread
 /// exits with the process.
-fn start_server(respond: impl Fn(&str) -> (StatusCode, Value) + Send + 'static) -> String {
+fn start_server(respond: impl Fn(&str) -> (StatusCode, Value) + Clone + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
 
     thread::spawn(move || {
-        for stream in listener.incoming() {
-            let Ok(mut stream) = stream else { continue };
-            let head: Vec<String> = BufReader::new(&stream)
-                .lines()
-                .map_while(Result::ok)
-                .take_while(|line| !line.is_empty())
-                .collect();
-            let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else {
-                continue;
-            };
-
-            let (code, body) = respond(path);
-            let body = body.to_string();
-            let length = body.len();
-            _ = write!(
-                stream,
-                "HTTP/1.1 {code}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
-            );
+        while let Ok((stream, _)) = listener.accept() {
+            let respond = respond.clone();
+            thread::spawn(move || serve_request(stream, respond));
         }
     });
     url
+}
+
+fn serve_request(mut stream: TcpStream, respond: impl Fn(&str) -> (StatusCode, Value)) {
+    let head: Vec<String> = BufReader::new(&stream)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .collect();
+    let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else {
+        return;
+    };
+
+    let (code, body) = respond(path);
+    let body = body.to_string();
+    let length = body.len();
+    _ = write!(
+        stream,
+        "HTTP/1.1 {code}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+    );
 }
 
 fn failure(code: StatusCode) -> (StatusCode, Value) {
@@ -124,4 +129,43 @@ fn a_server_that_denies_access_is_not_unreachable() {
             output.json
         );
     }
+}
+
+/// A server with managed etcd. Its lists are empty if `code` is 200, and otherwise fail.
+fn status_with_etcd(states: &[&str], code: StatusCode) -> Output {
+    let report = report_json(states);
+    status_of(&start_server(move |path| match path {
+        svcnet_etcd::REPORT_PATH => (StatusCode::OK, report.clone()),
+        _ if code == StatusCode::OK => (code, json!({"metadata": {}, "items": []})),
+        _ => failure(code),
+    }))
+}
+
+#[test]
+fn a_lost_quorum_comes_first() {
+    // A server may still list objects from its memory.
+    for code in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::OK] {
+        let output = status_with_etcd(&["leaderless", "unreachable", "unreachable"], code);
+        assert_eq!(
+            output.ids()[..3],
+            ["EtcdQuorumLost", "EtcdMemberFailed", "EtcdMemberFailed"]
+        );
+        assert_eq!(output.json["findings"][0]["command"], "svcnet etcd reset");
+
+        let lines: Vec<&str> = output.text.lines().collect();
+        assert!(lines[0].starts_with("[EtcdQuorumLost] "), "{lines:#?}");
+        assert!(lines[1].contains("svcnet etcd reset"), "{lines:#?}");
+        assert_eq!(output.text.matches("[EtcdMemberFailed]").count(), 2);
+    }
+}
+
+#[test]
+fn a_failed_member_follows_the_cluster() {
+    let output = status_with_etcd(&["healthy", "healthy", "unreachable"], StatusCode::OK);
+    assert_eq!(output.ids()[0], "EtcdMemberFailed");
+    assert!(
+        output.text.contains("\nDatastore:\n  [EtcdMemberFailed] "),
+        "{}",
+        output.text
+    );
 }

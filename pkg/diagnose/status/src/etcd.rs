@@ -1,0 +1,236 @@
+//! The findings about managed etcd. They are read apart from the objects of the API, which are unavailable
+//! without a quorum.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use axum::http::Request;
+use svcnet_etcd::{Directory, Problem, REPORT_PATH, Report};
+use svcnet_sync::Mutex;
+use svcnet_why::gather::request_reason;
+use tokio::time::timeout;
+
+use crate::catalogue::FindingId as Id;
+use crate::cluster_findings::write_lines;
+use crate::finding::{self, Finding, ObjectRef, Remedy};
+use crate::inventory::FORBIDDEN_RETRY_INTERVAL;
+
+/// The server waits a few seconds for members that do not respond.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(6);
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The findings about etcd. There are none if svcnet manages no etcd, or the user may not read its state.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EtcdStatus {
+    findings: Vec<Finding>,
+    /// Why the API server has returned no report.
+    request_failure: Option<String>,
+}
+
+/// Reads the [`EtcdStatus`], and does not repeat a refused request at once.
+pub struct EtcdReader {
+    client: Option<kube::Client>,
+    data_dir: Option<PathBuf>,
+    last_refusal: Mutex<Option<(Instant, Response)>>,
+}
+
+/// The API server's response to the request for its report.
+#[derive(Debug, Clone)]
+enum Response {
+    Report(Report),
+    /// The server has another datastore, or is not svcnet's or an older one.
+    Absent,
+    /// The user may not read the report, or has no client.
+    Denied,
+    Failed(String),
+}
+
+impl EtcdReader {
+    /// `data_dir` is this host's, whose member is inspected if the API server returns no report. A caller that
+    /// acts for another user passes `None`.
+    pub fn new(client: Option<kube::Client>, data_dir: Option<PathBuf>) -> Self {
+        Self {
+            client,
+            data_dir,
+            last_refusal: Mutex::default(),
+        }
+    }
+
+    pub async fn read(&self) -> EtcdStatus {
+        let response = self.request().await;
+        let inspection = match &self.data_dir {
+            Some(data_dir) if needs_inspection(&response, &Directory::new(data_dir)) => {
+                inspect(data_dir).await
+            }
+            _ => Ok(None),
+        };
+        EtcdStatus::of(response, inspection)
+    }
+
+    async fn request(&self) -> Response {
+        let last_refusal = self.last_refusal.lock().clone();
+        if let Some((at, response)) = last_refusal
+            && at.elapsed() < FORBIDDEN_RETRY_INTERVAL
+        {
+            return response;
+        }
+        let Some(client) = &self.client else {
+            return Response::Denied;
+        };
+
+        let response = request_report(client).await;
+        if matches!(response, Response::Absent | Response::Denied) {
+            *self.last_refusal.lock() = Some((Instant::now(), response.clone()));
+        }
+        response
+    }
+}
+
+async fn request_report(client: &kube::Client) -> Response {
+    let request = match Request::get(REPORT_PATH).body(Vec::new()) {
+        Ok(request) => request,
+        Err(error) => return Response::Failed(error.to_string()),
+    };
+    let Ok(result) = timeout(ROUTE_TIMEOUT, client.request_text(request)).await else {
+        return Response::Failed("the request timed out".to_string());
+    };
+
+    match result.map(|text| serde_json::from_str::<Report>(&text)) {
+        Ok(Ok(report)) => Response::Report(report),
+        Ok(Err(error)) if error.is_data() => {
+            Response::Failed(format!("the report is probably from another release: {error}"))
+        }
+        // A proxy in front of another Kubernetes may respond to any path with a web page.
+        Ok(Err(_)) => Response::Absent,
+        Err(kube::Error::Api(status)) if status.code == 404 => Response::Absent,
+        Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => Response::Denied,
+        Err(error) => Response::Failed(request_reason(&error)),
+    }
+}
+
+fn needs_inspection(response: &Response, directory: &Directory) -> bool {
+    match response {
+        // The client has failed over to another server, which knows nothing of an excluded one.
+        Response::Report(_) => directory.is_excluded(),
+        // If this host is a member, the kubeconfig belongs to another cluster.
+        Response::Absent => false,
+        Response::Denied | Response::Failed(_) => directory.is_member() || directory.is_excluded(),
+    }
+}
+
+async fn inspect(data_dir: &Path) -> anyhow::Result<Option<Report>> {
+    timeout(INSPECTION_TIMEOUT, svcnet_etcd::inspect(data_dir))
+        .await
+        .context("the members are not responding")?
+}
+
+impl EtcdStatus {
+    fn of(response: Response, inspection: anyhow::Result<Option<Report>>) -> Self {
+        let mut status = Self::default();
+        match response {
+            Response::Report(report) => status.findings = report_findings(&report),
+            Response::Failed(why) if matches!(inspection, Ok(None)) => status.request_failure = Some(why),
+            Response::Absent | Response::Denied | Response::Failed(_) => {}
+        }
+
+        match inspection {
+            Ok(Some(report)) => status.findings.extend(report_findings(&report)),
+            Ok(None) => {}
+            Err(error) => status.findings.push(unchecked(&format!("{error:#}"))),
+        }
+
+        finding::sort(&mut status.findings);
+        status
+    }
+
+    /// The findings, errors first. A failed request is a finding only if the rest of the API works.
+    pub fn findings(&self, is_api_working: bool) -> Vec<Finding> {
+        let mut findings = self.findings.clone();
+        if is_api_working && let Some(why) = &self.request_failure {
+            findings.push(unchecked(why));
+        }
+        findings
+    }
+
+    /// The finding that explains why a server does not serve the API: a lost quorum, or its exclusion.
+    pub fn outage(&self) -> Option<&Finding> {
+        self.findings
+            .first()
+            .filter(|first| matches!(first.id, Id::EtcdQuorumLost | Id::EtcdServerExcluded))
+    }
+}
+
+/// The paragraph that starts the text of `svcnet status` during an outage. It is empty otherwise.
+pub(crate) struct Headline<'a>(pub(crate) &'a EtcdStatus);
+
+impl fmt::Display for Headline<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(outage) = self.0.outage() else {
+            return Ok(());
+        };
+
+        writeln!(
+            f,
+            "[{}] {}",
+            outage.id,
+            outage.cause.replace(char::is_control, " ")
+        )?;
+        writeln!(
+            f,
+            "  To recover: {}",
+            outage.remedy.replace(char::is_control, " ")
+        )?;
+        write_lines(f, self.0.findings.iter().skip(1))?;
+        writeln!(f)
+    }
+}
+
+fn report_findings(report: &Report) -> Vec<Finding> {
+    let problems = report.problems();
+    let has_quorum = !problems
+        .iter()
+        .any(|problem| matches!(problem, Problem::QuorumLost { .. }));
+    problems
+        .iter()
+        .map(|problem| problem_finding(problem, has_quorum))
+        .collect()
+}
+
+fn problem_finding(problem: &Problem, has_quorum: bool) -> Finding {
+    let (id, command) = match problem {
+        Problem::QuorumLost { .. } => (Id::EtcdQuorumLost, Some("svcnet etcd reset")),
+        Problem::Excluded { .. } => (Id::EtcdServerExcluded, Some("svcnet etcd rejoin")),
+        Problem::MemberFailed { .. } => (Id::EtcdMemberFailed, None),
+        Problem::Alarm { .. } => (Id::EtcdAlarm, None),
+        Problem::SlowDisk { .. } => (Id::EtcdDiskSlow, None),
+        Problem::TwoMembers => (Id::EtcdTwoMembers, Some("svcnet token create --role server")),
+        _ => (Id::DatastoreUnchecked, None),
+    };
+    let object = match problem.member() {
+        Some(name) => ObjectRef::new("EtcdMember", name),
+        None => ObjectRef::cluster(),
+    };
+    let finding = Finding {
+        node: problem.member().map(str::to_string),
+        ..Finding::new(id, object, problem.message())
+    };
+
+    // The member's own remedy is to remove it, which needs a quorum.
+    if id == Id::EtcdMemberFailed && !has_quorum {
+        return finding;
+    }
+    finding.remedy(Remedy {
+        text: problem.remedy(),
+        command: command.map(str::to_string),
+    })
+}
+
+fn unchecked(why: &str) -> Finding {
+    let cause = format!("the state of the datastore is unknown: {why}");
+    Finding::new(Id::DatastoreUnchecked, ObjectRef::cluster(), cause)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

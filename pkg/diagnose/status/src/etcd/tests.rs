@@ -1,0 +1,111 @@
+//! Reports, and API servers that return none.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::Router;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use super::*;
+
+/// A report on the members s1, s2 and so on.
+pub(crate) fn report_json(states: &[&str]) -> Value {
+    let members: Vec<Value> = states
+        .iter()
+        .zip(1..)
+        .map(|(state, number)| json!({"name": format!("s{number}"), "state": state, "reason": "refused"}))
+        .collect();
+    json!({"reporter": "s1", "members": members})
+}
+
+fn parse(report: Value) -> Report {
+    serde_json::from_value(report).unwrap()
+}
+
+fn ids(status: &EtcdStatus) -> Vec<Id> {
+    status.findings(true).iter().map(|finding| finding.id).collect()
+}
+
+fn reported(report: Value) -> EtcdStatus {
+    EtcdStatus::of(Response::Report(parse(report)), Ok(None))
+}
+
+#[test]
+fn each_problem_of_a_working_cluster_is_a_finding() {
+    assert_eq!(reported(report_json(&["healthy"; 3])), EtcdStatus::default());
+    assert_eq!(ids(&reported(report_json(&["healthy"; 2]))), [Id::EtcdTwoMembers]);
+
+    let mut report = report_json(&["healthy", "healthy", "unreachable"]);
+    report["members"][0]["alarms"] = json!(["noSpace"]);
+    report["members"][1]["fsyncP99Millis"] = json!(512);
+    let status = reported(report);
+    assert_eq!(
+        ids(&status),
+        [Id::EtcdAlarm, Id::EtcdMemberFailed, Id::EtcdDiskSlow]
+    );
+    assert_eq!(status.findings[1].object.to_string(), "EtcdMember/s3");
+    assert!(status.findings[1].text.contains("svcnet etcd remove s3"));
+    assert_eq!(Headline(&status).to_string(), "");
+}
+
+#[test]
+fn the_inspection_replaces_a_missing_report() {
+    let report = parse(report_json(&["leaderless", "unreachable", "unreachable"]));
+    let status = EtcdStatus::of(Response::Failed("refused".to_string()), Ok(Some(report)));
+    assert_eq!(
+        ids(&status),
+        [Id::EtcdQuorumLost, Id::EtcdMemberFailed, Id::EtcdMemberFailed]
+    );
+
+    let headline = Headline(&status).to_string();
+    assert!(headline.contains("svcnet etcd reset"), "{headline}");
+    assert!(!headline.contains("svcnet etcd remove"), "{headline}");
+
+    let status = EtcdStatus::of(Response::Denied, Err(anyhow::anyhow!("the state is corrupt")));
+    assert_eq!(status.findings(false)[0].id, Id::DatastoreUnchecked);
+}
+
+#[test]
+fn an_excluded_host_is_reported_although_another_server_responds() {
+    let others = Response::Report(parse(report_json(&["healthy"; 2])));
+    let own = parse(json!({"reporter": "s3", "exclusion": "its member was removed"}));
+    let status = EtcdStatus::of(others, Ok(Some(own)));
+
+    assert_eq!(ids(&status), [Id::EtcdServerExcluded, Id::EtcdTwoMembers]);
+    assert_eq!(
+        status.outage().unwrap().command.as_deref(),
+        Some("svcnet etcd rejoin")
+    );
+}
+
+#[tokio::test]
+async fn a_server_without_a_report_gives_no_finding_and_is_not_queried_again() {
+    for code in [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN, StatusCode::OK] {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counter = requests.clone();
+        let server: Router = Router::new().fallback(move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+            std::future::ready((code, "<html>"))
+        });
+
+        let data_dir = tempfile::tempdir().unwrap();
+        let client = kube::Client::new(server, "default");
+        let reader = EtcdReader::new(Some(client), Some(data_dir.path().to_path_buf()));
+        for _ in 0..2 {
+            assert_eq!(reader.read().await, EtcdStatus::default(), "{code}");
+        }
+        assert_eq!(requests.load(Ordering::Relaxed), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_hangs_matters_only_if_the_api_works() {
+    let server: Router = Router::new().fallback(std::future::pending::<()>);
+    let status = EtcdReader::new(Some(kube::Client::new(server, "default")), None)
+        .read()
+        .await;
+
+    assert_eq!(ids(&status), [Id::DatastoreUnchecked]);
+    assert!(status.findings(false).is_empty());
+}
