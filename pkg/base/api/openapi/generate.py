@@ -47,7 +47,8 @@ GROUP_VERSIONS = {
     ("networking.k8s.io", "v1"): ("io.k8s.api.networking.v1.", [
         "NetworkPolicy", "Ingress", "IngressClass", "ServiceCIDR", "IPAddress"]),
     ("node.k8s.io", "v1"): ("io.k8s.api.node.v1.", ["RuntimeClass"]),
-    ("storage.k8s.io", "v1"): ("io.k8s.api.storage.v1.", ["CSIDriver", "CSINode", "StorageClass"]),
+    ("storage.k8s.io", "v1"): ("io.k8s.api.storage.v1.", [
+        "CSIDriver", "CSINode", "CSIStorageCapacity", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"]),
     ("metallb.io", "v1beta1"): ("io.metallb.v1beta1.", [
         "IPAddressPool", "L2Advertisement", "ServiceL2Status", "BGPAdvertisement", "Community"]),
     ("metallb.io", "v1beta2"): ("io.metallb.v1beta2.", ["BGPPeer"]),

@@ -111,6 +111,8 @@ pub struct Kind {
     pub exclusive_addresses: bool,
     /// Whether a deletion returns the object rather than a Status.
     pub returns_deleted: bool,
+    /// The finalizer that keeps an object while it is in use. New objects get it.
+    pub protection: Option<&'static str>,
     /// Set for a kind that a CustomResourceDefinition defines at run time.
     pub defined: Option<Defined>,
 }

@@ -11,7 +11,7 @@ use crate::{kinds, metadata};
 pub use crate::kinds::priority_class::SYSTEM_PRIORITY_CLASSES;
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
 
-static KINDS: [Kind; 75] = [
+static KINDS: [Kind; 78] = [
     kinds::namespace::KIND,
     kinds::node::KIND,
     kinds::pod::KIND,
@@ -87,6 +87,9 @@ static KINDS: [Kind; 75] = [
     kinds::admission_registration::MUTATING_POLICY_BINDING,
     kinds::api_service::KIND,
     kinds::certificate_signing_request::KIND,
+    kinds::storage::attachment::KIND,
+    kinds::storage::capacity::KIND,
+    kinds::storage::attributes_class::KIND,
 ];
 
 impl Kind {

@@ -20,7 +20,9 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
+};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde::de::DeserializeOwned;
@@ -53,6 +55,7 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
         APIService,
         CSIDriver,
         CSINode,
+        CSIStorageCapacity,
         CertificateSigningRequest,
         ClusterRole,
         ClusterRoleBinding,
@@ -101,6 +104,8 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
         ValidatingAdmissionPolicy,
         ValidatingAdmissionPolicyBinding,
         ValidatingWebhookConfiguration,
+        VolumeAttachment,
+        VolumeAttributesClass,
     )
 }
 

@@ -201,7 +201,7 @@ mod tests {
     use crate::registry::{by_kind, kinds};
 
     /// Each kind with its columns, and those that only `-o wide` shows.
-    const EXPECTED_COLUMNS: [(&str, &str, &str); 38] = [
+    const EXPECTED_COLUMNS: [(&str, &str, &str); 41] = [
         ("Namespace", "Name Status Age", ""),
         (
             "Node",
@@ -308,6 +308,9 @@ mod tests {
             "Name Value Global-Default Age PreemptionPolicy",
             "",
         ),
+        ("VolumeAttachment", "Name Attacher PV Node Attached Age", ""),
+        ("CSIStorageCapacity", "Name Created_At", ""),
+        ("VolumeAttributesClass", "Name DriverName Age", ""),
         ("LimitRange", "Name Created_At", ""),
         ("ResourceQuota", "Name Request Limit Age", ""),
         ("Role", "Name Created_At", ""),

@@ -1,7 +1,7 @@
 //! Compares defaults and validation with `answers.json`: the responses of kube-apiserver 1.34.3 to a valid
 //! object of each kind, and to the same object with changes, sent for creation or as an update. `base`
-//! changes the object before the update, and `statuses` are successive updates of its status. Rows with
-//! `since` have the messages in the source of that version.
+//! and `baseStatus` change the object before the update, and `statuses` are successive updates of its status.
+//! Rows with `since` have the messages in the source of that version.
 
 use serde_json::{Value, json};
 
@@ -79,7 +79,10 @@ fn answers_are_those_of_kube_apiserver() {
         let changes = &row["set"];
         let base = &recording["bases"][name];
         let kind = by_kind(base.text("apiVersion"), name).unwrap();
-        let old = create(kind, base, &row["base"]);
+        let mut old = create(kind, base, &row["base"]);
+        if row.has("baseStatus") {
+            old["status"] = row["baseStatus"].clone();
+        }
 
         let (new, mut found) = if row.has("statuses") {
             update_statuses(kind, old, row.list("statuses"))

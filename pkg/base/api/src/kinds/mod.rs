@@ -92,6 +92,7 @@ impl Kind {
         class: None,
         exclusive_addresses: false,
         returns_deleted: false,
+        protection: None,
         defined: None,
     };
 

@@ -108,7 +108,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     let only_pods = spec.value.entries("hard").all(|(name, _)| name == "pods");
-    if names.contains(&"BestEffort") && !only_pods {
+    let only_claims = spec.value.entries("hard").all(|(name, _)| {
+        !is_standard(name) || matches!(name.as_str(), "persistentvolumeclaims" | "requests.storage")
+    });
+    if names.contains(&"BestEffort") && !only_pods || names.contains(&"VolumeAttributesClass") && !only_claims
+    {
         errors.push(scopes.invalid_json("unsupported scope applied to resource"));
     }
     if old.is_some_and(|old| old["spec"].list("scopes") != spec.value.list("scopes")) {

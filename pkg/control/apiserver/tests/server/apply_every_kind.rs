@@ -44,6 +44,9 @@ const OBJECTS: &str = r#"
 {apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: one}, handler: runc}
 {apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: one}, spec: {attachRequired: false}}
 {apiVersion: storage.k8s.io/v1, kind: CSINode, metadata: {name: one}, spec: {drivers: []}}
+{apiVersion: storage.k8s.io/v1, kind: CSIStorageCapacity, metadata: {name: one}, storageClassName: one, capacity: 1Gi}
+{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: one}, spec: {attacher: example.com, nodeName: one, source: {persistentVolumeName: one}}}
+{apiVersion: storage.k8s.io/v1, kind: VolumeAttributesClass, metadata: {name: one}, driverName: example.com, parameters: {a: b}}
 {apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: one, namespace: metallb-system}, spec: {addresses: [192.0.2.1/32]}}
 {apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: one, namespace: metallb-system}, spec: {ipAddressPools: [one]}}
 {apiVersion: metallb.io/v1beta2, kind: BGPPeer, metadata: {name: one, namespace: metallb-system}, spec: {myASN: 1, peerASN: 2, peerAddress: 192.0.2.1}}

@@ -53,6 +53,7 @@ ROOTS = [
     "admissionregistration.ValidatingAdmissionPolicy", "admissionregistration.ValidatingAdmissionPolicyBinding",
     "admissionregistration.MutatingAdmissionPolicy", "admissionregistration.MutatingAdmissionPolicyBinding",
     "apiextensions.CustomResourceDefinition", "apiregistration.APIService", "certificates.CertificateSigningRequest",
+    "storage.CSIStorageCapacity", "storage.VolumeAttachment", "storage.VolumeAttributesClass",
 ]
 PREFIXES = {"optional": "", "repeated": "[]", "map<string,": "map:"}
 SCALARS = {"string", "int32", "int64", "bool", "bytes", "double"}
@@ -91,7 +92,7 @@ OMITTED = {
     "apiextensions.JSONSchemaProps":
         "exclusiveMaximum exclusiveMinimum uniqueItems nullable x-kubernetes-embedded-resource x-kubernetes-int-or-string",
     "apiregistration.APIServiceSpec": "caBundle insecureSkipTLSVerify",
-    "certificates.CertificateSigningRequestStatus": "certificate",
+    "certificates.CertificateSigningRequestStatus": "certificate", "CSIPersistentVolumeSource": "readOnly",
     "GCEPersistentDiskVolumeSource": "partition readOnly", "AWSElasticBlockStoreVolumeSource": "partition readOnly",
     "ISCSIVolumeSource": "readOnly chapAuthDiscovery chapAuthSession", "ScaleIOVolumeSource": "sslEnabled readOnly",
     **{f"{source}VolumeSource": "readOnly" for source in (
@@ -109,7 +110,7 @@ KEPT_IN = {
     "admissionregistration.ValidatingAdmissionPolicySpec": "failurePolicy", "admissionregistration.Validation": "reason",
     "admissionregistration.MutatingAdmissionPolicySpec": "failurePolicy",
     "admissionregistration.ParamRef": "parameterNotFoundAction",
-    "PodSpec": "hostnameOverride",
+    "PodSpec": "hostnameOverride", "storage.VolumeAttachmentSource": "persistentVolumeName",
     "apiextensions.CustomResourceDefinitionVersion": "deprecationWarning", "apiextensions.ValidationRule": "reason",
     "apiextensions.CustomResourceSubresourceScale": "labelSelectorPath",
     "apiextensions.JSONSchemaProps": "$ref x-kubernetes-list-type x-kubernetes-map-type",

@@ -111,6 +111,26 @@ fn a_service_as_kubectl_sends_it() {
 }
 
 #[test]
+fn an_attachment_as_an_attacher_sends_it() {
+    let spec = Writer::default()
+        .bytes(1, "disk.example.com")
+        .bytes(2, Writer::default().bytes(1, "data").0)
+        .bytes(3, "n1");
+    let error = Writer::default().bytes(1, "").bytes(2, "busy").int(3, 9);
+    let status = Writer::default().int(1, 0).bytes(3, error.0);
+    let raw = Writer::default().bytes(2, spec.0).bytes(3, status.0);
+
+    assert_eq!(
+        decode(&body("storage.k8s.io/v1", "VolumeAttachment", raw)).unwrap(),
+        json!({
+            "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment",
+            "spec": {"attacher": "disk.example.com", "source": {"persistentVolumeName": "data"}, "nodeName": "n1"},
+            "status": {"attached": false, "attachError": {"message": "busy", "errorCode": 9}},
+        })
+    );
+}
+
+#[test]
 fn embedded_structs_times_and_bytes_take_their_json_form() {
     let data = Writer::default().bytes(1, "key").bytes(2, [0xff, 0]);
     let meta = Writer::default()

@@ -179,3 +179,6 @@ scenes:
       - {kind: RuntimeClass, handler: runc}
       - {kind: CSIDriver, spec: {}}
       - {kind: CSINode, spec: {drivers: [{name: example.com, nodeID: $NAME}]}}
+      - {kind: CSIStorageCapacity, storageClassName: $NAME, capacity: 1Gi, nodeTopology: {}}
+      - {kind: VolumeAttachment, spec: {attacher: example.com, nodeName: $NAME, source: {persistentVolumeName: $NAME}}}
+      - {kind: VolumeAttributesClass, driverName: example.com, parameters: {name: $NAME}}

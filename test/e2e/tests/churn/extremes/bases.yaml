@@ -54,6 +54,7 @@ bases:
       validation: {hostname: backend.test, wellKnownCACertificates: System}}}
   - {kind: CSIDriver, spec: {}}
   - {kind: CSINode, spec: {drivers: [{name: example.com, nodeID: a}]}}
+  - {kind: CSIStorageCapacity, storageClassName: manual, capacity: 1Gi, nodeTopology: {}}
   - {kind: CertificateSigningRequest, spec: {signerName: kubernetes.io/kube-apiserver-client, usages: [client auth],
       request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTE1EOENBUUF3RERFS01BZ0dBMVVFQXd3QllUQXFNQVVHQXl0bGNBTWhBSlUzSlN5OEdVOEs0WWJ0UFdQawpzcm5jSTBMRkIzUC91bXJmWnBoNDNvSVVvQUF3QlFZREsyVndBMEVBSkduMlFETHp2RFlEMkxOOFcwZVZGNTcyCnNuejVyd2JWUGZSclRXL1h2MWtGdGV3TWR0TkdQZ09MekRLYVNrL1RBTHJyeWNzUW1kTmV4YkRFZzM1VUJnPT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==}}
   - {kind: ClusterRole, rules: *rules}
@@ -127,3 +128,5 @@ bases:
   - {kind: ValidatingAdmissionPolicy, spec: {matchConstraints: {resourceRules: *writes}, validations: [{expression: "true"}]}}
   - {kind: ValidatingAdmissionPolicyBinding, spec: {policyName: a, validationActions: [Deny]}}
   - {kind: ValidatingWebhookConfiguration, webhooks: *webhooks}
+  - {kind: VolumeAttachment, spec: {attacher: example.com, nodeName: a, source: {persistentVolumeName: a}}}
+  - {kind: VolumeAttributesClass, driverName: example.com, parameters: {a: b}}

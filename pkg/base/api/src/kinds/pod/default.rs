@@ -24,7 +24,10 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     for list in ["containers", "initContainers"] {
         objects(spec.get_mut(list)).for_each(resources::default_requests);
     }
-    objects(spec.get_mut("volumes")).for_each(default_image_volume);
+    for volume in objects(spec.get_mut("volumes")) {
+        default_image_volume(volume);
+        default_ephemeral_volume(volume);
+    }
 
     // Adding requests to a stored pod would look like a resize to the kubelet.
     if old.is_none_or(|old| resources::missing_pod_requests(&old["spec"]).is_empty()) {
@@ -139,6 +142,20 @@ fn default_image_volume(volume: &mut Map<String, Value>) {
         let reference = source.get("reference").and_then(Value::as_str);
         let policy = pull_policy(reference.unwrap_or_default());
         set_default(source, "pullPolicy", policy);
+    }
+}
+
+/// Templates do not get these defaults either.
+fn default_ephemeral_volume(volume: &mut Map<String, Value>) {
+    let template = volume
+        .get_mut("ephemeral")
+        .and_then(|source| source.get_mut("volumeClaimTemplate"));
+    if let Some(template) = template
+        && template.is_object()
+    {
+        // Go never omits the metadata, and an update cannot add it.
+        ensure_object(template, "metadata");
+        set_default(ensure_object(template, "spec"), "volumeMode", "Filesystem");
     }
 }
 

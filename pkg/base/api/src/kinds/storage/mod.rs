@@ -1,11 +1,16 @@
-//! Persistent volumes, claims and storage classes. Defaults and messages are those of kube-apiserver
-//! (pkg/apis/core, pkg/apis/storage).
+//! Persistent volumes with their claims, classes and attachments. Defaults and messages are those of
+//! kube-apiserver (pkg/apis/core, pkg/apis/storage).
 
+pub(crate) mod attachment;
+pub(crate) mod attributes_class;
+pub(crate) mod capacity;
 pub(crate) mod claim;
 pub(crate) mod class;
+pub(crate) mod csi;
+mod data_source;
 pub(crate) mod volume;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use svcnet_sort::CompactSort as _;
 
 use crate::columns::{column, wide};
@@ -76,6 +81,55 @@ fn validate_mode_and_class(spec: &Field<'_>) -> Vec<FieldError> {
             .check_optional_one_of(&["Block", "Filesystem"]),
     );
     errors
+}
+
+fn is_negative(quantity: &str) -> bool {
+    nano_quantity(quantity).is_ok_and(|nano| nano < 0)
+}
+
+/// The total length of the keys and values in a map of strings.
+fn size_bytes(map: &Field<'_>) -> usize {
+    map.value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
+        .sum()
+}
+
+/// Whether Go omits the value from JSON, unless its field is a pointer.
+fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_i64() == Some(0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+    }
+}
+
+/// Whether two values differ only in fields with zero values. A Go client that writes an object back omits
+/// these, which must not count as a change of an immutable field.
+fn is_equivalent(a: &Value, b: &Value) -> bool {
+    a == b || without_zeros(a) == without_zeros(b)
+}
+
+fn without_zeros(value: &Value) -> Value {
+    match value {
+        Value::Array(items) => items.iter().map(without_zeros).collect(),
+        Value::Object(fields) => {
+            let mut kept = Map::new();
+            for (name, field) in fields {
+                let field = without_zeros(field);
+                if !is_zero(&field) {
+                    kept.insert(name.clone(), field);
+                }
+            }
+            Value::Object(kept)
+        }
+        scalar => scalar.clone(),
+    }
 }
 
 /// Requires a storage size greater than zero.

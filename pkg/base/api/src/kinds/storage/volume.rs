@@ -1,16 +1,18 @@
 //! PersistentVolume.
 
 use serde_json::{Value, json};
+use svcnet_sort::CompactSort as _;
 
 use super::{
-    ATTRIBUTES_CLASS, VOLUME_MODE, short_access_modes, validate_access_modes, validate_mode_and_class,
-    validate_size,
+    ATTRIBUTES_CLASS, VOLUME_MODE, csi, is_equivalent, is_zero, short_access_modes, validate_access_modes,
+    validate_mode_and_class, validate_size,
 };
 use crate::columns::{AGE, NAME, column};
-use crate::field::FieldError;
+use crate::field::{FieldError, FieldPath};
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Checks as _, Field, Fields, ensure_object, set_default};
+use crate::names;
+use crate::rules::{Checks as _, Field, Fields, ensure_object, objects, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "PersistentVolume",
@@ -22,6 +24,7 @@ pub(crate) const KIND: Kind = Kind {
     columns: &COLUMNS,
     default,
     validate,
+    protection: Some("kubernetes.io/pv-protection"),
     ..Kind::BASE
 };
 
@@ -94,6 +97,27 @@ const NON_SOURCE_FIELDS: [&str; 9] = [
     "volumeMode",
 ];
 
+/// The order in which kube-apiserver looks for the common sources.
+const SOURCE_ORDER: [&str; 6] = ["hostPath", "nfs", "iscsi", "fc", "local", "csi"];
+
+/// Deprecated labels of nodes, each with its replacement. An affinity may be updated to the replacement.
+const RENAMED_LABELS: [(&str, &str); 5] = [
+    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
+    (
+        "beta.kubernetes.io/instance-type",
+        "node.kubernetes.io/instance-type",
+    ),
+    ("beta.kubernetes.io/os", "kubernetes.io/os"),
+    (
+        "failure-domain.beta.kubernetes.io/region",
+        "topology.kubernetes.io/region",
+    ),
+    (
+        "failure-domain.beta.kubernetes.io/zone",
+        "topology.kubernetes.io/zone",
+    ),
+];
+
 fn default(new: &mut Value, _old: Option<&Value>) {
     let spec = ensure_object(new, "spec");
     set_default(spec, "persistentVolumeReclaimPolicy", "Retain");
@@ -105,23 +129,76 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     set_default(ensure_object(new, "status"), "phase", "Pending");
 }
 
-/// The volume sources, such as `hostPath` and `nfs`.
-fn sources<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
-    spec.value
+/// The names of the volume sources in a spec, such as `hostPath` and `nfs`.
+fn source_names(spec: &Value) -> Vec<&str> {
+    let mut names: Vec<&str> = spec
         .as_object()
         .into_iter()
         .flatten()
         .filter(|(name, value)| !(value.is_null() || NON_SOURCE_FIELDS.contains(&name.as_str())))
-        .map(|(name, _)| spec.get(name))
-        .collect()
-}
-
-fn source_values<'a>(spec: &Field<'a>) -> Vec<&'a Value> {
-    sources(spec).into_iter().map(|source| source.value).collect()
+        .map(|(name, _)| name.as_str())
+        .collect();
+    names.compact_sort_by_key(|name| {
+        SOURCE_ORDER
+            .iter()
+            .position(|known| known == name)
+            .unwrap_or(SOURCE_ORDER.len())
+    });
+    names
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
+    let mut errors = validate_modes_and_source(&spec);
+    errors.extend(validate_capacity(&spec.get("capacity")));
+    errors.extend(validate_mode_and_class(&spec));
+    errors.extend(validate_attributes_class(&spec));
+    errors.extend(validate_reclaim_policy(&spec));
+    errors.extend(validate_affinity(&spec));
+
+    if let Some(old) = old {
+        errors.extend(validate_change(&spec, &old["spec"]));
+    }
+    errors
+}
+
+/// Validates the `inlineVolumeSpec` of a VolumeAttachment, which describes a volume without a PersistentVolume.
+pub(super) fn validate_inline_spec(spec: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = validate_modes_and_source(spec);
+    errors.extend(validate_attributes_class(spec));
+
+    let source = spec.get("csi");
+    if !source.is_set() {
+        errors.push(source.required("has to be specified in the context of inline volumes"));
+    }
+
+    for (name, is_specified) in [
+        ("claimRef", spec.value.has("claimRef")),
+        ("capacity", !is_zero(&spec.value["capacity"])),
+        ("nodeAffinity", spec.value.has("nodeAffinity")),
+        ("storageClassName", !is_zero(&spec.value["storageClassName"])),
+    ] {
+        if is_specified {
+            let detail = "may not be specified in the context of inline volumes";
+            errors.push(spec.get(name).forbidden(detail));
+        }
+    }
+
+    let policy = spec.get("persistentVolumeReclaimPolicy");
+    if !policy.is_empty() && policy.text() != "Retain" {
+        errors.push(policy.forbidden("may only be Retain in the context of inline volumes"));
+    }
+
+    let mode = spec.get("volumeMode");
+    if mode.is_set() && mode.text() != "Filesystem" {
+        let detail = "may not specify volumeMode other than Filesystem in the context of inline volumes";
+        errors.push(mode.forbidden(detail));
+    }
+
+    errors
+}
+
+fn validate_modes_and_source(spec: &Field<'_>) -> Vec<FieldError> {
     let modes = spec.get("accessModes");
     let mut errors = Vec::new();
     if modes.is_empty() {
@@ -129,34 +206,103 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     errors.extend(validate_access_modes(&modes));
-    errors.extend(validate_capacity(&spec.get("capacity")));
-    errors.extend(validate_sources(&spec));
-    errors.extend(validate_mode_and_class(&spec));
+    errors.extend(validate_sources(spec));
+    errors
+}
 
-    let policies = ["Delete", "Recycle", "Retain"];
-    errors.extend(
-        spec.get("persistentVolumeReclaimPolicy")
-            .check_optional_one_of(&policies),
-    );
-    errors.extend(validate_affinity(&spec));
+fn validate_attributes_class(spec: &Field<'_>) -> Vec<FieldError> {
+    let class = spec.get("volumeAttributesClassName");
+    if !class.is_set() {
+        return Vec::new();
+    }
 
-    let Some(old) = old.map(|old| Field::of(old, "spec")) else {
-        return errors;
-    };
-    if source_values(&spec) != source_values(&old) {
-        let path = spec.path.child("persistentvolumesource");
+    let mut errors = class.check_optional(names::dns_subdomain);
+    if class.is_empty() {
+        errors.push(class.required("an empty string is disallowed"));
+    }
+
+    let source = spec.get("csi");
+    if !source.is_set() {
+        errors.push(source.required("has to be specified when using volumeAttributesClassName"));
+    }
+
+    errors
+}
+
+fn validate_reclaim_policy(spec: &Field<'_>) -> Option<FieldError> {
+    let policy = spec.get("persistentVolumeReclaimPolicy");
+    let path = spec.value["hostPath"].text("path");
+    let is_root = path.starts_with('/') && path.split('/').all(|part| matches!(part, "" | "."));
+    if is_root && policy.text() == "Recycle" {
+        return Some(policy.forbidden("may not be 'recycle' for a hostPath mount of '/'"));
+    }
+
+    policy.check_optional_one_of(&["Delete", "Recycle", "Retain"])
+}
+
+/// `ValidatePersistentVolumeUpdate`
+fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    if !has_same_source(spec.value, old) {
         errors.push(FieldError::forbidden(
-            path,
+            spec.path.child("persistentvolumesource"),
             "spec.persistentvolumesource is immutable after creation",
         ));
     }
 
-    if spec.value["volumeMode"] != old.value["volumeMode"] {
-        let mode = Field::of(spec.value, "volumeMode");
-        errors.push(mode.invalid("field is immutable"));
+    // kube-apiserver leaves out `spec` in the paths of the next two fields.
+    errors.extend(Field::of(spec.value, "volumeMode").check_unchanged(&old["volumeMode"]));
+
+    let affinity = &spec.value["nodeAffinity"];
+    if old.has("nodeAffinity") && !has_same_affinity(affinity, &old["nodeAffinity"]) {
+        errors.push(FieldError::invalid(
+            FieldPath::new("nodeAffinity"),
+            affinity.clone(),
+            "field is immutable, except for updating from beta label to GA",
+        ));
+    }
+
+    let class = spec.get("volumeAttributesClassName");
+    if old.has("volumeAttributesClassName") && !class.is_set() {
+        errors.push(class.forbidden("update from non-nil value to nil is forbidden"));
     }
 
     errors
+}
+
+/// A CSI volume may get the Secret for its expansion later.
+fn has_same_source(new: &Value, old: &Value) -> bool {
+    const EXPANSION_SECRET: &str = "controllerExpandSecretRef";
+    let mut new = new.clone();
+    if !old["csi"].has(EXPANSION_SECRET)
+        && let Some(Value::Object(source)) = new.get_mut("csi")
+    {
+        source.remove(EXPANSION_SECRET);
+    }
+
+    let names = source_names(old);
+    names == source_names(&new) && names.iter().all(|name| is_equivalent(&new[name], &old[name]))
+}
+
+/// Whether an affinity is unchanged, except for [`RENAMED_LABELS`].
+fn has_same_affinity(new: &Value, old: &Value) -> bool {
+    let mut new = new.clone();
+    let terms = objects(new.pointer_mut("/required/nodeSelectorTerms"));
+    for (term, old_term) in terms.zip(old["required"].list("nodeSelectorTerms")) {
+        let expressions = objects(term.get_mut("matchExpressions"));
+        for (expression, old_expression) in expressions.zip(old_term.list("matchExpressions")) {
+            let old_key = old_expression.text("key");
+            let key = expression.get("key").and_then(Value::as_str).unwrap_or_default();
+            let is_renamed = RENAMED_LABELS
+                .iter()
+                .any(|(before, after)| *before == old_key && *after == key);
+            if is_renamed {
+                expression.insert("key".to_string(), old_key.into());
+            }
+        }
+    }
+
+    is_equivalent(&new, old)
 }
 
 fn validate_capacity(capacity: &Field<'_>) -> Vec<FieldError> {
@@ -183,21 +329,24 @@ fn validate_capacity(capacity: &Field<'_>) -> Vec<FieldError> {
 }
 
 fn validate_sources(spec: &Field<'_>) -> Vec<FieldError> {
-    let sources = sources(spec);
-    let Some((first, others)) = sources.split_first() else {
+    let names = source_names(spec.value);
+    let Some((&first, others)) = names.split_first() else {
         return vec![spec.required("must specify a volume type")];
     };
 
     let mut errors: Vec<FieldError> = others
         .iter()
-        .map(|source| source.forbidden("may not specify more than 1 volume type"))
+        .map(|name| {
+            spec.get(name)
+                .forbidden("may not specify more than 1 volume type")
+        })
         .collect();
 
-    if ["hostPath", "local"]
-        .iter()
-        .any(|name| first.path == spec.path.child(name))
-    {
-        errors.extend(template::validate_host_path(first));
+    let source = spec.get(first);
+    match first {
+        "hostPath" | "local" => errors.extend(template::validate_host_path(&source)),
+        "csi" => errors.extend(csi::validate_persistent_source(&source)),
+        _ => {}
     }
 
     errors
@@ -215,4 +364,27 @@ fn validate_affinity(spec: &Field<'_>) -> Vec<FieldError> {
     }
 
     template::validate_node_selector(&required)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_go_client_does_not_change_a_source_by_omitting_zero_values() {
+        let stored =
+            json!({"csi": {"driver": "d", "volumeHandle": "h", "readOnly": false, "volumeAttributes": {}}});
+        let mut written = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
+        assert!(has_same_source(&written, &stored));
+        assert!(has_same_source(&stored, &written));
+
+        written["csi"]["readOnly"] = json!(true);
+        assert!(!has_same_source(&written, &stored));
+    }
+
+    #[test]
+    fn a_source_cannot_change_its_type() {
+        let local = json!({"local": {"path": "/a"}});
+        assert!(!has_same_source(&local, &json!({"hostPath": {"path": "/a"}})));
+    }
 }

@@ -35,6 +35,10 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         None => {
             errors.extend(validate_spec(&spec));
             errors.extend(volumes::validate_image_references(&spec.get("volumes")));
+            errors.extend(volumes::validate_ephemeral_claims(
+                &spec.get("volumes"),
+                new["metadata"].text("name"),
+            ));
 
             let ephemeral = spec.get("ephemeralContainers");
             if !ephemeral.is_empty() {
@@ -63,6 +67,22 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let status = Field::of(new, "status");
     errors.extend(validate_addresses(&status));
     errors.extend(validate_conditions(&status.get("conditions")));
+    if let Some(old) = old {
+        errors.extend(validate_nomination(&status.get("nominatedNodeName"), old));
+    }
+    errors
+}
+
+/// Validates the node that a scheduler has reserved for the pod.
+fn validate_nomination(node: &Field<'_>, old: &Value) -> Vec<FieldError> {
+    if node.is_empty() || node.text() == old["status"].text("nominatedNodeName") {
+        return Vec::new();
+    }
+
+    let mut errors = node.check(names::dns_subdomain);
+    if !old["spec"].text("nodeName").is_empty() {
+        errors.push(node.forbidden("may not be set on pods that are already bound to a node"));
+    }
     errors
 }
 
@@ -85,6 +105,7 @@ pub(super) fn validate_resize(new: &Value, old: &Value) -> Vec<FieldError> {
 
 pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = volumes::validate(&spec.get("volumes"));
+    errors.extend(volumes::validate_device_sources(spec));
     errors.extend(containers::validate(spec));
     errors.extend(environment::validate_files(spec));
     errors.extend(pod_resources::validate(spec));
@@ -97,6 +118,12 @@ pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     errors.extend(security::validate_pod(spec));
     errors.extend(os::validate(spec));
     errors.extend(scheduling::validate(spec));
+    errors.extend(spec.get("priorityClassName").check_optional(names::dns_subdomain));
+    let preemption = spec.get("preemptionPolicy");
+    if preemption.is_set() {
+        errors.extend(preemption.check_required_one_of(&["PreemptLowerPriority", "Never"]));
+    }
+
     errors.extend(spec.get("runtimeClassName").check_if_set(names::dns_subdomain));
     errors.extend(validate_overhead(
         &spec.get("overhead"),

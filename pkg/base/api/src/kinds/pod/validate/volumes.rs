@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use svcnet_sort::CompactSort as _;
 
 use crate::field::FieldError;
+use crate::kinds::storage::{claim, csi};
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
 
@@ -60,6 +61,61 @@ pub(super) fn validate_image_references(volumes: &Field<'_>) -> Vec<FieldError> 
         .collect()
 }
 
+/// Validates the names of the claims that are created for the generic ephemeral volumes of a Pod.
+pub(super) fn validate_ephemeral_claims(volumes: &Field<'_>, pod_name: &str) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut created = HashSet::new();
+    for volume in volumes.items() {
+        let name = volume.get("name");
+        if !volume.value.has("ephemeral") || pod_name.is_empty() || name.is_empty() {
+            continue;
+        }
+
+        let claim_name = format!("{pod_name}-{}", name.text());
+        for message in names::dns_subdomain(&claim_name) {
+            errors.push(name.invalid(format!("PVC name {claim_name:?}: {message}")));
+        }
+        created.insert(claim_name);
+    }
+
+    for volume in volumes.items() {
+        let claim_name = volume.get("persistentVolumeClaim").get("claimName");
+        if created.contains(claim_name.text()) {
+            let detail = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.push(claim_name.invalid(detail));
+        }
+    }
+
+    errors
+}
+
+/// Requires that block devices come from claims.
+pub(super) fn validate_device_sources(spec: &Field<'_>) -> Vec<FieldError> {
+    let without_claim: HashSet<&str> = spec
+        .value
+        .list("volumes")
+        .iter()
+        .filter(|volume| !volume.has("persistentVolumeClaim") && !volume.has("ephemeral"))
+        .map(|volume| volume.text("name"))
+        .collect();
+
+    let mut errors = Vec::new();
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
+        for container in spec.get(list).items() {
+            for device in container.get("volumeDevices").items() {
+                let name = device.get("name");
+                if without_claim.contains(name.text()) {
+                    errors.push(name.invalid(
+                        "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode",
+                    ));
+                }
+            }
+        }
+    }
+
+    errors
+}
+
 pub(super) fn names<'a>(spec: &Field<'a>) -> HashSet<&'a str> {
     spec.value
         .list("volumes")
@@ -111,6 +167,8 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
         "secret" => [require_field(&source, "secretName"), validate_files(&source)].concat(),
         "configMap" => [require_field(&source, "name"), validate_files(&source)].concat(),
         "persistentVolumeClaim" => require_field(&source, "claimName"),
+        "ephemeral" => claim::validate_template(&source.get("volumeClaimTemplate")),
+        "csi" => csi::validate_inline_source(&source),
         "downwardAPI" => validate_files(&source),
         "projected" => source
             .get("sources")
@@ -247,5 +305,21 @@ pub(super) fn check_no_backsteps(path: &str) -> Vec<String> {
         vec!["must not contain '..'".to_string()]
     } else {
         Vec::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_name_of_an_ephemeral_claim_has_at_most_253_bytes() {
+        let spec = json!({"volumes": [{"name": "d", "ephemeral": {}}]});
+        let volumes = Field::of(&spec, "volumes");
+
+        assert_eq!(validate_ephemeral_claims(&volumes, &"p".repeat(251)), []);
+        assert_eq!(validate_ephemeral_claims(&volumes, &"p".repeat(252)).len(), 1);
     }
 }
