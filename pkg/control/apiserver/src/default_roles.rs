@@ -18,10 +18,10 @@ use crate::registry::{Registry, WriteRequest};
 /// Minimum interval between passes, each of which reads all ClusterRoles: a chart creates many at once.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Reconciles after each change of a role or of a ClusterRoleBinding, until shutdown.
+/// Reconciles after each change of a role or of a binding, until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
-    let kinds =
-        ["clusterroles", "clusterrolebindings", "roles"].map(|plural| by_resource(GROUP, "v1", plural));
+    let kinds = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"]
+        .map(|plural| by_resource(GROUP, "v1", plural));
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
 
     let reconciling = async {

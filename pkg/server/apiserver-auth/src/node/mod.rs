@@ -193,6 +193,9 @@ impl NodeAuthorizer {
             ("", "serviceaccounts", Subresource::Token) if verb == Some(Verb::Create) => {
                 self.is_used(node, resource, namespace, name)
             }
+            (STORAGE, "volumeattachments", Subresource::None) if verb == Some(Verb::Get) => self
+                .object("volumeattachments.storage.k8s.io", namespace, name)
+                .is_some_and(|attachment| attachment["spec"].text("nodeName") == node),
             (LEASES, "leases", Subresource::None) => return decide_lease(node, attributes),
             (STORAGE, "csinodes", Subresource::None) => {
                 return decide_own_object(node, attributes, restriction::OWN_CSI_NODE);

@@ -1,0 +1,205 @@
+//! The default roles and bindings of a cluster. Those of Kubernetes have its names and permissions
+//! (plugin/pkg/auth/authorizer/rbac/bootstrappolicy), except for resources that svcnet will never serve.
+
+mod control_plane;
+mod system;
+mod table;
+mod user_facing;
+
+use serde_json::{Value, json};
+use svcnet_api::Fields as _;
+
+pub(crate) use self::table::{READ, READ_WRITE};
+pub use self::user_facing::legacy_roles;
+use super::{GROUP, PolicyRule, rules_of};
+use crate::identity::{GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CONTROLLERS, GROUP_VIEWERS};
+
+/// Setting this annotation to `false` disables reconciliation of a default object.
+const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+
+/// A ClusterRoleBinding that grants the ClusterRole of the same name to one subject.
+struct Binding {
+    role: &'static str,
+    subject_kind: &'static str,
+    subject: &'static str,
+}
+
+impl Binding {
+    const fn group(role: &'static str, subject: &'static str) -> Self {
+        Self {
+            role,
+            subject_kind: "Group",
+            subject,
+        }
+    }
+
+    const fn user(role: &'static str, subject: &'static str) -> Self {
+        Self {
+            role,
+            subject_kind: "User",
+            subject,
+        }
+    }
+}
+
+const BINDINGS: [Binding; 9] = [
+    Binding::group("cluster-admin", GROUP_ADMINS),
+    Binding::group("svcnet:controller", GROUP_CONTROLLERS),
+    Binding::group("svcnet:viewer", GROUP_VIEWERS),
+    Binding::group("system:basic-user", GROUP_AUTHENTICATED),
+    Binding::group("system:discovery", GROUP_AUTHENTICATED),
+    Binding::group("system:monitoring", "system:monitoring"),
+    Binding::user("system:node-proxier", "system:kube-proxy"),
+    Binding::group("system:public-info-viewer", GROUP_AUTHENTICATED),
+    Binding::group(
+        "system:service-account-issuer-discovery",
+        "system:serviceaccounts",
+    ),
+];
+
+/// All default objects.
+pub fn objects() -> Vec<Value> {
+    let mut objects = user_facing::roles();
+    for (name, rules) in system::roles() {
+        objects.push(role("ClusterRole", name, &rules));
+    }
+
+    for default in BINDINGS {
+        let subjects = [subject(default.subject_kind, default.subject)];
+        objects.push(binding("ClusterRole", default.role, default.role, &subjects));
+    }
+
+    objects.extend(control_plane::objects());
+    objects
+}
+
+/// A binding with the scope of its role. `role_kind` is `Role` or `ClusterRole`.
+fn binding(role_kind: &str, role: &str, name: &str, subjects: &[Value]) -> Value {
+    let mut binding = object(&format!("{role_kind}Binding"), name);
+    binding["roleRef"] = json!({"apiGroup": GROUP, "kind": role_kind, "name": role});
+    binding["subjects"] = subjects.into();
+    binding
+}
+
+/// A user or a group.
+fn subject(kind: &str, name: &str) -> Value {
+    json!({"apiGroup": GROUP, "kind": kind, "name": name})
+}
+
+fn role(kind: &str, name: &str, rules: &[PolicyRule]) -> Value {
+    let mut role = object(kind, name);
+    role["rules"] = json!(rules);
+    role
+}
+
+fn object(kind: &str, name: &str) -> Value {
+    json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": kind,
+        "metadata": {"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTOUPDATE: "true"}},
+    })
+}
+
+/// The stored object, plus whatever it lacks from the default. An administrator's additions are kept.
+pub fn reconciled(stored: &Value, default: &Value) -> Value {
+    let mut new = stored.clone();
+    // A binding with the same name but another role belongs to a user: adding subjects would grant them that
+    // role.
+    if stored["metadata"]["annotations"][AUTOUPDATE] == "false" || stored["roleRef"] != default["roleRef"] {
+        return new;
+    }
+
+    for map in ["labels", "annotations"] {
+        for (key, value) in default["metadata"].entries(map) {
+            if new["metadata"][map][key].is_null() {
+                new["metadata"][map][key] = value.into();
+            }
+        }
+    }
+
+    let rules = rules_of(stored);
+    for rule in rules_of(default).into_iter().filter(|rule| !rules.contains(rule)) {
+        push(&mut new["rules"], json!(rule));
+    }
+
+    for subject in default.list("subjects") {
+        if !stored.list("subjects").contains(subject) {
+            push(&mut new["subjects"], subject.clone());
+        }
+    }
+
+    for selector in default["aggregationRule"].list("clusterRoleSelectors") {
+        if !stored["aggregationRule"]
+            .list("clusterRoleSelectors")
+            .contains(selector)
+        {
+            push(
+                &mut new["aggregationRule"]["clusterRoleSelectors"],
+                selector.clone(),
+            );
+        }
+    }
+
+    new
+}
+
+fn push(list: &mut Value, item: Value) {
+    match list.as_array_mut() {
+        Some(items) => items.push(item),
+        None => *list = json!([item]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_api::registry::by_kind;
+
+    use super::*;
+
+    fn default(kind: &str, name: &str) -> Value {
+        objects()
+            .into_iter()
+            .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+            .unwrap()
+    }
+
+    #[test]
+    fn default_objects_are_valid_and_reconciled() {
+        for object in objects() {
+            let kind = by_kind(object.text("apiVersion"), object.text("kind")).unwrap();
+            assert_eq!(kind.validate(&object, None), [], "{object}");
+            assert_eq!(reconciled(&object, &object), object);
+        }
+    }
+
+    #[test]
+    fn only_an_upgrade_creates_legacy_roles() {
+        let old_view = json!({"metadata": {"name": "view"}, "rules": []});
+        assert_eq!(legacy_roles(&old_view).len(), 2);
+
+        let upgraded = reconciled(&old_view, &default("ClusterRole", "view"));
+        assert!(legacy_roles(&upgraded).is_empty());
+    }
+
+    #[test]
+    fn reconciliation_only_adds() {
+        let delegator = default("ClusterRole", "system:auth-delegator");
+        let custom = PolicyRule::new(&["get"], "", &["pods"]);
+        let mut edited = json!({"metadata": {"name": "system:auth-delegator"}, "rules": [custom]});
+        let rules = rules_of(&reconciled(&edited, &delegator));
+
+        assert_eq!(rules, [vec![custom], rules_of(&delegator)].concat());
+
+        edited["metadata"]["annotations"] = json!({AUTOUPDATE: "false"});
+        assert_eq!(reconciled(&edited, &delegator), edited);
+    }
+
+    #[test]
+    fn a_binding_of_another_role_gets_no_subjects() {
+        let discovery = default("ClusterRoleBinding", "system:discovery");
+        let mut custom = discovery.clone();
+        custom["roleRef"]["name"] = "cluster-admin".into();
+        custom["subjects"] = json!([]);
+
+        assert_eq!(reconciled(&custom, &discovery), custom);
+    }
+}
