@@ -127,9 +127,16 @@ pub(crate) async fn run(server: Arc<Server>, port: u16) {
 
 async fn delete_overdue_loop(registry: &Registry) {
     let mut tick = tokio::time::interval(REPAIR_INTERVAL);
+    let mut is_failing = false;
     loop {
         tick.tick().await;
         registry.delete_overdue().await;
+
+        let released = registry.release_unused_storage().await;
+        if !is_failing && let Err(error) = &released {
+            tracing::warn!(reason = %error, "cannot remove the finalizer of a deleted claim, volume or class");
+        }
+        is_failing = released.is_err();
     }
 }
 

@@ -304,6 +304,14 @@ impl ApiServer {
         self
     }
 
+    /// For a build without the volume controllers. New claims, volumes and attribute classes get no protection
+    /// finalizer, and the server itself removes it from existing ones once they are deleted and unused.
+    #[must_use]
+    pub fn without_volume_controllers(self) -> Self {
+        self.server.registry.disable_volume_controllers();
+        self
+    }
+
     /// Refuses objects that need more than `bytes` of memory when decoded. A write needs up to five times as
     /// much.
     #[must_use]

@@ -22,6 +22,7 @@ mod namespace;
 mod notes;
 mod place;
 mod pod_security;
+mod priority;
 pub(crate) mod quota;
 pub(crate) mod replaced;
 mod resize;
@@ -30,6 +31,7 @@ mod runtime_class;
 mod servers;
 pub(crate) mod service_account;
 mod shared_allocations;
+mod storage;
 mod topology_labels;
 mod update;
 mod write;
@@ -37,7 +39,7 @@ mod write_request;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use anyhow::anyhow;
 use serde_json::Value;
@@ -79,6 +81,8 @@ pub(crate) struct Registry {
     shared_collections: Vec<Collection>,
     locks: Locks<Key>,
     quotas: quota::Quotas,
+    /// Whether this build has no controllers that remove the finalizers of [`storage`].
+    lacks_volume_controllers: AtomicBool,
     /// Lists at earlier revisions have expired ([`compaction`]).
     oldest_listable: AtomicU64,
     pub(crate) unfinished_lists: compaction::UnfinishedLists,
@@ -138,6 +142,7 @@ impl Registry {
             store,
             locks: Locks::default(),
             quotas: quota::Quotas::default(),
+            lacks_volume_controllers: AtomicBool::new(false),
             aggregated: garbage_collector::AggregatedObjects::default(),
             oldest_listable: AtomicU64::new(0),
             unfinished_lists: compaction::UnfinishedLists::default(),

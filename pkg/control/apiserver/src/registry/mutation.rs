@@ -9,8 +9,8 @@ use super::catalog::CustomKind;
 use super::interception::Chain;
 use super::update::{bump_generation, changes_generation, prepare, set_namespace};
 use super::{
-    Registry, WriteRequest, certificates, default_class, limit_range, namespace, replaced, rules,
-    runtime_class, service_account, topology_labels,
+    Registry, WriteRequest, certificates, default_class, limit_range, namespace, priority, replaced, rules,
+    runtime_class, service_account, storage, topology_labels,
 };
 use crate::budget::{WRITE_COPIES, too_many_requests};
 use crate::object::{self, Subresource, managed, meta_text, scale, size};
@@ -143,6 +143,8 @@ impl Registry {
             runtime_class::set(self, request, new)?;
         }
 
+        priority::set(self, request, old, new)?;
+        storage::set(self, request, old, new);
         topology_labels::set(self, request.kind, old, new)?;
         limit_range::set(self, request, old, new)?;
         certificates::set(self, request, old, new)?;

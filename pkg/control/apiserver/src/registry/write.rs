@@ -12,7 +12,7 @@ use super::mutation::NameSource;
 use super::update::prepare;
 use super::{
     Outcome, Registry, WriteRequest, WriteResult, certificates, delete, interception, limit_range,
-    pod_security, resize, runtime_class,
+    pod_security, priority, resize, runtime_class, storage,
 };
 use crate::object::{self, Subresource, managed, scale, size};
 
@@ -231,6 +231,8 @@ impl Registry {
         runtime_class::check(self, request, old, new)?;
         limit_range::check(self, request, old, new)?;
         resize::check(self, request, old, new)?;
+        priority::check(self, request, old, new)?;
+        storage::check(self, request, old, new)?;
         certificates::check(self, request, old, new)?;
         pod_security::admit(self, request, old, new).await
     }

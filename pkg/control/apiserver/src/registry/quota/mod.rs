@@ -22,7 +22,7 @@ use svcnet_store::{Change, Write};
 use self::index::UsageIndex;
 pub(crate) use self::status::run;
 use super::locks::{Guard, Locks};
-use super::{Registry, WriteRequest};
+use super::{Registry, WriteRequest, storage};
 use crate::auth::Role;
 use crate::object::{self, Subresource, meta_text};
 
@@ -57,7 +57,12 @@ impl Registry {
         new: &Value,
     ) -> Result<Charge<'_>, ApiError> {
         let kind = request.kind;
-        let is_charged = matches!(request.subresource, Subresource::None | Subresource::Resize);
+        let is_charged = match request.subresource {
+            Subresource::None | Subresource::Resize => true,
+            // The usage of a claim depends on the size and the class in its status.
+            Subresource::Status => storage::is_claim(kind),
+            _ => false,
+        };
         // A node's Pods represent containers that are already running.
         if !kind.namespaced || !is_charged || matches!(request.user.role, Role::Node(_)) {
             return Ok(Charge::default());
