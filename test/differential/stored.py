@@ -33,7 +33,7 @@ def with_facts(differences: list[Difference], inputs: list[Any]) -> list[Differe
 
 
 def comparable(document: dict[str, Any], given: set[str]) -> dict[str, Any]:
-    """The object with a fixed text for each name, address and port that the input did not give."""
+    """The object with a fixed text for each name, address, port and time that the input did not give."""
     document = deepcopy(document)
     metadata = document.get("metadata", {})
     for key in CHOSEN:
@@ -42,6 +42,8 @@ def comparable(document: dict[str, Any], given: set[str]) -> dict[str, Any]:
         metadata["name"] = "(generated)"
     if document.get("kind") == "Service":
         service(document.get("spec") or {}, given)
+    if "lastPhaseTransitionTime" in (document.get("status") or {}):
+        document["status"]["lastPhaseTransitionTime"] = "(a time)"
     return document
 
 

@@ -43,6 +43,7 @@ tables! {
     patches,
     services,
     services_dual,
+    storage,
     watch,
     workloads,
 }

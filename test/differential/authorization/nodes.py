@@ -15,6 +15,7 @@ NAMESPACE = NAMESPACES[0]
 PODS = ("pod-1", "pod-2", "pod-3")
 AUDIENCES = ("", "vault", "storage")
 DRIVER = "a.example"
+ATTACHMENTS = "volumeattachments.storage.k8s.io"
 UPDATES = ("update", "patch", "apply")
 MIRROR = {"kubernetes.io/config.mirror": "hash"}
 # svcnet accepts this in place of MIRROR, for pods that an agent runs without a kubelet.
@@ -39,6 +40,7 @@ def reads_case(random: Random, catalog: Catalog) -> list[Step]:
         "serviceaccounts",
         "pods",
         "nodes",
+        ATTACHMENTS,
     )
     known = {
         "pods": PODS,
@@ -95,6 +97,7 @@ def cluster(random: Random, catalog: Catalog) -> list[Step]:
         create("persistentvolumes", NAMES[0], {"spec": {"claimRef": {"namespace": NAMESPACE, "name": claim}, "csi": secret}})
     )
     steps.append(create("persistentvolumeclaims", NAMES[0], {"spec": {"volumeName": NAMES[0]}}))
+    steps.append(create(ATTACHMENTS, NAMES[0], {"spec": {"nodeName": random.choice((OWN, OTHER))}}))
     if random.random() < 0.5:
         steps.append(create("csidrivers.storage.k8s.io", DRIVER, {"spec": {"tokenRequests": [{"audience": AUDIENCES[2]}]}}))
 
@@ -157,6 +160,7 @@ def write_node(random: Random, catalog: Catalog) -> Step:
         {"spec": {"unschedulable": True}},
         {"spec": {"podCIDR": "10.1.200.0/24", "podCIDRs": ["10.1.200.0/24"]}},
         {"status": {"capacity": {"pods": "10"}}},
+        {"status": {"volumesInUse": ["a"], "volumesAttached": [{"name": "a", "devicePath": ""}]}},
     )
     verb = random.choice((*UPDATES, "create", "delete", "unlabel"))
     resource = catalog[random.choice(("nodes", "nodes/status")) if verb not in ("create", "delete") else "nodes"]
@@ -251,11 +255,18 @@ def write_claim(random: Random, catalog: Catalog) -> Step:
         {"status": {"capacity": {"storage": "2Gi"}}},
         {"status": {"conditions": [{"type": "Resizing", "status": "True"}]}},
         {"status": {"allocatedResourceStatuses": {"storage": "NodeResizeInProgress"}}},
+        {"status": {"allocatedResources": {"storage": "2Gi"}}},
+        {"status": {"currentVolumeAttributesClassName": "a"}},
         {"status": {"phase": "Lost"}},
         {"metadata": {"labels": {"a": "b"}}},
     )
     resource = catalog["persistentvolumeclaims/status" if random.random() < 0.85 else "persistentvolumeclaims"]
     return resource.write(CALLER, random.choice(UPDATES), NAMESPACE, NAMES[0], random.choice(changes), is_dry=True)
+
+
+def write_attachment(random: Random, catalog: Catalog) -> Step:
+    resource = catalog[random.choice((ATTACHMENTS, f"{ATTACHMENTS}/status"))]
+    return resource.write(CALLER, random.choice(UPDATES[:2]), "", NAMES[0], {"status": {"attached": True}}, is_dry=True)
 
 
 def write_event(random: Random, catalog: Catalog) -> Step:
@@ -266,5 +277,5 @@ def write_event(random: Random, catalog: Catalog) -> Step:
 
 WRITES: tuple[Callable[[Random, Catalog], Step], ...] = (
     *(write_node, write_node, create_pod, create_pod, write_pod, write_pod, request_token, request_token),
-    *(register_pod, write_named_after_node, write_claim, write_event),
+    *(register_pod, write_named_after_node, write_claim, write_attachment, write_event),
 )

@@ -13,6 +13,8 @@ USER_ROLES = ("view", "edit", "admin", "cluster-admin")
 SYSTEM_ROLES = (
     *("system:auth-delegator", "system:basic-user", "system:discovery", "system:kubelet-api-admin", "system:monitoring"),
     *("system:public-info-viewer", "system:service-account-issuer-discovery"),
+    *("system:controller:horizontal-pod-autoscaler", "system:kube-controller-manager"),
+    *("system:persistent-volume-provisioner", "system:volume-scheduler"),
 )
 SPECIAL_VERBS = ("bind", "escalate", "impersonate", "use", "*")
 PATHS = ("/api", "/apis/apps/v1", "/healthz", "/livez/ping", "/metrics", "/openapi/v3", "/openid/v1/jwks", "/readyz", "/version")

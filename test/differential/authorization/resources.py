@@ -57,7 +57,12 @@ CONTENTS: dict[str, dict[str, Json]] = {
     "priorityclasses.scheduling.k8s.io": {"value": 1},
     "csidrivers.storage.k8s.io": {"spec": {}},
     "csinodes.storage.k8s.io": {"spec": {"drivers": []}},
+    "csistoragecapacities.storage.k8s.io": {"storageClassName": "a"},
     "storageclasses.storage.k8s.io": {"provisioner": "a.example/b"},
+    "volumeattachments.storage.k8s.io": {
+        "spec": {"attacher": "a.example", "nodeName": "edge-1", "source": {"persistentVolumeName": NAMES[0]}}
+    },
+    "volumeattributesclasses.storage.k8s.io": {"driverName": "a.example", "parameters": {"a": "b"}},
 }
 REVIEW = {"spec": {"user": "bob", "resourceAttributes": {"verb": "get", "resource": "pods"}}}
 # Bodies that are no stored objects.

@@ -9,3 +9,7 @@ values:
   spec.volumeMode: [Block, x, null]
   spec.volumeName: [v, '']
   spec.selector: [{matchLabels: {a: b}}, {matchLabels: {a: b c}}]
+  spec.volumeAttributesClassName: [a, A]
+  spec.dataSource: [{kind: PersistentVolumeClaim, name: a}, {kind: Secret, name: a}, {kind: PersistentVolumeClaim}]
+  spec.dataSourceRef: [{kind: PersistentVolumeClaim, name: a}, {apiGroup: a.example, kind: B, name: a}, {kind: Secret, name: a},
+    {kind: PersistentVolumeClaim, name: a, namespace: b}]

@@ -139,6 +139,6 @@ class Authorization:
                 self.both.ask("PATCH", path, {"metadata": {"labels": pod_security.NO_LABELS}}, MERGE)
                 continue
             self.both.ask("DELETE", f"{path}?gracePeriodSeconds=0&propagationPolicy=Background")
-            if "/persistentvolume" in path:
+            if "/persistentvolume" in path or "/volumeattributesclasses" in path:
                 # The controllers that remove their protection finalizers do not run.
                 self.both.ask("PATCH", path, {"metadata": {"finalizers": None}}, MERGE)
