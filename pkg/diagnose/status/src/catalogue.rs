@@ -48,6 +48,7 @@ pub(crate) enum Section {
     Deletion,
     Feature,
     Datastore,
+    Storage,
 }
 
 macro_rules! catalogue {
@@ -219,6 +220,12 @@ catalogue! {
     EtcdDiskSlow: Warning, Datastore, "etcd's disk is slow", "move the data directory to a faster disk";
     DatastoreUnchecked: Warning, Datastore, "Datastore was not checked",
         "check the server's log; with managed etcd, run `svcnet etcd members` on a server";
+
+    AttachmentFailed: Error, Storage, "Attaching or detaching fails", "check the driver's log and the storage system";
+    AttachmentUnhandled: Error, Storage, "Attacher does not respond", "start the driver's controller";
+    VolumeNotReleased: Error, Storage, "Node holds a volume", "stop the pod that uses it there";
+    ClaimNotProvisioned: Warning, Storage, "Claim is not provisioned", "check that its provisioner is running";
+    ClaimNotResized: Warning, Storage, "Claim is not resized", "check that the driver's resizer is running";
 }
 
 impl FindingId {
@@ -246,6 +253,8 @@ impl FindingId {
             _ if self.section() == Section::Datastore => return 0,
             Self::ApiAccessDenied => Self::ApiUnreachable,
             Self::NeighbourWrong => Self::HostRouteConflict,
+            // Pods that lack a volume leave their Services without endpoints.
+            _ if self.section() == Section::Storage => Self::PodLinkDown,
             _ => self,
         };
         position as u16 + 1

@@ -267,7 +267,8 @@ async fn read(
     view
 }
 
-/// Reads the API and queries all agents. `local_node` is the node of this host's agent, which is queried directly.
+/// Reads the API and queries all agents. `local_node` is the node of this host's agent, which is queried
+/// directly.
 async fn read_cluster(
     host: &HostStatus,
     local_node: Option<&str>,

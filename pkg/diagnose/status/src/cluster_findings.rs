@@ -210,6 +210,7 @@ impl fmt::Display for ClusterFindings {
             (Section::Route, "Ingresses, Gateways and routes:"),
             (Section::LoadBalancer, "LoadBalancer addresses:"),
             (Section::NotAnnounced, "Not announced, as configured:"),
+            (Section::Storage, "Volumes of storage drivers:"),
             (Section::Claim, "Volume claims with data on several nodes:"),
             (Section::Volume, "Volumes that do not match their directories:"),
             (Section::Certificate, "Certificates that are missing or invalid:"),

@@ -4,14 +4,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use svcnet_model::read::attachment::Attachment;
 use svcnet_model::read::volume::Volume;
 use svcnet_runtime::WholeObject;
 use svcnet_sync::Mutex;
 
 use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webhook};
+use crate::waiting_claims::WaitingClaim;
 
 /// Only svcnet's API server has this endpoint.
 const CALLS_PATH: &str = "/svcnet/v1/extensions";
@@ -26,7 +29,11 @@ pub struct Inventory {
     pub(crate) volumes: Vec<Volume>,
     /// Whether the PersistentVolumes could be listed.
     pub(crate) has_volumes: bool,
+    pub(crate) attachments: Vec<Attachment>,
+    pub(crate) waiting_claims: Vec<WaitingClaim>,
     pub(crate) extensions: Extensions,
+    /// When the requests were sent.
+    pub(crate) read_at: Timestamp,
 }
 
 /// Reads the [`Inventory`], and does not repeat refused requests at once.
@@ -57,9 +64,12 @@ impl InventoryReader {
     }
 
     pub async fn read(&self) -> Inventory {
-        let (tokens, volumes, extensions) = tokio::join!(
+        let read_at = Timestamp::now();
+        let (tokens, volumes, attachments, claims, extensions) = tokio::join!(
             self.list::<Token>(svcnet_join::tokens::PATH),
             self.list::<WholeObject>("/api/v1/persistentvolumes"),
+            self.list::<WholeObject>("/apis/storage.k8s.io/v1/volumeattachments"),
+            self.list::<WholeObject>("/api/v1/persistentvolumeclaims"),
             self.extensions(),
         );
 
@@ -75,7 +85,14 @@ impl InventoryReader {
                 .iter()
                 .map(|volume| Volume::of(&volume.metadata, &volume.fields))
                 .collect(),
+            attachments: attachments
+                .iter()
+                .flatten()
+                .map(|attachment| Attachment::of(&attachment.metadata, &attachment.fields))
+                .collect(),
+            waiting_claims: claims.iter().flatten().filter_map(WaitingClaim::of).collect(),
             extensions,
+            read_at,
         }
     }
 
@@ -162,7 +179,7 @@ mod tests {
             let inventory = reader.read().await;
             assert_eq!(inventory.server_token_nodes, ["n2"]);
             assert!(inventory.extensions.definitions.is_none());
-            assert_eq!(refusals.load(Ordering::Relaxed), 6);
+            assert_eq!(refusals.load(Ordering::Relaxed), 8);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
 //! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
-//! | `inventory`, `extensions` | the input that nothing watches: webhooks, definitions, APIServices, volumes and tokens |
+//! | `inventory`, `extensions`, `waiting_claims` | the input that nothing watches: webhooks, definitions, APIServices, storage and tokens |
 //! | `evidence`, `agent_messages` | queries the agents, and parses the plain text in their responses |
 //! | `node_report`, `build`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
 //! | `etcd` | the findings about managed etcd, which need no quorum |
@@ -54,6 +54,7 @@ mod route_audit;
 mod routing_objects;
 mod split_claims;
 mod survey;
+mod waiting_claims;
 
 pub use build::Build;
 pub use catalogue::{FindingId, Severity};

@@ -34,6 +34,7 @@ impl Problem {
             | Section::FormerNode
             | Section::ServerToken
             | Section::Datastore
+            | Section::Storage
             | Section::Claim
             | Section::Volume => (ProblemKind::Node, finding.node.clone()),
             Section::Service => (ProblemKind::Service, finding.service.clone()),

@@ -1,5 +1,5 @@
-//! Adds the state of managed etcd to the view model. It has a task of its own, because the requests from which
-//! the view model is built fail or hang without a quorum.
+//! Adds the state of managed etcd to the view model. It has a task of its own, because the
+//! requests from which the view model is built fail or hang without a quorum.
 
 use std::sync::Arc;
 use std::time::Duration;

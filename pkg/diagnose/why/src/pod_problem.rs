@@ -167,10 +167,16 @@ impl<'a> PodCheck<'a> {
                 {pod: self.key(), claim, why},
                 "{subject} is waiting for the PersistentVolumeClaim {claim}: {why}"
             );
-            return Some(reason.hint(
-                "set the claim's storageClassName to a class from kubectl get storageclass, or create \
-                 a PersistentVolume for it",
-            ));
+            let hint = match event_reason {
+                "ExternalProvisioning" | "Provisioning" => {
+                    "check that its provisioner is running, and its log"
+                }
+                _ => {
+                    "set the claim's storageClassName to a class from kubectl get storageclass, or create \
+                     a PersistentVolume for it"
+                }
+            };
+            return Some(reason.hint(hint));
         }
 
         None

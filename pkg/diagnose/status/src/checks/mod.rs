@@ -1,8 +1,10 @@
 //! Derives all findings from a [`ClusterView`]. Pure: every output of findings goes through [`all`].
 
 pub(crate) mod addresses;
+mod attachments;
 #[cfg(feature = "ingress")]
 mod certificates;
+mod claims;
 mod deletions;
 mod extensions;
 mod features;
@@ -40,6 +42,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     let cluster = &view.objects.cluster;
     let index = ServiceIndex::of(cluster);
     let policies = policies::Policies::of(cluster);
+    let claim_users = claims::ClaimUsers::of(&cluster.pods);
 
     let mut found = nodes::check(view);
     found.extend(paths::check(view, &found));
@@ -49,6 +52,8 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(routes::check(view, &index, &policies));
     found.extend(split_claims.iter().flat_map(SplitClaim::findings));
     found.extend(volumes::check(view));
+    found.extend(attachments::check(view, &claim_users));
+    found.extend(claims::check(view, &claim_users));
     found.extend(versions::check(view));
     found.extend(extensions::check(&view.inventory.extensions, &index));
     found.extend(deletions::check(cluster, &view.inventory.extensions));

@@ -11,8 +11,8 @@ use svcnet_runtime::{reason, servers};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A failed request, with the server's address. It has no source, because the layers of the HTTP client repeat
-/// each other.
+/// A failed request, with the server's address. It has no source, because the layers of the HTTP client
+/// repeat each other.
 #[derive(Debug, thiserror::Error)]
 #[error("{action}: {cause}")]
 pub struct RequestFailed {

@@ -1,7 +1,9 @@
 //! Each test changes one thing in a working cluster, and compares all findings.
 
 mod addresses;
+mod attachments;
 mod certificates;
+mod claims;
 mod nodes;
 mod output;
 mod policies;

@@ -6,7 +6,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_agent_api::QueryError;
 use svcnet_ingress::gateway_view::RouteKind;
+use svcnet_model::read::attachment::Attachment;
+use svcnet_model::read::volume::Volume;
 use svcnet_model::wellknown::{DEFAULT_CLUSTER_DOMAIN, LABEL_SERVICE_NAME};
+use svcnet_runtime::WholeObject;
 use svcnet_why::gather::balancing::Balancing;
 use svcnet_why::gather::{Lists, Objects, Settings};
 
@@ -14,10 +17,15 @@ use crate::catalogue::FindingId;
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::extensions::Webhook;
+use crate::waiting_claims::WaitingClaim;
 use crate::{Evidence, Finding, Reports, RoutingObjects};
 
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub(super) const ADDRESS: &str = "172.30.0.240";
+/// When the inventory is read, and two earlier times.
+const NOW: &str = "2026-01-01T12:00:00Z";
+pub(super) const SECONDS_AGO: &str = "2026-01-01T11:59:50Z";
+pub(super) const MINUTES_AGO: &str = "2026-01-01T11:55:00Z";
 
 /// The objects of the API by plural, and under each node's name the responses of its agent.
 pub(super) struct World(pub(super) Value);
@@ -78,6 +86,9 @@ impl World {
             }],
             "gateways": [],
             "routes": [],
+            "volumes": [],
+            "attachments": [],
+            "claims": [],
         });
         for node in NODES {
             world[node] = json!({
@@ -118,6 +129,18 @@ impl World {
             self = self.with(&format!("/{node}/host/networks"), json!(["192.0.2.0/24"]));
         }
         self
+    }
+
+    /// The claim `default/data` has a CSI volume, which the pod `web` on n2 mounts.
+    pub(super) fn with_csi_volume(self) -> Self {
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"], "claimRef": metadata("default", "data"),
+            "csi": {"driver": "disk.test", "volumeHandle": "1"},
+        });
+        let volume = json!({"metadata": {"name": "pv"}, "spec": spec, "status": {"phase": "Bound"}});
+        let mount = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+        self.with("/volumes/-", volume)
+            .with("/pods/0/spec/volumes", json!([mount]))
     }
 
     pub(super) fn with_policy(self, rules: Value) -> Self {
@@ -206,6 +229,21 @@ impl World {
         view.inventory.extensions.definitions = parse(&world["definitions"]);
         view.inventory.extensions.webhooks =
             Webhook::all("ValidatingWebhookConfiguration", &world["configuration"]);
+        view.inventory.read_at = NOW.parse().unwrap();
+        for object in parse::<Vec<WholeObject>>(&world["volumes"]) {
+            view.inventory
+                .volumes
+                .push(Volume::of(&object.metadata, &object.fields));
+        }
+        for object in parse::<Vec<WholeObject>>(&world["attachments"]) {
+            view.inventory
+                .attachments
+                .push(Attachment::of(&object.metadata, &object.fields));
+        }
+        for object in parse::<Vec<WholeObject>>(&world["claims"]) {
+            view.inventory.waiting_claims.extend(WaitingClaim::of(&object));
+        }
+
         view.add(crate::evidence::AgentResponses { reports, evidence });
         view
     }
