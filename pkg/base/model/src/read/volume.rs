@@ -8,10 +8,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value, json};
 
 use super::annotation;
+use super::attachment::VolumeId;
 use crate::fields::Fields as _;
 use crate::selector::{LabelSelector, NodeSelector};
 use crate::types::{ObjectKey, nano_quantity};
-use crate::wellknown::ANNOTATION_SELECTED_NODE;
+use crate::wellknown::{ANNOTATION_SELECTED_NODE, LABEL_ZONE};
 
 /// The StorageClass that svcnet creates.
 pub const BUILT_IN_CLASS: &str = "local-path";
@@ -30,6 +31,16 @@ const ANNOTATIONS_DEFAULT_CLASS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
+const LABEL_REGION: &str = "topology.kubernetes.io/region";
+/// The labels that tie a volume to zones or regions, each with the label that replaces it on current nodes.
+const ZONE_LABELS: [(&str, &str); 4] = [
+    ("failure-domain.beta.kubernetes.io/region", LABEL_REGION),
+    ("failure-domain.beta.kubernetes.io/zone", LABEL_ZONE),
+    (LABEL_REGION, LABEL_REGION),
+    (LABEL_ZONE, LABEL_ZONE),
+];
+/// Separates the zones in the label of a replicated volume.
+const ZONE_SEPARATOR: &str = "__";
 
 type Labels = BTreeMap<String, String>;
 
@@ -49,6 +60,8 @@ pub struct Claim {
     pub selected_node: Option<String>,
     pub phase: Phase,
     pub is_terminating: bool,
+    /// The uid of the owner that controls the claim, such as the pod of a generic ephemeral volume.
+    pub controller_uid: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +79,7 @@ pub struct Volume {
     pub is_deleted_on_release: bool,
     pub phase: Phase,
     pub is_terminating: bool,
+    pub csi: Option<VolumeId>,
     labels: Labels,
     affinity: NodeSelector,
 }
@@ -143,6 +157,11 @@ impl Claim {
         } else {
             None
         };
+        let controller = meta
+            .owner_references
+            .iter()
+            .flatten()
+            .find(|owner| owner.controller == Some(true));
 
         Self {
             key: ObjectKey::of(meta),
@@ -155,6 +174,7 @@ impl Claim {
             selected_node: selected_node(meta),
             phase: Phase::of(fields),
             is_terminating: meta.deletion_timestamp.is_some(),
+            controller_uid: controller.map(|owner| owner.uid.clone()),
         }
     }
 
@@ -280,6 +300,7 @@ impl Volume {
             is_deleted_on_release: spec.text("persistentVolumeReclaimPolicy") == "Delete",
             phase: Phase::of(fields),
             is_terminating: meta.deletion_timestamp.is_some(),
+            csi: VolumeId::of_volume(fields),
             labels: meta.labels.clone().unwrap_or_default(),
             affinity: node_selector(&spec["nodeAffinity"]["required"]["nodeSelectorTerms"]),
         }
@@ -302,6 +323,30 @@ impl Volume {
         let mut labels = labels.clone();
         labels.insert(LABEL_HOSTNAME.to_string(), node.to_string());
         self.affinity.matches(node, &labels)
+    }
+
+    /// Whether a node is in the zones and regions of the volume's labels (kube-scheduler's plugin
+    /// `VolumeZone`). A node without any such label is in all of them.
+    pub fn shares_zone_with(&self, labels: &Labels) -> bool {
+        if !ZONE_LABELS.iter().any(|(key, _)| labels.contains_key(*key)) {
+            return true;
+        }
+
+        for (key, current_key) in ZONE_LABELS {
+            let Some(zones) = self.labels.get(key) else {
+                continue;
+            };
+            // Kubernetes ignores a malformed list.
+            if zones.split(ZONE_SEPARATOR).any(str::is_empty) {
+                continue;
+            }
+
+            let node_zone = labels.get(key).or(labels.get(current_key)).map(String::as_str);
+            if !zones.split(ZONE_SEPARATOR).any(|zone| Some(zone) == node_zone) {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -360,6 +405,11 @@ impl Class {
 }
 
 impl Storage {
+    /// The size in billionths of a byte, for comparisons.
+    pub fn size_nano(&self) -> i128 {
+        self.size_nano
+    }
+
     /// `spec.volumeAttributesClassName`
     pub fn attributes_class(&self) -> Option<&str> {
         if self.attributes_class.is_empty() {
@@ -420,7 +470,7 @@ impl Phase {
     }
 }
 
-fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> &'a Value {
+pub(super) fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> &'a Value {
     fields.get(name).unwrap_or(&Value::Null)
 }
 
@@ -447,86 +497,4 @@ fn node_selector_term(topology: &Value) -> Value {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read<T>(parse: fn(&ObjectMeta, &Map<String, Value>) -> T, object: &Value) -> T {
-        let meta = serde_json::from_value(object["metadata"].clone()).unwrap();
-        parse(&meta, object.as_object().unwrap())
-    }
-
-    fn claim(class: Option<&str>) -> Claim {
-        let spec = json!({
-            "storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
-            "selector": {"matchLabels": {"disk": "ssd"}},
-        });
-        read(Claim::of, &json!({"metadata": {"name": "data"}, "spec": spec}))
-    }
-
-    fn volume(name: &str, field: &str, value: Value) -> Volume {
-        let mut spec = json!({"storageClassName": "a", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Gi"}});
-        spec[field] = value;
-        let metadata = json!({"name": name, "labels": {"disk": name}});
-        read(Volume::of, &json!({"metadata": metadata, "spec": spec}))
-    }
-
-    #[test]
-    fn a_volume_must_offer_all_that_a_claim_requests() {
-        for (field, value, expected) in [
-            ("capacity", json!({"storage": "1024Mi"}), None),
-            ("capacity", json!({"storage": "1G"}), Some(Mismatch::Size)),
-            ("storageClassName", json!(""), Some(Mismatch::Class)),
-            ("volumeMode", json!("Block"), Some(Mismatch::VolumeMode)),
-            ("accessModes", json!(["ReadOnlyMany"]), Some(Mismatch::AccessMode)),
-            ("accessModes", json!(["ReadOnlyMany", "ReadWriteOnce"]), None),
-            (
-                "volumeAttributesClassName",
-                json!("gold"),
-                Some(Mismatch::AttributesClass),
-            ),
-        ] {
-            let mismatch = claim(Some("a")).mismatch(&volume("ssd", field, value));
-            assert_eq!(mismatch, expected, "{field}");
-        }
-
-        let tape = volume("tape", "volumeMode", json!("Filesystem"));
-        assert_eq!(claim(Some("a")).mismatch(&tape), Some(Mismatch::Selector));
-    }
-
-    fn volume_of_size(size: &str) -> Volume {
-        volume("ssd", "capacity", json!({"storage": size}))
-    }
-
-    #[test]
-    fn the_smallest_unclaimed_volume_is_the_best_match() {
-        let claimed = volume("ssd", "claimRef", json!({"name": "other"}));
-        let volumes = [
-            volume_of_size("10Gi"),
-            volume_of_size("1Mi"),
-            claimed,
-            volume_of_size("3Gi"),
-        ];
-
-        assert_eq!(claim(Some("a")).best_match(volumes.iter()), Some(&volumes[3]));
-    }
-
-    fn class_name(requested: Option<&str>, classes: &[Class]) -> Option<String> {
-        claim(requested)
-            .class_among(classes.iter())
-            .map(|class| class.name)
-    }
-
-    #[test]
-    fn a_claim_without_a_class_gets_the_default_or_the_built_in_one() {
-        let annotations = json!({ANNOTATIONS_DEFAULT_CLASS[0]: "true"});
-        let fast = [read(
-            Class::of,
-            &json!({"metadata": {"name": "fast", "annotations": annotations}}),
-        )];
-
-        assert_eq!(class_name(None, &fast).as_deref(), Some("fast"));
-        assert_eq!(class_name(None, &[]).as_deref(), Some(BUILT_IN_CLASS));
-        assert_eq!(class_name(Some(""), &fast), None);
-        assert_eq!(class_name(Some("slow"), &fast), None);
-    }
-}
+mod tests;

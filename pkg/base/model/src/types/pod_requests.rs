@@ -8,7 +8,7 @@ use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::{Pod, ResizeStatus, nano_quantity};
+use super::{Pod, ResizeStatus, SchedulingFields, nano_quantity};
 use crate::fields::Fields as _;
 use crate::node_features;
 
@@ -24,6 +24,8 @@ pub struct PodWithRequests {
     /// The features that the pod's node must list in `status.declaredFeatures`.
     #[serde(skip)]
     pub node_features: Vec<&'static str>,
+    #[serde(skip)]
+    pub scheduling: SchedulingFields,
 }
 
 /// Amounts by resource name: thousandths of a core for `cpu`, and whole units for all others.
@@ -175,6 +177,7 @@ impl<'de> Deserialize<'de> for PodWithRequests {
         Ok(Self {
             requests: ResourceAmounts::of_pod(&object),
             node_features: node_features::required_for_scheduling(&object["spec"]),
+            scheduling: SchedulingFields::of(&object),
             pod: serde_json::from_value(object).map_err(serde::de::Error::custom)?,
         })
     }

@@ -1,0 +1,110 @@
+//! The fields of a pod that the scheduler reads, and that [`Pod`](super::Pod) does not store.
+
+use serde_json::Value;
+
+use crate::fields::Fields as _;
+
+/// The volume sources whose disks pods cannot share on a node, each with the field that identifies a disk.
+const DISK_SOURCES: [(DiskType, &str, &str); 3] = [
+    (DiskType::AwsElasticBlockStore, "awsElasticBlockStore", "volumeID"),
+    (DiskType::GcePersistentDisk, "gcePersistentDisk", "pdName"),
+    (DiskType::Iscsi, "iscsi", "iqn"),
+];
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SchedulingFields {
+    pub priority: i64,
+    /// The node on which a scheduler has made room for the pod, or is about to bind it.
+    pub nominated_node: Option<String>,
+    pub disks: Vec<InlineDisk>,
+}
+
+/// A disk that a pod mounts without a claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InlineDisk {
+    type_: DiskType,
+    id: String,
+    is_read_only: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DiskType {
+    AwsElasticBlockStore,
+    GcePersistentDisk,
+    Iscsi,
+}
+
+impl SchedulingFields {
+    pub(super) fn of(pod: &Value) -> Self {
+        let spec = &pod["spec"];
+        let nominated_node = match pod["status"].text("nominatedNodeName") {
+            "" => None,
+            node => Some(node.to_string()),
+        };
+
+        Self {
+            priority: spec.number("priority"),
+            nominated_node,
+            disks: spec.list("volumes").iter().filter_map(InlineDisk::of).collect(),
+        }
+    }
+}
+
+impl InlineDisk {
+    fn of(volume: &Value) -> Option<Self> {
+        let (type_, source, id_field) = DISK_SOURCES
+            .into_iter()
+            .find(|(_, source, _)| volume.has(source))?;
+
+        Some(Self {
+            type_,
+            id: volume[source].text(id_field).to_string(),
+            is_read_only: volume[source].flag("readOnly"),
+        })
+    }
+
+    /// Whether two pods with these disks cannot share a node (kube-scheduler's plugin `VolumeRestrictions`).
+    pub fn conflicts(&self, other: &Self) -> bool {
+        let is_shareable =
+            self.is_read_only && other.is_read_only && self.type_ != DiskType::AwsElasticBlockStore;
+        self.type_ == other.type_ && self.id == other.id && !is_shareable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn all_fields_are_optional() {
+        let volumes = json!([{"name": "disk", "iscsi": {"iqn": "a"}}, {"name": "tmp", "emptyDir": {}}]);
+        let fields = SchedulingFields::of(&json!({
+            "spec": {"priority": -5, "volumes": volumes},
+            "status": {"nominatedNodeName": "n1"},
+        }));
+
+        assert_eq!(fields.disks, [iscsi("a", false)]);
+        assert_eq!(fields.priority, -5);
+        assert_eq!(fields.nominated_node.as_deref(), Some("n1"));
+        assert_eq!(SchedulingFields::of(&json!({})), SchedulingFields::default());
+    }
+
+    fn iscsi(iqn: &str, is_read_only: bool) -> InlineDisk {
+        InlineDisk::of(&json!({"iscsi": {"iqn": iqn, "readOnly": is_read_only}})).unwrap()
+    }
+
+    #[test]
+    fn only_readers_share_a_disk() {
+        assert!(iscsi("a", false).conflicts(&iscsi("a", true)));
+        assert!(!iscsi("a", true).conflicts(&iscsi("a", true)));
+        assert!(!iscsi("a", false).conflicts(&iscsi("b", false)));
+
+        let source = json!({"awsElasticBlockStore": {"volumeID": "a", "readOnly": true}});
+        let block_store = InlineDisk::of(&source).unwrap();
+        assert!(block_store.conflicts(&block_store));
+        assert!(!block_store.conflicts(&iscsi("a", false)));
+    }
+}
