@@ -33,11 +33,16 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 writer.stored.push(Event::Bound { pod, uid, node });
             }
         }
-        Plan::Report { pod, uid, reason } => {
-            set_unschedulable(&writer.client, &pod, &uid, &reason).await?;
+        Plan::Report {
+            pod,
+            uid,
+            reason,
+            message,
+        } => {
+            set_not_scheduled(&writer.client, &pod, &uid, reason, &message).await?;
             writer
                 .recorder
-                .warning(reference::<Pod>(&pod, uid), FAILED, reason);
+                .warning(reference::<Pod>(&pod, uid), FAILED, message);
         }
     }
     Ok(())
@@ -47,7 +52,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 async fn reserve(client: &kube::Client, reservations: &[Reservation]) -> Result<(), Error> {
     for reservation in reservations {
         let key = &reservation.key;
-        let resource = reservation.resource.into();
+        let resource = reservation.kind.resource().into();
         let api: Api<WholeObject> = match key.namespace.as_str() {
             "" => Api::all_with(client.clone(), &resource),
             namespace => Api::namespaced_with(client.clone(), namespace, &resource),
@@ -64,17 +69,18 @@ async fn reserve(client: &kube::Client, reservations: &[Reservation]) -> Result<
 }
 
 /// Sets the condition that other programs, such as autoscalers, look for.
-async fn set_unschedulable(
+async fn set_not_scheduled(
     client: &kube::Client,
     pod: &ObjectKey,
     uid: &str,
     reason: &str,
+    message: &str,
 ) -> Result<(), Error> {
     let condition = condition(
         "PodScheduled",
         ConditionStatus::False,
-        Some("Unschedulable"),
-        Some(&printable(reason)),
+        Some(reason),
+        Some(&printable(message)),
     );
     let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}}));
 

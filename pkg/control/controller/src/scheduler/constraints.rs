@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
-use svcnet_model::read::pod::long_running_containers;
+use svcnet_model::read::pod::{ephemeral_claims, long_running_containers};
 use svcnet_model::read::scheduling::{self, Affinity, AffinityTerm};
 use svcnet_model::selector::{LabelSelector, NodeSelector, tolerates};
 use svcnet_model::types::pod::PodSpec;
-use svcnet_model::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
+use svcnet_model::types::{InlineDisk, ObjectKey, Pod, PodWithRequests, ResourceAmounts};
 use svcnet_runtime::{Index, SharedLabels};
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
@@ -24,8 +24,9 @@ pub(super) struct PodInfo {
     /// The uid of the pod's controller.
     pub(super) owner: Option<String>,
     pub(super) requests: ResourceAmounts,
-    /// Names of the PersistentVolumeClaims.
+    /// Names of the PersistentVolumeClaims, including those of generic ephemeral volumes.
     pub(super) claims: BTreeSet<String>,
+    pub(super) disks: Vec<InlineDisk>,
     pub(super) host_ports: Vec<HostPort>,
     /// The pod's required anti-affinity terms.
     pub(super) anti_affinity: Vec<PodTerm>,
@@ -64,6 +65,9 @@ pub(super) struct Constraints {
     pub(super) spread_constraints: Vec<SpreadConstraint>,
     /// The features that the node must declare.
     pub(super) features: Vec<&'static str>,
+    /// The claims that the pod must own.
+    pub(super) ephemeral_claims: Vec<String>,
+    pub(super) priority: i64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,7 +155,8 @@ fn selects(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
 }
 
 impl PodInfo {
-    pub(super) fn of(PodWithRequests { pod, requests, .. }: &PodWithRequests) -> Self {
+    pub(super) fn of(watched: &PodWithRequests) -> Self {
+        let pod = &watched.pod;
         let spec = pod.spec.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let labels = SharedLabels::new(pod.metadata.labels.as_ref());
@@ -163,15 +168,25 @@ impl PodInfo {
             .find(|owner| owner.controller == Some(true));
         let anti_affinity = terms(&spec, Affinity::PodAnti, &namespace, &labels);
 
+        let mut claims: BTreeSet<String> = spec.claims().map(str::to_string).collect();
+        claims.extend(ephemeral_claims(pod));
+
         Self {
             owner: owner.map(|owner| owner.uid.clone()).filter(|uid| !uid.is_empty()),
-            requests: requests.clone(),
-            claims: spec.claims().map(str::to_string).collect(),
+            requests: watched.requests.clone(),
+            claims,
+            disks: watched.scheduling.disks.clone(),
             host_ports: host_ports(&spec),
             anti_affinity,
             namespace,
             labels,
         }
+    }
+
+    pub(super) fn claim_keys(&self) -> impl Iterator<Item = ObjectKey> {
+        self.claims
+            .iter()
+            .map(|name| ObjectKey::new(&self.namespace, name))
     }
 
     /// Whether both pods have the same controller.
@@ -212,6 +227,8 @@ impl Constraints {
             affinity_terms: terms(&spec, Affinity::Pod, &pod_info.namespace, &pod_info.labels),
             spread_constraints: spread_constraints(&spec, &pod_info.labels),
             features: watched.node_features.clone(),
+            ephemeral_claims: ephemeral_claims(&watched.pod).collect(),
+            priority: watched.scheduling.priority,
         }
     }
 

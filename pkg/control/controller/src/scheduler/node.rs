@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use svcnet_model::read::node;
 use svcnet_model::read::taint::TaintEffect;
-use svcnet_model::types::ResourceAmounts;
+use svcnet_model::types::{InlineDisk, ObjectKey, ResourceAmounts};
 
 use super::constraints::{HostPort, PodInfo};
 
@@ -33,6 +33,9 @@ pub(super) struct Usage {
     pub(super) pods: usize,
     pub(super) requests: ResourceAmounts,
     pub(super) host_ports: Vec<HostPort>,
+    /// The number of pods that use each claim.
+    pub(super) claims: BTreeMap<ObjectKey, usize>,
+    pub(super) disks: Vec<InlineDisk>,
 }
 
 impl Candidate {
@@ -82,15 +85,33 @@ impl Usage {
         self.pods += 1;
         self.requests.add(&pod.requests);
         self.host_ports.extend(pod.host_ports.iter().cloned());
+        self.disks.extend(pod.disks.iter().cloned());
+        for claim in pod.claim_keys() {
+            *self.claims.entry(claim).or_default() += 1;
+        }
     }
 
     pub(super) fn remove(&mut self, pod: &PodInfo) {
         self.pods = self.pods.saturating_sub(1);
         self.requests.subtract(&pod.requests);
-        for port in &pod.host_ports {
-            if let Some(at) = self.host_ports.iter().position(|used| used == port) {
-                self.host_ports.swap_remove(at);
+        remove_each(&mut self.host_ports, &pod.host_ports);
+        remove_each(&mut self.disks, &pod.disks);
+        for claim in pod.claim_keys() {
+            match self.claims.get_mut(&claim) {
+                Some(users) if *users > 1 => *users -= 1,
+                _ => {
+                    self.claims.remove(&claim);
+                }
             }
+        }
+    }
+}
+
+/// Removes one occurrence of each of the `released` items.
+fn remove_each<T: PartialEq>(used: &mut Vec<T>, released: &[T]) {
+    for item in released {
+        if let Some(at) = used.iter().position(|other| other == item) {
+            used.swap_remove(at);
         }
     }
 }

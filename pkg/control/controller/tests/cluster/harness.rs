@@ -173,6 +173,17 @@ impl Cluster {
             .unwrap();
     }
 
+    /// Applies a JSON merge patch to the status of an object.
+    pub(crate) async fn merge_status(&self, object: &Value, status: Value) {
+        let metadata = &object["metadata"];
+        let api = self.dynamic(object, metadata["namespace"].as_str().unwrap_or("default"));
+        let name = metadata["name"].as_str().unwrap();
+        let patch = Patch::Merge(json!({"status": status}));
+        api.patch_status(name, &PatchParams::default(), &patch)
+            .await
+            .unwrap();
+    }
+
     fn dynamic(&self, object: &Value, namespace: &str) -> Api<DynamicObject> {
         let api_version = object["apiVersion"].as_str().unwrap();
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
@@ -182,6 +193,7 @@ impl Cluster {
             "Node" | "Namespace" | "ServiceCIDR" | "IPAddress" | "PersistentVolume" | "StorageClass" => {
                 Api::all_with(self.client.clone(), &resource)
             }
+            "CSIDriver" | "CSINode" | "VolumeAttachment" => Api::all_with(self.client.clone(), &resource),
             "APIService" | "CustomResourceDefinition" => Api::all_with(self.client.clone(), &resource),
             _ => Api::namespaced_with(self.client.clone(), namespace, &resource),
         }

@@ -7,6 +7,7 @@
 )]
 
 mod addresses;
+mod csi;
 mod endpoints;
 mod failing_objects;
 mod harness;

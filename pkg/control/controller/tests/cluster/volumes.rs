@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::{Cluster, eventually, wait_for_value};
 
 /// Has the nodes n1 and n2. Their Leases last for a day, so they stay ready.
-async fn start() -> Cluster {
+pub(crate) async fn start() -> Cluster {
     let cluster = Cluster::start().await;
     cluster.start_workloads();
     let mut info = json!(NodeSystemInfo::default());
@@ -37,7 +37,7 @@ fn merged(mut object: Value, fields: Value) -> Value {
     object
 }
 
-async fn claim(cluster: &Cluster, name: &str, spec: Value) -> Value {
+pub(crate) async fn claim(cluster: &Cluster, name: &str, spec: Value) -> Value {
     let base = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": merged(base, spec)});
     cluster.create(claim).await
@@ -50,12 +50,12 @@ async fn volume(cluster: &Cluster, name: &str, spec: Value) -> Value {
     cluster.create(volume).await
 }
 
-async fn class(cluster: &Cluster, name: &str, fields: Value) {
+pub(crate) async fn class(cluster: &Cluster, name: &str, fields: Value) {
     let base = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name}});
     cluster.create(merged(base, fields)).await;
 }
 
-async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: Option<&str>) -> Value {
+pub(crate) async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: Option<&str>) -> Value {
     let spec = json!({
         "nodeName": node, "containers": [{"name": "c", "image": "none"}],
         "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}],
@@ -65,7 +65,7 @@ async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: Option<&str>
         .await
 }
 
-async fn node_of(cluster: &Cluster, pod: &Value) -> String {
+pub(crate) async fn node_of(cluster: &Cluster, pod: &Value) -> String {
     eventually("the pod has a node", async || {
         let pod = cluster.reload(pod).await;
         pod["spec"]["nodeName"].as_str().map(str::to_string)
@@ -90,7 +90,7 @@ fn affinity(node: &str) -> Value {
     json!({"required": {"nodeSelectorTerms": [term]}})
 }
 
-async fn wait_for_event(cluster: &Cluster, reason: &str, text: &str) {
+pub(crate) async fn wait_for_event(cluster: &Cluster, reason: &str, text: &str) {
     eventually(text, async || {
         let messages = cluster.events("default", reason).await;
         messages.into_iter().find(|message| message.contains(text))

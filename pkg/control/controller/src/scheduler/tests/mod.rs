@@ -2,8 +2,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::pending::REPORT_DELAY;
 use super::*;
 
+mod choice;
+mod csi;
+mod nominations;
 mod volumes;
 
 fn pod(name: &str, node: &str, phase: &str) -> Arc<PodWithRequests> {
@@ -41,6 +45,23 @@ fn controller(nodes: &[Arc<Node>], pods: &[Arc<PodWithRequests>]) -> SchedulerCo
     controller
 }
 
+fn add_pod(controller: &mut SchedulerController, pod: Arc<PodWithRequests>) {
+    controller.observe(Event::Pod(Change::Apply(pod)), &mut |_| {});
+}
+
+/// The names of the pods that an event marks.
+fn marked_by(controller: &mut SchedulerController, event: Event) -> Vec<String> {
+    let mut marked = Vec::new();
+    controller.observe(event, &mut |key| marked.push(key.name));
+    marked
+}
+
+fn marked_by_tick(controller: &mut SchedulerController) -> Vec<String> {
+    let mut marked = Vec::new();
+    controller.tick(Instant::now(), &mut |key| marked.push(key.name));
+    marked
+}
+
 fn plan(controller: &mut SchedulerController, pod: &str) -> Option<String> {
     controller
         .plan(&ObjectKey::new("default", pod))
@@ -72,7 +93,12 @@ fn pods_are_spread_while_their_bindings_are_on_the_way() {
     controller.observe(Event::Pod(Change::Apply(pod("d", "", "Pending"))), &mut |_| {});
     assert_eq!(plan(&mut controller, "d").unwrap(), "bind pod default/d to n1");
     assert_eq!(
-        controller.usage.values().map(|usage| usage.pods).sum::<usize>(),
+        controller
+            .view
+            .usage
+            .values()
+            .map(|usage| usage.pods)
+            .sum::<usize>(),
         3
     );
 }
@@ -122,6 +148,35 @@ async fn pods_are_left_to_a_kube_scheduler_that_runs() {
     assert!(plan(&mut controller, "a").is_some());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_reported_pod_is_retried_after_kube_scheduler_has_stopped() {
+    let mut controller = controller(&[], &[pod("a", "", "Pending")]);
+    tokio::time::advance(REPORT_DELAY).await;
+    assert!(plan(&mut controller, "a").is_some());
+
+    let held = lease(json!({"holderIdentity": "s1"}));
+    controller.observe(Event::Lease(Change::Apply(held)), &mut |_| {});
+    controller.observe(Event::Node(Change::Apply(node("n1", "v1.34.3"))), &mut |_| {});
+    assert_eq!(plan(&mut controller, "a"), None);
+
+    tokio::time::advance(KUBE_SCHEDULER_LEASE_DURATION).await;
+    assert_eq!(marked_by_tick(&mut controller), ["a"]);
+    assert_eq!(plan(&mut controller, "a").unwrap(), "bind pod default/a to n1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_replaces_a_reported_one_is_reported_too() {
+    let mut controller = controller(&[], &[pod("a", "", "Pending")]);
+    tokio::time::advance(REPORT_DELAY).await;
+    assert!(plan(&mut controller, "a").is_some());
+
+    let mut successor = PodWithRequests::clone(&pod("a", "", "Pending"));
+    successor.pod.metadata.uid = Some("successor".to_string());
+    controller.observe(Event::Pod(Change::Reset(vec![Arc::new(successor)])), &mut |_| {});
+    tokio::time::advance(REPORT_DELAY).await;
+    assert!(plan(&mut controller, "a").is_some());
+}
+
 fn pod_with_cpu(name: &str, node: &str, cpu: &str) -> Arc<PodWithRequests> {
     let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let pod = json!({
@@ -168,7 +223,10 @@ async fn a_pod_that_fits_nowhere_is_placed_once_there_is_room() {
 
     // A binding that failed is repeated, and counted once.
     assert_eq!(plan(&mut controller, "b").unwrap(), "bind pod default/b to n1");
-    assert_eq!(controller.usage[&node_key("n1")].requests.get("cpu"), Some(300));
+    assert_eq!(
+        controller.view.usage[&node_key("n1")].requests.get("cpu"),
+        Some(300)
+    );
 }
 
 fn is_tracked(spec: Value) -> bool {
@@ -206,8 +264,8 @@ proptest::proptest! {
 
         let all: Vec<Arc<PodWithRequests>> = pods.into_values().collect();
         let fresh = controller(&[], &all);
-        proptest::prop_assert_eq!(incremental.usage, fresh.usage);
-        proptest::prop_assert_eq!(incremental.assignments, fresh.assignments);
+        proptest::prop_assert_eq!(incremental.view.usage, fresh.view.usage);
+        proptest::prop_assert_eq!(incremental.view.assignments, fresh.view.assignments);
     }
 }
 
@@ -233,5 +291,5 @@ fn a_pod_is_bound_once_although_the_watch_is_late() {
     );
     controller.observe(bound("a", "a", "n1"), &mut |_| {});
     assert_eq!(plan(&mut controller, "a"), None);
-    assert_eq!(controller.usage[&node_key("n1")].pods, 1);
+    assert_eq!(controller.view.usage[&node_key("n1")].pods, 1);
 }

@@ -1,0 +1,307 @@
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Node;
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use svcnet_model::types::PodWithRequests;
+use svcnet_runtime::Index;
+
+use crate::scheduler::choice::{Request, choose};
+use crate::scheduler::cluster::{Cluster, NodeInfo};
+use crate::scheduler::constraints::{Constraints, PodInfo};
+use crate::scheduler::node::{Candidate, Usage};
+use crate::scheduler::volumes::PodVolumes;
+
+fn node(name: &str, more: Value) -> Candidate {
+    let node_info = json!({
+        "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
+        "kubeletVersion": "v1.34.3", "machineID": "", "operatingSystem": "", "osImage": "", "systemUUID": "",
+    });
+    let zone = if name < "c" { "west" } else { "east" };
+    let mut node = json!({
+        "metadata": {"name": name, "labels": {"zone": zone, "host": name, "disk": "ssd"}}, "spec": more,
+        "status": {"nodeInfo": node_info, "conditions": [{"type": "Ready", "status": "True"}]},
+    });
+    node["status"]["allocatable"] = json!({
+        "cpu": "1", "memory": "1Gi", "pods": "3", "example.com/card": "2", "hugepages-2Mi": "2", "ephemeral-storage": "2",
+    });
+
+    Candidate::of(&serde_json::from_value::<Node>(node).unwrap()).unwrap()
+}
+
+fn pod(spec: Value) -> (PodInfo, Constraints) {
+    let mut pod = json!({
+        "metadata": {"name": "p", "namespace": "default", "labels": {"app": spec["app"].as_str().unwrap_or("web")}},
+        "spec": spec,
+    });
+    if !pod["spec"]["containers"].is_array() {
+        pod["spec"]["containers"] = json!([{"name": "c"}]);
+    }
+    let pod: PodWithRequests = serde_json::from_value(pod).unwrap();
+    let pod_info = PodInfo::of(&pod);
+    let constraints = Constraints::of(&pod, &pod_info);
+    (pod_info, constraints)
+}
+
+#[test]
+fn restarting_all_containers_needs_a_node_that_declares_it() {
+    let spec =
+        json!({"containers": [{"name": "c", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
+    let mut nodes = [("a", node("a", json!({}))), ("b", node("b", json!({})))];
+    assert_eq!(
+        schedule(spec.clone(), &nodes, &[]),
+        "0/2 nodes are available: 2 node(s) didn't match Pod's required features."
+    );
+
+    nodes[1].1.declared_features = vec!["RestartAllContainersOnContainerExits".to_string()];
+    assert_eq!(schedule(spec, &nodes, &[]), "b");
+}
+
+/// The node for a pod, or why there is none. `others` are the existing pods, each with its node.
+fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
+    let others: Vec<(&str, PodInfo)> = others
+        .iter()
+        .map(|(node, spec)| (*node, pod(spec.clone()).0))
+        .collect();
+
+    let mut usage: BTreeMap<&str, Usage> = BTreeMap::new();
+    for (name, _) in nodes {
+        usage.entry(name).or_default();
+    }
+    for (node, other) in &others {
+        usage.entry(node).or_default().add(other);
+    }
+
+    let namespaces = Index::default();
+    let cluster = Cluster {
+        nodes: nodes
+            .iter()
+            .map(|(name, node)| NodeInfo {
+                name,
+                node,
+                usage: &usage[name],
+            })
+            .collect(),
+        pods: others.iter().map(|(node, other)| (*node, other)).collect(),
+        nominees: Vec::new(),
+        namespaces: &namespaces,
+    };
+
+    let (pod_info, constraints) = pod(spec);
+    let request = Request {
+        pod: &pod_info,
+        constraints: &constraints,
+        volumes: &PodVolumes::default(),
+        assumed_node: None,
+        provisioning_failures: &BTreeMap::new(),
+    };
+    match choose(&request, &cluster) {
+        Ok(node) => node.to_string(),
+        Err(reason) => reason.to_string(),
+    }
+}
+
+fn three_nodes() -> Vec<(&'static str, Candidate)> {
+    ["a", "b", "c"].map(|name| (name, node(name, json!({})))).into()
+}
+
+fn requests(cpu: &str, memory: &str) -> Value {
+    json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]})
+}
+
+#[test]
+fn the_emptiest_node_that_fits_is_chosen() {
+    let others = [("a", json!({})), ("b", requests("900m", "0"))];
+    assert_eq!(schedule(json!({}), &three_nodes(), &others), "c");
+    assert_eq!(
+        schedule(json!({"nodeSelector": {"zone": "west"}}), &three_nodes(), &others),
+        "a"
+    );
+    assert_eq!(
+        schedule(requests("2", "1Mi"), &three_nodes(), &others),
+        "0/3 nodes are available: 3 Insufficient cpu."
+    );
+    assert_eq!(
+        schedule(requests("500m", "2Gi"), &three_nodes(), &others),
+        "0/3 nodes are available: 1 Insufficient cpu, 3 Insufficient memory."
+    );
+    assert_eq!(
+        schedule(json!({"nodeSelector": {"disk": "tape"}}), &three_nodes(), &[]),
+        "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector."
+    );
+    assert!(schedule(json!({}), &[], &[]).starts_with("svcnet runs no containers, and no kubelet"));
+}
+
+fn limits(name: &str, amount: &str) -> Value {
+    json!({"containers": [{"name": "c", "resources": {"limits": {name: amount}}}]})
+}
+
+#[test]
+fn every_resource_is_counted() {
+    let nodes = three_nodes();
+    for name in ["example.com/card", "hugepages-2Mi", "ephemeral-storage"] {
+        let others = [
+            ("a", limits(name, "2")),
+            ("b", limits(name, "1")),
+            ("c", limits(name, "8Ei")),
+        ];
+        assert_eq!(schedule(limits(name, "1"), &nodes, &others), "b");
+        assert_eq!(
+            schedule(limits(name, "2"), &nodes, &others),
+            format!("0/3 nodes are available: 3 Insufficient {name}.")
+        );
+    }
+
+    assert_eq!(
+        schedule(limits("example.com/absent", "1"), &nodes, &[]),
+        "0/3 nodes are available: 3 Insufficient example.com/absent."
+    );
+    assert_eq!(schedule(limits("example.com/absent", "0"), &nodes, &[]), "a");
+}
+
+#[test]
+fn ports_and_the_number_of_pods_are_limited() {
+    let port = json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]});
+    let others = [("a", port.clone()), ("b", port.clone())];
+    assert_eq!(schedule(port.clone(), &three_nodes(), &others), "c");
+
+    let full = ["c"; 3].map(|node| (node, json!({})));
+    let others: Vec<(&str, Value)> = others.into_iter().chain(full).collect();
+    assert_eq!(
+        schedule(port, &three_nodes(), &others),
+        "0/3 nodes are available: 1 Too many pods, 2 node(s) didn't have free ports for the requested pod ports."
+    );
+}
+
+fn iscsi(is_read_only: bool) -> Value {
+    json!({"volumes": [{"name": "v", "iscsi": {"iqn": "iqn.2026-01.com.example:a", "readOnly": is_read_only}}]})
+}
+
+#[test]
+fn a_writer_does_not_share_its_disk_on_a_node() {
+    let nodes = &three_nodes()[..1];
+    assert_eq!(schedule(iscsi(true), nodes, &[("a", iscsi(true))]), "a");
+    assert_eq!(
+        schedule(iscsi(false), nodes, &[("a", iscsi(true))]),
+        "0/1 nodes are available: 1 node(s) had no available disk."
+    );
+}
+
+#[test]
+fn taints_keep_pods_away() {
+    let taint = json!({"key": "dedicated", "value": "db", "effect": "NoSchedule"});
+    let soft = json!({"key": "slow", "effect": "PreferNoSchedule"});
+    let nodes = [
+        ("a", node("a", json!({"taints": [taint]}))),
+        ("b", node("b", json!({"unschedulable": true}))),
+    ];
+    assert_eq!(
+        schedule(json!({}), &nodes, &[]),
+        "0/2 nodes are available: 1 node(s) had untolerated taint(s), 1 node(s) were unschedulable."
+    );
+    assert_eq!(
+        schedule(
+            json!({"tolerations": [{"key": "dedicated", "operator": "Exists"}]}),
+            &nodes,
+            &[]
+        ),
+        "a"
+    );
+
+    let nodes = [
+        ("a", node("a", json!({"taints": [soft]}))),
+        ("b", node("b", json!({}))),
+    ];
+    assert_eq!(schedule(json!({}), &nodes, &[("b", json!({}))]), "b");
+}
+
+fn term(key: &str, app: &str) -> Value {
+    json!({"requiredDuringSchedulingIgnoredDuringExecution": [
+        {"topologyKey": key, "labelSelector": {"matchLabels": {"app": app}}},
+    ]})
+}
+
+fn anti_affinity(key: &str, app: &str) -> Value {
+    json!({"affinity": {"podAntiAffinity": term(key, app)}})
+}
+
+fn affinity(key: &str, app: &str) -> Value {
+    json!({"affinity": {"podAffinity": term(key, app)}})
+}
+
+#[test]
+fn pods_join_and_avoid_others() {
+    let db = [("a", json!({"app": "db"}))];
+    assert_eq!(schedule(anti_affinity("zone", "db"), &three_nodes(), &db), "c");
+    assert_eq!(schedule(affinity("host", "db"), &three_nodes(), &db), "a");
+    assert_eq!(schedule(affinity("zone", "db"), &three_nodes(), &db), "b");
+
+    // The first one of a group.
+    assert_eq!(schedule(affinity("zone", "web"), &three_nodes(), &db), "b");
+    assert_eq!(
+        schedule(affinity("zone", "cache"), &three_nodes(), &db),
+        "0/3 nodes are available: 3 node(s) didn't match pod affinity rules."
+    );
+
+    let on_each_node = ["a", "b", "c"].map(|node| (node, json!({})));
+    assert_eq!(
+        schedule(anti_affinity("host", "web"), &three_nodes(), &on_each_node),
+        "0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."
+    );
+    assert_eq!(
+        schedule(
+            json!({}),
+            &three_nodes()[..2],
+            &[("b", anti_affinity("zone", "web"))]
+        ),
+        "0/2 nodes are available: 2 node(s) didn't satisfy existing pods anti-affinity rules."
+    );
+}
+
+fn spread_over(key: &str) -> Value {
+    json!({"topologySpreadConstraints": [{
+        "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"app": "web"}},
+    }]})
+}
+
+#[test]
+fn pods_are_spread_over_zones() {
+    let others = [
+        ("a", json!({})),
+        ("c", json!({"app": "db"})),
+        ("c", json!({"app": "db"})),
+    ];
+    assert_eq!(schedule(spread_over("zone"), &three_nodes(), &others), "c");
+    assert_eq!(
+        schedule(spread_over("rack"), &three_nodes(), &others),
+        "0/3 nodes are available: 3 node(s) didn't match pod topology spread constraints (missing required label)."
+    );
+}
+
+fn cpu(milli: u64) -> Value {
+    requests(&format!("{milli}m"), "0")
+}
+
+proptest! {
+    /// A pod gets a node if and only if its requests fit on one, and then they do.
+    #[test]
+    fn no_node_is_overcommitted(
+        placed in proptest::collection::vec((0_usize..3, 0_u64..700), 0..8),
+        requested in 1_u64..1200,
+    ) {
+        let names = ["a", "b", "c"];
+        let others: Vec<(&str, Value)> = placed.iter().map(|(node, milli)| (names[*node], cpu(*milli))).collect();
+        let fits = |name: &str| {
+            let on_node = placed.iter().filter(|(node, _)| names[*node] == name);
+            on_node.clone().count() < 3 && on_node.map(|(_, milli)| milli).sum::<u64>() + requested <= 1000
+        };
+
+        let node = schedule(cpu(requested), &three_nodes(), &others);
+        if names.iter().any(|name| fits(name)) {
+            prop_assert!(fits(&node), "{}", node);
+        } else {
+            prop_assert!(node.starts_with("0/3 nodes are available: "), "{}", node);
+        }
+    }
+}
