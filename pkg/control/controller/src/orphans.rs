@@ -121,6 +121,7 @@ impl OrphanController {
 
         match self.nodes.get(node) {
             Some(NodeState::OutOfService) if pod.is_terminating => Some(Cause::NodeOutOfService),
+            None if self.nodes.is_unknown(node) => None,
             None if self.missing.get(node)?.elapsed() >= QUARANTINE => Some(Cause::NodeDeleted),
             _ => None,
         }
@@ -230,9 +231,15 @@ impl Controller for OrphanController {
 
         let mut missing = BTreeMap::new();
         for (key, pod) in self.pods.iter() {
-            let Some(node) = pod.node.as_deref().filter(|node| self.nodes.get(node).is_none()) else {
+            // An attempt does nothing if the node differs from the view, and a list may hide that change.
+            if self.cause(pod) == Some(Cause::NodeOutOfService) {
+                mark(key.clone());
+            }
+
+            let Some(node) = pod.node.as_deref() else { continue };
+            if self.nodes.get(node).is_some() || self.nodes.is_unknown(node) {
                 continue;
-            };
+            }
 
             let since = self.missing.get(node).copied().unwrap_or(now);
             missing.insert(node.clone(), since);
@@ -297,8 +304,13 @@ mod tests {
             marked.push(key)
         });
 
-        assert!(plans_after(&mut controller, 3600).await.is_empty());
-        controller.plan(marked.first()?).map(|plan| plan.cause)
+        let cause = marked
+            .first()
+            .and_then(|key| controller.plan(key))
+            .map(|plan| plan.cause);
+        let is_retried = !plans_after(&mut controller, 3600).await.is_empty();
+        assert_eq!(is_retried, cause == Some(Cause::NodeOutOfService));
+        cause
     }
 
     #[tokio::test(start_paused = true)]
@@ -321,6 +333,17 @@ mod tests {
 
     fn observe(controller: &mut OrphanController, event: Event) {
         controller.observe(event, &mut |_| {});
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_undecodable_node_keeps_its_pods() {
+        let placeholder = json!({"metadata": {"name": "n1", "resourceVersion": "undecodable"}});
+        let nodes = vec![Arc::new(serde_json::from_value(placeholder).unwrap())];
+
+        let mut controller = OrphanController::default();
+        observe(&mut controller, Event::Node(Change::Reset(nodes)));
+        observe(&mut controller, Event::Pod(Change::Reset(vec![pod("one", "n1")])));
+        assert!(plans_after(&mut controller, 200).await.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

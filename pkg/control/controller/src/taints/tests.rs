@@ -121,6 +121,20 @@ async fn only_a_minority_of_failed_nodes_loses_its_pods() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_out_of_service_taint_evicts_even_while_evictions_are_suspended() {
+    let mut cluster = Cluster::new(4);
+    for name in ["n2", "n3", "n4"] {
+        cluster.add_pod(name, name, None, json!({}));
+        cluster.set_ready(name, "Unknown");
+    }
+    assert_eq!(cluster.run(600).await, [""; 0]);
+
+    let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+    cluster.edit_node("n3", "spec", json!({"taints": [taint]}));
+    assert_eq!(cluster.run(2).await, ["n3"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_evicted_while_no_node_is_ready() {
     let mut cluster = Cluster::new(2);
     cluster.add_pod("a", "n1", None, json!({}));
