@@ -45,6 +45,7 @@ const SETTINGS: &[(&[&str], Equivalent)] = &[
     (&["agent-token", "agent-token-file"], Equivalent::None("each node gets its own token: `svcnet token create --role join --node NAME`")),
     (&["secrets-encryption"], Equivalent::None("remove it: Secrets are always encrypted")),
     (&["disable-cloud-controller", "disable-helm-controller"], Equivalent::None("remove it: svcnet has no such controller")),
+    (&["disable-controller-manager"], Setting("disable-autoscaler", "svcnet's other controllers cannot be replaced")),
     (&["kube-apiserver-arg", "kube-controller-manager-arg", "kube-scheduler-arg"], Equivalent::None("svcnet does not run that program: `svcnet server --help` lists its own settings")),
 ];
 
@@ -59,12 +60,14 @@ pub(crate) fn hint(name: &str, prefix: &str) -> Option<String> {
     Some(format!("this is a setting of k3s; {advice}"))
 }
 
-/// Describes the replacement for a component that k3s accepts in `--disable`.
+/// Describes the replacement for a component that k3s accepts in `--disable`, or that has its own flag.
 pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
     match name {
         "traefik" => Some("the equivalent of k3s's traefik is ingress"),
         "servicelb" => Some("the equivalent of k3s's servicelb is loadbalancer"),
         "coredns" => Some("the equivalent of k3s's coredns is dns"),
+        "scheduler" => Some("use --disable-scheduler"),
+        "autoscaler" => Some("use --disable-autoscaler"),
         "metrics-server" => Some("this is a component of k3s: remove it from the list"),
         _ => None,
     }

@@ -109,8 +109,7 @@ pub(super) fn start(
     let ctx = ctx.clone();
     // Another Kubernetes has its own workload controllers.
     if config.selection == Selection::All {
-        let storage_path = flags.default_local_storage_path.as_ref();
-        super::build::add_workloads(&mut options, storage_path.map(ToString::to_string));
+        super::build::add_workloads(&mut options, flags);
     }
 
     process.spawn("controller", async move {

@@ -43,6 +43,16 @@ pub(crate) struct ControllerFlags {
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
     node_load_balancer: bool,
+    /// Do not bind pods to nodes, so that only kube-scheduler does; set it on all servers
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    disable_scheduler: bool,
+    /// Leave HorizontalPodAutoscalers to kube-controller-manager; set it on all servers
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    pub(super) disable_autoscaler: bool,
     /// Directory of new local-path volumes, on every node; existing volumes stay where they are [default:
     /// /var/lib/svcnet-volumes]
     #[arg(long, value_name = "DIR")]
@@ -110,6 +120,7 @@ impl ControllerFlags {
     pub(super) fn options(&self, problems: &mut Problems<'_>) -> Options {
         let mut options = Options::default();
         options.node_load_balancer = self.node_load_balancer;
+        options.disable_scheduler = self.disable_scheduler;
 
         if let Some(email) = &self.acme_email {
             let ca_file = self.acme_ca_file.as_deref();

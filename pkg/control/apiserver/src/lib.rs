@@ -295,8 +295,8 @@ impl ApiServer {
         self
     }
 
-    /// Lets upstream implementations run instead of these built-in components: `ingress`, `loadbalancer` and
-    /// `local-storage`. Other names are ignored.
+    /// Lets upstream implementations run instead of these built-in components: `autoscaler`, `ingress`,
+    /// `loadbalancer` and `local-storage`. Other names are ignored.
     #[must_use]
     pub fn with_disabled(self, components: &[&str]) -> Self {
         let names = components.iter().map(ToString::to_string).collect();

@@ -33,6 +33,8 @@ pub struct Options {
     pub orders_certificates: bool,
     /// Whether one of the tasks runs the workload controllers. A leader without them yields to such a process.
     pub runs_workloads: bool,
+    /// `--disable-scheduler`: another scheduler binds the pods.
+    pub disable_scheduler: bool,
     /// Like a [`Companion`](crate::Companion), for tasks that have settings.
     pub tasks: Vec<Arc<TaskFactory>>,
 }

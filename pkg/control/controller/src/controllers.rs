@@ -103,7 +103,9 @@ impl Controllers {
         all.add(NodeLifecycleController::new(&context.node_name, renewals));
         all.add(OrphanController::default());
         all.add(TaintController::default());
-        all.add(SchedulerController::default());
+        if !options.disable_scheduler {
+            all.add(SchedulerController::default());
+        }
 
         let class = config.load_balancer_class;
         let is_external_cluster = config.selection.is_external_cluster();

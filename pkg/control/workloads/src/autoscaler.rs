@@ -46,6 +46,10 @@ impl Workload<'_> {
 
 pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
+    if view.is_autoscaler_disabled {
+        return outcome;
+    }
+
     let reference = &autoscaler.spec.scale_target_ref;
     if let Some(kind) = scalable_kind(reference) {
         if let Some((meta, size)) = target(view, autoscaler, kind) {
@@ -192,6 +196,15 @@ mod tests {
             cluster.settle();
             assert_eq!(size(&cluster), Some(expected), "{replicas}");
         }
+
+        cluster.controller.view.is_autoscaler_disabled = true;
+        cluster.advance_clock(15);
+        cluster.edit(Kind::Deployment.resource(), "web", |web| {
+            web["spec"]["replicas"] = json!(5)
+        });
+        cluster.settle();
+        assert_eq!(size(&cluster), Some(5));
+        cluster.controller.view.is_autoscaler_disabled = false;
 
         // A custom kind with the same name is not the built-in one.
         cluster.edit(Kind::HorizontalPodAutoscaler.resource(), "web", |autoscaler| {

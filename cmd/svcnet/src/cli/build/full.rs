@@ -23,14 +23,19 @@ use svcnet_why::gather::{ClientHost, block_on};
 
 use crate::cli::agent::{Agent, AgentRole};
 use crate::cli::ingress_flags::IngressFlags;
+use crate::cli::lan::ControllerFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::cli::{connectivity, container, ingress, lab, manifest, pod, pod_logs, ui};
 use crate::process::Process;
 use crate::settings::SettingSources;
 
-pub(in crate::cli) fn add_workloads(options: &mut Options, storage_path: Option<String>) {
+pub(in crate::cli) fn add_workloads(options: &mut Options, flags: &ControllerFlags) {
+    let mut settings = svcnet_workloads::Settings::default();
+    settings.storage_path = flags.default_local_storage_path.as_ref().map(ToString::to_string);
+    settings.disable_autoscaler = flags.disable_autoscaler;
+
     options.tasks.push(Arc::new(move |ctx: &Context| {
-        svcnet_workloads::start_with(ctx, storage_path.clone())
+        svcnet_workloads::start_with(ctx, settings.clone())
     }));
     options.runs_workloads = true;
 }

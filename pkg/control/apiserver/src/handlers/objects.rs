@@ -441,12 +441,14 @@ impl Call {
             Outcome::Created | Outcome::Updated | Outcome::Unchanged
         ) {
             let kind = info.kind.stored();
-            warnings.extend(warnings::of(
-                kind,
-                &info.subresource,
-                result.before.as_ref(),
-                &result.object,
-            ));
+            if !self.server.registry.is_left_to_upstream(kind) {
+                warnings.extend(warnings::of(
+                    kind,
+                    &info.subresource,
+                    result.before.as_ref(),
+                    &result.object,
+                ));
+            }
             if let Some(warning) = self.server.kind_warning.get()
                 && info.subresource != Subresource::Status
                 && let Some(warning) = warning(kind)

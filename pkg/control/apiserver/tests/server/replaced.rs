@@ -200,6 +200,28 @@ async fn disabling_a_component_resumes_upstream_and_enabling_it_stops_no_pods() 
 }
 
 #[tokio::test]
+async fn metrics_get_no_warning_if_the_autoscaler_is_disabled() {
+    const AUTOSCALER: &str = "
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {name: web}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}
+  maxReplicas: 3
+  metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]
+";
+    let create = ["create", "--dry-run=server", "-f-"];
+
+    let server = with_disabled(TestServer::start().await, &["autoscaler"], async |server| {
+        assert_eq!(kubectl_warnings(server, &create, AUTOSCALER).await, "");
+    })
+    .await;
+
+    let warnings = kubectl_warnings(&server, &create, AUTOSCALER).await;
+    assert!(warnings.contains("spec.metrics"), "{warnings}");
+}
+
+#[tokio::test]
 async fn the_storage_class_keeps_its_provisioner_and_returns_after_a_deletion() {
     let server = TestServer::start().await;
     assert_eq!(create_class(&server).await, 201);

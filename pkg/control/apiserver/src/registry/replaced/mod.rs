@@ -38,6 +38,19 @@ const GROUP_GATEWAY_EXPERIMENTAL: &str = "gateway.networking.x-k8s.io";
 /// The values of the server's `--disable`. Unset means none.
 pub(crate) type Disabled = OnceLock<Vec<String>>;
 
+impl Registry {
+    /// Whether svcnet's controller for a kind is disabled, so that warnings about its limits do not apply.
+    pub(crate) fn is_left_to_upstream(&self, kind: &Kind) -> bool {
+        (kind.group, kind.plural) == ("autoscaling", "horizontalpodautoscalers")
+            && self
+                .disabled
+                .get()
+                .into_iter()
+                .flatten()
+                .any(|name| name == "autoscaler")
+    }
+}
+
 /// Changes an object of a replaced component, and adds a warning. Call this after field ownership is tracked,
 /// so that no client owns the changes, and before validation.
 pub(super) fn admit(
