@@ -43,6 +43,7 @@ SUITES = (
     script(
         "kubernetes-own-api", "test/kubernetes/run --api svcnet", 60, "containerd", "runc", settings=("SVCNET_ROLLOUT",)
     ),
+    script("kubernetes-controllers", "test/kubernetes/controllers", 20, "kubectl", "openssl"),
     *(tests(f"upgrade-{commit}", f"test/upgrade {commit}", 60) for commit in ("this", *RELEASES)),
     tests("hosts", "test/hosts/run", 120, "SVCNET_HOSTS_PROGRAMS"),
     tests("vm", "test/vm/run --timeout 1800", 45),
