@@ -68,7 +68,7 @@ pub(crate) fn write(path: &Path, manifest: &Manifest, notice: &str, directory: &
         )?;
     }
 
-    for release in Component::ALL
+    for release in Component::KNOWN
         .iter()
         .filter_map(|component| manifest.get(*component))
     {

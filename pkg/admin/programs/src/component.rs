@@ -1,4 +1,4 @@
-//! The upstream projects that a node runs, their versions, and the supported architectures.
+//! The upstream projects that a host runs, their versions, and the supported architectures.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 const KUBERNETES_VERSION: &str = "1.36.3";
 const CONTAINERD_VERSION: &str = "2.3.4";
 const RUNC_VERSION: &str = "1.4.3";
+/// The version in Kubernetes' `build/dependencies.yaml`. Raise it by at most one minor version in a release
+/// of svcnet, because etcd cannot skip one.
+const ETCD_VERSION: &str = "3.6.8";
 
 /// Programs that are released and replaced together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,10 +24,20 @@ pub enum Component {
     Containerd,
     Runc,
     Kubectl,
+    /// Only on the servers of a cluster with managed etcd.
+    Etcd,
 }
 
 impl Component {
+    /// The components of the node runtime, which do not include etcd.
     pub const ALL: [Self; 4] = [Self::Kubelet, Self::Containerd, Self::Runc, Self::Kubectl];
+    pub(crate) const KNOWN: [Self; 5] = [
+        Self::Kubelet,
+        Self::Containerd,
+        Self::Runc,
+        Self::Kubectl,
+        Self::Etcd,
+    ];
 
     /// The file names of the programs. The first one is also the name of the component.
     pub fn programs(self) -> &'static [&'static str] {
@@ -33,6 +46,7 @@ impl Component {
             Self::Containerd => &["containerd", "containerd-shim-runc-v2", "ctr"],
             Self::Runc => &["runc"],
             Self::Kubectl => &["kubectl"],
+            Self::Etcd => &["etcd"],
         }
     }
 
@@ -41,7 +55,7 @@ impl Component {
     }
 
     pub(crate) fn of_program(name: &str) -> Option<Self> {
-        Self::ALL
+        Self::KNOWN
             .into_iter()
             .find(|component| component.programs().contains(&name))
     }
@@ -51,6 +65,7 @@ impl Component {
             Self::Kubelet | Self::Kubectl => KUBERNETES_VERSION,
             Self::Containerd => CONTAINERD_VERSION,
             Self::Runc => RUNC_VERSION,
+            Self::Etcd => ETCD_VERSION,
         }
     }
 }

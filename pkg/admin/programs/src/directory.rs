@@ -79,7 +79,7 @@ impl Directory {
         })?;
 
         let mut releases = BTreeMap::new();
-        for component in Component::ALL {
+        for component in Component::KNOWN {
             if let Some(release) = manifest.get(component) {
                 let digest = release.digest();
                 releases.insert(component, InstalledRelease { release, digest });

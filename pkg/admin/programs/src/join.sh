@@ -1,10 +1,11 @@
 #!/bin/sh
-# Downloads svcnet from the server that sent this script, and runs `svcnet install agent` with the script's arguments.
+# Downloads svcnet from the server that sent this script, and runs `svcnet install` with the script's arguments.
 # It needs only coreutils and curl. The server sets these variables:
 #   JOIN_URL      its endpoints for installation
 #   JOIN_KEY      the hash of its public key
 #   JOIN_BUILD    its build: full or core
-#   JOIN_SERVERS  the URLs at which the agent reaches the cluster
+#   JOIN_ROLE     what to install: agent or server
+#   JOIN_SERVERS  the URLs at which this host reaches the cluster
 #   JOIN_TOKEN    the token with which the script was requested
 set -eu
 
@@ -73,4 +74,4 @@ download "binaries/$name/content" "$directory/svcnet"
 chmod 0755 "$directory/svcnet"
 "$directory/svcnet" version >/dev/null </dev/null || fail "the server's $name does not run on this host"
 
-SVCNET_SERVER=$JOIN_SERVERS SVCNET_TOKEN=$JOIN_TOKEN "$directory/svcnet" install agent "$@" </dev/null
+SVCNET_SERVER=$JOIN_SERVERS SVCNET_TOKEN=$JOIN_TOKEN "$directory/svcnet" install "$JOIN_ROLE" "$@" </dev/null

@@ -1,5 +1,5 @@
-//! Obtains, verifies and keeps the upstream programs that a node runs, and passes them and svcnet itself from
-//! a server to its agents.
+//! Obtains, verifies and keeps the upstream programs that a host runs, and passes them and svcnet itself from
+//! a server to the hosts that join it.
 //!
 //! [`Sources::choose`] decides what to fetch without changing the host. [`Offer::stage`] adds the programs to
 //! the [`Directory`] as a new set, and [`Directory::activate`] switches to it, or back. No file is executable
@@ -12,6 +12,7 @@ mod checksum;
 mod component;
 mod directory;
 mod download;
+mod etcd_version;
 mod manifest;
 mod offer;
 mod probe;
@@ -28,8 +29,9 @@ mod upstream;
 
 pub use component::{Architecture, Component};
 pub use directory::{Directory, Set, SetId};
+pub use etcd_version::EtcdVersion;
 pub use offer::Offer;
-pub use protocol::BinaryOffer;
-pub use publish::Publisher;
+pub use protocol::{BinaryOffer, ServerOffer};
+pub use publish::{ManagedEtcd, Publisher};
 pub use server::Server;
 pub use sources::{Choice, Sources, release_urls, write_bundle};

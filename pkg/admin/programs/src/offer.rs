@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, ensure};
 
 use crate::checksum::{Checksum, Fingerprint};
 use crate::component::{Architecture, Component};
-use crate::directory::{Directory, SetId};
+use crate::directory::{Directory, Set, SetId};
 use crate::manifest::{self, Manifest, Release};
 use crate::server::Server;
 use crate::sink::{self, EXECUTABLE, StagingDir, set_mode, write_error};
@@ -43,6 +43,13 @@ pub(crate) enum Origin {
     ServerBundle(Server),
 }
 
+/// The programs to take from one bundle.
+#[derive(Default)]
+struct BundledPrograms<'a> {
+    origin: Option<&'a Origin>,
+    programs: BTreeMap<String, Fingerprint>,
+}
+
 impl Offer {
     pub(crate) fn new(architecture: Architecture, parts: BTreeMap<Component, Part>) -> Self {
         let mut description = String::new();
@@ -60,8 +67,32 @@ impl Offer {
         }
     }
 
+    /// The programs of the set `runtime`, with the etcd of the set `etcd`. Staging it downloads nothing.
+    pub fn combine(runtime: Option<&Set>, etcd: &Set) -> anyhow::Result<Self> {
+        let mut parts = BTreeMap::new();
+        for component in Component::KNOWN {
+            let set = if component == Component::Etcd {
+                Some(etcd)
+            } else {
+                runtime
+            };
+            if let Some(part) = set.and_then(|set| Part::installed(set, component)) {
+                parts.insert(component, part);
+            }
+        }
+
+        Ok(Self::new(Architecture::host()?, parts))
+    }
+
     pub fn id(&self) -> &SetId {
         &self.id
+    }
+
+    /// Whether the component comes from another source than the current set.
+    pub fn fetches(&self, component: Component) -> bool {
+        self.parts
+            .get(&component)
+            .is_some_and(|part| !part.is_installed())
     }
 
     /// Obtains and verifies all programs, checks that they run, and adds them to the directory as a set. The
@@ -98,18 +129,21 @@ impl Offer {
     /// Puts the verified programs into an empty directory.
     pub(crate) async fn fetch(&self, directory: &Path) -> anyhow::Result<BTreeMap<Component, Release>> {
         let mut releases = BTreeMap::new();
-        // An offer uses at most one bundle, which is read once.
-        let mut bundle = None;
-        let mut bundled = BTreeMap::new();
+        // Each bundle is read once. The server's supplies etcd if the local one does not.
+        let mut local_bundle = BundledPrograms::default();
+        let mut server_bundle = BundledPrograms::default();
 
         for (&component, part) in &self.parts {
             let release = match part {
                 Part::Upstream(upstream, checksum) => {
                     upstream.download(component, checksum, directory).await?
                 }
-                Part::Listed(origin @ (Origin::Bundle(_) | Origin::ServerBundle(_)), release) => {
-                    bundle = Some(origin);
-                    bundled.extend(release.programs.clone());
+                Part::Listed(origin @ Origin::Bundle(_), release) => {
+                    local_bundle.add(origin, release);
+                    release.clone()
+                }
+                Part::Listed(origin @ Origin::ServerBundle(_), release) => {
+                    server_bundle.add(origin, release);
                     release.clone()
                 }
                 Part::Listed(origin, release) => {
@@ -122,11 +156,22 @@ impl Offer {
             releases.insert(component, release);
         }
 
-        if let Some(bundle) = bundle {
-            bundle.copy(self.architecture, &bundled, directory).await?;
+        for bundle in [local_bundle, server_bundle] {
+            if let Some(origin) = bundle.origin {
+                origin
+                    .copy(self.architecture, &bundle.programs, directory)
+                    .await?;
+            }
         }
 
         Ok(releases)
+    }
+}
+
+impl<'a> BundledPrograms<'a> {
+    fn add(&mut self, origin: &'a Origin, release: &Release) {
+        self.origin = Some(origin);
+        self.programs.extend(release.programs.clone());
     }
 }
 
@@ -155,6 +200,12 @@ impl fmt::Display for Offer {
 }
 
 impl Part {
+    /// The part that carries a component over from a set, if that has it.
+    pub(crate) fn installed(set: &Set, component: Component) -> Option<Self> {
+        let origin = Origin::Installed(set.path().to_path_buf());
+        Some(Self::Listed(origin, set.release(component)?.clone()))
+    }
+
     pub(crate) fn is_installed(&self) -> bool {
         matches!(self, Self::Listed(Origin::Installed(_), _))
     }
@@ -185,8 +236,9 @@ impl Part {
 
         let mut version = None;
         for name in component.programs() {
-            set_mode(&directory.join(name), EXECUTABLE)?;
-            let reported = probe::version(directory, name).await.map_err(|error| {
+            let path = directory.join(name);
+            set_mode(&path, EXECUTABLE)?;
+            let reported = probe::version(&path, name).await.map_err(|error| {
                 anyhow!(
                     "{name} from {} does not run on this host: {error:#}; install {component} from the \
                      distribution, or {remedy}",

@@ -11,13 +11,14 @@ use tokio::process::Command;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the version that the program reports, if its output contains one.
-pub(crate) async fn version(directory: &Path, name: &str) -> anyhow::Result<Option<String>> {
+/// `name` is its usual file name.
+pub(crate) async fn version(path: &Path, name: &str) -> anyhow::Result<Option<String>> {
     let arguments: &[&str] = match name {
         "kubectl" => &["version", "--client"],
         "containerd-shim-runc-v2" => &["-v"],
         _ => &["--version"],
     };
-    let mut command = Command::new(directory.join(name));
+    let mut command = Command::new(path);
     command
         .args(arguments)
         .env_clear()
@@ -69,6 +70,7 @@ mod tests {
                 "containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1\n",
                 "1.6.20~ds1",
             ),
+            ("etcd Version: 3.6.8\nGo Version: go1.24.13\n", "3.6.8"),
             ("runc version 1.4.3\nspec: 1.3.0\n", "1.4.3"),
             ("Client Version: v1.36.3\nKustomize Version: v5.8.1\n", "1.36.3"),
             (

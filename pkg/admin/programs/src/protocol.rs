@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `join` | [`JoinOffer`] |
 //! | `script` | the shell script that installs an agent; only for join tokens |
+//! | `server` | [`ServerOffer`]; only for administrators and the servers' token |
+//! | `server/token` | [`ServerToken`]; only for administrators |
+//! | `server/script` | the shell script that installs a further server; only for the servers' token |
 //! | `binaries/NAME` | [`BinaryOffer`] for `svcnet-ARCH` or `svcnet-core-ARCH` |
 //! | `binaries/NAME/content` | that binary |
 //! | `runtime/ARCH` | [`RuntimeOffer`] |
@@ -14,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checksum::Fingerprint;
 use crate::component::Architecture;
+use crate::etcd_version::EtcdVersion;
 use crate::manifest::Manifest;
 
 /// The information that a new host needs before it can trust the server.
@@ -23,8 +27,24 @@ pub(crate) struct JoinOffer {
     /// The URL of this particular server: other servers, which share its virtual address, have other keys.
     pub(crate) url: String,
     pub(crate) key_sha256: String,
-    /// The flags of `svcnet install agent`.
+    /// The flags of `svcnet install`.
     pub(crate) flags: Vec<String>,
+}
+
+/// The information that a further server needs from a server with managed etcd.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServerOffer {
+    pub(crate) join: JoinOffer,
+    /// The files of this server that a further one needs too.
+    pub(crate) files: Vec<String>,
+    /// The versions of the members that respond.
+    pub(crate) etcd_versions: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ServerToken {
+    pub(crate) token: String,
 }
 
 /// An svcnet binary that a server offers.
@@ -45,6 +65,31 @@ pub(crate) struct RuntimeOffer {
     /// The path on the server at which a bundle supplies further or better programs.
     #[serde(rename = "bundlePath")]
     pub(crate) bundle_path: String,
+}
+
+impl ServerOffer {
+    /// The URL of the server that made the offer.
+    pub fn url(&self) -> &str {
+        &self.join.url
+    }
+
+    /// The settings that the servers share, as names and values.
+    pub fn settings(&self) -> Vec<(&str, &str)> {
+        let mut settings = Vec::new();
+        for flag in &self.join.flags {
+            settings.extend(flag.trim_start_matches('-').split_once('='));
+        }
+        settings
+    }
+
+    pub fn files(&self) -> &[String] {
+        &self.files
+    }
+
+    pub fn etcd_versions(&self) -> Vec<EtcdVersion> {
+        let versions = self.etcd_versions.iter();
+        versions.filter_map(|version| version.parse().ok()).collect()
+    }
 }
 
 impl BinaryOffer {

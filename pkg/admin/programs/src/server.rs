@@ -16,8 +16,8 @@ use svcnet_runtime::{connect, servers};
 
 use crate::checksum::Fingerprint;
 use crate::component::Architecture;
-use crate::protocol::{BinaryOffer, JoinOffer, RuntimeOffer, binary_name};
-use crate::shell;
+use crate::protocol::{BinaryOffer, JoinOffer, RuntimeOffer, ServerOffer, ServerToken, binary_name};
+use crate::shell::{self, Role};
 use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, Sink, StagingDir, set_mode, write_error};
 use crate::transfer::{self, Response, with_stall_timeout};
 
@@ -39,6 +39,13 @@ enum NotFound {
     #[error("the server's version of svcnet offers no downloads; upgrade the server first")]
     Endpoint,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the token or certificate is wrong, expired or revoked; on the server, `svcnet token create --role join` \
+     creates a new token"
+)]
+struct Unauthorized;
 
 /// The body of an error response.
 #[derive(Default, Deserialize)]
@@ -98,7 +105,35 @@ impl Server {
     /// node. `None` if the server is too old to offer one.
     pub async fn join_command(&self, token: &str, node: Option<&str>) -> anyhow::Result<Option<String>> {
         let offer: Option<JoinOffer> = ignore_not_found(self.get_json("join").await)?;
-        Ok(offer.map(|offer| shell::command(&offer, token, node)))
+        Ok(offer.map(|offer| shell::command(Role::Agent, &offer, token, node)))
+    }
+
+    /// Fails unless the server has managed etcd, and the caller is an administrator or has the servers'
+    /// token.
+    pub async fn server_offer(&self) -> anyhow::Result<ServerOffer> {
+        match self.get_json("server").await {
+            Err(error) if error.is::<NotFound>() => {
+                bail!("the server's version of svcnet has no managed etcd; upgrade the server first")
+            }
+            Err(error) if error.is::<Unauthorized>() => bail!(
+                "the token or certificate is wrong or revoked; on a server, `svcnet token create --role \
+                 server` prints the current token"
+            ),
+            offer => offer,
+        }
+    }
+
+    /// The token with which further servers join. Only an administrator gets it.
+    pub async fn server_token(&self) -> anyhow::Result<String> {
+        let ServerToken { token } = self.get_json("server/token").await?;
+        Ok(token)
+    }
+
+    /// Whether the server rejects the caller's token. Other failures do not count.
+    pub async fn rejects_token(&self) -> bool {
+        self.get("join")
+            .await
+            .is_err_and(|error| error.is::<Unauthorized>())
     }
 
     /// `None` if the server is too old to offer programs.
@@ -157,10 +192,7 @@ impl Server {
         match code {
             StatusCode::NOT_FOUND if status.details.name.is_some() => bail!(NotFound::File(status.message)),
             StatusCode::NOT_FOUND => bail!(NotFound::Endpoint),
-            StatusCode::UNAUTHORIZED => bail!(
-                "the token or certificate is wrong, expired or revoked; on the server, `svcnet token create \
-                 --role join` creates a new token"
-            ),
+            StatusCode::UNAUTHORIZED => bail!(Unauthorized),
             _ => bail!("the server answered {code}: {}", status.message),
         }
     }
@@ -171,6 +203,13 @@ impl Server {
             .await?
             .map_err(|error| anyhow!(svcnet_runtime::reason(&error)))?;
         Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}
+
+impl ServerOffer {
+    /// The shell command that installs a further server on a new host.
+    pub fn join_command(&self, token: &str, node: Option<&str>) -> String {
+        shell::command(Role::Server, &self.join, token, node)
     }
 }
 

@@ -9,17 +9,40 @@ const SCRIPT: &str = include_str!("join.sh");
 /// The command that the shell runs in place of the script if curl fails, so that the pipeline fails too.
 const ON_FAILURE: &str = "echo \"Not installed. After error 401 or 90, create a new token.\" >&2; exit 1";
 
+/// What the script installs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Agent,
+    Server,
+}
+
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Agent => "agent",
+            Self::Server => "server",
+        }
+    }
+
+    fn script_path(self) -> &'static str {
+        match self {
+            Self::Agent => "script",
+            Self::Server => "server/script",
+        }
+    }
+}
+
 /// Builds the join command.
 ///
 /// The token reaches curl through a pipe from a built-in command, so it is in no process list. curl checks
 /// the pinned key before it sends the request. `-k` turns off the other checks, which would need the CA and a
 /// correct clock.
-pub(crate) fn command(offer: &JoinOffer, token: &str, node: Option<&str>) -> String {
+pub(crate) fn command(role: Role, offer: &JoinOffer, token: &str, node: Option<&str>) -> String {
     let mut line = format!(
         "(echo {} | curl -fsSk -K- -m60 --noproxy '*' --pinnedpubkey {} {} || echo {}) | sh -s --",
         quote(&format!("oauth2-bearer={token}")),
         quote(&format!("sha256//{}", offer.key_sha256)),
-        quote(&format!("{}{PATH}script", offer.url)),
+        quote(&format!("{}{PATH}{}", offer.url, role.script_path())),
         quote(ON_FAILURE),
     );
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 
 use crate::bundle;
 use crate::component::{Architecture, Component};
 use crate::directory::Set;
+use crate::etcd_version::EtcdVersion;
 use crate::manifest::{Manifest, Release};
 use crate::offer::{Offer, Origin, Part};
 use crate::protocol::RuntimeOffer;
@@ -22,6 +23,10 @@ pub struct Sources {
     bundle: Option<PathBuf>,
     server: Option<Server>,
     mirror: Option<String>,
+    /// The versions of the members beside which etcd will run.
+    etcd_members: Vec<EtcdVersion>,
+    /// Why the installed etcd must not be replaced now.
+    etcd_hold: Option<String>,
 }
 
 #[derive(Debug)]
@@ -57,11 +62,26 @@ impl Sources {
         self
     }
 
+    /// Skips the sources whose etcd cannot run beside members of these versions. A source may not know its
+    /// version, so check that of the staged set too.
+    #[must_use]
+    pub fn with_etcd_members(mut self, versions: Vec<EtcdVersion>) -> Self {
+        self.etcd_members = versions;
+        self
+    }
+
+    /// Keeps the installed etcd, and warns with this reason if a source has another one.
+    #[must_use]
+    pub fn with_etcd_hold(mut self, reason: String) -> Self {
+        self.etcd_hold = Some(reason);
+        self
+    }
+
     /// Decides whether the host needs a new set, without changing anything.
     ///
     /// An installed component stays, unless the bundle or the server offers other files. If neither offers
     /// it, it stays unless this binary pins another version than the one that installed it. It also stays if
-    /// its source cannot be reached.
+    /// its source cannot be reached. An installed etcd that is not desired is left out of the next set.
     pub async fn choose(&self, desired: &[Component], current: Option<&Set>) -> anyhow::Result<Choice> {
         if desired.is_empty() {
             return Ok(Choice::Keep { warning: None });
@@ -75,11 +95,20 @@ impl Sources {
         if let Some(path) = &self.bundle {
             offered = offered_by_bundle(path, architecture, desired)
                 .with_context(|| format!("cannot use the bundle {}", path.display()))?;
-        } else if let Some(server) = &self.server {
+            self.skip_refused_etcd(&mut offered, current);
+            // Only etcd can be missing, as in the bundles of earlier releases.
+            remedy = format!("the bundle has no usable etcd; {remedy}");
+        }
+
+        let is_complete = desired.iter().all(|component| offered.contains_key(component));
+        if !is_complete && let Some(server) = &self.server {
             match server.runtime(architecture).await {
                 Ok(Some(offer)) => {
                     remedy = format!("put a bundle on the server as {}, {remedy}", offer.bundle_path);
-                    offered = offered_by_server(server, &offer);
+                    for (component, release) in offered_by_server(server, &offer, desired) {
+                        offered.entry(component).or_insert(release);
+                    }
+                    self.skip_refused_etcd(&mut offered, current);
                 }
                 Ok(None) => remedy = format!("upgrade the server, {remedy}"),
                 Err(error) if installed_parts(current, desired).is_some() => {
@@ -89,7 +118,20 @@ impl Sources {
             }
         }
 
-        let (mut parts, remaining) = assign_sources(desired, current, &offered);
+        let (mut parts, mut remaining) = assign_sources(desired, current, &offered);
+        if remaining.contains(&Component::Etcd)
+            && let Err(error) = self.check_etcd(Some(Component::Etcd.pinned_version()), current)
+        {
+            let Some(kept) = installed_parts(current, &[Component::Etcd]) else {
+                bail!(
+                    "{error}; install the cluster's version of etcd on this host, or use a --bundle with it"
+                );
+            };
+            eprintln!("warning: the installed etcd stays: {error}");
+            remaining.retain(|component| *component != Component::Etcd);
+            parts.extend(kept);
+        }
+
         let mut failure = None;
         match upstream_parts(layout, &remaining).await {
             Ok(upstream) => parts.extend(upstream),
@@ -104,13 +146,43 @@ impl Sources {
             }
         }
 
-        if parts.values().all(Part::is_installed) {
+        let has_unused_etcd = !desired.contains(&Component::Etcd) && installed_etcd(current).is_some();
+        if parts.values().all(Part::is_installed) && !has_unused_etcd {
             return Ok(failure.map_or(Choice::Keep { warning: None }, |error| keep_with_warning(&error)));
         }
         if let Some(error) = failure {
             eprintln!("warning: some installed programs stay: {error}");
         }
         Ok(Choice::Fetch(Offer::new(architecture, parts)))
+    }
+
+    /// Removes the offer of an etcd that may not be installed, so that the next source is tried.
+    fn skip_refused_etcd(&self, offered: &mut OfferedReleases, current: Option<&Set>) {
+        let Some((_, release)) = offered.get(&Component::Etcd) else {
+            return;
+        };
+        if installed_etcd(current).is_some_and(|installed| installed.programs == release.programs) {
+            return;
+        }
+
+        if let Err(error) = self.check_etcd(release.version.as_deref(), current) {
+            eprintln!("warning: the offered etcd is not installed: {error}");
+            offered.remove(&Component::Etcd);
+        }
+    }
+
+    /// Fails if an etcd that announces this version may not be installed.
+    fn check_etcd(&self, version: Option<&str>, current: Option<&Set>) -> anyhow::Result<()> {
+        if let Some(reason) = &self.etcd_hold
+            && installed_etcd(current).is_some()
+        {
+            bail!("{reason}");
+        }
+
+        match version.map(str::parse::<EtcdVersion>) {
+            Some(Ok(version)) => version.check(&self.etcd_members),
+            Some(Err(_)) | None => Ok(()),
+        }
     }
 }
 
@@ -119,7 +191,7 @@ pub fn release_urls(architecture: Architecture, mirror: Option<&str>) -> anyhow:
     let layout = Layout::new(architecture, mirror)?;
 
     let mut urls = Vec::new();
-    for component in Component::ALL {
+    for component in Component::KNOWN {
         let location = layout.locate(component);
         urls.push(location.url);
         urls.push(location.checksum_url);
@@ -145,7 +217,7 @@ pub async fn write_bundle(
     );
 
     let staging = StagingDir::next_to(path)?;
-    let parts = upstream_parts(layout, &Component::ALL)
+    let parts = upstream_parts(layout, &Component::KNOWN)
         .await
         .map_err(|error| anyhow!("{error:#}; check the network, HTTPS_PROXY and --runtime-mirror"))?;
 
@@ -155,8 +227,8 @@ pub async fn write_bundle(
     }
 
     let notice = format!(
-        "These programs are not part of svcnet. Kubernetes, containerd and runc are licensed under the Apache\n\
-         License 2.0. Their static binaries also contain libraries under other licences, such as libseccomp\n\
+        "These programs are not part of svcnet. Kubernetes, containerd, runc and etcd are licensed under the\n\
+         Apache License 2.0. Their static binaries also contain libraries under other licences, such as libseccomp\n\
          (LGPL-2.1) in runc. The projects publish the sources and licences with these releases:\n\n{}\n",
         release_urls(architecture, None)?.join("\n")
     );
@@ -180,17 +252,18 @@ fn offered_by_bundle(
     let manifest = bundle::read_manifest(path, architecture)?;
     let mut offered = OfferedReleases::new();
     for &component in desired {
-        let release = manifest
-            .get(component)
-            .with_context(|| format!("it lacks {component}; `svcnet bundle` creates a complete one"))?;
-        offered.insert(component, (Origin::Bundle(path.to_path_buf()), release));
+        if let Some(release) = manifest.get(component) {
+            offered.insert(component, (Origin::Bundle(path.to_path_buf()), release));
+        } else if component != Component::Etcd {
+            bail!("it lacks {component}; `svcnet bundle` creates a complete one");
+        }
     }
     Ok(offered)
 }
 
-fn offered_by_server(server: &Server, offer: &RuntimeOffer) -> OfferedReleases {
+fn offered_by_server(server: &Server, offer: &RuntimeOffer, desired: &[Component]) -> OfferedReleases {
     let mut offered = OfferedReleases::new();
-    for component in Component::ALL {
+    for &component in desired {
         if let Some(release) = offer.programs.get(component) {
             let origin = Origin::Server(server.clone(), offer.bundle_path.clone());
             offered.insert(component, (origin, release));
@@ -233,10 +306,13 @@ fn installed_parts(current: Option<&Set>, components: &[Component]) -> Option<BT
     let set = current?;
     let mut parts = BTreeMap::new();
     for &component in components {
-        let origin = Origin::Installed(set.path().to_path_buf());
-        parts.insert(component, Part::Listed(origin, set.release(component)?.clone()));
+        parts.insert(component, Part::installed(set, component)?);
     }
     Some(parts)
+}
+
+fn installed_etcd(current: Option<&Set>) -> Option<&Release> {
+    current?.release(Component::Etcd)
 }
 
 /// Downloads the checksums of these components' release files.

@@ -1,4 +1,4 @@
-//! The release files of Kubernetes, containerd and runc.
+//! The release files of Kubernetes, containerd, runc and etcd.
 //!
 //! A mirror has the file `https://HOST/PATH` at `MIRROR/HOST/PATH`.
 
@@ -51,8 +51,8 @@ impl Layout {
         })
     }
 
-    /// The names are those of containerd's `Makefile` (`static-release`) and runc's
-    /// `script/release_build.sh`.
+    /// The names are those of containerd's `Makefile` (`static-release`), runc's
+    /// `script/release_build.sh`, and etcd's `scripts/build-binary.sh` and `scripts/release.sh`.
     pub(crate) fn locate(&self, component: Component) -> Location {
         let architecture = self.architecture;
         let version = component.pinned_version();
@@ -73,6 +73,11 @@ impl Layout {
                 format!("runc.{architecture}"),
                 "runc.sha256sum".to_string(),
             ),
+            Component::Etcd => (
+                format!("github.com/etcd-io/etcd/releases/download/v{version}"),
+                format!("{}.tar.gz", self.etcd_folder()),
+                "SHA256SUMS".to_string(),
+            ),
         };
 
         let directory = match &self.mirror {
@@ -84,6 +89,20 @@ impl Layout {
             checksum_url: format!("{directory}/{checksums}"),
             name,
         }
+    }
+
+    /// The folder that has the programs, if the release file is an archive.
+    fn archive_prefix(&self, component: Component) -> Option<String> {
+        match component {
+            Component::Containerd => Some("bin/".to_string()),
+            Component::Etcd => Some(format!("{}/", self.etcd_folder())),
+            Component::Kubelet | Component::Runc | Component::Kubectl => None,
+        }
+    }
+
+    pub(crate) fn etcd_folder(&self) -> String {
+        let version = Component::Etcd.pinned_version();
+        format!("etcd-v{version}-linux-{}", self.architecture)
     }
 }
 
@@ -114,8 +133,8 @@ impl Upstream {
         directory: &Path,
     ) -> anyhow::Result<Release> {
         let Location { name, url, .. } = self.layout.locate(component);
-        let is_archive = component == Component::Containerd;
-        let path = directory.join(if is_archive { &name } else { component.name() });
+        let prefix = self.layout.archive_prefix(component);
+        let path = directory.join(if prefix.is_some() { &name } else { component.name() });
         let sink = Sink::create(&path, FILE_BYTES_MAX)?;
 
         let saved = async { transfer::save(self.downloader.get(&url).await?, sink, &name).await };
@@ -127,8 +146,8 @@ impl Upstream {
             file.sha256
         );
 
-        let programs = if is_archive {
-            let extracted = archive::extract(&path, "bin/", component.programs(), directory);
+        let programs = if let Some(prefix) = &prefix {
+            let extracted = archive::extract(&path, prefix, component.programs(), directory);
             sink::remove(&path)?;
             extracted.with_context(|| format!("cannot unpack {url}"))?
         } else {

@@ -25,6 +25,18 @@ pub struct Request {
     pub servers: Vec<SocketAddr>,
     /// The SHA-256 hash of the public key in this server's certificate, in base64.
     pub key_sha256: String,
+    pub privilege: Privilege,
+}
+
+/// The kind of a caller's credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Privilege {
+    /// A node, or a join token.
+    Agent,
+    /// The servers' token.
+    Server,
+    Administrator,
 }
 
 impl Request {
@@ -37,6 +49,7 @@ impl Request {
             address,
             servers: vec![address],
             key_sha256,
+            privilege: Privilege::Agent,
         }
     }
 }

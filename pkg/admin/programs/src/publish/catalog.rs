@@ -55,6 +55,10 @@ pub(crate) struct Catalog {
     releases: PathBuf,
     /// The directories with the host's own programs.
     pub(crate) search_path: Vec<PathBuf>,
+    /// Whether this server has managed etcd. Otherwise, an etcd of the host is not svcnet's to offer.
+    pub(super) has_etcd: bool,
+    /// `--etcd-path`
+    pub(super) etcd_path: Option<PathBuf>,
     fingerprints: Mutex<HashMap<PathBuf, (FileStamp, Fingerprint)>>,
 }
 
@@ -69,6 +73,8 @@ impl Catalog {
             installed: Directory::standard(),
             releases,
             search_path,
+            has_etcd: false,
+            etcd_path: None,
             fingerprints: Mutex::default(),
         }
     }
@@ -121,12 +127,12 @@ impl Catalog {
             bundled: Manifest::new(architecture),
             bundle_path: bundle_path.display().to_string(),
         };
-        for component in Component::ALL {
+        for component in Component::KNOWN {
             if let Some(release) = set.as_ref().and_then(|set| set.release(component)) {
                 offer.programs.insert(component, release.clone());
             } else if let Some(release) = in_bundle.get(component) {
                 offer.bundled.insert(component, release);
-            } else if has_kubelet
+            } else if self.runs(component, has_kubelet)
                 && is_native(architecture)
                 && let Some(release) = self.host_release(component)?
             {
@@ -154,7 +160,7 @@ impl Catalog {
             return open(name, &set.path().join(name));
         }
         match self.host_program(name) {
-            Some(path) if has_kubelet && is_native(architecture) => open(name, &path),
+            Some(path) if self.runs(component, has_kubelet) && is_native(architecture) => open(name, &path),
             _ => Err(missing),
         }
     }
@@ -162,6 +168,14 @@ impl Catalog {
     pub(super) fn bundle(&self, architecture: Architecture) -> Result<File, ApiError> {
         let name = bundle::file_name(architecture);
         open(&name, &self.releases.join(&name))
+    }
+
+    fn runs(&self, component: Component, has_kubelet: bool) -> bool {
+        if component == Component::Etcd {
+            self.has_etcd
+        } else {
+            has_kubelet
+        }
     }
 
     /// Resolves the name of a binary. Only release file names are accepted, so a request cannot reach another
@@ -206,11 +220,14 @@ impl Catalog {
     /// Finds a program that can work on another host. A wrapper script cannot, nor can a link to another
     /// program, as snap and k3s install them.
     fn host_program(&self, name: &str) -> Option<PathBuf> {
-        let found = self
-            .search_path
-            .iter()
-            .map(|directory| directory.join(name))
-            .find(|path| path.is_file())?;
+        let found = match &self.etcd_path {
+            Some(path) if name == Component::Etcd.name() => path.clone(),
+            _ => self
+                .search_path
+                .iter()
+                .map(|directory| directory.join(name))
+                .find(|path| path.is_file())?,
+        };
         let path = fs::canonicalize(found).ok()?;
 
         let mut magic = [0; 4];

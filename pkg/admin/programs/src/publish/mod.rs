@@ -3,6 +3,7 @@
 //! Nothing is opened or hashed before the first request. The API server has authorized the caller.
 
 mod catalog;
+mod further_servers;
 mod stream;
 
 use std::net::SocketAddr;
@@ -20,10 +21,11 @@ use svcnet_join::install::{PATH, Request};
 
 pub(crate) use self::catalog::Catalog;
 use self::catalog::{Item, not_found};
+pub use self::further_servers::ManagedEtcd;
 use self::stream::Slots;
 use crate::component::Architecture;
 use crate::protocol::JoinOffer;
-use crate::shell;
+use crate::shell::{self, Role};
 
 /// The directory in DATA-DIR for the release files of other architectures and builds.
 const RELEASES_DIRECTORY: &str = "releases";
@@ -32,6 +34,7 @@ pub struct Publisher {
     catalog: Catalog,
     agent_flags: Vec<String>,
     has_kubelet: Box<dyn Fn() -> bool + Send + Sync>,
+    etcd: Option<ManagedEtcd>,
     slots: Slots,
 }
 
@@ -62,14 +65,27 @@ impl Publisher {
             catalog,
             agent_flags,
             has_kubelet,
+            etcd: None,
             slots: Slots::default(),
         }
     }
 
+    /// Lets further servers join this one.
+    #[must_use]
+    pub fn with_etcd(mut self, etcd: ManagedEtcd) -> Self {
+        self.catalog.has_etcd = true;
+        self.catalog.etcd_path.clone_from(&etcd.program);
+        self.etcd = Some(etcd);
+        self
+    }
+
     pub async fn respond(self: Arc<Self>, request: Request) -> Result<Response, ApiError> {
         match request.path.as_str() {
-            "join" => return json(&self.join_offer(&request)),
-            "script" => return self.script(&request),
+            "join" => return json(&self.join_offer(&request, &self.agent_flags)),
+            "script" => return self.script(&request, Role::Agent),
+            "server" => return self.server_offer(&request).await,
+            "server/token" => return self.server_token(&request).await,
+            "server/script" => return self.server_script(&request),
             _ => {}
         }
 
@@ -100,8 +116,8 @@ impl Publisher {
         }
     }
 
-    fn join_offer(&self, request: &Request) -> JoinOffer {
-        let mut flags = self.agent_flags.clone();
+    fn join_offer(&self, request: &Request, shared_flags: &[String]) -> JoinOffer {
+        let mut flags = shared_flags.to_vec();
         if (self.has_kubelet)() {
             flags.insert(0, "--with-kubelet".to_string());
         }
@@ -112,7 +128,7 @@ impl Publisher {
         }
     }
 
-    fn script(&self, request: &Request) -> Result<Response, ApiError> {
+    fn script(&self, request: &Request, role: Role) -> Result<Response, ApiError> {
         let Some(token) = &request.token else {
             let message = "the script needs a join token, which `svcnet token create --role join` creates";
             return Err(ApiError::new(Reason::Forbidden, message));
@@ -133,7 +149,8 @@ impl Publisher {
             ),
             None => advertised_url.clone(),
         };
-        let servers = if requested_url == advertised_url {
+        // A further server joins through this one, and learns the others from etcd.
+        let servers = if role == Role::Agent && requested_url == advertised_url {
             request.servers.iter().map(url).collect::<Vec<_>>().join(",")
         } else {
             requested_url.clone()
@@ -143,6 +160,7 @@ impl Publisher {
             ("JOIN_URL", &format!("{requested_url}{PATH}")),
             ("JOIN_KEY", &request.key_sha256),
             ("JOIN_BUILD", if self.catalog.is_core { "core" } else { "full" }),
+            ("JOIN_ROLE", role.name()),
             ("JOIN_SERVERS", &servers),
             ("JOIN_TOKEN", token),
         ]);

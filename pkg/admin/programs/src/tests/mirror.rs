@@ -7,7 +7,7 @@ use tar::EntryType;
 
 use super::mock::{Mock, Reply, head, ok, redirect};
 use super::{Host, archive, list_tree, program};
-use crate::Component::{Containerd, Kubectl, Kubelet, Runc};
+use crate::Component::{Containerd, Etcd, Kubectl, Kubelet, Runc};
 use crate::upstream::Location;
 use crate::{Architecture, Component, SetId, Sources, release_urls};
 
@@ -16,6 +16,7 @@ fn the_urls_are_those_of_the_projects() {
     let kubernetes = Kubelet.pinned_version();
     let containerd = Containerd.pinned_version();
     let runc = Runc.pinned_version();
+    let etcd_version = Etcd.pinned_version();
 
     let kubernetes = format!("https://dl.k8s.io/release/v{kubernetes}/bin/linux/arm64");
     let containerd = format!(
@@ -23,6 +24,7 @@ fn the_urls_are_those_of_the_projects() {
          containerd-static-{containerd}-linux-arm64.tar.gz"
     );
     let runc = format!("https://github.com/opencontainers/runc/releases/download/v{runc}");
+    let etcd = format!("https://github.com/etcd-io/etcd/releases/download/v{etcd_version}");
 
     let expected = [
         format!("{kubernetes}/kubelet"),
@@ -33,6 +35,8 @@ fn the_urls_are_those_of_the_projects() {
         format!("{runc}/runc.sha256sum"),
         format!("{kubernetes}/kubectl"),
         format!("{kubernetes}/kubectl.sha256"),
+        format!("{etcd}/etcd-v{etcd_version}-linux-arm64.tar.gz"),
+        format!("{etcd}/SHA256SUMS"),
     ];
     assert_eq!(release_urls(Architecture::Arm64, None).unwrap(), expected);
 
@@ -62,7 +66,7 @@ fn the_urls_are_those_of_the_projects() {
 #[test]
 fn the_docs_name_the_pinned_versions() {
     let page = include_str!("../../../../../docs/node-runtime.md");
-    for component in Component::ALL {
+    for component in Component::KNOWN {
         assert!(
             page.contains(&format!("| {} |", component.pinned_version())),
             "{component}"

@@ -75,7 +75,7 @@ impl Mock {
         Self { url, replies }
     }
 
-    /// A mirror whose programs all report this version.
+    /// A mirror whose programs, except etcd, report this version.
     pub(super) async fn mirror(version: &str) -> Self {
         let mirror = Self::start().await;
         for component in [Component::Kubelet, Component::Runc, Component::Kubectl] {
@@ -91,6 +91,15 @@ impl Mock {
             ("./bin/ctr", EntryType::Regular, &content),
         ]);
         mirror.publish(Component::Containerd, &containerd);
+
+        let layout = Layout::new(Architecture::host().unwrap(), None).unwrap();
+        let folder = layout.etcd_folder();
+        let content = program("etcd", Component::Etcd.pinned_version());
+        let etcd = archive(&[
+            (&format!("{folder}/etcdctl"), EntryType::Regular, b""),
+            (&format!("{folder}/etcd"), EntryType::Regular, &content),
+        ]);
+        mirror.publish(Component::Etcd, &etcd);
         mirror
     }
 

@@ -2,6 +2,7 @@
 
 mod bundles;
 mod connections;
+mod etcd;
 mod mirror;
 mod mock;
 mod servers;

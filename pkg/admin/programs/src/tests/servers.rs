@@ -8,7 +8,7 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use svcnet_join::install::{PATH, Request};
+use svcnet_join::install::{PATH, Privilege, Request};
 use tokio::net::TcpListener;
 
 use super::bundles::bundle;
@@ -19,7 +19,7 @@ use crate::publish::Catalog;
 use crate::{Architecture, Component, Publisher, Server};
 
 /// The publisher of a host whose own programs are in `bin`.
-fn publisher(host: &Host, has_kubelet: bool) -> Arc<Publisher> {
+pub(super) fn publisher(host: &Host, has_kubelet: bool) -> Publisher {
     let mut catalog = Catalog::of_host(host.path("releases"), false);
     catalog.running_binary = host.path("svcnet");
     catalog.installed = host.directory.clone();
@@ -29,14 +29,10 @@ fn publisher(host: &Host, has_kubelet: bool) -> Arc<Publisher> {
     }
 
     let flags = ["--overlay", "wireguard"].map(str::to_string).into();
-    Arc::new(Publisher::with_catalog(
-        catalog,
-        flags,
-        Box::new(move || has_kubelet),
-    ))
+    Publisher::with_catalog(catalog, flags, Box::new(move || has_kubelet))
 }
 
-fn request(path: &str) -> Request {
+pub(super) fn request(path: &str) -> Request {
     Request::new(
         path,
         "n2",
@@ -47,24 +43,31 @@ fn request(path: &str) -> Request {
 
 async fn respond(
     publisher: Arc<Publisher>,
+    privilege: Privilege,
     received: http::Request<Incoming>,
 ) -> Result<Response, http::Error> {
-    let path = received.uri().path().trim_start_matches(PATH);
-    publisher.respond(request(path)).await.or_else(|error| {
+    let mut request = request(received.uri().path().trim_start_matches(PATH));
+    request.privilege = privilege;
+    publisher.respond(request).await.or_else(|error| {
         http::Response::builder()
             .status(error.reason.code())
             .body(error.to_status().to_string().into())
     })
 }
 
-async fn serve(host: &Host, has_kubelet: bool) -> Server {
-    let publisher = publisher(host, has_kubelet);
+pub(super) async fn serve(host: &Host, has_kubelet: bool) -> Server {
+    serve_to(Privilege::Agent, publisher(host, has_kubelet)).await
+}
+
+pub(super) async fn serve_to(privilege: Privilege, publisher: Publisher) -> Server {
+    let publisher = Arc::new(publisher);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let publisher = publisher.clone();
-            let service = hyper::service::service_fn(move |received| respond(publisher.clone(), received));
+            let service =
+                hyper::service::service_fn(move |received| respond(publisher.clone(), privilege, received));
             let builder = hyper::server::conn::http1::Builder::new();
             tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
         }
@@ -73,7 +76,7 @@ async fn serve(host: &Host, has_kubelet: bool) -> Server {
     client(&url).await
 }
 
-async fn client(url: &str) -> Server {
+pub(super) async fn client(url: &str) -> Server {
     let kubeconfig = tempfile::NamedTempFile::new().unwrap();
     let text = format!(
         "{{current-context: c, clusters: [{{name: c, cluster: {{server: '{url}'}}}}], \
@@ -210,7 +213,7 @@ async fn binaries_are_verified_and_other_builds_come_from_the_folder() {
 #[tokio::test]
 async fn requests_cannot_name_other_files() {
     let server_host = Host::new();
-    let publisher = publisher(&server_host, true);
+    let publisher = Arc::new(publisher(&server_host, true));
     fs::write(server_host.path("releases/other"), "other").unwrap();
     fs::copy("/bin/true", server_host.path("bin/true")).unwrap();
     let architecture = Architecture::host().unwrap();
@@ -246,7 +249,7 @@ async fn the_command_and_the_script_name_the_right_servers() {
     let old_server = client(&Mock::start().await.url).await;
     assert_eq!(old_server.join_command("K10ab::c.d", None).await.unwrap(), None);
 
-    let publisher = publisher(&server_host, true);
+    let publisher = Arc::new(publisher(&server_host, true));
     assert_eq!(
         publisher
             .clone()
@@ -272,6 +275,7 @@ async fn the_command_and_the_script_name_the_right_servers() {
 
         let body = publisher.clone().respond(request).await.unwrap().into_body();
         let script = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+        assert!(script.contains("JOIN_ROLE=agent\n"), "{script}");
         assert!(script.contains(&format!("JOIN_SERVERS={servers}\n")), "{script}");
         assert!(script.contains(&format!("https://{authority}{PATH}")), "{script}");
     }

@@ -23,6 +23,7 @@ async fn start(dir: Arc<tempfile::TempDir>, config: Config) -> TestServer {
         let described = json!({
             "path": request.path, "token": request.token, "key": request.key_sha256,
             "address": request.address, "authority": request.authority,
+            "privilege": format!("{:?}", request.privilege),
         });
         std::future::ready(Ok(described.to_string().into_response())).boxed()
     });
@@ -56,6 +57,16 @@ async fn only_join_tokens_nodes_and_administrators_may_download() {
     for (client, token) in [(&client, node.as_str()), (&admin, "")] {
         let (code, request) = get(client, token).await;
         assert_eq!((code, &request["token"]), (200, &Value::Null), "{request}");
+    }
+
+    let server_token = std::fs::read_to_string(dir.path().join("data/token")).unwrap();
+    for (client, token, privilege) in [
+        (&client, join.as_str(), "Agent"),
+        (&client, node.as_str(), "Agent"),
+        (&client, server_token.trim(), "Server"),
+        (&admin, "", "Administrator"),
+    ] {
+        assert_eq!(get(client, token).await.1["privilege"], privilege);
     }
 
     let controller = Client::from_kubeconfig(&server, "data/controller/kubeconfig.yaml");

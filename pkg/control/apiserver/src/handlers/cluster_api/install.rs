@@ -9,7 +9,7 @@ use axum::response::Response;
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, Uri};
 use svcnet_api::ApiError;
-use svcnet_join::install::Request;
+use svcnet_join::install::{Privilege, Request};
 
 use super::audit;
 use crate::auth::{Caller, Role};
@@ -42,7 +42,20 @@ pub(super) async fn respond(
     };
     request.authority = authority(&uri, &headers);
     request.token = join_token(&server, &caller, &headers);
+    request.privilege = privilege(&server, &caller);
     Ok(installer.respond(request).await?)
+}
+
+fn privilege(server: &Server, caller: &Caller) -> Privilege {
+    let user = &caller.user;
+    match user.role {
+        Role::Bootstrapper(_) if user.holds_server_token() && caller.impersonator.is_none() => {
+            Privilege::Server
+        }
+        Role::Bootstrapper(_) | Role::Node(_) => Privilege::Agent,
+        _ if server.registry.authorizer.is_administrator(user) => Privilege::Administrator,
+        _ => Privilege::Agent,
+    }
 }
 
 /// The host and port that the client addressed. HTTP/2 has them in the URI, and HTTP/1.1 in a header.
