@@ -1,5 +1,6 @@
 //! `svcnet check`: finds missing prerequisites and conflicting software on this host.
 
+use std::env;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use svcnet_api::wellknown::{
 };
 use svcnet_check::range_overlaps::Ranges;
 use svcnet_check::{Finding, Verdict};
+use svcnet_etcd::{CLIENT_PORT, PEER_PORT, Phase};
 use svcnet_firewall::Settings;
 use svcnet_overlay::{Mode, OverlayStatus};
 use svcnet_runtime::{Status, ops, reported};
@@ -25,7 +27,7 @@ use super::kubelet::{self, HostFlags};
 use super::local_agent::Output;
 use super::{build, exit_code};
 use crate::flags::{List, parse_list};
-use crate::settings::SettingSources;
+use crate::settings::{self, SettingSources};
 
 /// The default operations address of a local svcnet process.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT);
@@ -52,6 +54,16 @@ pub(crate) struct Args {
     /// With --with-kubelet, skip the programs and sockets that `svcnet install` provides
     #[arg(long, requires = "with_kubelet")]
     before_install: bool,
+    /// Also check the ports of managed etcd, for a server with --cluster-init or --server [default: on
+    /// a member]
+    #[arg(long, conflicts_with = "lab")]
+    with_etcd: bool,
+    /// etcd's port for servers [default: the configured one, otherwise 2379]
+    #[arg(long, value_name = "PORT")]
+    etcd_port: Option<u16>,
+    /// etcd's port for its members [default: the configured one, otherwise 2380]
+    #[arg(long, value_name = "PORT")]
+    etcd_peer_port: Option<u16>,
     /// Skip the address ranges, which a server or a backup has yet to supply
     #[arg(long, hide = true)]
     unknown_ranges: bool,
@@ -110,6 +122,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         if !args.unknown_ranges {
             findings.extend(svcnet_check::ranges(&ranges));
         }
+        findings.extend(etcd_findings(args));
         findings.extend(svcnet_check::pod_network(&status));
         findings.extend(svcnet_check::features(&status));
     }
@@ -149,6 +162,29 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     };
 
     Ok(exit_code(missing_count == 0))
+}
+
+/// Checks the ports of etcd on request, and on a member. An invalid configuration file counts as empty.
+fn etcd_findings(args: &Args) -> Vec<Finding> {
+    let file = env::var_os("SVCNET_CONFIG").unwrap_or_else(|| settings::DEFAULT_FILE.into());
+    let values = settings::read_values(Path::new(&file), &super::command()).unwrap_or_default();
+    let data_dir = values.get("data-dir").map_or(DEFAULT_DATA_DIR, String::as_str);
+    let directory = svcnet_etcd::Directory::new(Path::new(data_dir));
+    if !args.with_etcd && !directory.is_member() {
+        return Vec::new();
+    }
+
+    let client_port = args.etcd_port.or_else(|| values.get("etcd-port")?.parse().ok());
+    let peer_port = args
+        .etcd_peer_port
+        .or_else(|| values.get("etcd-peer-port")?.parse().ok());
+    // A server that founds a cluster runs a temporary etcd.
+    let is_founding = matches!(directory.read_phase(), Ok(Some(Phase::Founding)));
+    svcnet_check::etcd_ports(
+        client_port.unwrap_or(CLIENT_PORT),
+        peer_port.unwrap_or(PEER_PORT),
+        directory.is_running() || is_founding,
+    )
 }
 
 /// Checks the host for a kubelet, with the settings of the configuration file that no flag overrides.

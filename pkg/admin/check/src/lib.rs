@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `kernel_features` | links, nf_tables and connection tracking, in a temporary namespace |
 //! | `host` | disk space, ports, other software, programs |
+//! | `etcd` | the ports of managed etcd: their listeners and firewalls |
 //! | `range_overlaps` | the cluster's address ranges against this host's network: pure |
 //! | `cluster_ranges` | refuses conflicting ranges when a node starts, and new gateways later |
 //! | `pod_network` | faults that the probes of a running agent found |
@@ -11,6 +12,7 @@
 
 pub mod cluster_ranges;
 mod compat;
+mod etcd;
 mod features;
 mod finding;
 mod host;
@@ -23,6 +25,7 @@ use svcnet_model::wellknown::WIREGUARD_PORT;
 use svcnet_overlay::Mode;
 use svcnet_runtime::Status;
 
+pub use etcd::etcd_ports;
 pub use features::features;
 pub use finding::{Finding, Verdict};
 pub use host::{KUBECTL, full_disk, ranges};

@@ -5,6 +5,7 @@
 //! [`Owner`] and a command that allows them. [`leftovers`] finds problems without any traffic. Neither
 //! changes anything.
 
+mod closed_ports;
 mod filter_table;
 mod flow;
 mod leftovers;
@@ -13,6 +14,7 @@ mod owner;
 mod remedy;
 mod trace;
 
+pub use closed_ports::closed_ports;
 pub use flow::Flow;
 pub use leftovers::{Leftover, Settings, leftovers};
 pub use obstacle::Obstacle;
