@@ -11,17 +11,18 @@ use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DNS, DEFAULT_KUBECONFIG, DEFAULT_SERVICE_CIDR};
 use svcnet_cleanup::replaced_programs::{self, Program};
 use svcnet_cleanup::running_processes::running_processes;
-use svcnet_cleanup::{CleanupScope, HostRecord, STATUS_REFUSED};
+use svcnet_cleanup::{CleanupScope, HostRecord, STATUS_REFUSED, etcd};
 use svcnet_text::terminal;
 
+use super::block_on;
 use crate::flags::{Directories, List, default_dns, parse_list};
 use crate::settings::SettingSources;
 
 /// Remove everything that svcnet set up in this host's network, and nothing else
 ///
 /// Removes svcnet's interfaces with their addresses and routes, its nftables tables, the cluster DNS address
-/// on lo, its sockets, and its CNI plugin and configuration, and restores kernel parameters. Persistent state
-/// is kept unless --data is given.
+/// on lo, its sockets, and its CNI plugin and configuration, and restores kernel parameters. Stops a managed
+/// etcd. Persistent state is kept unless --data is given.
 ///
 /// Covers both the current settings and those of earlier runs. Stop svcnet and drain the node first: while
 /// svcnet or a pod is running, nothing is removed without --force, and the exit status is 3. The pods of
@@ -65,6 +66,9 @@ pub(crate) struct Args {
     /// lose their network
     #[arg(long)]
     force: bool,
+    /// Change nothing, and exit with status 3 if the cleanup would be refused; for `svcnet uninstall`
+    #[arg(long, hide = true, conflicts_with = "foreign")]
+    only_check: bool,
 }
 
 /// Stops the keepers, the processes that hold sockets during a restart. Their sockets would prevent other
@@ -88,9 +92,10 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     };
     let plan = svcnet_cleanup::plan(&scope)?;
     let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
+    let running_etcd = etcd::running(&scope);
 
-    if plan.is_empty() {
-        if !args.dry_run {
+    if plan.is_empty() && running_etcd.is_empty() {
+        if !args.dry_run && !args.only_check {
             stop_keepers(&run_dirs);
         }
         print_line("no traces of svcnet remain in this host's network");
@@ -99,7 +104,8 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     }
 
     if args.dry_run {
-        print_line(plan.to_string().trim_end());
+        let stops: Vec<String> = running_etcd.iter().map(|etcd| format!("{etcd}\n")).collect();
+        print_line(format!("{}{plan}", stops.concat()).trim_end());
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -108,9 +114,20 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     {
         return Ok(refuse(&reason));
     }
+    if args.only_check {
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    for warning in block_on(async { Ok(etcd::abandoned_members(&scope).await) })? {
+        _ = writeln!(terminal::stderr(), "svcnet: warning: {warning}");
+    }
 
     svcnet_cleanup::apply(&plan.pods(), &mut print_result)?;
     stop_keepers(&run_dirs);
+    for etcd in &running_etcd {
+        etcd.stop()?;
+        print_line(etcd);
+    }
 
     let plan = svcnet_cleanup::plan(&scope)?;
     plan.filter_removal().iter().for_each(print_line);

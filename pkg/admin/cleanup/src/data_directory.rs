@@ -45,6 +45,8 @@ const BACKUP_PREFIXES: [&str; 3] = ["store.before-", "pki.before-", "before-upgr
 const REPLACED_SUFFIX: &str = ".before-restore";
 /// The root of svcnet's containerd, which must run during the cleanup. `svcnet uninstall` removes it afterwards.
 const CONTAINERD: &str = "containerd";
+/// The directory of managed etcd. Another etcd may have the same, as in /var/lib.
+const ETCD: &str = "etcd";
 
 /// How much of a data directory is svcnet's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,6 +166,9 @@ fn is_removable(dir: &Path, name: &str, ownership: Ownership) -> bool {
     if name == volumes::RECORD_FILE {
         return volumes::Record::read(dir).is_ok();
     }
+    if name == ETCD {
+        return svcnet_etcd::Directory::new(dir).is_own();
+    }
     if is_managed(name) {
         return true;
     }
@@ -197,7 +202,7 @@ fn is_ambiguous(name: &str) -> bool {
 
 /// Whether an entry is ignored when deciding if other programs use the directory.
 fn is_ignored(name: &str) -> bool {
-    [CONTAINERD, LOST_AND_FOUND, RECORD_FILE].contains(&name)
+    [CONTAINERD, ETCD, LOST_AND_FOUND, RECORD_FILE].contains(&name)
 }
 
 /// The scheduled snapshots of a node, and their temporary file. Servers may share the folder.
@@ -285,6 +290,25 @@ mod tests {
 
         assert!(!own.exists() && later.join("images/a").exists());
         assert_eq!(names_in(&earlier).unwrap(), ["images"]);
+    }
+
+    #[test]
+    fn only_the_directory_of_a_managed_etcd_is_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let managed = root.path().join("managed");
+        let foreign = root.path().join("foreign");
+
+        // The installer does this before the server has run.
+        svcnet_etcd::Directory::new(&managed).set_service(true).unwrap();
+        touch(&foreign.join("etcd/member/snap/db"));
+        for dir in [&managed, &foreign] {
+            init_data_dir(dir);
+            fs::create_dir(dir.join("manifests")).unwrap();
+            remove(dir).unwrap();
+        }
+
+        assert!(!managed.exists());
+        assert!(foreign.join("etcd/member/snap/db").exists());
     }
 
     #[test]

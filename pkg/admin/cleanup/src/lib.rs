@@ -2,12 +2,13 @@
 //!
 //! [`plan`](plan()) finds what exists, and [`apply`] removes it. They cover the locations of the current
 //! settings, and those that a [`HostRecord`] lists for earlier settings. [`running_processes`] finds the
-//! processes that would restore what is removed. [`replaced_programs`] cleans up after kube-proxy and
-//! flannel.
+//! processes that would restore what is removed. [`etcd`] stops a managed etcd. [`replaced_programs`] cleans
+//! up after kube-proxy and flannel.
 
 mod apply;
 mod blocked_gateways;
 mod data_directory;
+pub mod etcd;
 mod host_record;
 mod in_use;
 mod kubelet;

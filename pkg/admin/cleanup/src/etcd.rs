@@ -1,0 +1,81 @@
+//! Stops the managed etcd of a host, which outlives its server.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use svcnet_etcd::Directory;
+
+use crate::plan::CleanupScope;
+
+const SERVICE: &str = "svcnet-etcd";
+
+/// A running etcd. It is displayed as the operation that stops it.
+#[derive(Debug, Clone)]
+pub struct RunningEtcd {
+    data_dir: PathBuf,
+}
+
+pub fn running(scope: &CleanupScope) -> Vec<RunningEtcd> {
+    let mut found = Vec::new();
+    for data_dir in &scope.record.data_dirs {
+        if Directory::new(data_dir).is_running() {
+            let data_dir = data_dir.clone();
+            found.push(RunningEtcd { data_dir });
+        }
+    }
+    found
+}
+
+/// Describes the members whose data the cleanup deletes although other servers still count on them.
+pub async fn abandoned_members(scope: &CleanupScope) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for data_dir in &scope.record.data_dirs {
+        if scope.data
+            && Directory::new(data_dir).is_member()
+            && let Ok(Some(report)) = svcnet_etcd::inspect(data_dir).await
+            && report.members.len() > 1
+        {
+            warnings.push(format!(
+                "the other servers still count on this one's etcd member: run `svcnet etcd remove {}` on one \
+                 of them",
+                report.reporter
+            ));
+        }
+    }
+    warnings
+}
+
+impl RunningEtcd {
+    pub fn stop(&self) -> anyhow::Result<()> {
+        // The service would start it again.
+        if Directory::new(&self.data_dir).has_service() {
+            stop_service()?;
+        }
+        svcnet_etcd::stop(&self.data_dir)
+    }
+}
+
+impl fmt::Display for RunningEtcd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "stop the etcd of {}", self.data_dir.display())
+    }
+}
+
+fn stop_service() -> anyhow::Result<()> {
+    let (program, arguments) = if Path::new("/run/systemd/system").exists() {
+        ("systemctl", ["stop", SERVICE])
+    } else {
+        ("rc-service", [SERVICE, "stop"])
+    };
+
+    let status = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .status()
+        .with_context(|| format!("run {program} to stop {SERVICE}"))?;
+    ensure!(status.success(), "`{program} {}` failed", arguments.join(" "));
+    Ok(())
+}
