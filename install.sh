@@ -2,6 +2,7 @@
 # Obtains the svcnet binary, which then installs, upgrades or removes itself.
 #
 #   ./install.sh server [FLAGS]    install svcnet and run `svcnet server` as a service, with these flags
+#                                  With --cluster-init, further servers can join it; `svcnet token create --role server` says how
 #   ./install.sh agent [FLAGS]     the same with `svcnet agent`: --server URL and --token-file FILE, or SVCNET_SERVER and
 #                                  SVCNET_TOKEN, say which cluster to join
 #                                  With --with-kubelet, this host also runs containers. What it lacks of the kubelet, containerd,
@@ -13,7 +14,7 @@
 #                                  settings stay (--force although other containers run)
 #   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, settings and binary
 #                                  (--keep-data keeps data, volumes and settings; --dry-run only lists; --force although other
-#                                  containers run)
+#                                  containers run; --keep-member leaves a server's etcd member in its cluster)
 #   ./install.sh lab               bring up a cluster of three network namespaces and show that it works
 #
 # Run it again to change flags or to upgrade: settings stay unless they are given again, and an upgrade that does not
@@ -332,7 +333,23 @@ TEXT
 # systemd_unit ROLE: for packages. A test compares it with the unit that `svcnet install` writes.
 systemd_unit() {
   after=network-online.target
+  command=$1
+  restart_seconds=5
+  wanted_by=multi-user.target
+  kill_mode="
+# Pods survive a restart, and so does the keeper, which serves clients meanwhile.
+KillMode=process"
   case "$1" in
+  etcd)
+    after="$after
+Before=svcnet-server.service"
+    command="etcd run"
+    restart_seconds=1
+    wanted_by=svcnet-server.service
+    kill_mode=""
+    extra="
+OOMScoreAdjust=-999"
+    ;;
   kubelet)
     after="$after containerd.service crio.service svcnet-containerd.service svcnet-server.service svcnet-agent.service"
     extra=""
@@ -358,15 +375,13 @@ After=$after
 StartLimitIntervalSec=0
 
 [Service]
-ExecStart=$bin $1
+ExecStart=$bin $command
 Restart=always
-RestartSec=5
-LimitNOFILE=1048576
-# Pods survive a restart, and so does the keeper, which serves clients meanwhile.
-KillMode=process$extra
+RestartSec=$restart_seconds
+LimitNOFILE=1048576$kill_mode$extra
 
 [Install]
-WantedBy=multi-user.target
+WantedBy=$wanted_by
 UNIT
 }
 
@@ -407,9 +422,9 @@ remove() {
   shift
   for flag in "$@"; do
     case "$verb $flag" in
-    *" --force" | *" --dry-run" | "uninstall --keep-data") ;;
+    *" --force" | *" --dry-run" | "uninstall --keep-data" | "uninstall --keep-member") ;;
     stop*) fail "stop: unknown flag $flag: use --force or --dry-run" ;;
-    *) fail "uninstall: unknown flag $flag: use --keep-data, --force or --dry-run" ;;
+    *) fail "uninstall: unknown flag $flag: use --keep-data, --keep-member, --force or --dry-run" ;;
     esac
   done
 

@@ -7,7 +7,7 @@ use svcnet_programs::{Architecture, release_urls, write_bundle};
 
 use super::block_on;
 
-/// Download the kubelet, containerd, runc and kubectl into one file, for hosts without internet
+/// Download the kubelet, containerd, runc, kubectl and etcd into one file, for hosts without internet
 ///
 /// Verifies each download against its published checksum. Install from the file with `svcnet install
 /// --bundle`, or put it beside install.sh as svcnet-runtime-ARCH.tar.gz.

@@ -25,6 +25,7 @@ use crate::{duration, settings};
 Examples:
   svcnet install server --with-kubelet
   svcnet install server --service-node-port-range 30000-40000
+  svcnet install server --cluster-init
   SVCNET_TOKEN=TOKEN svcnet install agent --server https://SERVER:6443")]
 pub(crate) struct InstallArgs {
     /// What to install
@@ -71,10 +72,10 @@ enum Target {
 
 #[derive(Debug, clap::Args)]
 struct SourceFlags {
-    /// Take the kubelet and the runtime from this file of `svcnet bundle`
+    /// Take the kubelet, the runtime and etcd from this file of `svcnet bundle`
     #[arg(long, value_name = "FILE", env = "SVCNET_BUNDLE")]
     bundle: Option<PathBuf>,
-    /// Download the kubelet and the runtime from this mirror; it is remembered
+    /// Download the kubelet, the runtime and etcd from this mirror; it is remembered
     #[arg(
         long,
         value_name = "URL",
@@ -126,12 +127,16 @@ pub(crate) struct StopArgs {
 
 /// Remove svcnet from this host: pods, kernel state, services, data, volumes, settings and programs
 ///
-/// It can be interrupted and repeated.
+/// A server first leaves its managed etcd, unless that would lose the quorum. The command can be interrupted
+/// and repeated.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UninstallArgs {
     /// Keep data, volumes and settings
     #[arg(long)]
     keep_data: bool,
+    /// Do not remove this server's member from etcd, for example because the quorum is lost
+    #[arg(long)]
+    keep_member: bool,
     /// Continue although other containers would lose their network
     #[arg(long)]
     force: bool,
@@ -295,6 +300,7 @@ pub(crate) fn uninstall(args: &UninstallArgs) -> anyhow::Result<()> {
     let mut request = RemoveRequest::default();
     request.force = args.force;
     request.keep_data = args.keep_data;
+    request.keep_member = args.keep_member;
     svcnet_install::uninstall(&args.host.environment(), request)
 }
 

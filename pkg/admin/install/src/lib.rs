@@ -6,7 +6,7 @@
 //! | `upgrade` | `svcnet upgrade`: obtains a binary, and lets that binary install itself |
 //! | `remove` | `svcnet stop` and `svcnet uninstall` |
 //! | [`test_pod`] | checks that a pod on this node responds through a Service |
-//! | `host` | the service manager, svcnet binaries, settings, and the record of the installation |
+//! | `host` | the service manager, svcnet binaries, settings, etcd, and the record of the installation |
 //!
 //! Every command can be interrupted and repeated. Files are replaced atomically, and plans follow from what
 //! is on the disk. The only state in between is the record: before an upgrade changes a running service, it

@@ -2,6 +2,7 @@
 
 pub(crate) mod binary;
 pub(crate) mod disk;
+pub(crate) mod etcd;
 pub(crate) mod record;
 pub(crate) mod services;
 pub(crate) mod settings;
@@ -54,7 +55,7 @@ impl Role {
     }
 
     pub(crate) fn name(self) -> &'static str {
-        self.unit().command()
+        self.unit().name()
     }
 }
 

@@ -54,6 +54,12 @@ pub(crate) struct Checkpoint {
     pub(crate) files: Vec<SavedFile>,
     pub(crate) running: BTreeSet<Unit>,
     pub(crate) was_kubelet_ready: bool,
+    /// Whether the host was a member of a managed etcd.
+    #[serde(default)]
+    pub(crate) was_member: bool,
+    /// Whether the installation replaces the program of that member.
+    #[serde(default)]
+    pub(crate) replaces_etcd: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,21 +17,37 @@ const LOG_LINES: &str = "20";
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Unit {
     Containerd,
+    Etcd,
     Server,
     Agent,
     Kubelet,
 }
 
 impl Unit {
-    pub(crate) const ALL: [Self; 4] = [Self::Containerd, Self::Server, Self::Agent, Self::Kubelet];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Containerd,
+        Self::Etcd,
+        Self::Server,
+        Self::Agent,
+        Self::Kubelet,
+    ];
 
-    /// The subcommand that the service runs.
-    pub(crate) fn command(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Containerd => "containerd",
+            Self::Etcd => "etcd",
             Self::Server => "server",
             Self::Agent => "agent",
             Self::Kubelet => "kubelet",
+        }
+    }
+
+    /// The subcommand that the service runs.
+    pub(crate) fn command(self) -> &'static str {
+        if self == Self::Etcd {
+            "etcd run"
+        } else {
+            self.name()
         }
     }
 
@@ -52,7 +68,7 @@ impl Unit {
 
 impl Display for Unit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "svcnet-{}", self.command())
+        write!(f, "svcnet-{}", self.name())
     }
 }
 
@@ -95,8 +111,17 @@ impl Init {
         self.unit_file(unit).is_some_and(|file| file.exists())
     }
 
+    /// An enabled etcd starts whenever the server does, not at boot.
     pub(crate) fn is_enabled(self, unit: Unit) -> bool {
         let link = match self {
+            Self::Systemd if unit == Unit::Etcd => {
+                format!(
+                    "/etc/systemd/system/{}.service.wants/{unit}.service",
+                    Unit::Server
+                )
+            }
+            // The server's script wants it.
+            Self::OpenRc if unit == Unit::Etcd => return self.is_installed(unit),
             Self::Systemd => format!("/etc/systemd/system/multi-user.target.wants/{unit}.service"),
             Self::OpenRc => format!("/etc/runlevels/default/{unit}"),
             Self::None => return false,
@@ -136,8 +161,8 @@ impl Init {
         let name = unit.to_string();
         match self {
             Self::Systemd => run("systemctl", &["enable", "--quiet", &name]),
-            Self::OpenRc => run("rc-update", &["add", &name, "default"]),
-            Self::None => Ok(()),
+            Self::OpenRc if unit != Unit::Etcd => run("rc-update", &["add", &name, "default"]),
+            Self::OpenRc | Self::None => Ok(()),
         }
     }
 
@@ -150,7 +175,9 @@ impl Init {
                 _ = run("systemctl", &["reset-failed", &name]);
                 run("systemctl", &["disable", "--quiet", &name])
             }
-            Self::OpenRc if self.is_enabled(unit) => run("rc-update", &["del", &name, "default"]),
+            Self::OpenRc if unit != Unit::Etcd && self.is_enabled(unit) => {
+                run("rc-update", &["del", &name, "default"])
+            }
             Self::OpenRc | Self::None => Ok(()),
         }
     }

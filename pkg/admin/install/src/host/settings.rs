@@ -27,6 +27,15 @@ impl Settings {
         self.get(key).map(Path::new)
     }
 
+    /// The value, unless it is empty.
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
+        self.get(key).filter(|value| !value.is_empty())
+    }
+
+    pub(crate) fn is_true(&self, key: &str) -> bool {
+        self.get(key) == Some("true")
+    }
+
     pub(crate) fn data_dir(&self) -> &Path {
         self.path("data-dir").unwrap_or(Path::new(DEFAULT_DATA_DIR))
     }

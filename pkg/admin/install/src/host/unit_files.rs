@@ -33,10 +33,16 @@ fn config_flag(paths: &Paths) -> String {
     format!(" --config {}", paths.config.display())
 }
 
+/// A server stops its etcd to give it another address, and then waits for the restart.
+fn restart_seconds(unit: Unit) -> u32 {
+    if unit == Unit::Etcd { 1 } else { 5 }
+}
+
 fn systemd(unit: Unit, paths: &Paths) -> String {
     let binary = paths.binary();
     let binary = binary.display();
     let command = unit.command();
+    let name = unit.name();
     let config = config_flag(paths);
 
     let after = match unit {
@@ -45,6 +51,18 @@ fn systemd(unit: Unit, paths: &Paths) -> String {
         }
         _ => "",
     };
+    // systemd stops units in the reverse order, so etcd serves the server until that has stopped.
+    let (before, wanted_by) = match unit {
+        Unit::Etcd => ("Before=svcnet-server.service\n", "svcnet-server.service"),
+        _ => ("", "multi-user.target"),
+    };
+    let restart_seconds = restart_seconds(unit);
+    let kill_mode = match unit {
+        Unit::Etcd => "",
+        _ => {
+            "# Pods survive a restart, and so does the keeper, which serves clients meanwhile.\nKillMode=process\n"
+        }
+    };
     let extra = match unit {
         Unit::Server | Unit::Agent => format!(
             "# When the host shuts down, the keeper must send clients to other nodes while the network is still up.\n\
@@ -52,27 +70,26 @@ fn systemd(unit: Unit, paths: &Paths) -> String {
         ),
         // As in containerd's own unit. OOMScoreAdjust is ignored where it is not permitted.
         Unit::Containerd => "Delegate=yes\nTasksMax=infinity\nOOMScoreAdjust=-999\n".to_string(),
+        Unit::Etcd => "OOMScoreAdjust=-999\n".to_string(),
         Unit::Kubelet => String::new(),
     };
 
     format!(
         "[Unit]
-Description=svcnet {command}
+Description=svcnet {name}
 Wants=network-online.target
 After=network-online.target{after}
-# No restart limit: the network may come up late.
+{before}# No restart limit: the network may come up late.
 StartLimitIntervalSec=0
 
 [Service]
 ExecStart={binary} {command}{config}
 Restart=always
-RestartSec=5
+RestartSec={restart_seconds}
 LimitNOFILE=1048576
-# Pods survive a restart, and so does the keeper, which serves clients meanwhile.
-KillMode=process
-{extra}
+{kill_mode}{extra}
 [Install]
-WantedBy=multi-user.target
+WantedBy={wanted_by}
 "
     )
 }
@@ -81,27 +98,32 @@ fn openrc(unit: Unit, paths: &Paths) -> String {
     let binary = paths.binary();
     let binary = binary.display();
     let command = unit.command();
+    let name = unit.name();
     let config = config_flag(paths);
     let log = unit.log_file();
+    let restart_seconds = restart_seconds(unit);
 
     let after = match unit {
         Unit::Kubelet => " cgroups containerd crio svcnet-containerd svcnet-server svcnet-agent",
         Unit::Containerd => " cgroups",
-        Unit::Server | Unit::Agent => "",
+        Unit::Server => " svcnet-etcd",
+        Unit::Etcd | Unit::Agent => "",
     };
+    // OpenRC ignores a wanted service that does not exist, and does not restart it with the server.
+    let wanted = if unit == Unit::Server { " svcnet-etcd" } else { "" };
     let mut text = format!(
         r#"#!/sbin/openrc-run
-description="svcnet {command}"
+description="svcnet {name}"
 supervisor=supervise-daemon
 command={binary}
 command_args="{command}{config}"
 output_log={log}
 error_log={log}
 # No restart limit: the network may come up late.
-respawn_delay=5
+respawn_delay={restart_seconds}
 respawn_max=0
 depend() {{
-  want net
+  want net{wanted}
   after firewall{after}
 }}
 "#
@@ -134,7 +156,7 @@ mod tests {
     fn packages_get_the_same_units() {
         for unit in Unit::ALL {
             let output = Command::new("../../../install.sh")
-                .args(["unit", unit.command()])
+                .args(["unit", unit.name()])
                 .env("SVCNET_BIN_DIR", "/usr/bin")
                 .output()
                 .unwrap();
@@ -143,6 +165,25 @@ mod tests {
                 systemd(unit, &paths(DEFAULT_CONFIG))
             );
         }
+    }
+
+    #[test]
+    fn etcd_starts_with_the_server_and_stops_after_it() {
+        let paths = paths(DEFAULT_CONFIG);
+        let unit = systemd(Unit::Etcd, &paths);
+        for line in [
+            "ExecStart=/usr/bin/svcnet etcd run",
+            "Before=svcnet-server.service",
+            "WantedBy=svcnet-server.service",
+        ] {
+            assert!(unit.lines().any(|found| found == line), "{unit}");
+        }
+
+        let script = openrc(Unit::Server, &paths);
+        assert!(
+            script.contains("  want net svcnet-etcd\n  after firewall svcnet-etcd\n"),
+            "{script}"
+        );
     }
 
     #[test]

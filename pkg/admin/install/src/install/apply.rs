@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use svcnet_host_kubelet::host_programs;
 use svcnet_programs::{Directory, Offer, SetId};
 
 use super::desired::Desired;
+use super::etcd::Goal;
 use super::plan::{FileOperation, ServiceOperation};
+use super::rollback::{roll_back, withdraw};
 use super::{InstallRequest, PreparedInstall, checkpoint, runtime};
 use crate::host::record::{self, Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
-use crate::host::{Host, disk, print_line, warn};
+use crate::host::{Host, disk, etcd, print_line, warn};
 use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, shared_directories};
 use crate::test_pod::{self, Route, TestError};
 
@@ -37,11 +40,12 @@ pub(super) async fn apply(
         desired,
         plan,
         offer,
+        ..
     } = prepared;
     let mut record = record(host, request, desired);
 
     fetch_runtime(host, offer.as_ref()).await?;
-    let checkpoint = match take_checkpoint(host, prepared, &mut record) {
+    let checkpoint = match check_etcd(prepared).and_then(|()| take_checkpoint(host, prepared, &mut record)) {
         Ok(checkpoint) => checkpoint,
         Err(error) => {
             discard_download(host, prepared);
@@ -51,26 +55,35 @@ pub(super) async fn apply(
 
     for operation in &plan.files {
         print_line(operation);
-        if let Err(error) = apply_to_files(host, request, operation) {
-            return Err(roll_back_files(host, prepared, &mut record, &checkpoint, error));
+        if let Err(error) = apply_to_files(host, request, desired, operation) {
+            return Err(roll_back_files(host, prepared, &mut record, &checkpoint, error).await);
         }
     }
     // The service manager does not sync the links that enable services.
     nix::unistd::sync();
 
     let outcome = run_services(host, request, prepared).await;
-    let is_restarted = plan
-        .services
-        .iter()
-        .any(|operation| matches!(operation, ServiceOperation::Restart(_)));
+    let is_restarted = plan.services.iter().any(|operation| {
+        matches!(
+            operation,
+            ServiceOperation::Restart(_) | ServiceOperation::Stop(_)
+        )
+    });
+    let joins = desired.etcd.is_some_and(Goal::joins);
     if let Err(Failure::Service { unit, error }) = &outcome {
         show_logs(host, desired, *unit);
         // An interrupted run may have stopped the service, so that this one only starts it.
         let is_replaced = is_restarted || observed.was_interrupted;
-        if is_replaced && checkpoint::was_working(&checkpoint, *unit) {
+        // A server that has yet to join has no working state to return to.
+        if is_replaced && !joins && checkpoint::was_working(&checkpoint, *unit) {
             let failure = format!("{unit} did not become ready (its log is above): {error:#}");
-            return Err(roll_back(host, &mut record, &checkpoint, &failure));
+            return Err(roll_back(host, &mut record, &checkpoint, &failure).await);
         }
+    }
+
+    let mut withdrawal = None;
+    if joins && desired.start && outcome.is_err() {
+        withdrawal = withdraw(host, desired.settings.data_dir()).await?;
     }
 
     for file in &plan.optional_files {
@@ -100,10 +113,26 @@ pub(super) async fn apply(
         Err(Failure::TestPodRejected(error)) => {
             Err(error.context("svcnet is installed and ready, but no pod has run"))
         }
-        Err(Failure::Service { unit, error }) => Err(error.context(format!(
-            "{unit} is not ready yet (its log is above); it keeps trying"
-        ))),
+        Err(Failure::Service { unit, error }) => match withdrawal {
+            Some(state) => bail!("this server has not joined (its log is above): {error:#}\n{state}"),
+            None => Err(error.context(format!(
+                "{unit} is not ready yet (its log is above); it keeps trying"
+            ))),
+        },
     }
+}
+
+/// Checks the version of an etcd that is new to this cluster, now that it has been run.
+fn check_etcd(prepared: &PreparedInstall) -> anyhow::Result<()> {
+    let desired = &prepared.desired;
+    if let Some(etcd) = &prepared.etcd
+        && let Some(id) = &desired.runtime
+        && etcd.is_provided
+        && (desired.replaces_etcd || etcd.goal != Goal::Run)
+    {
+        etcd.check_set(&Directory::standard().set(id)?)?;
+    }
+    Ok(())
 }
 
 /// The record after this installation.
@@ -170,7 +199,7 @@ fn take_checkpoint(
         warn(format_args!("{error:#}"));
     }
 
-    let checkpoint = checkpoint::take(host, &prepared.observed, &prepared.plan)?;
+    let checkpoint = checkpoint::take(host, &prepared.desired, &prepared.observed, &prepared.plan)?;
     // Without a running service, an interrupted run has nothing to restart or to return to.
     if !checkpoint.running.is_empty() && !prepared.plan.files.is_empty() {
         record.checkpoint = Some(checkpoint.clone());
@@ -205,11 +234,19 @@ fn snapshot(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn apply_to_files(host: &Host, request: &InstallRequest, operation: &FileOperation) -> anyhow::Result<()> {
+fn apply_to_files(
+    host: &Host,
+    request: &InstallRequest,
+    desired: &Desired,
+    operation: &FileOperation,
+) -> anyhow::Result<()> {
     match operation {
         FileOperation::InstallBinary(path) => disk::replace_program(&request.binary, path),
         FileOperation::WriteSettings { file, .. } | FileOperation::WriteUnit(file) => file.write(),
         FileOperation::ActivateRuntime(set) => Directory::standard().activate(Some(set)),
+        FileOperation::DeactivateRuntime => Directory::standard().activate(None),
+        FileOperation::RemoveEtcdService => remove_etcd_service(host, desired.settings.data_dir()),
+        FileOperation::MarkEtcdService => etcd::set_service(desired.settings.data_dir(), true),
         FileOperation::LinkKubectl(link) => {
             let program = Directory::standard()
                 .program("kubectl")
@@ -221,11 +258,25 @@ fn apply_to_files(host: &Host, request: &InstallRequest, operation: &FileOperati
     }
 }
 
+fn remove_etcd_service(host: &Host, data_dir: &Path) -> anyhow::Result<()> {
+    etcd::set_service(data_dir, false)?;
+    host.init.control(Verb::Stop, Unit::Etcd)?;
+    host.init.disable(Unit::Etcd)?;
+
+    disk::remove_all(&Unit::Etcd.logrotate_file())?;
+    match host.init.unit_file(Unit::Etcd) {
+        Some(file) => disk::remove_all(&file),
+        None => Ok(()),
+    }
+}
+
 async fn run_services(
     host: &Host,
     request: &InstallRequest,
     prepared: &PreparedInstall,
 ) -> Result<(), Failure> {
+    let settings = &prepared.desired.settings;
+    let data_dir = settings.data_dir();
     for &operation in &prepared.plan.services {
         let unit = operation.unit();
         let outcome = match operation {
@@ -237,6 +288,26 @@ async fn run_services(
                 print_line(format_args!("restarting {unit}"));
                 host.init.control(Verb::Restart, unit)
             }
+            ServiceOperation::Stop(_) => {
+                print_line(format_args!("stopping {unit}"));
+                host.init.control(Verb::Stop, unit)
+            }
+            ServiceOperation::StopDetachedEtcd => {
+                print_line(operation);
+                svcnet_etcd::stop(data_dir)
+            }
+            ServiceOperation::PrepareRejoin => {
+                print_line(operation);
+                svcnet_etcd::rejoin(data_dir, settings.text("server"))
+            }
+            ServiceOperation::AwaitMembership => {
+                await_membership(host, data_dir, request.ready_timeout).await
+            }
+            ServiceOperation::AwaitReady(Unit::Etcd) => {
+                etcd::wait_until_healthy(data_dir, request.ready_timeout)
+                    .await
+                    .inspect(|()| print_line(format_args!("{unit} is ready")))
+            }
             ServiceOperation::AwaitReady(_) => host
                 .own_binary()
                 .wait(request.ready_timeout, unit == Unit::Kubelet)
@@ -247,6 +318,21 @@ async fn run_services(
     }
 
     Ok(())
+}
+
+async fn await_membership(host: &Host, data_dir: &Path, timeout: Duration) -> anyhow::Result<()> {
+    if etcd::wait_for_membership(data_dir, timeout).await {
+        print_line("this server is a member of etcd");
+        return Ok(());
+    }
+
+    let seconds = timeout.as_secs();
+    let failure = format!("it is not a member of etcd after {seconds} s (--ready-timeout)");
+    // The server reports what it is waiting for.
+    match host.own_binary().wait(Duration::ZERO, false) {
+        Ok(()) => bail!(failure),
+        Err(reason) => Err(reason.context(failure)),
+    }
 }
 
 async fn run_test_pod(request: &InstallRequest, desired: &Desired) -> Result<(), Failure> {
@@ -282,11 +368,14 @@ fn show_logs(host: &Host, desired: &Desired, failed: Unit) {
     if failed == Unit::Kubelet && desired.units.contains(&Unit::Containerd) {
         host.init.show_log(Unit::Containerd);
     }
+    if failed == Unit::Server && desired.units.contains(&Unit::Etcd) {
+        host.init.show_log(Unit::Etcd);
+    }
     host.init.show_log(failed);
 }
 
 /// Handles a failure before any service has been started or restarted, and returns the error for the user.
-fn roll_back_files(
+async fn roll_back_files(
     host: &Host,
     prepared: &PreparedInstall,
     record: &mut Record,
@@ -295,7 +384,7 @@ fn roll_back_files(
 ) -> anyhow::Error {
     // The interrupted run may have restarted services.
     if prepared.observed.was_interrupted {
-        return roll_back(host, record, checkpoint, &format!("{error:#}"));
+        return roll_back(host, record, checkpoint, &format!("{error:#}")).await;
     }
 
     if let Err(undo_error) =
@@ -306,30 +395,6 @@ fn roll_back_files(
 
     discard_download(host, prepared);
     error.context("nothing was changed")
-}
-
-/// Returns to the checkpoint, and returns the error for the user.
-fn roll_back(host: &Host, record: &mut Record, checkpoint: &Checkpoint, failure: &str) -> anyhow::Error {
-    print_line("rolling back");
-    if let Err(error) = checkpoint::restore_files(host, checkpoint) {
-        return anyhow!("{failure}\nThe rollback failed: {error:#}");
-    }
-    let restarted = checkpoint::restart_services(host, checkpoint);
-
-    record.checkpoint = None;
-    record.mirror = host.record.as_ref().and_then(|record| record.mirror.clone());
-    if let Err(error) = record.save() {
-        warn(format_args!("{error:#}"));
-    } else if checkpoint.binary == SavedBinary::Linked {
-        _ = disk::remove_all(&host.paths.old_binary());
-    }
-
-    match restarted {
-        Ok(()) => anyhow!("{failure}\nRolled back: the previous version and settings run again"),
-        Err(error) => {
-            anyhow!("{failure}\nRolled back, but the previous version is not ready either: {error:#}")
-        }
-    }
 }
 
 /// Restores the record from before this run, and removes the saved binary.

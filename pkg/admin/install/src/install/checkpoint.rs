@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use svcnet_programs::Directory;
 
 use super::DEFAULT_READY_TIMEOUT;
+use super::desired::Desired;
 use super::observed::{InstalledBinary, Observed};
 use super::plan::{FileOperation, Plan};
 use crate::host::Host;
@@ -21,7 +22,12 @@ const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 ///
 /// After an interruption, the files on the disk are not known to work, so the earlier checkpoint stays. It is
 /// only replaced if the host has booted from those files, has used them for long, and is ready.
-pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Result<Checkpoint> {
+pub(super) fn take(
+    host: &Host,
+    desired: &Desired,
+    observed: &Observed,
+    plan: &Plan,
+) -> anyhow::Result<Checkpoint> {
     let previous = host.record.as_ref().and_then(|record| record.checkpoint.clone());
     let is_healthy =
         observed.is_ready && (observed.is_kubelet_ready || !observed.running.contains(&Unit::Kubelet));
@@ -33,9 +39,13 @@ pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Res
             runtime: observed.runtime.clone(),
             running: observed.running.clone(),
             was_kubelet_ready: observed.is_kubelet_ready,
+            was_member: observed.etcd.is_member,
             ..Checkpoint::default()
         },
     };
+    if desired.replaces_etcd && observed.etcd.is_member {
+        checkpoint.replaces_etcd = true;
+    }
 
     for operation in &plan.files {
         match operation {
@@ -78,6 +88,8 @@ fn save_file(checkpoint: &mut Checkpoint, file: &DesiredFile, observed: &Observe
 pub(super) fn was_working(checkpoint: &Checkpoint, unit: Unit) -> bool {
     match unit {
         Unit::Kubelet => checkpoint.was_kubelet_ready,
+        // An etcd that keeps its program has failed for another reason.
+        Unit::Etcd => checkpoint.replaces_etcd && checkpoint.running.contains(&unit),
         _ => checkpoint.running.contains(&unit),
     }
 }
@@ -142,6 +154,9 @@ pub(super) fn restart_services(host: &Host, checkpoint: &Checkpoint) -> anyhow::
     let has_keeper = host.binary_at(&host.paths.binary()).has_command("stop-keeper");
 
     for &unit in &checkpoint.running {
+        if unit == Unit::Etcd && !checkpoint.replaces_etcd {
+            continue;
+        }
         if unit.is_main() && !has_keeper {
             // The restored version cannot take over from a keeper (the process that serves clients during a
             // restart), and needs its ports.

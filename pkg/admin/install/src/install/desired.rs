@@ -5,12 +5,16 @@ use std::path::{Path, PathBuf};
 use svcnet_programs::{Component, SetId};
 
 use super::InstallRequest;
+use super::etcd::Goal;
 use super::runtime::Selection;
 use super::settings_draft::SettingsDraft;
 use crate::host::disk::DesiredFile;
 use crate::host::services::{Init, Unit};
 use crate::host::settings::Settings;
 use crate::host::{Host, Role, unit_files, user_files};
+
+/// The settings that `svcnet etcd run` reads.
+const ETCD_SERVICE_SETTINGS: [&str; 2] = ["etcd-path", "data-dir"];
 
 #[derive(Debug, Clone)]
 pub(super) struct Desired {
@@ -32,6 +36,10 @@ pub(super) struct Desired {
     pub(super) download: Option<String>,
     /// Where to link svcnet's kubectl.
     pub(super) kubectl: Option<PathBuf>,
+    /// `None` without managed etcd.
+    pub(super) etcd: Option<Goal>,
+    /// Whether a running etcd must restart to use another program.
+    pub(super) replaces_etcd: bool,
     pub(super) start: bool,
     pub(super) enable: bool,
 }
@@ -49,11 +57,17 @@ pub(super) fn desired(
     request: &InstallRequest,
     draft: SettingsDraft,
     with_kubelet: bool,
+    etcd: Option<Goal>,
     selection: &Selection,
 ) -> Desired {
+    let has_init = host.init != Init::None;
     let mut units = Vec::new();
-    if selection.components.contains(&Component::Containerd) {
+    if with_kubelet && selection.components.contains(&Component::Containerd) {
         units.push(Unit::Containerd);
+    }
+    // Without a service manager, the server starts etcd.
+    if etcd.is_some() && has_init {
+        units.push(Unit::Etcd);
     }
     units.push(request.role.unit());
     if with_kubelet {
@@ -74,11 +88,19 @@ pub(super) fn desired(
     }
 
     let mut kubectl = None;
-    if selection.components.contains(&Component::Kubectl) {
+    if with_kubelet && selection.components.contains(&Component::Kubectl) {
         kubectl = Some(host.paths.kubectl());
     }
 
-    let has_init = host.init != Init::None;
+    let changed_keys = draft.settings.differences(&draft.current);
+    let fetches_etcd = selection
+        .offer
+        .as_ref()
+        .is_some_and(|offer| offer.fetches(Component::Etcd));
+    let changes_etcd_setting = changed_keys
+        .iter()
+        .any(|key| ETCD_SERVICE_SETTINGS.contains(&key.as_str()));
+
     Desired {
         role: request.role,
         unit_files: units
@@ -87,7 +109,7 @@ pub(super) fn desired(
             .collect(),
         units,
         binary: host.paths.binary(),
-        changed_keys: draft.settings.differences(&draft.current),
+        changed_keys,
         settings: draft.settings,
         settings_file: draft.file,
         optional_files,
@@ -95,6 +117,8 @@ pub(super) fn desired(
         runtime: selection.set.clone(),
         download: selection.offer.as_ref().map(ToString::to_string),
         kubectl,
+        etcd,
+        replaces_etcd: fetches_etcd || changes_etcd_setting,
         start: request.start && has_init,
         enable: request.enable && has_init,
     }

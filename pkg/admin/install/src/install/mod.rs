@@ -3,21 +3,24 @@
 mod apply;
 mod checkpoint;
 mod desired;
+mod etcd;
 mod observed;
 mod plan;
 mod preflight;
+mod rollback;
 mod runtime;
 mod settings_draft;
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context as _, bail};
-use svcnet_programs::Offer;
+use svcnet_programs::{Component, Offer};
 
 use self::desired::Desired;
+use self::etcd::{Etcd, Goal};
 use self::observed::Observed;
 use self::plan::Plan;
 use self::preflight::RangeSource;
@@ -69,6 +72,13 @@ impl InstallRequest {
             ready_timeout: DEFAULT_READY_TIMEOUT,
         }
     }
+
+    /// Whether a flag or a variable names a server to join, as opposed to the configuration file.
+    fn names_server(&self) -> bool {
+        let mut flags = self.flags.iter().filter_map(|flag| flag.to_str());
+        flags.any(|flag| flag.split('=').next() == Some("--server") && flag != "--server=")
+            || env::var_os("SVCNET_SERVER").is_some_and(|url| !url.is_empty())
+    }
 }
 
 /// Everything that is known before the host is changed.
@@ -78,6 +88,7 @@ struct PreparedInstall {
     plan: Plan,
     /// The programs to download.
     offer: Option<Offer>,
+    etcd: Option<Etcd>,
 }
 
 /// Returns once the services are ready, and with a kubelet, once a test pod has responded.
@@ -133,7 +144,19 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
         prepared = prepare(host, request, &binary, false).await?;
     }
 
-    apply::apply(host, request, &prepared).await?;
+    if let Err(error) = apply::apply(host, request, &prepared).await {
+        // A server that was stopped learns of its exclusion only when it starts.
+        let directory = svcnet_etcd::Directory::new(prepared.desired.settings.data_dir());
+        if prepared.desired.etcd != Some(Goal::Run) || !request.names_server() || !directory.is_excluded() {
+            return Err(error);
+        }
+
+        print_line("this server is excluded from etcd, and rejoins");
+        *host = Host::observe(environment)?;
+        prepared = prepare(host, request, &binary, false).await?;
+        apply::apply(host, request, &prepared).await?;
+    }
+
     report(host, request, &prepared);
     Ok(())
 }
@@ -160,20 +183,32 @@ async fn prepare(
     } else {
         RangeSource::Configured
     };
-    preflight::check_host(host, request, &draft.settings, &ranges, with_kubelet)?;
+    let etcd = Etcd::check(request, &draft.settings, binary)
+        .await
+        .context("nothing was changed")?;
+    preflight::check_host(
+        host,
+        request,
+        &draft.settings,
+        &ranges,
+        with_kubelet,
+        etcd.is_some(),
+    )?;
 
-    let mut selection = runtime::Selection::default();
-    if with_kubelet {
-        selection = runtime::select(host, request, &draft.settings).await?;
-    }
-    if !selection.components.is_empty() && !binary.has_command("containerd") {
+    let selection = runtime::select(host, request, &draft.settings, with_kubelet, etcd.as_ref()).await?;
+    let has_runtime = selection
+        .components
+        .iter()
+        .any(|component| *component != Component::Etcd);
+    if has_runtime && !binary.has_command("containerd") {
         bail!(
             "{} is too old to run the kubelet and containerd that svcnet provides: nothing was changed",
             binary.path().display()
         );
     }
 
-    let desired = desired::desired(host, request, draft, with_kubelet, &selection);
+    let goal = etcd.as_ref().map(|etcd| etcd.goal);
+    let desired = desired::desired(host, request, draft, with_kubelet, goal, &selection);
     let observed = Observed::read(host, request, &desired)?;
     let plan = plan::plan(&desired, &observed);
 
@@ -182,6 +217,7 @@ async fn prepare(
         desired,
         plan,
         offer: selection.offer,
+        etcd,
     })
 }
 
@@ -262,6 +298,9 @@ fn report(host: &Host, request: &InstallRequest, prepared: &PreparedInstall) {
     print_line(
         "  svcnet token create --role join --node NAME     # prints the line that joins the host NAME",
     );
+    if desired.etcd.is_some() {
+        print_line("  svcnet token create --role server               # prints the line that adds a server");
+    }
 }
 
 /// Installs only the binary and its completion, for labs.

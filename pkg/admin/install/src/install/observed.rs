@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use svcnet_host_kubelet::containerd::Containerd;
-use svcnet_programs::{Directory, SetId};
+use svcnet_programs::{Component, Directory, Set, SetId};
 
 use super::InstallRequest;
 use super::desired::Desired;
@@ -36,12 +36,29 @@ pub(super) struct Observed {
     pub(super) has_new_registries: bool,
     /// An earlier run has changed files, and may not have restarted the services.
     pub(super) was_interrupted: bool,
+    pub(super) etcd: ObservedEtcd,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct ObservedEtcd {
+    pub(super) is_member: bool,
+    pub(super) has_service: bool,
+    /// Whether the server knows of the service.
+    pub(super) has_marker: bool,
+    /// Whether an etcd runs that the server has started itself.
+    pub(super) is_detached: bool,
+    /// Whether etcd is all that the current set has.
+    pub(super) is_only_program: bool,
+    /// An interrupted run has replaced the program, and may not have restarted it.
+    pub(super) needs_restart: bool,
 }
 
 impl Observed {
     pub(super) fn read(host: &Host, request: &InstallRequest, desired: &Desired) -> anyhow::Result<Self> {
+        let set = Directory::standard().current()?;
         let mut observed = Self {
-            runtime: Directory::standard().current()?.map(|set| set.id().clone()),
+            runtime: set.as_ref().map(|set| set.id().clone()),
+            etcd: ObservedEtcd::read(host, &desired.settings, set.as_ref()),
             has_kubectl: disk::exists(&host.paths.kubectl()),
             was_interrupted: host.has_checkpoint(),
             has_new_registries: has_new_registries(&desired.settings),
@@ -87,6 +104,21 @@ impl Observed {
         }
 
         Ok(observed)
+    }
+}
+
+impl ObservedEtcd {
+    fn read(host: &Host, settings: &Settings, set: Option<&Set>) -> Self {
+        let directory = svcnet_etcd::Directory::new(settings.data_dir());
+        let checkpoint = host.record.as_ref().and_then(|record| record.checkpoint.as_ref());
+        Self {
+            is_member: directory.is_member(),
+            has_service: host.init.is_installed(Unit::Etcd),
+            has_marker: directory.has_service(),
+            is_detached: directory.is_running() && !host.init.is_running(Unit::Etcd),
+            is_only_program: set.is_some_and(|set| set.components() == [Component::Etcd]),
+            needs_restart: checkpoint.is_some_and(|checkpoint| checkpoint.replaces_etcd),
+        }
     }
 }
 

@@ -114,11 +114,15 @@ pub(super) fn check_host(
     settings: &Settings,
     ranges: &RangeSource,
     with_kubelet: bool,
+    with_etcd: bool,
 ) -> anyhow::Result<()> {
     let binary = host.own_binary();
     let mut command = binary.command(&["check", "--quiet"]);
     if with_kubelet {
         command.args(["--with-kubelet", "--before-install"]);
+    }
+    if with_etcd {
+        command.arg("--with-etcd");
     }
     if matches!(ranges, RangeSource::Unknown) {
         command.arg("--unknown-ranges");

@@ -1,4 +1,4 @@
-//! Selects the programs that svcnet provides to a host with a kubelet, and their source.
+//! Selects the programs that svcnet provides to a host with a kubelet or etcd, and their source.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +6,7 @@ use anyhow::bail;
 use svcnet_host_kubelet::host_programs;
 use svcnet_programs::{Choice, Component, Directory, Offer, Server, Set, SetId, Sources};
 
+use super::etcd::Etcd;
 use super::{InstallRequest, preflight};
 use crate::host::settings::Settings;
 use crate::host::{Host, Role, warn};
@@ -27,8 +28,15 @@ pub(super) async fn select(
     host: &Host,
     request: &InstallRequest,
     settings: &Settings,
+    with_kubelet: bool,
+    etcd: Option<&Etcd>,
 ) -> anyhow::Result<Selection> {
     let current = Directory::standard().current()?;
+    let provides_etcd = etcd.is_some_and(|etcd| etcd.is_provided);
+    let has_etcd = Directory::standard().program("etcd").is_some();
+    if !with_kubelet && !provides_etcd && !has_etcd {
+        return Ok(Selection::default());
+    }
 
     // A program stays with its owner: what svcnet provides is not replaced by a package that appears later,
     // and an upgrade does not replace the host's programs.
@@ -40,12 +48,20 @@ pub(super) async fn select(
                 .await?;
         desired.extend(missing);
     }
+    if provides_etcd {
+        desired.insert(Component::Etcd);
+    } else {
+        desired.remove(&Component::Etcd);
+    }
     if desired.is_empty() {
         return Ok(Selection::default());
     }
 
     let components: Vec<Component> = desired.into_iter().collect();
-    let sources = sources(host, request, settings).await?;
+    let mut sources = sources(host, request, settings).await?;
+    if let Some(etcd) = etcd {
+        sources = with_etcd(sources, etcd);
+    }
     match sources.choose(&components, current.as_ref()).await {
         Ok(Choice::Fetch(offer)) => Ok(Selection {
             components,
@@ -68,6 +84,17 @@ pub(super) async fn select(
         }
         Err(error) => Err(error.context("nothing was changed")),
     }
+}
+
+fn with_etcd(sources: Sources, etcd: &Etcd) -> Sources {
+    let mut sources = sources.with_etcd_members(etcd.members.clone());
+    if let Some(reason) = &etcd.hold {
+        sources = sources.with_etcd_hold(reason.clone());
+    }
+    if let Some(server) = &etcd.server {
+        sources = sources.with_server(server.clone());
+    }
+    sources
 }
 
 fn keep_current(current: Option<&Set>) -> Selection {

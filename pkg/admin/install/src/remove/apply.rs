@@ -1,24 +1,34 @@
 //! Runs or prints the plan of a removal.
 
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use svcnet_host_kubelet::containerd;
 
 use super::plan::Operation;
 use super::{is_runtime_tree, leftovers};
 use crate::host::services::{Unit, Verb};
-use crate::host::{Host, disk, print_line, warn};
+use crate::host::{Host, disk, etcd, print_line, warn};
 
 const CONTAINERD_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// An election takes a few seconds. Without a quorum, the member never becomes healthy.
+const ETCD_START_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CANNOT_LEAVE: &str =
+    "nothing was removed, because this server cannot leave etcd (with --keep-member, it does not try)";
 
-pub(super) fn print(host: &Host, plan: &[Operation]) -> anyhow::Result<()> {
+pub(super) fn print(host: &Host, data_dir: &Path, plan: &[Operation]) -> anyhow::Result<()> {
     for operation in plan {
         match operation {
+            // The result would differ once the stopped member runs.
+            Operation::CheckLeave if !plan.contains(&Operation::Start(Unit::Etcd)) => {
+                print_line(operation);
+                block_on(svcnet_etcd::check_leave(data_dir)).context(CANNOT_LEAVE)?;
+            }
             Operation::CleanUp { data } => {
                 let output = host
                     .own_binary()
@@ -32,7 +42,7 @@ pub(super) fn print(host: &Host, plan: &[Operation]) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Result<()> {
+pub(super) fn apply(host: &Host, data_dir: &Path, plan: &[Operation], force: bool) -> anyhow::Result<()> {
     let mut stopped = Vec::new();
     for operation in plan {
         if !matches!(operation, Operation::RemoveIfEmpty(_)) {
@@ -44,13 +54,40 @@ pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Res
                 host.init.control(Verb::Stop, *unit)?;
                 stopped.push(*unit);
             }
+            Operation::Start(Unit::Etcd) => {
+                host.init.control(Verb::Start, Unit::Etcd)?;
+                // The next check explains a failure.
+                _ = block_on(etcd::wait_until_healthy(data_dir, ETCD_START_TIMEOUT));
+            }
             Operation::Start(unit) => {
                 host.init.control(Verb::Start, *unit)?;
                 wait_for_containerd();
             }
-            Operation::CleanUp { data } => run_cleanup(host, *data, force, &stopped)?,
+            Operation::CheckLeave => {
+                if let Err(error) = block_on(svcnet_etcd::check_leave(data_dir)) {
+                    undo(host, plan, &stopped)?;
+                    return Err(error.context(CANNOT_LEAVE));
+                }
+            }
+            Operation::Leave => {
+                if let Err(error) = block_on(svcnet_etcd::leave(data_dir)) {
+                    undo(host, plan, &stopped)?;
+                    return Err(error.context(CANNOT_LEAVE));
+                }
+            }
+            Operation::CheckCleanUp => {
+                let mut command = cleanup_command(host, false);
+                command.arg("--only-check");
+                run_cleanup(host, command, force, plan, &stopped)?;
+            }
+            Operation::CleanUp { data } => {
+                run_cleanup(host, cleanup_command(host, *data), force, plan, &stopped)?
+            }
             Operation::ReleaseRuntime(directories) => leftovers::kill_and_unmount(directories)?,
             Operation::RemoveService(unit, file) => {
+                if *unit == Unit::Etcd {
+                    etcd::set_service(data_dir, false)?;
+                }
                 host.init.disable(*unit)?;
                 disk::remove_all(file)?;
                 host.init.reload()?;
@@ -75,8 +112,13 @@ fn cleanup_command(host: &Host, data: bool) -> Command {
     command
 }
 
-fn run_cleanup(host: &Host, data: bool, force: bool, stopped: &[Unit]) -> anyhow::Result<()> {
-    let mut command = cleanup_command(host, data);
+fn run_cleanup(
+    host: &Host,
+    mut command: Command,
+    force: bool,
+    plan: &[Operation],
+    stopped: &[Unit],
+) -> anyhow::Result<()> {
     if force {
         command.arg("--force");
     }
@@ -89,11 +131,29 @@ fn run_cleanup(host: &Host, data: bool, force: bool, stopped: &[Unit]) -> anyhow
         bail!("not everything was removed; svcnet is stopped. Fix the cause above, and run this again");
     }
 
+    undo(host, plan, stopped)?;
+    bail!("nothing was removed")
+}
+
+/// Returns the services to their state before a refused removal.
+fn undo(host: &Host, plan: &[Operation], stopped: &[Unit]) -> anyhow::Result<()> {
     for &unit in stopped.iter().rev() {
         host.init.control(Verb::Start, unit)?;
         print_line(format_args!("{unit} runs again"));
     }
-    bail!("nothing was removed")
+
+    if plan.contains(&Operation::Start(Unit::Etcd)) && !stopped.contains(&Unit::Server) {
+        host.init.control(Verb::Stop, Unit::Etcd)?;
+    }
+    Ok(())
+}
+
+fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("start the runtime")?;
+    runtime.block_on(task)
 }
 
 fn wait_for_containerd() {

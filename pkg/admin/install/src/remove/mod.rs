@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
+use svcnet_etcd::Phase;
 use svcnet_host_kubelet::containerd::STATE_DIR as CONTAINERD_STATE;
 use svcnet_programs::Directory;
 
@@ -20,7 +21,7 @@ use crate::host::record::{self, Lock};
 use crate::host::services::Unit;
 use crate::host::settings::Settings;
 use crate::host::{
-    CONFIG_DIR, Environment, Host, Paths, disk, is_packaged, print_line, require_root, user_files,
+    CONFIG_DIR, Environment, Host, Paths, disk, etcd, is_packaged, print_line, require_root, user_files,
 };
 
 const RUNTIME_ROOT: &str = "/opt/svcnet";
@@ -38,6 +39,8 @@ pub struct RemoveRequest {
     pub force: bool,
     /// Keep data, volumes and settings. `stop` always keeps them.
     pub keep_data: bool,
+    /// Leave this server's member in its etcd cluster. `stop` always does.
+    pub keep_member: bool,
 }
 
 /// Stops the services and the kubelet's pods, and removes their kernel state.
@@ -77,14 +80,20 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
     let host = Host::observe(environment)?;
     let settings = host.settings()?;
 
-    let plan = plan::plan(scope, &observe(&host, &settings, scope)?);
+    let data_dir = settings.data_dir();
+    let mut observed = observe(&host, &settings, scope)?;
+    if scope != Scope::Stop && !request.keep_member {
+        let phase = etcd::phase(data_dir).context(apply::CANNOT_LEAVE)?;
+        observed.must_leave = matches!(phase, Some(Phase::Member | Phase::Joining));
+    }
+
+    let plan = plan::plan(scope, &observed);
     if environment.dry_run {
-        apply::print(&host, &plan)?;
+        apply::print(&host, data_dir, &plan)?;
         return Ok(false);
     }
-    apply::apply(&host, &plan, request.force)?;
+    apply::apply(&host, data_dir, &plan, request.force)?;
 
-    let data_dir = settings.data_dir();
     if scope == Scope::Everything && data_dir.exists() && !disk::is_empty_directory(data_dir) {
         print_line(format_args!(
             "svcnet is removed. {} is kept, because it has mounts or files that may not be svcnet's",

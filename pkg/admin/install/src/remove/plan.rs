@@ -24,6 +24,8 @@ pub(super) struct Observed {
     pub(super) installed: Vec<(Unit, PathBuf)>,
     /// Whether svcnet's own containerd can be started.
     pub(super) has_containerd: bool,
+    /// Whether this host has a member of etcd that must leave its cluster.
+    pub(super) must_leave: bool,
     /// The directories below which that containerd mounts file systems.
     pub(super) runtime_directories: Vec<PathBuf>,
     /// The files to remove, in order.
@@ -36,6 +38,12 @@ pub(super) struct Observed {
 pub(super) enum Operation {
     Stop(Unit),
     Start(Unit),
+    /// Fails if the removal of this host's member would cost the quorum.
+    CheckLeave,
+    /// Fails if `svcnet cleanup` would refuse. The stopped services then start again.
+    CheckCleanUp,
+    /// Removes this host's member. After a failure, the stopped services start again.
+    Leave,
     /// Runs `svcnet cleanup`. If it refuses, the stopped services start again.
     CleanUp {
         data: bool,
@@ -47,24 +55,48 @@ pub(super) enum Operation {
     RemoveIfEmpty(PathBuf),
 }
 
+impl Observed {
+    fn is_installed(&self, unit: Unit) -> bool {
+        self.installed.iter().any(|(installed, _)| *installed == unit)
+    }
+}
+
 pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
     let mut operations = Vec::new();
+    let mut is_etcd_running = observed.running.contains(&Unit::Etcd);
+    if observed.must_leave {
+        // The other members may need this one's vote to remove it.
+        if !is_etcd_running && observed.is_installed(Unit::Etcd) {
+            operations.push(Operation::Start(Unit::Etcd));
+            is_etcd_running = true;
+        }
+        operations.push(Operation::CheckLeave);
+    }
+
     for &unit in observed.running.iter().rev() {
-        if unit != Unit::Containerd {
+        if unit != Unit::Containerd && unit != Unit::Etcd {
             operations.push(Operation::Stop(unit));
         }
     }
 
     // Only containerd can terminate its pods.
-    let is_installed = observed
-        .installed
-        .iter()
-        .any(|(unit, _)| *unit == Unit::Containerd);
+    let is_installed = observed.is_installed(Unit::Containerd);
     let is_running = observed.running.contains(&Unit::Containerd);
     let must_start =
         is_installed && observed.has_containerd && !is_running && !observed.runtime_directories.is_empty();
     if must_start {
         operations.push(Operation::Start(Unit::Containerd));
+    }
+
+    // A refusal must come while the member can still be used.
+    if observed.must_leave || is_etcd_running {
+        operations.push(Operation::CheckCleanUp);
+    }
+    if observed.must_leave {
+        operations.push(Operation::Leave);
+    }
+    if is_etcd_running {
+        operations.push(Operation::Stop(Unit::Etcd));
     }
 
     operations.push(Operation::CleanUp {
@@ -95,6 +127,9 @@ impl Display for Operation {
         match self {
             Self::Stop(unit) => write!(f, "stop {unit}"),
             Self::Start(unit) => write!(f, "start {unit}"),
+            Self::CheckLeave => write!(f, "check that etcd keeps its quorum without this server"),
+            Self::CheckCleanUp => write!(f, "check that no other containers need the network"),
+            Self::Leave => write!(f, "remove this server's member from etcd"),
             Self::CleanUp { data: false } => write!(f, "remove the pods and the kernel state"),
             Self::CleanUp { data: true } => {
                 write!(f, "remove the pods, the kernel state, the data and the volumes")
@@ -123,6 +158,7 @@ mod tests {
             running: units.into(),
             installed: units.map(|unit| (unit, PathBuf::from(unit.to_string()))).to_vec(),
             has_containerd: true,
+            must_leave: false,
             runtime_directories: vec!["/state".into()],
             files: vec!["/state".into(), "/bin/svcnet".into()],
             empty_directories: Vec::new(),
@@ -144,6 +180,60 @@ remove /state
 remove /bin/svcnet
 ";
         assert_eq!(text(Scope::Everything, &installed()), expected);
+    }
+
+    fn member() -> Observed {
+        let units = [Unit::Etcd, Unit::Server];
+        Observed {
+            running: units.into(),
+            installed: units.map(|unit| (unit, PathBuf::from(unit.to_string()))).to_vec(),
+            must_leave: true,
+            ..Observed::default()
+        }
+    }
+
+    #[test]
+    fn a_member_leaves_after_all_checks_and_while_its_etcd_runs() {
+        let expected = "\
+check that etcd keeps its quorum without this server
+stop svcnet-server
+check that no other containers need the network
+remove this server's member from etcd
+stop svcnet-etcd
+remove the pods, the kernel state, the data and the volumes
+remove svcnet-server
+remove svcnet-etcd
+";
+        assert_eq!(text(Scope::Everything, &member()), expected);
+    }
+
+    #[test]
+    fn a_stopped_etcd_is_started_for_its_vote() {
+        let mut observed = member();
+        observed.running.clear();
+
+        let expected = [
+            Operation::Start(Unit::Etcd),
+            Operation::CheckLeave,
+            Operation::CheckCleanUp,
+            Operation::Leave,
+            Operation::Stop(Unit::Etcd),
+        ];
+        assert_eq!(plan(Scope::Programs, &observed)[..5], expected);
+    }
+
+    #[test]
+    fn a_stopped_server_stays_a_member() {
+        let mut observed = member();
+        observed.must_leave = false;
+
+        let expected = "\
+stop svcnet-server
+check that no other containers need the network
+stop svcnet-etcd
+remove the pods and the kernel state
+";
+        assert_eq!(text(Scope::Stop, &observed), expected);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use svcnet_programs::SetId;
 
 use super::desired::Desired;
+use super::etcd::Goal;
 use super::observed::{InstalledBinary, Observed};
 use crate::host::Role;
 use crate::host::disk::DesiredFile;
@@ -28,18 +29,33 @@ pub(super) struct Plan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FileOperation {
     InstallBinary(PathBuf),
-    WriteSettings { file: DesiredFile, keys: Vec<String> },
+    WriteSettings {
+        file: DesiredFile,
+        keys: Vec<String>,
+    },
     WriteUnit(DesiredFile),
     ActivateRuntime(SetId),
+    DeactivateRuntime,
     LinkKubectl(PathBuf),
+    /// Removes the service of an etcd that was never used.
+    RemoveEtcdService,
     ReloadUnits,
     Enable(Unit),
+    /// Makes the server leave the start of etcd to the service.
+    MarkEtcdService,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServiceOperation {
     Start(Unit),
     Restart(Unit),
+    Stop(Unit),
+    /// Stops the etcd that the server has started, so that the service can run it.
+    StopDetachedEtcd,
+    /// Moves the data of an excluded member aside.
+    PrepareRejoin,
+    /// Waits until the server has founded or joined a cluster.
+    AwaitMembership,
     AwaitReady(Unit),
     RunTestPod,
 }
@@ -48,7 +64,8 @@ impl ServiceOperation {
     /// The service that has failed if the operation fails.
     pub(super) fn unit(self) -> Unit {
         match self {
-            Self::Start(unit) | Self::Restart(unit) | Self::AwaitReady(unit) => unit,
+            Self::Start(unit) | Self::Restart(unit) | Self::Stop(unit) | Self::AwaitReady(unit) => unit,
+            Self::StopDetachedEtcd | Self::PrepareRejoin | Self::AwaitMembership => Unit::Server,
             Self::RunTestPod => Unit::Kubelet,
         }
     }
@@ -68,18 +85,24 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Plan {
     if !desired.unit_files.is_empty() && (is_changed || has_stopped_unit) {
         files.push(FileOperation::ReloadUnits);
     }
-    if desired.enable {
-        for &unit in &desired.units {
-            if !observed.enabled.contains(&unit) {
-                files.push(FileOperation::Enable(unit));
-            }
+    for &unit in &desired.units {
+        // The server needs etcd however it is started, and enabling that starts nothing else.
+        if (desired.enable || unit == Unit::Etcd) && !observed.enabled.contains(&unit) {
+            files.push(FileOperation::Enable(unit));
         }
+    }
+    // This comes last, because a server with the marker waits for the service.
+    if desired.units.contains(&Unit::Etcd) && !observed.etcd.has_marker {
+        files.push(FileOperation::MarkEtcdService);
     }
 
     let is_upgrade = observed.binary == InstalledBinary::Other;
+    let is_serving = desired.role == Role::Server
+        && observed.running.contains(&Unit::Server)
+        && !desired.etcd.is_some_and(Goal::joins);
     Plan {
         download: desired.download.clone(),
-        snapshot: is_upgrade && desired.role == Role::Server && observed.running.contains(&Unit::Server),
+        snapshot: is_upgrade && is_serving,
         files,
         optional_files: optional_files(desired, observed),
         services: services(desired, observed, is_changed),
@@ -103,6 +126,13 @@ fn changes(desired: &Desired, observed: &Observed) -> Vec<FileOperation> {
         && observed.runtime.as_ref() != Some(set)
     {
         operations.push(FileOperation::ActivateRuntime(set.clone()));
+    }
+    if desired.runtime.is_none() && observed.etcd.is_only_program {
+        operations.push(FileOperation::DeactivateRuntime);
+    }
+
+    if desired.etcd.is_none() && observed.etcd.has_service {
+        operations.push(FileOperation::RemoveEtcdService);
     }
     for file in &desired.unit_files {
         if differs(file, observed) {
@@ -131,20 +161,28 @@ fn optional_files(desired: &Desired, observed: &Observed) -> Vec<DesiredFile> {
 }
 
 fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<ServiceOperation> {
+    let mut operations = etcd_preparation(desired, observed);
     if !desired.start {
-        return Vec::new();
+        return operations;
     }
 
-    let mut operations = Vec::new();
     for &unit in &desired.units {
-        if !observed.running.contains(&unit) {
+        let must_restart = match unit {
+            Unit::Etcd => desired.replaces_etcd || observed.etcd.needs_restart,
+            Unit::Containerd => is_changed || observed.has_new_registries,
+            Unit::Server | Unit::Agent | Unit::Kubelet => is_changed,
+        };
+        if !observed.running.contains(&unit) || operations.contains(&ServiceOperation::Stop(unit)) {
             operations.push(ServiceOperation::Start(unit));
-        } else if is_changed || (unit == Unit::Containerd && observed.has_new_registries) {
+        } else if must_restart {
             operations.push(ServiceOperation::Restart(unit));
         }
 
-        // The kubelet waits for containerd.
-        if unit != Unit::Containerd {
+        if unit == Unit::Server && desired.etcd.is_some_and(|goal| goal != Goal::Run) {
+            operations.push(ServiceOperation::AwaitMembership);
+        }
+        // The kubelet waits for containerd, and etcd may wait for the server.
+        if unit != Unit::Containerd && unit != Unit::Etcd {
             operations.push(ServiceOperation::AwaitReady(unit));
         }
         if unit == Unit::Kubelet {
@@ -152,6 +190,26 @@ fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<Ser
         }
     }
 
+    // A server is also ready with the members of the other servers.
+    if desired.units.contains(&Unit::Etcd) {
+        operations.push(ServiceOperation::AwaitReady(Unit::Etcd));
+    }
+    operations
+}
+
+/// The operations on etcd that need a stopped server.
+fn etcd_preparation(desired: &Desired, observed: &Observed) -> Vec<ServiceOperation> {
+    let mut operations = Vec::new();
+    if desired.start && desired.units.contains(&Unit::Etcd) && observed.etcd.is_detached {
+        operations.push(ServiceOperation::StopDetachedEtcd);
+    }
+    if desired.etcd == Some(Goal::Rejoin) {
+        operations.push(ServiceOperation::PrepareRejoin);
+    }
+
+    if !operations.is_empty() && observed.running.contains(&Unit::Server) {
+        operations.insert(0, ServiceOperation::Stop(Unit::Server));
+    }
     operations
 }
 
@@ -164,6 +222,9 @@ impl Display for FileOperation {
             }
             Self::WriteUnit(file) => write!(f, "write {}", file.path.display()),
             Self::ActivateRuntime(set) => write!(f, "use the runtime {set}"),
+            Self::DeactivateRuntime => write!(f, "remove svcnet's etcd program"),
+            Self::RemoveEtcdService => write!(f, "remove {}", Unit::Etcd),
+            Self::MarkEtcdService => write!(f, "let {} run etcd", Unit::Etcd),
             Self::LinkKubectl(path) => write!(f, "link {}", path.display()),
             Self::ReloadUnits => write!(f, "reload the service manager"),
             Self::Enable(unit) => write!(f, "enable {unit}"),
@@ -176,6 +237,10 @@ impl Display for ServiceOperation {
         match self {
             Self::Start(unit) => write!(f, "start {unit}"),
             Self::Restart(unit) => write!(f, "restart {unit}"),
+            Self::Stop(unit) => write!(f, "stop {unit}"),
+            Self::StopDetachedEtcd => write!(f, "stop the etcd that the server has started"),
+            Self::PrepareRejoin => write!(f, "move the data of the excluded etcd member aside"),
+            Self::AwaitMembership => write!(f, "wait until this server is a member of etcd"),
             Self::AwaitReady(unit) => write!(f, "wait for {unit}"),
             Self::RunTestPod => write!(f, "run a test pod"),
         }

@@ -25,8 +25,31 @@ fn server_with_kubelet() -> Desired {
         runtime: Some("0123456789abcdef".parse().unwrap()),
         download: None,
         kubectl: Some("/bin/kubectl".into()),
+        etcd: None,
+        replaces_etcd: false,
         start: true,
         enable: true,
+    }
+}
+
+fn single_server() -> Desired {
+    Desired {
+        units: vec![Unit::Server],
+        optional_files: Vec::new(),
+        kubeconfig: None,
+        runtime: None,
+        kubectl: None,
+        ..server_with_kubelet()
+    }
+}
+
+fn server_with_etcd(goal: Goal) -> Desired {
+    Desired {
+        units: vec![Unit::Etcd, Unit::Server],
+        unit_files: vec![file("/etcd-unit", "etcd"), file("/unit", "unit")],
+        runtime: Some("0123456789abcdef".parse().unwrap()),
+        etcd: Some(goal),
+        ..single_server()
     }
 }
 
@@ -38,6 +61,12 @@ fn apply_file_operation(operation: &FileOperation, observed: &mut Observed) {
         }
         FileOperation::ActivateRuntime(set) => observed.runtime = Some(set.clone()),
         FileOperation::LinkKubectl(_) => observed.has_kubectl = true,
+        FileOperation::DeactivateRuntime => {
+            observed.runtime = None;
+            observed.etcd.is_only_program = false;
+        }
+        FileOperation::RemoveEtcdService => observed.etcd.has_service = false,
+        FileOperation::MarkEtcdService => observed.etcd.has_marker = true,
         FileOperation::ReloadUnits => {}
         FileOperation::Enable(unit) => _ = observed.enabled.insert(*unit),
     }
@@ -52,7 +81,8 @@ fn installed(desired: &Desired) -> Observed {
     for file in plan.optional_files {
         observed.files.insert(file.path, file.content);
     }
-    observed.running = UNITS.into();
+    observed.running = desired.units.iter().copied().collect();
+    observed.etcd.has_service = desired.etcd.is_some();
     observed
 }
 
@@ -140,4 +170,109 @@ fn an_image_is_prepared_without_starting_or_enabling_anything() {
             .iter()
             .any(|operation| matches!(operation, FileOperation::Enable(_)))
     );
+}
+
+#[test]
+fn a_conversion_starts_etcd_before_it_restarts_the_server() {
+    let mut desired = server_with_etcd(Goal::Found);
+    desired.settings_file = file("/config", "cluster-init: true");
+    desired.replaces_etcd = true;
+
+    let expected = "\
+write /config (a)
+use the runtime 0123456789abcdef
+write /etcd-unit
+reload the service manager
+enable svcnet-etcd
+let svcnet-etcd run etcd
+start svcnet-etcd
+restart svcnet-server
+wait until this server is a member of etcd
+wait for svcnet-server
+wait for svcnet-etcd
+";
+    assert_eq!(plan(&desired, &installed(&single_server())).to_string(), expected);
+}
+
+#[test]
+fn etcd_restarts_only_for_another_program() {
+    let restart = ServiceOperation::Restart(Unit::Etcd);
+    let mut desired = server_with_etcd(Goal::Run);
+    let mut observed = installed(&desired);
+    assert_eq!(
+        plan(&desired, &observed).to_string(),
+        "wait for svcnet-server\nwait for svcnet-etcd\n"
+    );
+
+    observed.binary = InstalledBinary::Other;
+    observed.was_interrupted = true;
+    desired.settings_file = file("/config", "a: c");
+    desired.unit_files[0] = file("/etcd-unit", "changed");
+    desired.runtime = Some("fedcba9876543210".parse().unwrap());
+    let services = plan(&desired, &observed).services;
+    assert!(services.contains(&ServiceOperation::Restart(Unit::Server)));
+    assert!(!services.contains(&restart));
+
+    desired.replaces_etcd = true;
+    assert_eq!(plan(&desired, &observed).services[0], restart);
+
+    // After an interruption, the new program is in place already.
+    desired.replaces_etcd = false;
+    observed.etcd.needs_restart = true;
+    assert_eq!(plan(&desired, &observed).services[0], restart);
+}
+
+#[test]
+fn an_excluded_server_is_stopped_before_it_rejoins() {
+    let desired = server_with_etcd(Goal::Rejoin);
+    let expected = "\
+stop svcnet-server
+move the data of the excluded etcd member aside
+start svcnet-server
+wait until this server is a member of etcd
+wait for svcnet-server
+wait for svcnet-etcd
+";
+    assert_eq!(plan(&desired, &installed(&desired)).to_string(), expected);
+}
+
+#[test]
+fn the_service_takes_over_an_etcd_that_the_server_has_started() {
+    // As in `svcnet upgrade`.
+    let mut desired = server_with_etcd(Goal::Run);
+    desired.enable = false;
+    desired.runtime = None;
+    let mut observed = installed(&single_server());
+    observed.etcd.is_detached = true;
+
+    let expected = "\
+write /etcd-unit
+reload the service manager
+enable svcnet-etcd
+let svcnet-etcd run etcd
+stop svcnet-server
+stop the etcd that the server has started
+start svcnet-etcd
+start svcnet-server
+wait for svcnet-server
+wait for svcnet-etcd
+";
+    assert_eq!(plan(&desired, &observed).to_string(), expected);
+}
+
+#[test]
+fn a_server_that_stays_single_loses_its_etcd() {
+    let desired = single_server();
+    let mut observed = installed(&server_with_etcd(Goal::Found));
+    observed.etcd.is_only_program = true;
+
+    let files = plan(&desired, &observed).files;
+    assert_eq!(
+        files[..2],
+        [FileOperation::DeactivateRuntime, FileOperation::RemoveEtcdService]
+    );
+    for operation in &files {
+        apply_file_operation(operation, &mut observed);
+    }
+    assert_eq!(plan(&desired, &observed).files, []);
 }

@@ -1,0 +1,60 @@
+//! This host's member of a managed etcd.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use svcnet_etcd::{Directory, Phase, State};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// `None` unless the host has committed itself to a managed etcd, or has begun to join one.
+pub(crate) fn phase(data_dir: &Path) -> anyhow::Result<Option<Phase>> {
+    let phase = Directory::new(data_dir).read_phase()?;
+    Ok(phase.filter(|phase| *phase != Phase::Founding))
+}
+
+/// Records whether the service runs etcd. Otherwise the server starts it.
+pub(crate) fn set_service(data_dir: &Path, has_service: bool) -> anyhow::Result<()> {
+    Directory::new(data_dir)
+        .set_service(has_service)
+        .with_context(|| format!("cannot write to {}/etcd", data_dir.display()))
+}
+
+pub(crate) async fn own_state(data_dir: &Path) -> State {
+    let Ok(Some(report)) = svcnet_etcd::inspect(data_dir).await else {
+        return State::Unreachable;
+    };
+
+    let own = report
+        .members
+        .iter()
+        .find(|member| member.name == report.reporter);
+    own.map_or(State::Unreachable, |member| member.state)
+}
+
+/// Waits until the server has founded or joined a cluster.
+pub(crate) async fn wait_for_membership(data_dir: &Path, timeout: Duration) -> bool {
+    let started = Instant::now();
+    while !Directory::new(data_dir).is_member() {
+        if started.elapsed() >= timeout {
+            return false;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    true
+}
+
+pub(crate) async fn wait_until_healthy(data_dir: &Path, timeout: Duration) -> anyhow::Result<()> {
+    let started = Instant::now();
+    loop {
+        let state = own_state(data_dir).await;
+        if state == State::Healthy {
+            return Ok(());
+        }
+        if started.elapsed() >= timeout {
+            bail!("this host's etcd member is {state}; `svcnet etcd members` shows the others");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

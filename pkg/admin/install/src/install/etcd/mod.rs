@@ -1,0 +1,274 @@
+//! Checks that a server can found, join or keep a managed etcd, and with which program.
+
+mod goal;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use svcnet_etcd::{Phase, Report, State, Wish};
+use svcnet_files::search_path::is_program;
+use svcnet_programs::{Component, Directory, EtcdVersion, Server, ServerOffer, Set};
+use svcnet_runtime::join::JoinToken;
+
+pub(super) use self::goal::Goal;
+use self::goal::{Facts, decide};
+use super::{InstallRequest, preflight};
+use crate::host::binary::Binary;
+use crate::host::settings::Settings;
+use crate::host::{Role, etcd, warn};
+
+/// The directories in which a service finds the host's etcd. The PATH of the user's shell may have more.
+const SERVICE_DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/opt/bin"];
+
+/// The managed etcd of the server that is being installed.
+pub(super) struct Etcd {
+    pub(super) goal: Goal,
+    /// Whether svcnet provides the program.
+    pub(super) is_provided: bool,
+    /// The versions with which the program must be compatible.
+    pub(super) members: Vec<EtcdVersion>,
+    /// Why the program must not be replaced now.
+    pub(super) hold: Option<String>,
+    /// The server to join.
+    pub(super) server: Option<Server>,
+}
+
+impl Etcd {
+    /// `None` unless the host needs a managed etcd. It changes nothing.
+    pub(super) async fn check(
+        request: &InstallRequest,
+        settings: &Settings,
+        binary: &Binary,
+    ) -> anyhow::Result<Option<Self>> {
+        if request.role != Role::Server {
+            return Ok(None);
+        }
+
+        let data_dir = settings.data_dir();
+        let phase = etcd::phase(data_dir)?;
+        let facts = Facts {
+            phase,
+            wish: wish(settings),
+            is_join_requested: request.names_server(),
+            has_embedded_store: svcnet_etcd::Directory::new(data_dir).has_embedded_store(),
+            has_served: data_dir.join("pki").exists(),
+            starts: request.start,
+        };
+        let Some(goal) = decide(facts)? else {
+            return Ok(None);
+        };
+
+        ensure!(
+            binary.has_command("etcd"),
+            "{} is too old for a server with managed etcd",
+            binary.path().display()
+        );
+        if facts.is_join_requested {
+            check_same_cluster(settings)?;
+        }
+
+        let current = Directory::standard().current()?;
+        let mut etcd = Self {
+            goal,
+            is_provided: false,
+            members: Vec::new(),
+            hold: None,
+            server: None,
+        };
+        if goal.joins() {
+            // The quorum may depend on an interrupted join, and a machine image joins at its first boot.
+            let is_optional = phase == Some(Phase::Joining) || !request.start;
+            match etcd.query_server(settings).await {
+                Err(error) if is_optional => warn(format_args!("{error:#}")),
+                outcome => outcome?,
+            }
+        } else if phase == Some(Phase::Member) {
+            etcd.query_members(data_dir, current.as_ref()).await?;
+        }
+
+        etcd.is_provided = etcd.needs_program(settings, current.as_ref()).await?;
+        Ok(Some(etcd))
+    }
+
+    /// Fails if the etcd of a staged set cannot run in this cluster. Its source may not have known its
+    /// version.
+    pub(super) fn check_set(&self, set: &Set) -> anyhow::Result<()> {
+        let version: EtcdVersion = set
+            .version(Component::Etcd)
+            .context("the obtained etcd reports no version; use another --bundle or --runtime-mirror")?
+            .parse()?;
+        version
+            .check(&self.members)
+            .map_err(|error| anyhow!("{error}; supply another version with --bundle or --etcd-path"))
+    }
+
+    async fn query_server(&mut self, settings: &Settings) -> anyhow::Result<()> {
+        // After `svcnet etcd rejoin`, the server knows where to join.
+        let Some(url) = settings.text("server") else {
+            return Ok(());
+        };
+        let Some(token) = preflight::token(settings)?.or_else(|| own_token(settings)) else {
+            bail!(
+                "--server needs the servers' token: on a server, `svcnet token create --role server` prints \
+                 a line to run here. Or set SVCNET_TOKEN"
+            );
+        };
+
+        let server = Server::with_token(url, &token).await?;
+        let offer = server
+            .server_offer()
+            .await
+            .with_context(|| format!("cannot join {url}"))?;
+        let differences = differing_flags(&offer, settings);
+        if !differences.is_empty() {
+            warn(format_args!(
+                "unlike this server, {url} has {}",
+                differences.join(" ")
+            ));
+        }
+
+        self.members = offer.etcd_versions();
+        self.server = Some(server);
+        Ok(())
+    }
+
+    async fn query_members(&mut self, data_dir: &Path, current: Option<&Set>) -> anyhow::Result<()> {
+        let report = svcnet_etcd::inspect(data_dir).await?.unwrap_or_default();
+        self.hold = hold(&report);
+
+        // The installed program stands for this host's member, which may be stopped.
+        let installed = current.and_then(|set| set.version(Component::Etcd));
+        let reported = report.members.iter().map(|member| member.version.as_str());
+        for version in reported.chain(installed) {
+            self.members.extend(version.parse::<EtcdVersion>().ok());
+        }
+        Ok(())
+    }
+
+    /// Whether svcnet must provide the program. Fails if that of `--etcd-path` cannot be used.
+    async fn needs_program(&self, settings: &Settings, current: Option<&Set>) -> anyhow::Result<bool> {
+        if let Some(path) = settings.text("etcd-path") {
+            self.check_program(Path::new(path)).await.context("--etcd-path")?;
+            return Ok(false);
+        }
+
+        // A program stays with its owner.
+        if current.is_some_and(|set| set.components().contains(&Component::Etcd)) {
+            return Ok(true);
+        }
+        let Some(path) = host_program() else {
+            return Ok(true);
+        };
+
+        let Err(error) = self.check_program(&path).await else {
+            return Ok(false);
+        };
+        if self.goal == Goal::Run {
+            warn(format_args!("{}: {error:#}", path.display()));
+            return Ok(false);
+        }
+        warn(format_args!("{} is not used: {error:#}", path.display()));
+        Ok(true)
+    }
+
+    async fn check_program(&self, path: &Path) -> anyhow::Result<()> {
+        EtcdVersion::of_program(path).await?.check(&self.members)
+    }
+}
+
+fn wish(settings: &Settings) -> Wish {
+    if settings.text("datastore-endpoint").is_some() {
+        Wish::External
+    } else if settings.is_true("cluster-init") {
+        Wish::Found
+    } else if settings.text("server").is_some() {
+        Wish::Join
+    } else {
+        Wish::Embedded
+    }
+}
+
+fn host_program() -> Option<PathBuf> {
+    SERVICE_DIRECTORIES
+        .iter()
+        .map(|directory| Path::new(directory).join("etcd"))
+        .find(|path| is_program(path))
+}
+
+/// The servers' token of the cluster in the data directory.
+fn own_token(settings: &Settings) -> Option<String> {
+    let text = svcnet_text::read(&settings.data_dir().join("token")).ok()?;
+    Some(text.trim().to_string())
+}
+
+/// Fails if the token belongs to another cluster than the data directory.
+fn check_same_cluster(settings: &Settings) -> anyhow::Result<()> {
+    let given = preflight::token(settings)?.as_deref().and_then(ca_hash);
+    let own = own_token(settings).as_deref().and_then(ca_hash);
+    if given.is_some() && own.is_some() && given != own {
+        bail!(
+            "this server belongs to another cluster than the token: `svcnet uninstall` removes it from its \
+             own first"
+        );
+    }
+    Ok(())
+}
+
+fn ca_hash(token: &str) -> Option<String> {
+    Some(token.parse::<JoinToken>().ok()?.ca_hash())
+}
+
+/// The shared settings of the joined server that this one lacks, or spells differently.
+fn differing_flags(offer: &ServerOffer, settings: &Settings) -> Vec<String> {
+    let mut flags = Vec::new();
+    for (key, value) in offer.settings() {
+        if settings.get(key) != Some(value) {
+            flags.push(format!("--{key}={value}"));
+        }
+    }
+    flags
+}
+
+/// Explains why this host's member must not restart with another program: that could cost the quorum, and the
+/// version of a failed member is unknown.
+fn hold(report: &Report) -> Option<String> {
+    let member = report
+        .members
+        .iter()
+        .find(|member| member.name != report.reporter && member.state != State::Healthy)?;
+    Some(format!(
+        "the member {} is {}; repeat this command when all are healthy",
+        member.name, member.state
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_etcd::Member;
+
+    use super::*;
+
+    fn report(states: [State; 3]) -> Report {
+        let mut report = Report::default();
+        report.reporter = "s1".to_string();
+        for (name, state) in ["s1", "s2", "s3"].into_iter().zip(states) {
+            let mut member = Member::default();
+            member.name = name.to_string();
+            member.state = state;
+            report.members.push(member);
+        }
+        report
+    }
+
+    #[test]
+    fn only_the_failure_of_another_member_holds_an_upgrade() {
+        assert_eq!(hold(&report([State::Healthy; 3])), None);
+        assert_eq!(
+            hold(&report([State::Unreachable, State::Healthy, State::Healthy])),
+            None
+        );
+
+        let reason = hold(&report([State::Healthy, State::Healthy, State::Unreachable])).unwrap();
+        assert!(reason.starts_with("the member s3 is unreachable"), "{reason}");
+    }
+}
