@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::{Subcommand, ValueEnum};
 use http::{Method, Request};
 use kube::config::Kubeconfig;
@@ -19,6 +19,8 @@ use svcnet_text::{table, terminal};
 
 use super::block_on;
 use crate::duration;
+
+const DEFAULT_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -46,6 +48,8 @@ enum Role {
     Viewer,
     /// Join nodes
     Join,
+    /// Join servers; this is the servers' own token, which controls the cluster
+    Server,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -67,13 +71,17 @@ enum ListOutput {
 /// Create and print a token; the server stores only a hash, so it cannot be shown again
 ///
 /// Join tokens are for `svcnet agent --token-file`; standard error shows a command that installs an agent
-/// with the token on a new host. All others are bearer tokens for the API: use them with `kubectl --token` or
-/// in a kubeconfig (-o kubeconfig).
+/// with the token on a new host. The role server does the same for a further server, with the existing token
+/// of the servers. All others are bearer tokens for the API: use them with `kubectl --token` or in a
+/// kubeconfig (-o kubeconfig).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   # A token with which the node n7 can join
   svcnet token create --role join --node n7
+
+  # The command that installs a further server
+  svcnet token create --role server
 
   # Read-only access for a person
   svcnet token create --role viewer --user alice -o kubeconfig
@@ -84,15 +92,16 @@ pub(crate) struct CreateArgs {
     /// Permissions of the token
     #[arg(long, value_name = "ROLE")]
     role: Role,
-    /// Node whose permissions the token has (role node), or the only node that may join with it (role join)
+    /// Node whose permissions the token has (role node), the only node that may join with it (role join), or
+    /// the name of the new server (role server)
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     node: String,
     /// User name, as shown in the audit log (roles admin and viewer) [default: derived from the token ID]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     user: String,
-    /// Lifetime, such as 90s, 24h or 30d; 0 never expires
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration::parse)]
-    ttl: Duration,
+    /// Lifetime, such as 90s, 24h or 30d; 0 never expires [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    ttl: Option<Duration>,
     /// A description for `svcnet token list`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     description: String,
@@ -141,6 +150,7 @@ pub(crate) struct RevokeArgs {
 pub(crate) fn run(command: Command) -> anyhow::Result<()> {
     block_on(async {
         match command {
+            Command::Create(args) if args.role == Role::Server => show_server_token(args).await,
             Command::Create(args) => create(args).await,
             Command::List(args) => list(args).await,
             Command::Revoke(args) => revoke(args).await,
@@ -159,8 +169,9 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         .role
         .to_possible_value()
         .map(|value| value.get_name().to_string());
+    let ttl = args.ttl.unwrap_or(DEFAULT_TTL);
     let body = json!({
-        "role": role, "node": args.node, "user": args.user, "ttlSeconds": args.ttl.as_secs(),
+        "role": role, "node": args.node, "user": args.user, "ttlSeconds": ttl.as_secs(),
         "description": args.description,
     });
 
@@ -191,12 +202,80 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
 }
 
 async fn join_command(args: &CreateArgs, token: &str) -> anyhow::Result<Option<String>> {
-    let node = match args.node.as_str() {
-        "" => None,
-        node => Some(node),
-    };
     let server = Server::with_kubeconfig(&args.api.kubeconfig).await?;
-    server.join_command(token, node).await
+    server.join_command(token, args.node()).await
+}
+
+impl CreateArgs {
+    fn node(&self) -> Option<&str> {
+        if self.node.is_empty() {
+            None
+        } else {
+            Some(&self.node)
+        }
+    }
+}
+
+/// Prints the token that all servers share, and the command that installs a further one.
+async fn show_server_token(args: CreateArgs) -> anyhow::Result<()> {
+    for (flag, is_given) in [
+        ("--ttl", args.ttl.is_some()),
+        ("--user", !args.user.is_empty()),
+        ("--description", !args.description.is_empty()),
+        ("--output kubeconfig", args.output == CreateOutput::Kubeconfig),
+    ] {
+        ensure!(
+            !is_given,
+            "{flag} does not apply to the role server: all servers share one token, which is valid until \
+             `svcnet token revoke server`"
+        );
+    }
+    if let Some(node) = args.node()
+        && let Some(problem) = names::dns_subdomain(node).first()
+    {
+        bail!("--node: {node:?}: {problem}");
+    }
+
+    let server = Server::with_kubeconfig(&args.api.kubeconfig).await?;
+    let offer = server.server_offer().await?;
+    let token = server.server_token().await?;
+
+    // The other servers learn of a rotation only when they start.
+    ensure!(
+        !Server::with_token(offer.url(), &token)
+            .await?
+            .rejects_token()
+            .await,
+        "the server at {} has an outdated token: restart svcnet there, which then obtains the current one",
+        offer.url()
+    );
+
+    let mut out = terminal::stdout();
+    if args.output == CreateOutput::Json {
+        writeln!(
+            out,
+            "{:#}",
+            json!({"id": "server", "role": "server", "token": token})
+        )?;
+    } else {
+        writeln!(out, "{token}")?;
+    }
+
+    eprintln!(
+        "\nThis token controls the cluster, and does not expire: keep it secret. `svcnet token revoke \
+         server` replaces it."
+    );
+    if !offer.files().is_empty() {
+        eprintln!(
+            "First copy these files to the new host: {}",
+            offer.files().join(" ")
+        );
+    }
+    eprintln!(
+        "To add a server, run this on its host as root. You can append flags:\n{}",
+        offer.join_command(&token, args.node())
+    );
+    Ok(())
 }
 
 async fn list(args: ListArgs) -> anyhow::Result<()> {
