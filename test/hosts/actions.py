@@ -7,6 +7,8 @@ SUCCESS = "this host runs containers"
 INSTALLED = "/usr/local/bin/svcnet"
 RUNTIME = "/opt/svcnet/runtime/current"
 INSTALL = f"cd {DOWNLOADS} && ./install.sh server --with-kubelet"
+# How the line that joins a host begins.
+LINE_START = "(echo "
 
 
 def install(host: Host, script: str = INSTALL) -> None:
@@ -15,12 +17,12 @@ def install(host: Host, script: str = INSTALL) -> None:
     assert done.returncode == 0 and SUCCESS in done.stdout, f"{host.name}: `{script}` failed:\n{done.stdout}"
 
 
-def line_to_paste(server: Host) -> str:
-    return line_in(server.run("svcnet token create --role join 2>&1 >/dev/null"))
+def line_to_paste(server: Host, role: str = "join") -> str:
+    return line_in(server.run(f"svcnet token create --role {role} 2>&1 >/dev/null"))
 
 
 def line_in(said: str) -> str:
-    (line,) = (line for line in said.splitlines() if line.startswith("(echo "))
+    (line,) = (line for line in said.splitlines() if line.startswith(LINE_START))
     return line
 
 

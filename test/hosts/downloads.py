@@ -36,7 +36,6 @@ GUIDE_TOOLS = {
     "avahi-daemon": "avahi-daemon libnss-mdns",
     "bird": "bird2",
     "dbus-daemon": "dbus",
-    "etcd": "etcd-server",
     "pebble": "pebble",
 }
 # These write to the disk at times of their own, or need devices that a host does not have.
@@ -126,6 +125,10 @@ def unpacked(name: str) -> Path:
 
 def node_programs() -> dict[str, Path]:
     return runtime_bundle.find(unpacked("containerd"))
+
+
+def etcd_program() -> Path:
+    return unpacked("etcd-server") / "usr/bin/etcd"
 
 
 def registry_program() -> Path:

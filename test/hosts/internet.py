@@ -1,4 +1,4 @@
-"""Stand-ins for the release pages of Kubernetes, containerd and runc, and for Docker Hub.
+"""Stand-ins for the release pages of Kubernetes, containerd, runc and etcd, and for Docker Hub.
 
 They answer under their real names, with a certificate that hosts trust, and as a mirror at mirror.example.com. Every
 version gets the same programs.
@@ -6,7 +6,9 @@ version gets the same programs.
 
 import contextlib
 import enum
+import functools
 import hashlib
+import io
 import re
 import ssl
 import tarfile
@@ -35,6 +37,10 @@ CONTAINERD = re.compile(
     r"(?P<name>containerd(-static)?-(?P=version)-linux-amd64\.tar\.gz)(?P<sum>\.sha256sum)?"
 )
 RUNC = re.compile(r"github\.com/opencontainers/runc/releases/download/v[\d.]+/runc\.(amd64|(?P<sum>sha256sum))")
+ETCD = re.compile(
+    r"github\.com/etcd-io/etcd/releases/download/(?P<tag>v[\d.]+)/"
+    r"(etcd-(?P=tag)-linux-amd64\.tar\.gz|(?P<sum>SHA256SUMS))"
+)
 
 
 class Fault(enum.Enum):
@@ -67,8 +73,30 @@ def containerd_archive() -> Path:
     return downloads.cached(f"containerd-{key}", create) / "containerd.tar.gz"
 
 
+@functools.cache
+def etcd_archive(program: Path, folder: str) -> bytes:
+    """etcd in the format of its releases, whose folder has the version in its name."""
+    content = io.BytesIO()
+    with tarfile.open(fileobj=content, mode="w:gz", compresslevel=1, format=tarfile.GNU_FORMAT) as archive:
+        archive.add(program, f"{folder}/etcd")
+    return content.getvalue()
+
+
+def etcd_file(match: re.Match[str], program: Path) -> bytes:
+    folder = f"etcd-{match['tag']}-linux-amd64"
+    archive = etcd_archive(program, folder)
+    if not match["sum"]:
+        return archive
+    # One list for all systems.
+    other = f"{'0' * 64}  etcd-{match['tag']}-darwin-amd64.zip\n"
+    return f"{other}{hashlib.sha256(archive).hexdigest()}  {folder}.tar.gz\n".encode()
+
+
 def release_file(url: str, files: dict[str, Path]) -> bytes | None:
     """The content at a URL without its scheme."""
+    if "etcd" in files and (match := ETCD.fullmatch(url)):
+        return etcd_file(match, files["etcd"])
+
     if match := KUBERNETES.fullmatch(url):
         file = files[match["name"]]
         checksums = "{}"
@@ -126,13 +154,15 @@ def damaged(content: bytes) -> bytes:
     return content[:-1] + bytes([content[-1] ^ 1])
 
 
-def start() -> None:
+def start(serves_etcd: bool) -> None:
     LOG.touch()
     hub = lan.STATE / "hub.tar"
     images.write(hub, {images.CLIENT_IMAGE: images.WAIT, images.WEB_IMAGE: images.WEB})
     registry.start(lan.INTERNET, [hub])
 
     Handler.files = downloads.node_programs() | {"containerd.tar.gz": containerd_archive()}
+    if serves_etcd:
+        Handler.files["etcd"] = downloads.etcd_program()
     pki.PUBLIC.create()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*pki.PUBLIC.issue(*lan.INTERNET_NAMES))

@@ -12,6 +12,7 @@ class Settings:
     released_svcnet: str
     released_script: str
     chapters: list[str]
+    serves_etcd: bool
     # What runs instead of chapters, and beside how many hosts.
     command: list[str]
     hosts: int

@@ -1,5 +1,8 @@
 """Later versions of svcnet and of the runtime: the same programs with other checksums, or ones that fail."""
 
+import io
+import json
+import tarfile
 from pathlib import Path
 
 import downloads
@@ -41,4 +44,27 @@ def bundle(host: Host, name: str, *replacements: str) -> str:
     files = downloads.node_programs() | {Path(place).name: host.path(place) for place in replacements}
     place = f"{DOWNLOADS}/{name}.tar.gz"
     runtime_bundle.write(host.path(place), files)
+    return place
+
+
+def broken_etcd(host: Host, version: str) -> str:
+    """Puts a program on the host that only reports this version of etcd. Returns its place."""
+    place = f"{DOWNLOADS}/broken/etcd"
+    host.write(place, f'#!/bin/sh\n[ "$1" = --version ] && echo "etcd Version: {version}"\n')
+    host.path(place).chmod(0o755)
+    return place
+
+
+def etcd_bundle(host: Host, program: str) -> str:
+    """Puts a bundle on the host that has only this file of the host, as an etcd of an unknown version."""
+    file = host.path(program)
+    programs = {"etcd": {"sha256": runtime_bundle.sha256(file), "size": file.stat().st_size}}
+    manifest = json.dumps({"architecture": "amd64", "components": {"etcd": {"programs": programs}}}).encode()
+
+    place = f"{DOWNLOADS}/etcd.tar.gz"
+    with tarfile.open(host.path(place), "w:gz", compresslevel=0, format=tarfile.GNU_FORMAT) as archive:
+        entry = tarfile.TarInfo("manifest.json")
+        entry.size = len(manifest)
+        archive.addfile(entry, io.BytesIO(manifest))
+        archive.add(file, "etcd")
     return place

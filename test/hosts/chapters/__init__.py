@@ -11,4 +11,7 @@ CHAPTERS = (
     "runtime",
     "docker",
     "guides",
+    "servers",
 )
+# The chapters that download etcd.
+WITH_ETCD = frozenset({"bundle", "guides", "servers"})

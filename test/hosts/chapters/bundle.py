@@ -37,6 +37,7 @@ def tell(world: World) -> None:
         two.copy(archive, "/var/lib/svcnet/images/nginx.tar")
         actions.install(two)
         actions.run_web(two, image="nginx:offline")
+        two.run(f"test ! -e {actions.RUNTIME}/etcd")
 
     with world.step("change a setting without the bundle"):
         two.path(BUNDLE).unlink()

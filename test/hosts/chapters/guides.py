@@ -1,6 +1,7 @@
 """The guides in docs/: each shell block runs unchanged, with real containers, on the machines that its first line names.
 
-Only what a guide lists as prerequisites is set up here.
+Only what a guide lists as prerequisites is set up here. A block with a shortened join line stands for the line that the
+previous block has printed.
 """
 
 import contextlib
@@ -9,6 +10,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from functools import partial
 
+import actions
 import lan
 import pki
 from host import WAIT_SECONDS, Host
@@ -68,26 +70,21 @@ def three_servers(world: World, router: Shell, laptop: Shell) -> None:
     router("echo 1 >/proc/sys/net/ipv4/ip_forward")
     router("echo 'router id 192.168.1.1; protocol device {}' >/etc/bird/bird.conf && bird")
 
-    certificate, key = pki.PRIVATE.issue("etcd", "127.0.0.1", *(host.address for host in servers))
-    with contextlib.ExitStack() as members:
-        for host in servers:
-            world.download(host)
-            host.write("/etc/svcnet/token", "a-shared-secret\n")
-            for source, name in ((pki.PRIVATE.certificate, "ca.crt"), (certificate, "client.crt"), (key, "client.key")):
-                host.copy(source, f"/etc/etcd/{name}")
-            start_etcd(members.enter_context(machine(host.port.enter)), host, servers)
-
-        shells: dict[str, Shell] = {host.name: partial(on_host, host) for host in servers}
-        follow("guide-three-servers.md", shells | {"router": router, "laptop": laptop})
+    world.download(servers[0])
+    shells: dict[str, Shell] = {host.name: partial(on_host, host) for host in servers}
+    follow("guide-three-servers.md", shells | {"router": router, "laptop": laptop})
 
 
 def follow(page: str, machines: dict[str, Shell]) -> None:
     checked = 0
+    printed = ""
     for block in (REPOSITORY / "docs" / page).read_text().split("```sh\n")[1:]:
         names, _, script = block.partition("\n```")[0].partition("\n")
+        if script.startswith(actions.LINE_START):
+            script = actions.line_in(printed)
         for name in names.removeprefix("# on ").split(", "):
             if EXPECTATION not in script:
-                machines[name](script)
+                printed = machines[name](script)
                 continue
             for line in script.splitlines():
                 until(f"{name}: {line}", partial(prints, machines[name], line), WAIT_SECONDS, interval=1)
@@ -104,7 +101,7 @@ def prints(shell: Shell, line: str) -> bool:
 
 
 def on_host(host: Host, script: str) -> str:
-    return host.run(f"cd {DOWNLOADS}\n{script}")
+    return host.run(f"exec 2>&1\nmkdir -p {DOWNLOADS}\ncd {DOWNLOADS}\n{script}")
 
 
 @contextlib.contextmanager
@@ -136,14 +133,3 @@ def start_acme_server(router: Shell) -> None:
     file.write_text(json.dumps({"pebble": settings}))
     router(f"PEBBLE_VA_NOSLEEP=1 pebble -config {file} -dnsserver {lan.ROUTER}:53 >/run/pebble.log 2>&1 &")
     until("Pebble answers", lambda: router(f"curl -fsSk https://127.0.0.1:15000/roots/0 | tee {ACME_ROOT}"))
-
-
-def start_etcd(shell: Shell, host: Host, servers: list[Host]) -> None:
-    members = ",".join(f"{server.name}=http://{server.address}:2380" for server in servers)
-    shell(f"""
-        etcd --name {host.name} --data-dir /run/etcd --initial-cluster {members} --election-timeout 5000 \\
-          --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://{host.address}:2380 \\
-          --listen-client-urls https://0.0.0.0:2379 --advertise-client-urls https://{host.address}:2379 \\
-          --cert-file {lan.STATE}/etcd.crt --key-file {lan.STATE}/etcd.key \\
-          --client-cert-auth --trusted-ca-file {pki.PRIVATE.certificate} >/run/etcd.log 2>&1 &
-    """)

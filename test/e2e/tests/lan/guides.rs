@@ -10,6 +10,9 @@ use crate::certificates::Pebble;
 use crate::names::start_avahi;
 use crate::network::{Network, ROUTER};
 
+/// How the line that joins a host begins. A guide shortens it.
+const JOIN_LINE: &str = "(echo ";
+
 type Machines = BTreeMap<&'static str, Machine>;
 
 fn machines(network: &mut Network, hosts: &[(&'static str, u8)]) -> Machines {
@@ -40,13 +43,21 @@ fn without_containers(page: &str, deployment: &str, stand_in: &str) -> String {
 /// Returns the number of commands whose output was checked.
 fn follow(page: &str, machines: &mut Machines) -> usize {
     let mut checked = 0;
+    let mut printed = String::new();
     for block in page.split("```sh\n").skip(1) {
         let (names, script) = block.split_once("\n```").unwrap().0.split_once('\n').unwrap();
+        let script = if script.starts_with(JOIN_LINE) {
+            let line = printed.lines().find(|line| line.starts_with(JOIN_LINE));
+            line.unwrap().to_string()
+        } else {
+            script.to_string()
+        };
+
         for name in names.strip_prefix("# on ").unwrap().split(", ") {
             let machine = machines.get_mut(name).unwrap();
             if !script.contains("# prints: ") {
                 // A failing command ends the shell, which fails the test.
-                machine.run(&format!("set -e\n{script}\nset +e"));
+                printed = machine.run(&format!("set -e\n{script}\nset +e"));
                 continue;
             }
             // Changes take a moment to apply.
@@ -97,24 +108,9 @@ fn the_guide_for_three_servers_works() {
         echo 'router id 192.168.1.1; protocol device {}' >/etc/bird/bird.conf && bird",
     );
 
-    // One certificate serves as the CA, and for all of etcd's servers and clients.
-    let names = servers.map(|(_, number)| format!("192.168.1.{number}"));
-    let identity =
-        rcgen::generate_simple_self_signed([&names[..], &["127.0.0.1".to_string()]].concat()).unwrap();
-    let members = servers.map(|(name, number)| format!("{name}=http://192.168.1.{number}:2380"));
-    for (name, number) in servers {
-        machines.get_mut(name).unwrap().run(&format!(
-            "mkdir -p /etc/etcd /etc/svcnet && echo a-shared-secret >/etc/svcnet/token && (cd /etc/etcd &&
-            echo '{}' >ca.crt && cp ca.crt client.crt && echo '{}' >client.key)
-            etcd --name {name} --data-dir /var/lib/etcd --initial-cluster {} --election-timeout 5000 \
-              --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://192.168.1.{number}:2380 \
-              --listen-client-urls https://0.0.0.0:2379 --advertise-client-urls https://192.168.1.{number}:2379 \
-              --cert-file /etc/etcd/client.crt --key-file /etc/etcd/client.key \
-              --client-cert-auth --trusted-ca-file /etc/etcd/ca.crt >/run/etcd.log 2>&1 &",
-            identity.cert.pem(),
-            identity.signing_key.serialize_pem(),
-            members.join(","),
-        ));
+    for (name, _) in servers {
+        let server = machines.get_mut(name).unwrap();
+        server.run("export KUBECONFIG=/etc/svcnet/kubeconfig.yaml");
     }
     let page = without_containers(
         "guide-three-servers.md",
