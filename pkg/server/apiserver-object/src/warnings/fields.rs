@@ -44,9 +44,12 @@ impl Row {
 
 const NO_ELECTIONS: &str = "svcnet does not coordinate leader elections; this field has no effect";
 const NO_METRICS: &str =
-    "svcnet does not scale by metrics: the number of pods only stays between minReplicas and maxReplicas";
-const REMOVED_IN_1_25: &str = "deprecated in v1.22, non-functional in v1.25+";
-const REMOVED_IN_1_31: &str = "deprecated in v1.28, non-functional in v1.31+";
+    "svcnet does not scale by metrics; this field needs the autoscaler of kube-controller-manager";
+pub(super) const REMOVED_IN_1_16: &str = "deprecated in v1.11, non-functional in v1.16+";
+pub(super) const REMOVED_IN_1_22: &str = "deprecated in v1.16, non-functional in v1.22+";
+pub(super) const REMOVED_IN_1_25: &str = "deprecated in v1.22, non-functional in v1.25+";
+pub(super) const REMOVED_IN_1_26: &str = "deprecated in v1.25, non-functional in v1.26+";
+pub(super) const REMOVED_IN_1_31: &str = "deprecated in v1.28, non-functional in v1.31+";
 
 pub(super) static ROWS: &[Row] = &[
     Row::new(
@@ -99,35 +102,20 @@ pub(super) static ROWS: &[Row] = &[
     Row::new(
         "Pod",
         "spec.volumes[].photonPersistentDisk",
-        Rule::NoEffect("deprecated in v1.11, non-functional in v1.16+"),
+        Rule::NoEffect(REMOVED_IN_1_16),
     ),
     Row::new(
         "Pod",
         "spec.volumes[].gitRepo",
         Rule::NoEffect("deprecated in v1.11, and disabled by default in v1.33+"),
     ),
-    Row::new(
-        "Pod",
-        "spec.volumes[].scaleIO",
-        Rule::NoEffect("deprecated in v1.16, non-functional in v1.22+"),
-    ),
+    Row::new("Pod", "spec.volumes[].scaleIO", Rule::NoEffect(REMOVED_IN_1_22)),
     Row::new("Pod", "spec.volumes[].flocker", Rule::NoEffect(REMOVED_IN_1_25)),
     Row::new("Pod", "spec.volumes[].storageos", Rule::NoEffect(REMOVED_IN_1_25)),
     Row::new("Pod", "spec.volumes[].quobyte", Rule::NoEffect(REMOVED_IN_1_25)),
-    Row::new(
-        "Pod",
-        "spec.volumes[].glusterfs",
-        Rule::NoEffect("deprecated in v1.25, non-functional in v1.26+"),
-    ),
+    Row::new("Pod", "spec.volumes[].glusterfs", Rule::NoEffect(REMOVED_IN_1_26)),
     Row::new("Pod", "spec.volumes[].cephfs", Rule::NoEffect(REMOVED_IN_1_31)),
     Row::new("Pod", "spec.volumes[].rbd", Rule::NoEffect(REMOVED_IN_1_31)),
-    Row::new(
-        "Pod",
-        "spec.volumes[].ephemeral",
-        Rule::NoEffect(
-            "svcnet creates no claim for a generic ephemeral volume, so the pod stays Pending: use an emptyDir or a PersistentVolumeClaim",
-        ),
-    ),
     Row::new(
         "Pod",
         "spec.resourceClaims",
@@ -150,11 +138,6 @@ pub(super) static ROWS: &[Row] = &[
         "HorizontalPodAutoscaler",
         "spec.behavior",
         Rule::NoEffect(NO_METRICS),
-    ),
-    Row::new(
-        "PriorityClass",
-        "value",
-        Rule::NoEffect("svcnet does not preempt pods"),
     ),
     Row::new(
         "GatewayClass",

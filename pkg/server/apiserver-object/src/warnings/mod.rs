@@ -6,9 +6,11 @@ mod address;
 mod coverage_tests;
 mod fields;
 mod metallb;
+mod node_labels;
 mod pod;
 mod secret;
 mod service;
+mod storage;
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -54,6 +56,8 @@ type Rule = fn(object: &Value, is_new: bool) -> Vec<String>;
 
 fn rule(kind: &Kind) -> Option<Rule> {
     Some(match (kind.group, kind.plural) {
+        ("", "persistentvolumeclaims") => storage::of_claim,
+        ("", "persistentvolumes") => storage::of_volume,
         ("", "pods") => of_pod,
         ("", "resourcequotas") => of_quota,
         ("", "secrets") => of_secret,
@@ -61,6 +65,8 @@ fn rule(kind: &Kind) -> Option<Rule> {
         ("discovery.k8s.io", "endpointslices") => of_endpoint_slice,
         ("networking.k8s.io", "ingresses") => of_ingress,
         ("storage.k8s.io", "csidrivers") => of_csi_driver,
+        ("storage.k8s.io", "csistoragecapacities") => storage::of_capacity,
+        ("storage.k8s.io", "storageclasses") => storage::of_class,
         ("metallb.io", "ipaddresspools") => of_pool,
         ("metallb.io", "l2advertisements" | "bgppeers" | "bgpadvertisements" | "communities") => of_metallb,
         _ => return None,

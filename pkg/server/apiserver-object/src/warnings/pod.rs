@@ -6,41 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use svcnet_api::{FieldPath, Fields as _};
 
-struct RenamedLabel {
-    previous: &'static str,
-    /// The version of Kubernetes that deprecated `previous`.
-    since: &'static str,
-    name: &'static str,
-}
-
-/// Renamed labels of Nodes (kubernetes, pkg/api/node/util.go).
-const NODE_LABELS: [RenamedLabel; 5] = [
-    RenamedLabel {
-        previous: "beta.kubernetes.io/arch",
-        since: "1.14",
-        name: "kubernetes.io/arch",
-    },
-    RenamedLabel {
-        previous: "beta.kubernetes.io/os",
-        since: "1.14",
-        name: "kubernetes.io/os",
-    },
-    RenamedLabel {
-        previous: "failure-domain.beta.kubernetes.io/region",
-        since: "1.17",
-        name: "topology.kubernetes.io/region",
-    },
-    RenamedLabel {
-        previous: "failure-domain.beta.kubernetes.io/zone",
-        since: "1.17",
-        name: "topology.kubernetes.io/zone",
-    },
-    RenamedLabel {
-        previous: "beta.kubernetes.io/instance-type",
-        since: "1.17",
-        name: "node.kubernetes.io/instance-type",
-    },
-];
+use super::node_labels;
 
 /// A port is compared with this many earlier ones of the same number. More warnings would not fit into a
 /// response.
@@ -52,17 +18,9 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
     let mut warnings = Vec::new();
 
     let selector = path.child("nodeSelector");
-    for RenamedLabel {
-        previous,
-        since,
-        name,
-    } in NODE_LABELS
-    {
-        if spec["nodeSelector"].get(previous).is_some() {
-            let field_path = selector.key(previous);
-            warnings.push(format!(
-                "{field_path}: deprecated since v{since}; use \"{name}\" instead"
-            ));
+    for (label, warning) in node_labels::DEPRECATED {
+        if spec["nodeSelector"].get(label).is_some() {
+            warnings.push(format!("{}: {warning}", selector.key(label)));
         }
     }
 
