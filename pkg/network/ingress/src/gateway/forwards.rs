@@ -168,7 +168,8 @@ pub fn slices(
                 "apiVersion": "discovery.k8s.io/v1",
                 "kind": "EndpointSlice",
                 "metadata": {
-                    "name": name, "namespace": service.namespace,
+                    "name": name,
+                    "namespace": service.namespace,
                     "labels": {LABEL_SERVICE_NAME: service.name, LABEL_MANAGED_BY: MANAGER},
                     "ownerReferences": owners,
                 },

@@ -343,7 +343,9 @@ mod tests {
 
     fn slice(name: &str, address: &str) -> Value {
         json!({
-            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "addressType": "IPv4",
             "metadata": {"name": name, "namespace": "d", "labels": {LABEL_MANAGED_BY: MANAGER}},
             "endpoints": [{"addresses": [address]}],
         })

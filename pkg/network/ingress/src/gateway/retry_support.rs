@@ -121,10 +121,20 @@ mod tests {
     fn server(field: &'static str) -> kube::Client {
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let body = if request.uri().path() == "/openapi/v3" {
-                json!({"paths": {GROUP_VERSION: {"serverRelativeURL": format!("/openapi/v3/{GROUP_VERSION}?hash={field}")}}})
+                json!({
+                    "paths": {
+                        GROUP_VERSION: {
+                            "serverRelativeURL": format!("/openapi/v3/{GROUP_VERSION}?hash={field}"),
+                        },
+                    },
+                })
             } else {
                 let rules = json!({"items": {"properties": {field: {"type": "object"}}}});
-                json!({"components": {"schemas": {ROUTE_SCHEMA: {"properties": {"spec": {"properties": {"rules": rules}}}}}}})
+                json!({
+                    "components": {
+                        "schemas": {ROUTE_SCHEMA: {"properties": {"spec": {"properties": {"rules": rules}}}}},
+                    },
+                })
             };
             async move { Ok::<_, Infallible>(http::Response::new(Body::from(body.to_string().into_bytes()))) }
         });

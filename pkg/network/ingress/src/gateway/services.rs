@@ -178,7 +178,10 @@ fn weight_annotations(
 
 fn owner_references(key: &ObjectKey, gateway: &Object<Gateway>) -> Value {
     json!([{
-        "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "name": key.name, "uid": gateway.spec.uid,
+        "apiVersion": format!("{GROUP}/v1"),
+        "kind": "Gateway",
+        "name": key.name,
+        "uid": gateway.spec.uid,
         "controller": true,
     }])
 }
@@ -256,8 +259,13 @@ fn build_slice(
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {
-            "name": slice_name(service, port, family), "namespace": key.namespace,
-            "labels": {LABEL_SERVICE_NAME: service, LABEL_MANAGED_BY: MANAGER, LABEL_GATEWAY: label_value(&key.name)},
+            "name": slice_name(service, port, family),
+            "namespace": key.namespace,
+            "labels": {
+                LABEL_SERVICE_NAME: service,
+                LABEL_MANAGED_BY: MANAGER,
+                LABEL_GATEWAY: label_value(&key.name),
+            },
             "ownerReferences": owner_references(key, gateway),
         },
         "addressType": if family == Family::V6 { "IPv6" } else { "IPv4" },

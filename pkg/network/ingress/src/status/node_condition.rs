@@ -75,8 +75,12 @@ impl NodeCondition {
             ("False", "NoIngress", "there is no Ingress to serve")
         };
         let condition = json!({
-            "type": CONDITION_INGRESS, "status": status, "reason": reason, "message": message,
-            "lastHeartbeatTime": now, "lastTransitionTime": now,
+            "type": CONDITION_INGRESS,
+            "status": status,
+            "reason": reason,
+            "message": message,
+            "lastHeartbeatTime": now,
+            "lastTransitionTime": now,
         });
 
         let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));

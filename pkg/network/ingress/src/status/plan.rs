@@ -194,8 +194,13 @@ mod tests {
     fn set_ingress(view: &mut View, class: &str, address: Option<&str>) {
         let status = address.map(|ip| json!({"loadBalancer": {"ingress": [{"ip": ip}]}}));
         let object = json!({
-            "metadata": {"name": "w", "namespace": "d", "annotations": {"kubernetes.io/ingress.class": class}},
-            "spec": {"rules": [{"host": "w.test"}]}, "status": status,
+            "metadata": {
+                "name": "w",
+                "namespace": "d",
+                "annotations": {"kubernetes.io/ingress.class": class},
+            },
+            "spec": {"rules": [{"host": "w.test"}]},
+            "status": status,
         });
 
         let ingress = Ingress::of(&serde_json::from_value(object).unwrap());

@@ -223,7 +223,10 @@ impl Publisher {
         }
 
         let service = json!({
-            "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.service.name}, "spec": {"ports": ports},
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": self.service.name},
+            "spec": {"ports": ports},
         });
         let parameters = PatchParams::apply("svcnet-ports").force();
         let request = Request::new(services.resource_url()).patch(
@@ -467,11 +470,16 @@ mod tests {
     fn items(plural: &str) -> Value {
         match plural {
             "gatewayclasses" => json!([{
-                "metadata": metadata(gateway::CLASS, None), "spec": {"controllerName": gateway::CONTROLLER},
+                "metadata": metadata(gateway::CLASS, None),
+                "spec": {"controllerName": gateway::CONTROLLER},
             }]),
-            "gateways" => json!([{"metadata": metadata("g", Some("d")), "spec": {
-                "gatewayClassName": gateway::CLASS, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
-            }}]),
+            "gateways" => json!([{
+                "metadata": metadata("g", Some("d")),
+                "spec": {
+                    "gatewayClassName": gateway::CLASS,
+                    "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+                },
+            }]),
             _ => json!([]),
         }
     }
@@ -494,12 +502,22 @@ mod tests {
                     let items = items(uri.path().rsplit('/').next().unwrap());
                     (
                         200,
-                        json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items}),
+                        json!({
+                            "apiVersion": "v1",
+                            "kind": "List",
+                            "metadata": {"resourceVersion": "1"},
+                            "items": items,
+                        }),
                     )
                 } else {
                     (
                         409,
-                        json!({"kind": "Status", "status": "Failure", "code": 409, "reason": "AlreadyExists"}),
+                        json!({
+                            "kind": "Status",
+                            "status": "Failure",
+                            "code": 409,
+                            "reason": "AlreadyExists",
+                        }),
                     )
                 };
                 let body = Body::from(body.to_string().into_bytes());

@@ -450,8 +450,15 @@ mod tests {
 
             let body = if uri.path() == "/version" {
                 json!({
-                    "major": "1", "minor": "34", "gitVersion": version, "gitCommit": "", "gitTreeState": "",
-                    "buildDate": "", "goVersion": "", "compiler": "", "platform": "",
+                    "major": "1",
+                    "minor": "34",
+                    "gitVersion": version,
+                    "gitCommit": "",
+                    "gitTreeState": "",
+                    "buildDate": "",
+                    "goVersion": "",
+                    "compiler": "",
+                    "platform": "",
                 })
             } else if method != "GET" {
                 recorded.lock().unwrap().push(format!("{method} {}", uri.path()));
@@ -459,7 +466,12 @@ mod tests {
             } else if uri.query().is_some_and(|query| query.contains("watch=true")) {
                 json!({"type": "DELETED", "object": pod})
             } else if uri.query().is_some_and(|query| query.contains("fieldSelector")) {
-                json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": "1"}, "items": [pod]})
+                json!({
+                    "apiVersion": "v1",
+                    "kind": "PodList",
+                    "metadata": {"resourceVersion": "1"},
+                    "items": [pod],
+                })
             } else {
                 pod.clone()
             };
@@ -472,8 +484,14 @@ mod tests {
 
     fn former_pod() -> Value {
         json!({
-            "apiVersion": "v1", "kind": "Pod",
-            "metadata": {"name": "ingress-nginx-controller-n1", "namespace": NAMESPACE, "uid": "u", "resourceVersion": "1"},
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {
+                "name": "ingress-nginx-controller-n1",
+                "namespace": NAMESPACE,
+                "uid": "u",
+                "resourceVersion": "1",
+            },
             "spec": {"nodeName": "n1", "containers": [{"name": "controller", "image": "svcnet/ingress"}]},
         })
     }

@@ -141,7 +141,10 @@ mod tests {
             "metadata": {"name": "n1", "annotations": {"svcnet.io/ingress-ports": ports}},
             "status": {
                 "conditions": [{"type": "Ready", "status": ready}],
-                "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "192.0.2.1"}],
+                "addresses": [
+                    {"type": "Hostname", "address": "n1"},
+                    {"type": "InternalIP", "address": "192.0.2.1"},
+                ],
             },
         });
         serving_node(&serde_json::from_value(node).unwrap()).map(|node| node.ports)

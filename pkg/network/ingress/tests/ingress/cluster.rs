@@ -48,7 +48,10 @@ fn parse_rule(rule: &str) -> Value {
         panic!("{rule}")
     };
     let backend = backend_of(backend);
-    json!({"host": host.trim_matches('-'), "http": {"paths": [{"path": path, "pathType": kind, "backend": backend}]}})
+    json!({
+        "host": host.trim_matches('-'),
+        "http": {"paths": [{"path": path, "pathType": kind, "backend": backend}]},
+    })
 }
 
 impl Cluster {
@@ -62,7 +65,10 @@ impl Cluster {
         for (name, controller) in [("nginx", "k8s.io/ingress-nginx"), ("other", "example.com/other")] {
             let default = (name == "nginx").to_string();
             let class = json!({
-                "metadata": {"name": name, "annotations": {"ingressclass.kubernetes.io/is-default-class": default}},
+                "metadata": {
+                    "name": name,
+                    "annotations": {"ingressclass.kubernetes.io/is-default-class": default},
+                },
                 "spec": {"controller": controller},
             });
             let class = Class::of(&serde_json::from_value(class).unwrap());
@@ -103,7 +109,11 @@ impl Cluster {
             .map(|&(address, ready, serving)| endpoint(address, ready, serving))
             .collect();
         let slice = json!({
-            "metadata": {"name": service, "namespace": "default", "labels": {"kubernetes.io/service-name": service}},
+            "metadata": {
+                "name": service,
+                "namespace": "default",
+                "labels": {"kubernetes.io/service-name": service},
+            },
             "addressType": "IPv4",
             "endpoints": endpoints,
             "ports": [{"name": port, "port": number}],
@@ -176,7 +186,9 @@ impl Cluster {
 
         let object = json!({
             "metadata": {
-                "name": name, "namespace": namespace, "annotations": annotations,
+                "name": name,
+                "namespace": namespace,
+                "annotations": annotations,
                 "creationTimestamp": format!("2026-01-01T00:00:{:02}Z", self.created),
             },
             "spec": spec,

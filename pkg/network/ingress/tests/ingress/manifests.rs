@@ -59,7 +59,8 @@ fn add_auth_service(w: &mut World) {
     let service = json!({"metadata": {"name": key.name}, "spec": {"ports": [{"port": 80}]}});
     let slice = json!({
         "metadata": {"namespace": "auth", "labels": {"kubernetes.io/service-name": key.name}},
-        "addressType": "IPv4", "ports": [{"name": "", "port": 8080}],
+        "addressType": "IPv4",
+        "ports": [{"name": "", "port": 8080}],
         "endpoints": [{"addresses": ["10.244.0.9"]}],
     });
 

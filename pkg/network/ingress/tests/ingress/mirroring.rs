@@ -118,9 +118,13 @@ fn a_mirror_that_stops_reading_holds_up_nothing() {
 }
 
 fn mirror_filter(name: &str, numerator: u32) -> Value {
-    json!({"type": "RequestMirror", "requestMirror": {
-        "backendRef": {"name": name, "port": 80}, "fraction": {"numerator": numerator, "denominator": 4},
-    }})
+    json!({
+        "type": "RequestMirror",
+        "requestMirror": {
+            "backendRef": {"name": name, "port": 80},
+            "fraction": {"numerator": numerator, "denominator": 4},
+        },
+    })
 }
 
 #[test]

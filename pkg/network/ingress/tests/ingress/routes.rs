@@ -700,9 +700,13 @@ fn certificates_go_by_tls_hosts_then_by_their_names() {
         );
     }
 
-    let tls = json!({"tls": [
-        {"hosts": ["w.test"], "secretName": "one"}, {"hosts": ["v.test"], "secretName": "other"}, {"secretName": "two"},
-    ]});
+    let tls = json!({
+        "tls": [
+            {"hosts": ["w.test"], "secretName": "one"},
+            {"hosts": ["v.test"], "secretName": "other"},
+            {"secretName": "two"},
+        ],
+    });
     cluster.ingress_with("w", &[], ROOT, tls);
 
     let table = cluster.desired().table;

@@ -283,7 +283,10 @@ fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<
         let checked = tls_policies::check(view, key, policy);
         for gateway in gateways {
             let reference = json!({
-                "group": GROUP, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name,
+                "group": GROUP,
+                "kind": "Gateway",
+                "namespace": gateway.namespace,
+                "name": gateway.name,
             });
             let desired = match &checked {
                 Ok(()) => [

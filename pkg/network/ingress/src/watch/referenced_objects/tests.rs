@@ -48,9 +48,16 @@ async fn only_named_objects_are_followed() {
     let mut referenced = ReferencedObjects::new(kube::Client::new(service, "d"), cache);
 
     let mut view = View::default();
-    let ingress = json!({"metadata": {"name": "w", "namespace": "d", "annotations": {
-        "kubernetes.io/ingress.class": "nginx", "nginx.ingress.kubernetes.io/custom-headers": "d/h",
-    }}});
+    let ingress = json!({
+        "metadata": {
+            "name": "w",
+            "namespace": "d",
+            "annotations": {
+                "kubernetes.io/ingress.class": "nginx",
+                "nginx.ingress.kubernetes.io/custom-headers": "d/h",
+            },
+        },
+    });
     let key = ObjectKey::new("d", "w");
     let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
     view.ingresses.set(key.clone(), Some(ingress));
@@ -86,7 +93,11 @@ fn view_with(secrets: &[&str]) -> View {
     let mut view = View::default();
     for secret in secrets {
         let ingress = json!({
-            "metadata": {"name": secret, "namespace": "d", "annotations": {"kubernetes.io/ingress.class": "nginx"}},
+            "metadata": {
+                "name": secret,
+                "namespace": "d",
+                "annotations": {"kubernetes.io/ingress.class": "nginx"},
+            },
             "spec": {"tls": [{"secretName": secret}]},
         });
         let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
@@ -100,11 +111,21 @@ fn view_with(secrets: &[&str]) -> View {
 fn server(code: u16, cause: &'static str) -> kube::Client {
     let service = tower::service_fn(move |request: http::Request<Body>| async move {
         let body = if code != 200 {
-            json!({"kind": "Status", "status": "Failure", "code": code, "details": {"causes": [{"reason": cause}]}})
+            json!({
+                "kind": "Status",
+                "status": "Failure",
+                "code": code,
+                "details": {"causes": [{"reason": cause}]},
+            })
         } else if request.uri().to_string().contains("watch=true") {
             std::future::pending().await
         } else {
-            json!({"apiVersion": "v1", "kind": "SecretList", "metadata": {"resourceVersion": "1"}, "items": []})
+            json!({
+                "apiVersion": "v1",
+                "kind": "SecretList",
+                "metadata": {"resourceVersion": "1"},
+                "items": [],
+            })
         };
         let body = Body::from(body.to_string().into_bytes());
         Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())

@@ -29,9 +29,12 @@ fn nodes(ports: &[u16]) -> Vec<ServingNode> {
 /// A new Gateway of svcnet's class.
 fn add_gateway(cluster: &mut Cluster, name: &str, created: u8, spec: Value) {
     let object: DynamicObject = serde_json::from_value(json!({
-        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway",
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": "Gateway",
         "metadata": {
-            "name": name, "namespace": "default", "uid": name,
+            "name": name,
+            "namespace": "default",
+            "uid": name,
             "creationTimestamp": format!("2026-03-01T00:00:{created:02}Z"),
         },
         "spec": spec,
@@ -74,10 +77,15 @@ fn store_services(cluster: &mut Cluster, shared: &[String], address: Option<&str
                 Some(address) => {
                     json!({"loadBalancer": {"ingress": [{"ip": format!("{address}{}", key.name.len())}]}})
                 }
-                None => json!({"conditions": [{
-                    "type": "svcnet.io/LoadBalancerAddress", "status": "False", "reason": "No", "message": "no pool",
-                    "lastTransitionTime": NOW,
-                }]}),
+                None => json!({
+                    "conditions": [{
+                        "type": "svcnet.io/LoadBalancerAddress",
+                        "status": "False",
+                        "reason": "No",
+                        "message": "no pool",
+                        "lastTransitionTime": NOW,
+                    }],
+                }),
             };
             let service = Service::of(&serde_json::from_value(object).unwrap());
             cluster.view.services.set(key, Some(service));
@@ -348,7 +356,10 @@ fn services_of_other_controllers_are_left_alone() {
 
 fn https_listener(name: &str, hostname: &str) -> Value {
     json!({
-        "name": name, "port": 443, "protocol": "HTTPS", "hostname": hostname,
+        "name": name,
+        "port": 443,
+        "protocol": "HTTPS",
+        "hostname": hostname,
         "tls": {"certificateRefs": [{"name": "s"}]},
     })
 }
@@ -394,7 +405,10 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
     let spec = json!({"gatewayClassName": "svcnet", "listeners": listeners});
     add_gateway(&mut cluster, "g", 0, spec);
 
-    let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
+    let ports = json!([
+        {"name": "dns", "port": 53, "protocol": "UDP"},
+        {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
+    ]);
     cluster.service("dns", json!({"ports": ports}));
     for kind in ["TCPRoute", "UDPRoute"] {
         let backends = json!([{"name": "dns", "port": 53}]);
@@ -404,9 +418,17 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
 
     let mut pods = Index::default();
     let slice = json!({
-        "metadata": {"name": "dns-x", "namespace": "default", "labels": {"kubernetes.io/service-name": "dns"}},
-        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.0.5"], "nodeName": "n2"}],
-        "ports": [{"name": "dns", "port": 1053, "protocol": "UDP"}, {"name": "dns-tcp", "port": 2053, "protocol": "TCP"}],
+        "metadata": {
+            "name": "dns-x",
+            "namespace": "default",
+            "labels": {"kubernetes.io/service-name": "dns"},
+        },
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["10.244.0.5"], "nodeName": "n2"}],
+        "ports": [
+            {"name": "dns", "port": 1053, "protocol": "UDP"},
+            {"name": "dns-tcp", "port": 2053, "protocol": "TCP"},
+        ],
     });
     pods.set(
         ObjectKey::new("default", "dns-x"),

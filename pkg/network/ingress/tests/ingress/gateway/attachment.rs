@@ -23,7 +23,10 @@ fn service_grant(kind: &str) -> Value {
 #[test]
 fn backends_of_other_namespaces_need_a_grant() {
     let mut cluster = gateway(json!([{
-        "name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}},
+        "name": "http",
+        "port": 80,
+        "protocol": "HTTP",
+        "allowedRoutes": {"namespaces": {"from": "All"}},
     }]));
     let spec = json!({
         "parentRefs": [{"name": "g", "namespace": "default"}],
@@ -61,7 +64,9 @@ fn parent_ref(extra: Value) -> Value {
 #[test]
 fn routes_attach_only_where_a_listener_allows_them() {
     let mut cluster = gateway(json!([{
-        "name": "http", "port": 80, "protocol": "HTTP",
+        "name": "http",
+        "port": 80,
+        "protocol": "HTTP",
         "allowedRoutes": {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"web": "yes"}}}},
     }]));
     for (namespace, value) in [("in", "yes"), ("out", "no")] {
@@ -274,7 +279,13 @@ fn a_status_is_written_once_and_keeps_foreign_conditions() {
 async fn missing_kinds_are_empty_lists() {
     for code in [404_u16, 403] {
         let refuse = tower::service_fn(move |_: http::Request<Body>| async move {
-            let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": "no", "code": code});
+            let status = json!({
+                "kind": "Status",
+                "apiVersion": "v1",
+                "status": "Failure",
+                "message": "no",
+                "code": code,
+            });
             let response = http::Response::builder().status(code);
             Ok::<_, Infallible>(
                 response

@@ -76,12 +76,17 @@ fn requests_are_redirected_and_rewritten() {
 #[test]
 fn headers_change_and_dollar_signs_stay() {
     let change = json!({
-        "set": [{"name": "X-Set", "value": "$host"}], "add": [{"name": "X-Add", "value": "2"}], "remove": ["X-Remove"],
+        "set": [{"name": "X-Set", "value": "$host"}],
+        "add": [{"name": "X-Add", "value": "2"}],
+        "remove": ["X-Remove"],
     });
-    let desired = with_rule(json!({"backendRefs": to("a"), "filters": [
-        {"type": "RequestHeaderModifier", "requestHeaderModifier": change},
-        {"type": "ResponseHeaderModifier", "responseHeaderModifier": change},
-    ]}));
+    let desired = with_rule(json!({
+        "backendRefs": to("a"),
+        "filters": [
+            {"type": "RequestHeaderModifier", "requestHeaderModifier": change},
+            {"type": "ResponseHeaderModifier", "responseHeaderModifier": change},
+        ],
+    }));
 
     let get = Get::new(&desired, "http://w.test/")
         .header("x-set", "1")
@@ -211,8 +216,11 @@ fn cors_response(desired: &Desired, method: Method, origin: &str) -> String {
 #[test]
 fn pages_of_other_origins_may_use_responses() {
     let listed = with_cors(json!({
-        "allowOrigins": ["https://a.test", "https://*.b.test:443"], "allowCredentials": true,
-        "allowMethods": ["GET", "PUT"], "allowHeaders": ["*"], "maxAge": 60,
+        "allowOrigins": ["https://a.test", "https://*.b.test:443"],
+        "allowCredentials": true,
+        "allowMethods": ["GET", "PUT"],
+        "allowHeaders": ["*"],
+        "maxAge": 60,
     }));
     let allowed = "200 https://x.y.b.test true GET, PUT x-a 60";
     assert_eq!(

@@ -15,7 +15,9 @@ fn for_tcp_and_udp(test: impl Fn(&mut Site<'_>, &str) + Sync) {
     for protocol in ["TCP", "UDP"] {
         site(|s| {
             for name in ["a", "b"] {
-                s.w.cluster.service(name, json!({"ports": [{"name": "tcp", "port": 80}, {"name": "udp", "port": 80, "protocol": "UDP"}]}));
+                s.w.cluster.service(name, json!({
+                    "ports": [{"name": "tcp", "port": 80}, {"name": "udp", "port": 80, "protocol": "UDP"}],
+                }));
             }
             let rest = format!("protocol: {protocol}, allowedRoutes: {{namespaces: {{from: All}}}}");
             s.apply(
@@ -32,9 +34,17 @@ fn planned(s: &Site<'_>, selected_kind: Kind) -> Vec<Value> {
     let mut pods = Index::default();
     for (name, addresses) in [("a", &["10.0.0.1", "10.0.0.2"][..]), ("b", &["10.0.0.3"])] {
         let slice = json!({
-            "metadata": {"name": name, "namespace": "default", "labels": {"kubernetes.io/service-name": name}},
-            "addressType": "IPv4", "endpoints": Vec::from_iter(addresses.iter().map(|address| json!({"addresses": [address]}))),
-            "ports": [{"name": "tcp", "port": 8080, "protocol": "TCP"}, {"name": "udp", "port": 8080, "protocol": "UDP"}],
+            "metadata": {
+                "name": name,
+                "namespace": "default",
+                "labels": {"kubernetes.io/service-name": name},
+            },
+            "addressType": "IPv4",
+            "endpoints": Vec::from_iter(addresses.iter().map(|address| json!({"addresses": [address]}))),
+            "ports": [
+                {"name": "tcp", "port": 8080, "protocol": "TCP"},
+                {"name": "udp", "port": 8080, "protocol": "UDP"},
+            ],
         });
         pods.set(key(name), serde_json::from_value(slice).unwrap());
     }

@@ -123,7 +123,10 @@ fn requests_belong_to_the_most_specific_listener() {
         listener("any", "*.bar.test"),
     ]));
     for (section, service) in [("bar", "a"), ("any", "b")] {
-        let spec = json!({"parentRefs": [{"name": "g", "sectionName": section}], "rules": [{"backendRefs": to(service)}]});
+        let spec = json!({
+            "parentRefs": [{"name": "g", "sectionName": section}],
+            "rules": [{"backendRefs": to(service)}],
+        });
         apply(&mut cluster, "HTTPRoute", section, spec);
     }
 
@@ -213,11 +216,15 @@ fn ingresses_and_routes_share_a_host() {
 #[test]
 fn an_ingress_keeps_its_host_from_other_namespaces() {
     let mut cluster = gateway(json!([{
-        "name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}},
+        "name": "http",
+        "port": 80,
+        "protocol": "HTTP",
+        "allowedRoutes": {"namespaces": {"from": "All"}},
     }]));
     cluster.ingress("i", &[], &["w.test Prefix / a"]);
     let spec = json!({
-        "parentRefs": [{"name": "g", "namespace": "default"}], "hostnames": ["w.test"],
+        "parentRefs": [{"name": "g", "namespace": "default"}],
+        "hostnames": ["w.test"],
         "rules": [{"filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]}],
     });
     apply(&mut cluster, "HTTPRoute", "team/r", spec.clone());

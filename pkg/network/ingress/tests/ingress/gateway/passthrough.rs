@@ -14,11 +14,17 @@ use crate::world::{C, world};
 
 #[test]
 fn tls_connections_pass_through_by_server_name() {
-    let mut cluster = gateway(json!([
-        {"name": "tls", "port": 443, "protocol": "TLS", "hostname": "*.w.test", "tls": {"mode": "Passthrough"}},
-    ]));
+    let mut cluster = gateway(json!([{
+        "name": "tls",
+        "port": 443,
+        "protocol": "TLS",
+        "hostname": "*.w.test",
+        "tls": {"mode": "Passthrough"},
+    }]));
     let spec = json!({
-        "parentRefs": [{"name": "g"}], "hostnames": ["a.w.test", "*.b.w.test", "v.test"], "rules": [{"backendRefs": to("a")}],
+        "parentRefs": [{"name": "g"}],
+        "hostnames": ["a.w.test", "*.b.w.test", "v.test"],
+        "rules": [{"backendRefs": to("a")}],
     });
     apply(&mut cluster, "TLSRoute", "r", spec);
     let table = cluster.desired().table;
@@ -44,7 +50,9 @@ fn the_most_specific_name_gets_a_tls_connection() {
         {"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}},
     ]));
     let spec = json!({
-        "parentRefs": [{"name": "g"}], "hostnames": ["*.test", "x.w.test"], "rules": [{"backendRefs": to("a")}],
+        "parentRefs": [{"name": "g"}],
+        "hostnames": ["*.test", "x.w.test"],
+        "rules": [{"backendRefs": to("a")}],
     });
     apply(&mut cluster, "TLSRoute", "r", spec);
     let passthrough = [("ssl-passthrough", "true")];
@@ -112,7 +120,11 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
         w.cluster.service("tls", json!({"ports": [{"port": 443}]}));
         w.cluster.endpoints("tls", "", &[("10.244.0.3", true, true)]);
         let backends = json!([{"name": "tls", "port": 443}]);
-        let spec = json!({"parentRefs": [{"name": "g"}], "hostnames": ["w.test"], "rules": [{"backendRefs": backends}]});
+        let spec = json!({
+            "parentRefs": [{"name": "g"}],
+            "hostnames": ["w.test"],
+            "rules": [{"backendRefs": backends}],
+        });
         apply(&mut w.cluster, "TLSRoute", "r", spec);
         w.apply();
 

@@ -115,7 +115,9 @@ impl Site<'_> {
         *generation += 1;
         let known = registry::by_kind("gateway.networking.k8s.io/v1", kind).unwrap();
         let metadata = json!({
-            "name": key.name, "namespace": known.namespaced.then_some(key.namespace), "generation": generation,
+            "name": key.name,
+            "namespace": known.namespaced.then_some(key.namespace),
+            "generation": generation,
             "creationTimestamp": format!("2026-03-01T00:00:{created:02}Z"),
         });
         let mut object =
