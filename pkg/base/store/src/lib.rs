@@ -108,7 +108,10 @@ mod writer;
 pub use compat::*;
 pub use disk::FREE_MIN;
 pub use error::{CommitError, EtcdTlsError, OpenError, SyncError};
-pub use etcd::{Endpoint, EndpointError, EtcdConfig, Resolve, SharedValues, restore_etcd};
+pub use etcd::{
+    AlarmKind, Endpoint, EndpointError, EtcdAdmin, EtcdAlarm, EtcdConfig, EtcdMember, LockError,
+    MANAGED_ETCD_HOST, MaintenanceLock, MemberStatus, Resolve, SharedValues, restore_etcd,
+};
 pub use history::{Compacted, Event};
 pub use io_threads::stop_io_threads;
 pub use key::{Collection, CollectionSpec, Key};

@@ -18,14 +18,15 @@ use rustls_pki_types::ServerName;
 use svcnet_grpc::{self as grpc, code};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
 use super::config::{Endpoint, EtcdConfig, Resolve};
+use super::managed::Members;
 use super::refusal::Refusal;
 use crate::error::EtcdTlsError;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of a call. etcd itself times out a proposal after seven seconds by default.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The delay before retrying with another member while there is no leader.
@@ -58,6 +59,13 @@ pub(crate) enum CallError {
     },
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leader {
+    /// A disconnected member refuses the call and closes its stream, instead of hanging.
+    Required,
+    Optional,
+}
+
 #[derive(Clone)]
 struct Connection {
     sender: SendRequest<MessageBody>,
@@ -70,8 +78,10 @@ pub(crate) struct Channel {
     endpoints: Vec<Endpoint>,
     tls: Option<TlsConnector>,
     resolve: Option<Resolve>,
+    /// The members that the only endpoint stands for, if svcnet manages the etcd.
+    members: Option<Members>,
     connection: Mutex<Option<Connection>>,
-    /// The endpoint to try first.
+    /// The endpoint or managed member to try first.
     next: AtomicUsize,
     connections: AtomicUsize,
 }
@@ -114,6 +124,7 @@ impl Channel {
             endpoints: config.endpoints.clone(),
             tls,
             resolve: config.resolve.clone(),
+            members: config.is_managed().then(|| Members::new(config)),
             connection: Mutex::new(None),
             next: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
@@ -122,7 +133,11 @@ impl Channel {
 
     /// Whether there is another endpoint.
     pub(crate) fn has_other_endpoints(&self) -> bool {
-        self.endpoints.len() > 1
+        self.endpoints.len() > 1 || self.is_managed()
+    }
+
+    pub(crate) fn is_managed(&self) -> bool {
+        self.members.is_some()
     }
 
     /// Makes a unary call, such as `/etcdserverpb.KV/Range`.
@@ -136,7 +151,8 @@ impl Channel {
             let connection = self.connection().await?;
             let connection_id = connection.connection_id;
             let exchange = async {
-                let (requests, mut responses) = self.open(connection, method, request).await?;
+                let (requests, mut responses) =
+                    self.open(connection, method, request, Leader::Required).await?;
                 drop(requests);
                 responses.next().await
             };
@@ -154,6 +170,41 @@ impl Channel {
         }
     }
 
+    /// Makes a unary call without retries, even if the member has no leader. `limit` includes connecting.
+    pub(crate) async fn call_once<A: Message + Default>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+        limit: Duration,
+    ) -> Result<A, CallError> {
+        let deadline = Instant::now() + limit;
+        let connection = timeout_at(deadline, self.get_or_connect())
+            .await
+            .map_err(|_| CallError::Unreachable(format!("no connection within {limit:?}")))??;
+        let connection_id = connection.connection_id;
+        let exchange = async {
+            let (requests, mut responses) = self.open(connection, method, request, Leader::Optional).await?;
+            drop(requests);
+            responses.next().await
+        };
+
+        let error = match timeout_at(deadline, exchange).await {
+            Ok(Ok(Some(response))) => return Ok(response),
+            Ok(Ok(None)) => CallError::Broken(format!("{method}: empty response")),
+            Ok(Err(error)) => error,
+            Err(_) => CallError::Broken(format!("{method}: no response within {limit:?}")),
+        };
+        if matches!(error, CallError::Broken(_)) {
+            self.disconnect(connection_id).await;
+        }
+        Err(error)
+    }
+
+    /// Gives up the current connection, for another channel to use.
+    pub(super) fn into_sender(self) -> Option<SendRequest<MessageBody>> {
+        self.connection.into_inner().map(|connection| connection.sender)
+    }
+
     /// Starts a streaming call. Further requests are made with [`grpc::frame`].
     pub(crate) async fn stream(
         &self,
@@ -164,7 +215,11 @@ impl Channel {
         loop {
             let connection = self.connection().await?;
             let connection_id = connection.connection_id;
-            let opened = timeout(CALL_TIMEOUT, self.open(connection, method, first)).await;
+            let opened = timeout(
+                CALL_TIMEOUT,
+                self.open(connection, method, first, Leader::Required),
+            )
+            .await;
             let error = match opened {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(error)) => error,
@@ -199,15 +254,19 @@ impl Channel {
         mut connection: Connection,
         method: &'static str,
         first: &impl Message,
+        leader: Leader,
     ) -> Result<(mpsc::Sender<Bytes>, Stream), CallError> {
         let (requests, body) = mpsc::channel(4);
         // Queue the request before awaiting the response, because etcd sends its headers with the first
         // message.
         _ = requests.try_send(grpc::frame(first));
         let authority = &self.endpoints[connection.endpoint];
-        let request = grpc::request(format!("{authority}{method}"))
-            // Makes a disconnected member refuse calls and close watches, instead of hanging.
-            .header("hasleader", "true")
+        let mut request = grpc::request(format!("{authority}{method}"));
+        if leader == Leader::Required {
+            request = request.header("hasleader", "true");
+        }
+
+        let request = request
             .body(MessageBody(body))
             .map_err(|e| CallError::Unreachable(e.to_string()))?;
         let response = connection
@@ -234,6 +293,11 @@ impl Channel {
 
     async fn get_or_connect(&self) -> Result<Connection, CallError> {
         let mut current = self.connection.lock().await;
+        if let Some(sender) = self.members.as_ref().and_then(Members::return_to_preferred) {
+            self.next.store(0, Ordering::Relaxed);
+            *current = Some(self.register(sender, 0));
+        }
+
         if let Some(connection) = &*current
             && !connection.sender.is_closed()
         {
@@ -241,19 +305,17 @@ impl Channel {
         }
 
         *current = None;
+        if let Some(members) = &self.members {
+            let (index, sender) = members.connect(self.next.load(Ordering::Relaxed)).await?;
+            self.next.store(index, Ordering::Relaxed);
+            return Ok(current.insert(self.register(sender, 0)).clone());
+        }
+
         let mut errors = Vec::new();
         for _ in 0..self.endpoints.len() {
             let index = self.next.load(Ordering::Relaxed) % self.endpoints.len();
             match timeout(CONNECT_TIMEOUT, self.connect(index)).await {
-                Ok(Ok(sender)) => {
-                    let connection = Connection {
-                        sender,
-                        endpoint: index,
-                        connection_id: self.connections.fetch_add(1, Ordering::Relaxed),
-                    };
-                    *current = Some(connection.clone());
-                    return Ok(connection);
-                }
+                Ok(Ok(sender)) => return Ok(current.insert(self.register(sender, index)).clone()),
                 Ok(Err(error)) => errors.push(format!("{}: {}", self.endpoints[index], error_chain(&error))),
                 Err(_) => errors.push(format!(
                     "{}: no response within {CONNECT_TIMEOUT:?}",
@@ -264,6 +326,14 @@ impl Channel {
         }
 
         Err(CallError::Unreachable(errors.join("; ")))
+    }
+
+    fn register(&self, sender: SendRequest<MessageBody>, endpoint: usize) -> Connection {
+        Connection {
+            sender,
+            endpoint,
+            connection_id: self.connections.fetch_add(1, Ordering::Relaxed),
+        }
     }
 
     /// Drops a connection and switches to the next endpoint, unless another call has already done so.
@@ -307,7 +377,7 @@ impl Channel {
     }
 }
 
-async fn handshake<I>(io: I) -> io::Result<SendRequest<MessageBody>>
+pub(super) async fn handshake<I>(io: I) -> io::Result<SendRequest<MessageBody>>
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
 {
@@ -361,7 +431,7 @@ fn call_error(method: &str, error: grpc::Error) -> CallError {
     }
 }
 
-fn error_chain(error: &dyn std::error::Error) -> String {
+pub(super) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -87,6 +87,11 @@ impl Codec {
         format!("{}/m/{name}", self.prefix).into()
     }
 
+    /// The range of the values whose names start with `directory` and a slash.
+    pub(crate) fn values(&self, directory: &str) -> (Bytes, Bytes) {
+        prefix_range(format!("{}/m/{directory}/", self.prefix))
+    }
+
     /// The object of an etcd key; `None` for other keys and unknown collections.
     pub(crate) fn parse_key<'a>(&self, key: &'a [u8]) -> Option<(Collection, &'a str)> {
         let text = std::str::from_utf8(key).ok()?;

@@ -17,6 +17,8 @@ use crate::error::EtcdTlsError;
 
 /// etcd's client port (IANA).
 const CLIENT_PORT: u16 = 2379;
+/// The name in the certificates of all members of an etcd that svcnet manages. DNS never has it (RFC 6761).
+pub const MANAGED_ETCD_HOST: &str = "etcd.svcnet.invalid";
 
 /// Resolves a name. A static binary cannot use the C library for that.
 pub type Resolve =
@@ -98,8 +100,42 @@ impl fmt::Debug for EtcdConfig {
 }
 
 impl EtcdConfig {
-    /// The TLS configuration; `None` without an https endpoint.
-    pub(crate) fn tls(&self) -> Result<Option<rustls::ClientConfig>, EtcdTlsError> {
+    /// The configuration for an etcd that svcnet manages. Each new connection calls `members` for their client
+    /// addresses, the preferred one first, and reads the files again.
+    pub fn managed(
+        ca_file: PathBuf,
+        client_files: (PathBuf, PathBuf),
+        members: Arc<dyn Fn() -> Vec<SocketAddr> + Send + Sync>,
+    ) -> Self {
+        Self {
+            endpoints: vec![Endpoint {
+                tls: true,
+                host: MANAGED_ETCD_HOST.to_string(),
+                port: CLIENT_PORT,
+            }],
+            ca_file: Some(ca_file),
+            client_files: Some(client_files),
+            prefix: "/svcnet".to_string(),
+            resolve: Some(Arc::new(move |_| Box::pin(std::future::ready(Ok(members()))))),
+        }
+    }
+
+    /// Whether [`managed`](Self::managed) has created this configuration.
+    pub fn is_managed(&self) -> bool {
+        matches!(&self.endpoints[..], [only] if only.host == MANAGED_ETCD_HOST)
+    }
+
+    /// This managed configuration, restricted to the member at a client address.
+    #[must_use]
+    pub fn for_member(&self, address: SocketAddr) -> Self {
+        Self {
+            resolve: Some(Arc::new(move |_| Box::pin(std::future::ready(Ok(vec![address]))))),
+            ..self.clone()
+        }
+    }
+
+    /// The TLS configuration, with ALPN for HTTP/2; `None` without an https endpoint.
+    pub fn tls(&self) -> Result<Option<rustls::ClientConfig>, EtcdTlsError> {
         let Some(first) = self.endpoints.iter().find(|e| e.tls) else {
             return Ok(None);
         };

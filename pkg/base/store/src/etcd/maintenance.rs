@@ -90,7 +90,10 @@ impl Compactor {
             return Ok(());
         }
 
-        let request = CompactionRequest { revision: until };
+        let request = CompactionRequest {
+            revision: until,
+            physical: false,
+        };
         let _: CompactionResponse = self.channel.call("/etcdserverpb.KV/Compact", &request).await?;
         // The swap creates a revision too, which is the only one if nothing else was written.
         self.idle_at = current + 1;

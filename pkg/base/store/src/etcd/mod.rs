@@ -7,6 +7,8 @@
 //! | PREFIX `/m/compact` | the revision up to which a server has compacted |
 //! | PREFIX `/m/restoring` | exists while a snapshot is restored ([`restore`]) |
 //! | PREFIX `/m/revisions-ahead` | the offset of revisions to etcd's ([`revisions`]) |
+//! | PREFIX `/m/api-port/` MEMBER | the port of the API on the host of a managed member ([`admin`]) |
+//! | PREFIX `/m/maintenance` | exists while a server changes or defragments managed members ([`lock`]) |
 //! | PREFIX `/m/…` | [`SharedValues`], such as the cluster's keys |
 //!
 //! # Reads
@@ -24,14 +26,17 @@
 //! # What will not scale
 //! As for the embedded store, all objects are in the memory of each server.
 //!
-//! The etcd client is hand-written: a dozen messages over HTTP/2, which svcnet has anyway. The crate
+//! The etcd client is hand-written: two dozen messages over HTTP/2, which svcnet has anyway. The crate
 //! `etcd-client` needs `protoc` to build.
 
+mod admin;
 mod channel;
 mod codec;
 mod config;
 mod large;
+mod lock;
 mod maintenance;
+mod managed;
 mod refusal;
 mod restore;
 mod revisions;
@@ -49,9 +54,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+pub use self::admin::{AlarmKind, EtcdAdmin, EtcdAlarm, EtcdMember, MemberStatus};
 use self::channel::{CallError, Channel};
 use self::codec::Codec;
-pub use self::config::{Endpoint, EndpointError, EtcdConfig, Resolve};
+pub use self::config::{Endpoint, EndpointError, EtcdConfig, MANAGED_ETCD_HOST, Resolve};
+pub use self::lock::{LockError, MaintenanceLock};
 use self::refusal::Refusal;
 pub use self::restore::restore_etcd;
 use self::revisions::Revisions;
@@ -235,7 +242,7 @@ impl Etcd {
             CallError::Broken(why) => return CommitError::Unknown(why.into()),
             CallError::Refused { message, refusal, .. } => (message, refusal),
         };
-        let why = match refusal.remedy() {
+        let why = match refusal.remedy(self.channel.is_managed()) {
             Some(remedy) => format!("{message}: {remedy}"),
             None => message,
         };

@@ -31,8 +31,10 @@ impl Refusal {
         }
     }
 
-    pub(super) fn remedy(self) -> Option<&'static str> {
+    pub(super) fn remedy(self, is_managed: bool) -> Option<&'static str> {
         match self {
+            Self::NoSpace if is_managed => Some("delete large objects; svcnet then frees their space"),
+            Self::TooLarge if is_managed => Some("make the object smaller"),
             Self::TooManyRequests => Some("etcd is overloaded; check the write latency of its disks"),
             Self::NoSpace => Some("free space there with `etcdctl defrag`, then `etcdctl alarm disarm`"),
             Self::TooLarge => Some("make the object smaller, or raise etcd's --max-request-bytes"),

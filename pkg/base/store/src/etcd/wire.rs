@@ -14,6 +14,8 @@ use prost::Message;
 pub(crate) struct ResponseHeader {
     #[prost(uint64, tag = "1")]
     pub(crate) cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) member_id: u64,
     #[prost(int64, tag = "3")]
     pub(crate) revision: i64,
 }
@@ -176,6 +178,9 @@ pub(crate) struct TxnResponse {
 pub(crate) struct CompactionRequest {
     #[prost(int64, tag = "1")]
     pub(crate) revision: i64,
+    /// Whether the response waits until the old revisions are deleted.
+    #[prost(bool, tag = "2")]
+    pub(crate) physical: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -257,6 +262,82 @@ pub(crate) struct LeaseKeepAliveResponse {
     /// The time to live, in seconds; 0 if the lease has expired.
     #[prost(int64, tag = "3")]
     pub(crate) ttl: i64,
+}
+
+/// A request without fields, or a response whose fields are unused.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Empty {}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Member {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    #[prost(string, repeated, tag = "3")]
+    pub(crate) peer_urls: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) client_urls: Vec<String>,
+    #[prost(bool, tag = "5")]
+    pub(crate) is_learner: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct MemberListResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) members: Vec<Member>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct MemberAddRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) peer_urls: Vec<String>,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_learner: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct MemberAddResponse {
+    #[prost(message, optional, tag = "2")]
+    pub(crate) member: Option<Member>,
+}
+
+/// `MemberUpdateRequest`. Without URLs, it also encodes `MemberRemoveRequest`, `MemberPromoteRequest` and
+/// `MoveLeaderRequest`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct MemberRequest {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(string, repeated, tag = "2")]
+    pub(crate) peer_urls: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) header: Option<ResponseHeader>,
+    #[prost(string, tag = "2")]
+    pub(crate) version: String,
+    #[prost(int64, tag = "3")]
+    pub(crate) db_size: i64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) leader: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) errors: Vec<String>,
+    #[prost(int64, tag = "9")]
+    pub(crate) db_size_in_use: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct AlarmRequest {
+    /// 0 lists the alarms, and 2 deactivates one.
+    #[prost(int32, tag = "1")]
+    pub(crate) action: i32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) member_id: u64,
+    /// 1 is NOSPACE, 2 is CORRUPT.
+    #[prost(int32, tag = "3")]
+    pub(crate) alarm: i32,
 }
 
 #[cfg(test)]

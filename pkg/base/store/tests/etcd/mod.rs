@@ -4,12 +4,13 @@
 pub mod port;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
-use svcnet_store::{EtcdConfig, SharedValues};
+use svcnet_store::{EtcdConfig, MANAGED_ETCD_HOST, SharedValues};
 
 /// The timeout for events that should happen immediately.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -76,6 +77,10 @@ impl Etcd {
 
     pub fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.client_port)
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        ([127, 0, 0, 1], self.client_port).into()
     }
 
     pub fn file(&self, name: &str) -> PathBuf {
@@ -157,7 +162,10 @@ fn write_certificates(dir: &Path) {
     for name in ["server", "client"] {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
-        params.subject_alt_names = vec![SanType::IpAddress("127.0.0.1".parse().unwrap())];
+        params.subject_alt_names = vec![
+            SanType::IpAddress("127.0.0.1".parse().unwrap()),
+            SanType::DnsName(MANAGED_ETCD_HOST.try_into().unwrap()),
+        ];
         let certificate = params.signed_by(&key, &issuer).unwrap();
         fs::write(dir.join(format!("{name}.crt")), certificate.pem()).unwrap();
         fs::write(dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
