@@ -1,0 +1,257 @@
+//! The connections to the members, and their observation.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use http::Request;
+use http::header::HOST;
+use rustls::pki_types::ServerName;
+use svcnet_http_client::{Body, http1, start_tls};
+use svcnet_sort::CompactSort as _;
+use svcnet_store::{EtcdAdmin, EtcdConfig, EtcdMember, MANAGED_ETCD_HOST, MemberStatus};
+use svcnet_sync::Mutex;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::directory::Directory;
+use crate::fsync::Histogram;
+use crate::record::{Peer, Record, parse_url};
+use crate::tls;
+use crate::view::{Health, Observed, View};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
+/// etcd's metrics have about 150 kB.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+pub(crate) struct Cluster {
+    config: EtcdConfig,
+    /// The client addresses of the voters, which `config` resolves to.
+    voters: Arc<Mutex<Vec<SocketAddr>>>,
+    clients: Mutex<BTreeMap<SocketAddr, Arc<EtcdAdmin>>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(directory: &Directory, record: &Record) -> Self {
+        let voters = Arc::new(Mutex::new(voter_endpoints(record, &record.members)));
+        let resolved = voters.clone();
+        Self {
+            config: tls::client_config(directory, Arc::new(move || resolved.lock().clone())),
+            voters,
+            clients: Mutex::default(),
+        }
+    }
+
+    /// The configuration of a client for all voters, this host's first. It follows the observed members.
+    pub(crate) fn config(&self) -> &EtcdConfig {
+        &self.config
+    }
+
+    /// The client for one member.
+    pub(crate) fn admin(&self, record: &Record, peer: &Peer) -> anyhow::Result<Arc<EtcdAdmin>> {
+        let endpoint = record.endpoint(peer).context("it has not started")?;
+        let mut clients = self.clients.lock();
+        if let Some(client) = clients.get(&endpoint) {
+            return Ok(client.clone());
+        }
+
+        let client = Arc::new(EtcdAdmin::new(&self.config.for_member(endpoint))?);
+        clients.insert(endpoint, client.clone());
+        Ok(client)
+    }
+
+    /// The client for a healthy voter other than `except`.
+    pub(crate) fn any_admin(
+        &self,
+        record: &Record,
+        view: &View,
+        except: Option<u64>,
+    ) -> anyhow::Result<Arc<EtcdAdmin>> {
+        self.admin(
+            record,
+            view.healthy_voter(except).context("no member is healthy")?,
+        )
+    }
+
+    /// Finds the members, starting from the recorded ones, and queries each. It takes a few seconds at most.
+    pub(crate) fn observe<'a>(&'a self, record: &'a Record) -> BoxFuture<'a, View> {
+        async move {
+            let known = join_all(record.members.iter().map(|peer| self.probe(record, peer.clone()))).await;
+            let mut view = View {
+                members: known,
+                is_current: false,
+            };
+
+            if let Some((listed, is_current)) = self.list(record, &view).await {
+                let peers = listed.into_iter().map(|member| peer_of(member, &view));
+                let members = join_all(peers.map(|peer| self.probe_if_new(record, &view, peer))).await;
+                view = View { members, is_current };
+            }
+
+            // The own member comes first, so that it is preferred for every purpose.
+            view.members
+                .compact_sort_by_key(|member| (!record.is_own(&member.peer), member.peer.id));
+            self.follow(record, &view.peers());
+            view
+        }
+        .boxed()
+    }
+
+    /// The members, and whether a quorum has confirmed them.
+    async fn list(&self, record: &Record, known: &View) -> Option<(Vec<EtcdMember>, bool)> {
+        if let Ok(admin) = self.any_admin(record, known, None)
+            && let Ok(members) = admin.current_members().await
+        {
+            return Some((members, true));
+        }
+
+        let responding = known.voters().find(|member| member.status().is_some())?;
+        let admin = self.admin(record, &responding.peer).ok()?;
+        Some((admin.known_members().await.ok()?, false))
+    }
+
+    fn follow(&self, record: &Record, peers: &[Peer]) {
+        let voters = voter_endpoints(record, peers);
+        if !voters.is_empty() {
+            *self.voters.lock() = voters;
+        }
+
+        let mut clients = self.clients.lock();
+        clients.retain(|endpoint, _| peers.iter().any(|peer| record.endpoint(peer) == Some(*endpoint)));
+    }
+
+    async fn probe_if_new(&self, record: &Record, known: &View, peer: Peer) -> Observed {
+        match known.get(Some(peer.id)) {
+            Some(observed) if observed.peer.client == peer.client => Observed {
+                peer,
+                health: observed.health.clone(),
+            },
+            _ => self.probe(record, peer).await,
+        }
+    }
+
+    async fn probe(&self, record: &Record, peer: Peer) -> Observed {
+        let health = match self.status(record, &peer).await {
+            Ok(status) => Health::Responding(status),
+            Err(_) if self.is_starting(record, &peer).await => Health::Starting,
+            Err(error) => Health::Unreachable(format!("{error:#}")),
+        };
+
+        // A learner catches up over the connections that it opens itself, even if its own port is blocked.
+        if peer.is_learner
+            && matches!(health, Health::Responding(_))
+            && let Err(error) = self.check_peer_port(&peer).await
+        {
+            let health = Health::Unreachable(format!("{error:#}"));
+            return Observed { peer, health };
+        }
+        Observed { peer, health }
+    }
+
+    async fn status(&self, record: &Record, peer: &Peer) -> anyhow::Result<MemberStatus> {
+        let admin = self.admin(record, peer)?;
+        let status = admin.status().await?;
+        ensure!(status.member_id == peer.id, "another member has its address");
+        Ok(status)
+    }
+
+    /// Whether a member accepts connections of clients without serving them, while it serves its peers.
+    async fn is_starting(&self, record: &Record, peer: &Peer) -> bool {
+        let Some(endpoint) = record.endpoint(peer) else {
+            return false;
+        };
+
+        let is_listening = matches!(
+            timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await,
+            Ok(Ok(_))
+        );
+        is_listening && self.check_peer_port(peer).await.is_ok()
+    }
+
+    pub(crate) async fn check_peer_port(&self, peer: &Peer) -> anyhow::Result<()> {
+        let address = peer.peer_address().context("its peer URL has no IP address")?;
+        self.get(address, "/version")
+            .await
+            .with_context(|| address.to_string())?;
+        Ok(())
+    }
+
+    /// The histogram of each member that responds.
+    pub(crate) async fn sample_fsyncs(&self, record: &Record, view: &View) -> Vec<(u64, Histogram)> {
+        let histograms = join_all(view.members.iter().map(|member| self.fsyncs_of(record, member))).await;
+        histograms.into_iter().flatten().collect()
+    }
+
+    async fn fsyncs_of(&self, record: &Record, member: &Observed) -> Option<(u64, Histogram)> {
+        member.status()?;
+        let metrics = self.get(record.endpoint(&member.peer)?, "/metrics").await.ok()?;
+        Some((member.peer.id, Histogram::parse(&metrics)))
+    }
+
+    async fn get(&self, address: SocketAddr, path: &str) -> anyhow::Result<String> {
+        timeout(HTTP_TIMEOUT, self.fetch(address, path))
+            .await
+            .with_context(|| format!("no response within {HTTP_TIMEOUT:?}"))?
+    }
+
+    async fn fetch(&self, address: SocketAddr, path: &str) -> anyhow::Result<String> {
+        let mut tls = self.config.tls()?.context("etcd has no TLS configuration")?;
+        tls.alpn_protocols.clear();
+        let name = ServerName::try_from(MANAGED_ETCD_HOST)?;
+        let request = Request::get(path)
+            .header(HOST, MANAGED_ETCD_HOST)
+            .body(Body::empty())?;
+
+        let stream = TcpStream::connect(address).await?;
+        let stream = start_tls(Box::new(stream), Arc::new(tls), name).await?;
+        let response = http1::fetch(stream, request, RESPONSE_BYTES_MAX).await?;
+        ensure!(response.status().is_success(), "{}", response.status());
+        Ok(String::from_utf8_lossy(response.body()).into_owned())
+    }
+}
+
+fn peer_of(member: EtcdMember, known: &View) -> Peer {
+    let known_port = known
+        .get(Some(member.id))
+        .and_then(|observed| observed.peer.api_port);
+    Peer {
+        id: member.id,
+        client: parse_url(&member.client_url),
+        name: member.name,
+        peer_url: member.peer_url,
+        api_port: member.api_port.or(known_port),
+        is_learner: member.is_learner,
+    }
+}
+
+/// Learners are left out, because they refuse nearly every call.
+fn voter_endpoints(record: &Record, peers: &[Peer]) -> Vec<SocketAddr> {
+    let mut voters: Vec<&Peer> = peers.iter().filter(|peer| !peer.is_learner).collect();
+    voters.compact_sort_by_key(|peer| !record.is_own(peer));
+    voters
+        .into_iter()
+        .filter_map(|peer| record.endpoint(peer))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{Phase, test_record};
+
+    #[test]
+    fn the_store_uses_the_own_member_first_and_no_learner() {
+        let mut record = test_record(Phase::Member, 3);
+        record.member_id = Some(2);
+        record.members[2].is_learner = true;
+
+        let endpoints = voter_endpoints(&record, &record.members);
+        let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
+        assert_eq!(endpoints, ["127.0.0.1:2379", "10.0.0.1:2379"]);
+    }
+}

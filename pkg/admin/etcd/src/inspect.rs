@@ -1,0 +1,72 @@
+//! Access to etcd for commands on a server's host, without the API.
+
+use std::path::Path;
+
+use anyhow::bail;
+use svcnet_store::EtcdConfig;
+
+use crate::cluster::Cluster;
+use crate::directory::Directory;
+use crate::fsync::Samples;
+use crate::record::Phase;
+use crate::report::Report;
+use crate::tls;
+
+/// Queries the members, which takes a few seconds if some do not respond. `None` without managed etcd. The
+/// latency of the disks covers the time since each member's start.
+pub async fn inspect(data_dir: &Path) -> anyhow::Result<Option<Report>> {
+    let directory = Directory::new(data_dir);
+    let Some(record) = directory.record()? else {
+        return Ok(None);
+    };
+
+    match record.phase {
+        Phase::Member => {}
+        Phase::Joining if record.member_id.is_some() => {}
+        Phase::Joining | Phase::Founding | Phase::Restored => return Ok(None),
+        Phase::Excluded => {
+            return Ok(Some(Report {
+                reporter: record.identity.name,
+                generation: record.generation,
+                exclusion: Some(record.exclusion),
+                members: Vec::new(),
+            }));
+        }
+    }
+
+    let cluster = Cluster::new(&directory, &record);
+    let view = cluster.observe(&record).await;
+    let mut fsyncs = Samples::default();
+    fsyncs.add(cluster.sample_fsyncs(&record, &view).await);
+    Ok(Some(view.report(&record, &fsyncs)))
+}
+
+/// The configuration for the store of a member's host. `None` without managed etcd, and an error if that has no
+/// quorum.
+pub async fn datastore(data_dir: &Path) -> anyhow::Result<Option<EtcdConfig>> {
+    let directory = Directory::new(data_dir);
+    let Some(record) = directory.record()? else {
+        return Ok(None);
+    };
+
+    match record.phase {
+        Phase::Member => {}
+        Phase::Founding => return Ok(None),
+        Phase::Joining | Phase::Excluded | Phase::Restored => bail!(
+            "this server is no member of its managed etcd at present: run this on another server; `svcnet etcd \
+             reset` makes this one a new cluster"
+        ),
+    }
+
+    tls::refresh(&directory, &record);
+    let cluster = Cluster::new(&directory, &record);
+    let view = cluster.observe(&record).await;
+    if !view.is_current {
+        bail!(
+            "etcd has no quorum ({}): start the servers, or their service svcnet-etcd. If they are lost, \
+             `svcnet etcd reset` makes this server's data, or a snapshot, a new cluster",
+            view.failures()
+        );
+    }
+    Ok(Some(cluster.config().clone()))
+}

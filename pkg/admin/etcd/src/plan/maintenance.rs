@@ -1,0 +1,195 @@
+//! The next thing that a member's server should do for the cluster.
+
+use svcnet_store::{AlarmKind, EtcdAlarm, MemberStatus};
+
+use crate::program::QUOTA_BYTES;
+use crate::record::{Record, url};
+use crate::view::{Observed, View};
+
+/// A larger database would raise NOSPACE again soon.
+const FULL_BYTES: u64 = QUOTA_BYTES / 10 * 9;
+/// Defragmentation pauses a member, so it must free this much, and half of the file.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Task {
+    UpdatePeerUrl,
+    PublishApiPort,
+    Disarm(EtcdAlarm),
+    /// Compacts up to a revision, and defragments. The store cannot compact a full etcd, because it writes first.
+    FreeSpace {
+        revision: i64,
+    },
+    RemoveLearner(u64),
+    /// A leader first hands over to `successor`.
+    Defragment {
+        successor: Option<u64>,
+    },
+}
+
+impl Task {
+    /// Whether the task needs the maintenance lock, which no one can take while an alarm is raised.
+    pub(crate) fn needs_lock(self) -> bool {
+        matches!(self, Self::RemoveLearner(_) | Self::Defragment { .. })
+    }
+}
+
+pub(crate) fn next_task(record: &Record, view: &View) -> Option<Task> {
+    let own = view.get(record.member_id)?;
+    if !view.is_current {
+        return None;
+    }
+
+    if own.peer.peer_url != url(record.identity.peer()) {
+        return Some(Task::UpdatePeerUrl);
+    }
+    if !view.alarms().is_empty() {
+        return clear_alarms(view, own);
+    }
+    if own.peer.api_port != Some(record.api_port) {
+        return Some(Task::PublishApiPort);
+    }
+    if let Some(id) = view.learner() {
+        return Some(Task::RemoveLearner(id));
+    }
+
+    let status = own.status()?;
+    let free_bytes = status.size_bytes.saturating_sub(status.used_bytes);
+    if free_bytes < FREE_BYTES_MIN.max(status.size_bytes / 2)
+        || !view.members.iter().all(Observed::is_healthy)
+    {
+        return None;
+    }
+
+    let mut successor = None;
+    if view.leader() == record.member_id {
+        successor = view.healthy_voter(record.member_id).map(|peer| peer.id);
+    }
+    Some(Task::Defragment { successor })
+}
+
+fn clear_alarms(view: &View, own: &Observed) -> Option<Task> {
+    let alarms = view.alarms();
+    // etcd keeps the alarms of removed members, and keeps refusing writes.
+    if let Some(orphan) = alarms
+        .iter()
+        .find(|alarm| view.get(Some(alarm.member_id)).is_none())
+    {
+        return Some(Task::Disarm(*orphan));
+    }
+
+    let no_space = alarms.iter().find(|alarm| alarm.kind == AlarmKind::NoSpace)?;
+    if let Some(status) = own.status()
+        && is_full(status)
+    {
+        return Some(Task::FreeSpace {
+            revision: status.revision,
+        });
+    }
+
+    // A member that is down does not hold up the others. If it returns full, it raises the alarm again.
+    let is_any_full = view.members.iter().filter_map(Observed::status).any(is_full);
+    (!is_any_full).then_some(Task::Disarm(*no_space))
+}
+
+fn is_full(status: &MemberStatus) -> bool {
+    status.size_bytes >= FULL_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{Phase, test_record};
+    use crate::view::test_view;
+
+    fn task(view: &View) -> Option<Task> {
+        next_task(&test_record(Phase::Member, 3), view)
+    }
+
+    fn with_size(letters: &str, size_mib: u64, used_mib: u64) -> View {
+        let mut view = test_view(letters);
+        view.status_mut(0).size_bytes = size_mib << 20;
+        view.status_mut(0).used_bytes = used_mib << 20;
+        view
+    }
+
+    #[test]
+    fn a_converged_or_unconfirmed_cluster_needs_nothing() {
+        for letters in ["L", "Lff", "xLf", "nxxu"] {
+            assert_eq!(task(&test_view(letters)), None, "{letters}");
+        }
+    }
+
+    #[test]
+    fn a_changed_address_or_port_is_published() {
+        let view = test_view("Lff");
+        let mut record = test_record(Phase::Member, 3);
+        record.api_port = 443;
+        assert_eq!(next_task(&record, &view), Some(Task::PublishApiPort));
+
+        record.identity.address = "10.0.1.1".parse().unwrap();
+        assert_eq!(next_task(&record, &view), Some(Task::UpdatePeerUrl));
+    }
+
+    #[test]
+    fn a_learner_is_removed_only_with_the_lock() {
+        let task = task(&test_view("Lfu")).unwrap();
+        assert_eq!(task, Task::RemoveLearner(3));
+        assert!(task.needs_lock());
+    }
+
+    #[test]
+    fn defragmentation_must_free_much_and_waits_for_all_members() {
+        assert_eq!(
+            task(&with_size("fLf", 200, 50)),
+            Some(Task::Defragment { successor: None })
+        );
+        assert_eq!(task(&with_size("fLf", 60, 1)), None);
+        assert_eq!(task(&with_size("fLf", 1000, 600)), None);
+        assert_eq!(task(&with_size("fLx", 200, 50)), None);
+    }
+
+    #[test]
+    fn a_leader_hands_over_before_it_defragments_unless_it_is_alone() {
+        assert_eq!(
+            task(&with_size("Lff", 200, 50)),
+            Some(Task::Defragment { successor: Some(2) })
+        );
+        assert_eq!(
+            task(&with_size("L", 200, 50)),
+            Some(Task::Defragment { successor: None })
+        );
+    }
+
+    #[test]
+    fn a_full_cluster_frees_space_without_the_lock_and_then_disarms() {
+        let mut view = with_size("Lfx", 2048, 2048);
+        view.status_mut(1).size_bytes = QUOTA_BYTES;
+        view.raise(3, AlarmKind::NoSpace);
+        let first = task(&view).unwrap();
+        assert_eq!(first, Task::FreeSpace { revision: 0 });
+        assert!(!first.needs_lock());
+
+        view.status_mut(0).size_bytes = 1;
+        assert_eq!(task(&view), None);
+
+        view.status_mut(1).size_bytes = 1;
+        assert_eq!(
+            task(&view),
+            Some(Task::Disarm(EtcdAlarm::new(3, AlarmKind::NoSpace)))
+        );
+    }
+
+    #[test]
+    fn corruption_is_disarmed_only_when_its_member_is_gone() {
+        let mut view = test_view("Lff");
+        view.raise(3, AlarmKind::Corrupt);
+        assert_eq!(task(&view), None);
+
+        view.members.pop();
+        assert_eq!(
+            task(&view),
+            Some(Task::Disarm(EtcdAlarm::new(3, AlarmKind::Corrupt)))
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! `svcnet etcd reset`: makes a member's data, or a snapshot, a new cluster of one.
+
+use std::fs;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use svcnet_model::wellknown::API_PORT;
+
+use crate::cluster::Cluster;
+use crate::config::{DEFAULT_CERTIFICATE_LIFETIME, ServerData};
+use crate::directory::{Directory, EmbeddedStore, RESTORED_SNAPSHOT, remove_tree, unix_time};
+use crate::founding::{self, Founded, Loopback, PrivateEtcd, Staged};
+use crate::program::{Bootstrap, Program};
+use crate::record::{Identity, Phase, Record};
+use crate::{CLIENT_PORT, PEER_PORT, peers, plan, process, tls};
+
+/// Resets the cluster of a stopped server. Without `force`, it refuses while the cluster has a quorum.
+pub async fn reset(
+    data_dir: &Path,
+    data: &dyn ServerData,
+    etcd_path: Option<&Path>,
+    snapshot: Option<&Path>,
+    force: bool,
+) -> anyhow::Result<Founded> {
+    let directory = Directory::new(data_dir);
+    let token = data.peer_token().with_context(|| {
+        format!(
+            "{} has no CA of a cluster: run this on a server, or restore its backup first (svcnet restore)",
+            data_dir.display()
+        )
+    })?;
+    let _server_lock = process::lock_server(&directory)?;
+    founding::recover(&directory)?;
+
+    let mut record = previous_record(&directory)?;
+    let snapshot = match choose_snapshot(&directory, &record, snapshot)? {
+        Some(path) => Some(founding::read_snapshot(&path)?),
+        None => None,
+    };
+    let program = Program::find(etcd_path)?;
+    ensure!(
+        !is_mount_point(&directory.data()),
+        "{} is a mount point, so it cannot be moved aside: mount its disk at {} instead",
+        directory.data().display(),
+        directory.root().display()
+    );
+
+    tls::refresh(&directory, &record);
+    let cluster = Cluster::new(&directory, &record);
+    let others: Vec<_> = record.others().cloned().collect();
+    let (view, answers) = tokio::join!(cluster.observe(&record), peers::ask(&record, &others, &token));
+    if !force {
+        plan::reset::check(&record, &view, &answers, record.needs_etcd(directory.has_data()))?;
+    }
+    record.generation = plan::reset::next_generation(&record, &answers, unix_time());
+
+    let _etcd_lock = process::stop_and_lock(&directory)?;
+    match stage(&directory, &program, data, record, snapshot).await {
+        Ok(staged) => founding::commit(&directory, staged),
+        Err(error) => {
+            _ = founding::recover(&directory);
+            Err(error.context("the cluster was not reset, and this server's data is unchanged"))
+        }
+    }
+}
+
+fn previous_record(directory: &Directory) -> anyhow::Result<Record> {
+    if let Some(record) = directory.record()?
+        && record.phase != Phase::Founding
+    {
+        return Ok(record);
+    }
+
+    ensure!(
+        directory.embedded_store() != EmbeddedStore::Present,
+        "this server uses the embedded store: `svcnet store restore` restores a snapshot to it, and \
+         --cluster-init converts it"
+    );
+
+    // The server corrects these when it starts.
+    let identity = Identity {
+        name: "server".to_string(),
+        address: Ipv4Addr::LOCALHOST.into(),
+        client_port: CLIENT_PORT,
+        peer_port: PEER_PORT,
+    };
+    Ok(Record::new(
+        Phase::Restored,
+        identity,
+        API_PORT,
+        DEFAULT_CERTIFICATE_LIFETIME,
+    ))
+}
+
+/// `None` for the member's own data.
+fn choose_snapshot(
+    directory: &Directory,
+    record: &Record,
+    given: Option<&Path>,
+) -> anyhow::Result<Option<PathBuf>> {
+    if let Some(path) = given {
+        return Ok(Some(path.to_path_buf()));
+    }
+
+    let restored = directory.data_dir().join(RESTORED_SNAPSHOT);
+    match record.phase {
+        Phase::Restored if restored.exists() => Ok(Some(restored)),
+        Phase::Member | Phase::Excluded if directory.has_data() => Ok(None),
+        // A joiner's data may be incomplete.
+        _ => bail!(
+            "this server has no data of a member: run this on another server, or pass a snapshot (--snapshot FILE; \
+             scheduled ones are in DATA-DIR/snapshots)"
+        ),
+    }
+}
+
+async fn stage(
+    directory: &Directory,
+    program: &Program,
+    data: &dyn ServerData,
+    record: Record,
+    snapshot: Option<Vec<u8>>,
+) -> anyhow::Result<Staged> {
+    let snapshot = match snapshot {
+        Some(snapshot) => snapshot,
+        None => export_own_data(directory, program, data, &record)
+            .await
+            .context("cannot read this member's data; --snapshot FILE uses a snapshot instead")?,
+    };
+    founding::stage_snapshot(directory, &snapshot)?;
+    drop(snapshot);
+
+    founding::stage(directory, program, data, record, Loopback::with_free_ports()?).await
+}
+
+/// Reads a copy of the data, because forcing a new cluster changes it irreversibly. The result is not used as the
+/// new cluster: it keeps the cluster's ID, and revisions that clients may have seen for other writes.
+async fn export_own_data(
+    directory: &Directory,
+    program: &Program,
+    data: &dyn ServerData,
+    record: &Record,
+) -> anyhow::Result<Vec<u8>> {
+    let copy = directory.copy();
+    copy.create()
+        .and_then(|()| copy_tree(&directory.data(), &copy.data()))
+        .with_context(|| format!("cannot copy it to {}", copy.root().display()))?;
+
+    let mut etcd = PrivateEtcd::spawn(
+        program,
+        &copy,
+        record,
+        Loopback::with_free_ports()?,
+        Bootstrap::Forced,
+    )?;
+    etcd.wait_until_leader().await?;
+    let snapshot = data.export(&etcd.config).await?;
+
+    drop(etcd);
+    remove_tree(copy.root())?;
+    Ok(snapshot)
+}
+
+fn is_mount_point(path: &Path) -> bool {
+    let parent = fs::metadata(path.parent().unwrap_or(path));
+    matches!((fs::symlink_metadata(path), parent), (Ok(own), Ok(parent)) if own.dev() != parent.dev())
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    svcnet_files::private_directory(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let source = entry.path();
+        let target = to.join(entry.file_name());
+        if source.is_dir() {
+            copy_tree(&source, &target)?;
+        } else if source.extension().is_none_or(|extension| extension != "tmp") {
+            // The temporary files are preallocated segments of the log, of 64 MB each.
+            fs::copy(&source, &target)?;
+        }
+    }
+    Ok(())
+}

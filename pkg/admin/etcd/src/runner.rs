@@ -1,0 +1,181 @@
+//! Keeps this host's member running: as a service, or from the server.
+
+use std::convert::Infallible;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use svcnet_runtime::backoff::Backoff;
+
+use crate::directory::Directory;
+use crate::process;
+use crate::program::{Launch, Program};
+use crate::record::Record;
+
+const WAIT_INTERVAL: Duration = Duration::from_millis(250);
+const RESTART_FIRST: Duration = Duration::from_millis(200);
+const RESTART_MAX: Duration = Duration::from_secs(5);
+/// An etcd that has run this long has recovered from its earlier exits.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// The size at which the log replaces its predecessor, `etcd.log.1`.
+const LOG_BYTES_MAX: u64 = 4 << 20;
+
+/// Waits until this host is a member or joins, and no other etcd runs for it. Then executes etcd.
+pub fn run(data_dir: &Path, etcd_path: Option<&Path>) -> anyhow::Result<Infallible> {
+    let directory = Directory::new(data_dir);
+    let mut is_reported = false;
+    let (record, lock) = loop {
+        if let Some(due) = lock_if_needed(&directory)? {
+            break due;
+        }
+
+        if !is_reported {
+            is_reported = true;
+            eprintln!(
+                "waiting until the server in {} needs this etcd",
+                data_dir.display()
+            );
+        }
+        std::thread::sleep(WAIT_INTERVAL);
+    };
+
+    let program = Program::find(etcd_path)?;
+    let error = program.command(&directory, &Launch::of(&record), lock).exec();
+    Err(error).context("cannot start etcd")
+}
+
+/// Takes the lock if an etcd should run and none does.
+fn lock_if_needed(directory: &Directory) -> anyhow::Result<Option<(Record, File)>> {
+    if needing_record(directory)?.is_none() {
+        return Ok(None);
+    }
+    let Some(lock) = directory.try_lock_etcd()? else {
+        return Ok(None);
+    };
+
+    // The previous holder of the lock may have changed the record.
+    Ok(needing_record(directory)?.map(|record| (record, lock)))
+}
+
+fn needing_record(directory: &Directory) -> anyhow::Result<Option<Record>> {
+    Ok(directory
+        .record()?
+        .filter(|record| record.needs_etcd(directory.has_data())))
+}
+
+/// Starts etcd whenever it should run and does not, unless a service does that.
+pub(crate) struct Runner {
+    directory: Directory,
+    /// `None` with a service.
+    program: Option<Program>,
+    /// No thread waits for the child, because the keeper forks only a process with one thread.
+    child: Option<Child>,
+    started_at: Instant,
+    next_start: Instant,
+    failures: Backoff,
+    /// Why etcd last exited or did not start.
+    failure: String,
+}
+
+impl Runner {
+    pub(crate) fn new(directory: &Directory, etcd_path: Option<&Path>) -> anyhow::Result<Self> {
+        let program = if directory.has_service() {
+            None
+        } else {
+            Some(Program::find(etcd_path)?)
+        };
+
+        Ok(Self {
+            directory: directory.clone(),
+            program,
+            child: None,
+            started_at: Instant::now(),
+            next_start: Instant::now(),
+            failures: Backoff::new(RESTART_FIRST, RESTART_MAX),
+            failure: String::new(),
+        })
+    }
+
+    /// Call this regularly.
+    pub(crate) fn poll(&mut self) {
+        if self.program.is_none() {
+            return;
+        }
+
+        self.reap();
+        self.rotate_log();
+        if self.child.is_none()
+            && Instant::now() >= self.next_start
+            && let Err(error) = self.start_if_needed()
+        {
+            self.fail(format!("{error:#}"));
+        }
+    }
+
+    /// Forgets a child that this process has stopped, so that its exit is no failure.
+    pub(crate) fn forget_stopped(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            _ = child.kill();
+            _ = child.wait();
+        }
+    }
+
+    /// Why this host's etcd does not run; `None` if it does.
+    pub(crate) fn problem(&self) -> Option<String> {
+        if self.program.is_none() && !self.directory.is_running() {
+            return Some("the service svcnet-etcd does not run etcd: start it, or see its log".to_string());
+        }
+        (!self.failure.is_empty()).then(|| self.failure.clone())
+    }
+
+    fn reap(&mut self) {
+        let Some(child) = &mut self.child else {
+            return;
+        };
+
+        if let Ok(Some(status)) = child.try_wait() {
+            self.child = None;
+            let message = process::last_message(&self.directory).unwrap_or_else(|| status.to_string());
+            self.fail(format!(
+                "etcd has exited ({message}): see {}",
+                self.directory.log().display()
+            ));
+        } else if self.started_at.elapsed() >= STABLE_AFTER && self.failures.reset() {
+            self.failure.clear();
+            tracing::info!("this host's etcd is running again");
+        }
+    }
+
+    fn start_if_needed(&mut self) -> anyhow::Result<()> {
+        if let Some(program) = &self.program
+            && !self.directory.is_running()
+            && let Some((record, lock)) = lock_if_needed(&self.directory)?
+        {
+            self.child = Some(process::spawn(
+                program,
+                &self.directory,
+                &Launch::of(&record),
+                lock,
+            )?);
+            self.started_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.next_start = Instant::now() + self.failures.failed("this host's etcd is not running", &reason);
+        self.failure = reason;
+    }
+
+    /// Copies and truncates the log, because etcd keeps it open. After a failure, the next poll tries again.
+    fn rotate_log(&self) {
+        let path = self.directory.log();
+        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            _ = fs::copy(&path, path.with_extension("log.1"));
+            _ = OpenOptions::new().write(true).truncate(true).open(&path);
+        }
+    }
+}

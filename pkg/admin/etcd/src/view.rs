@@ -1,0 +1,255 @@
+//! The members and their health, as this host has observed them.
+
+use svcnet_sort::CompactSort as _;
+use svcnet_store::{AlarmKind, EtcdAlarm, MemberStatus};
+
+use crate::fsync::Samples;
+use crate::record::{Peer, Record};
+use crate::report::{Alarm, Member, Report, Role, State};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct View {
+    pub(crate) members: Vec<Observed>,
+    /// Whether a quorum has confirmed the list of members. Otherwise it is the last known one.
+    pub(crate) is_current: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Observed {
+    pub(crate) peer: Peer,
+    pub(crate) health: Health,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Health {
+    Responding(MemberStatus),
+    /// The process runs, but serves no clients before it has reached a quorum once.
+    Starting,
+    Unreachable(String),
+}
+
+impl Observed {
+    pub(crate) fn status(&self) -> Option<&MemberStatus> {
+        match &self.health {
+            Health::Responding(status) => Some(status),
+            Health::Starting | Health::Unreachable(_) => None,
+        }
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.status().is_some_and(|status| status.leader.is_some())
+    }
+
+    pub(crate) fn is_unreachable(&self) -> bool {
+        matches!(self.health, Health::Unreachable(_))
+    }
+
+    /// Why the member is not healthy.
+    pub(crate) fn failure(&self) -> &str {
+        match &self.health {
+            Health::Unreachable(reason) => reason,
+            Health::Responding(_) | Health::Starting => "it has no leader",
+        }
+    }
+}
+
+impl View {
+    pub(crate) fn get(&self, id: Option<u64>) -> Option<&Observed> {
+        self.members.iter().find(|member| Some(member.peer.id) == id)
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Observed> {
+        self.members.iter().filter(|member| !member.peer.is_learner)
+    }
+
+    pub(crate) fn learner(&self) -> Option<u64> {
+        let learner = self.members.iter().find(|member| member.peer.is_learner)?;
+        Some(learner.peer.id)
+    }
+
+    /// A healthy voter, through which the cluster can be changed.
+    pub(crate) fn healthy_voter(&self, except: Option<u64>) -> Option<&Peer> {
+        self.voters()
+            .find(|member| member.is_healthy() && Some(member.peer.id) != except)
+            .map(|member| &member.peer)
+    }
+
+    pub(crate) fn leader(&self) -> Option<u64> {
+        self.voters().find_map(|member| member.status()?.leader)
+    }
+
+    /// The alarms of the cluster. A member without a leader may have outdated ones.
+    pub(crate) fn alarms(&self) -> &[EtcdAlarm] {
+        let healthy = self.voters().find(|member| member.is_healthy());
+        match healthy.and_then(Observed::status) {
+            Some(status) => &status.alarms,
+            None => &[],
+        }
+    }
+
+    pub(crate) fn peers(&self) -> Vec<Peer> {
+        self.members.iter().map(|member| member.peer.clone()).collect()
+    }
+
+    /// The voters that are not healthy, with the reasons.
+    pub(crate) fn failures(&self) -> String {
+        let failed = self.voters().filter(|member| !member.is_healthy());
+        let failures: Vec<String> = failed
+            .map(|member| format!("{}: {}", member.peer.label(), member.failure()))
+            .collect();
+        if failures.is_empty() {
+            return "the members do not confirm a read".to_string();
+        }
+        failures.join("; ")
+    }
+
+    pub(crate) fn report(&self, record: &Record, fsyncs: &Samples) -> Report {
+        let mut members: Vec<Member> = self
+            .members
+            .iter()
+            .map(|member| self.describe(member, fsyncs))
+            .collect();
+        members.compact_sort_by(|a, b| a.name.cmp(&b.name));
+        Report {
+            reporter: record.identity.name.clone(),
+            generation: record.generation,
+            exclusion: None,
+            members,
+        }
+    }
+
+    fn describe(&self, observed: &Observed, fsyncs: &Samples) -> Member {
+        let peer = &observed.peer;
+        let role = if peer.is_learner {
+            Role::Learner
+        } else if self.leader() == Some(peer.id) {
+            Role::Leader
+        } else {
+            Role::Follower
+        };
+        let (state, reason) = match &observed.health {
+            Health::Unreachable(reason) => (State::Unreachable, reason.clone()),
+            _ if observed.is_healthy() => (State::Healthy, String::new()),
+            _ => (State::Leaderless, String::new()),
+        };
+
+        let mut alarms = Vec::new();
+        for alarm in self.alarms().iter().filter(|alarm| alarm.member_id == peer.id) {
+            alarms.push(match alarm.kind {
+                AlarmKind::NoSpace => Alarm::NoSpace,
+                _ => Alarm::Corrupt,
+            });
+        }
+
+        let status = observed.status().cloned().unwrap_or_default();
+        Member {
+            name: peer.label(),
+            address: peer.address(),
+            role,
+            state,
+            reason,
+            version: status.version,
+            size_bytes: status.size_bytes,
+            used_bytes: status.used_bytes,
+            alarms,
+            fsync_p99_millis: fsyncs.p99_millis(peer.id),
+        }
+    }
+}
+
+/// A view of the servers `s1`, `s2` and so on, with a letter for each: `L` is the leader, `f` a follower, `n` has
+/// no leader, `s` is starting, and `x` is unreachable. `l` is a healthy learner, and `u` an unreachable one. The
+/// view is current if there is a leader.
+#[cfg(test)]
+pub(crate) fn test_view(letters: &str) -> View {
+    let leader = letters.find('L').map(|index| index as u64 + 1);
+    let mut members = Vec::new();
+    for (letter, number) in letters.chars().zip(1..) {
+        let mut peer = crate::record::test_identity(number).as_peer(number.into());
+        peer.is_learner = matches!(letter, 'l' | 'u');
+        peer.api_port = Some(6443);
+
+        let mut status = MemberStatus::default();
+        status.member_id = peer.id;
+        status.version = "3.5.21".to_string();
+        if letter != 'n' {
+            status.leader = leader;
+        }
+
+        let health = match letter {
+            's' => Health::Starting,
+            'x' | 'u' => Health::Unreachable("refused".to_string()),
+            _ => Health::Responding(status),
+        };
+        members.push(Observed { peer, health });
+    }
+
+    View {
+        members,
+        is_current: leader.is_some(),
+    }
+}
+
+#[cfg(test)]
+impl View {
+    pub(crate) fn status_mut(&mut self, index: usize) -> &mut MemberStatus {
+        match &mut self.members[index].health {
+            Health::Responding(status) => status,
+            other => panic!("{other:?} has no status"),
+        }
+    }
+
+    pub(crate) fn raise(&mut self, member_id: u64, kind: AlarmKind) {
+        for member in &mut self.members {
+            if let Health::Responding(status) = &mut member.health {
+                status.alarms.push(EtcdAlarm::new(member_id, kind));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{Phase, test_record};
+    use crate::report::Problem;
+
+    fn report(view: &View) -> Report {
+        view.report(&test_record(Phase::Member, 1), &Samples::default())
+    }
+
+    #[test]
+    fn the_report_has_the_role_and_state_of_each_member() {
+        let members = report(&test_view("fLxl")).members;
+        let described: Vec<_> = members.iter().map(|member| (member.role, member.state)).collect();
+
+        assert_eq!(
+            described,
+            [
+                (Role::Follower, State::Healthy),
+                (Role::Leader, State::Healthy),
+                (Role::Follower, State::Unreachable),
+                (Role::Learner, State::Healthy),
+            ]
+        );
+    }
+
+    #[test]
+    fn a_survivor_that_was_restarted_has_not_failed() {
+        let problems = report(&test_view("sxx")).problems();
+        let members: Vec<_> = problems.iter().map(Problem::member).collect();
+        assert_eq!(members, [None, Some("s2"), Some("s3")]);
+    }
+
+    #[test]
+    fn an_alarm_belongs_to_the_member_that_raised_it() {
+        let mut view = test_view("Lff");
+        view.raise(2, AlarmKind::NoSpace);
+
+        let alarm = Problem::Alarm {
+            name: "s2".to_string(),
+            alarm: Alarm::NoSpace,
+        };
+        assert_eq!(report(&view).problems(), [alarm]);
+    }
+}
