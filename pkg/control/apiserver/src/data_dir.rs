@@ -217,7 +217,7 @@ fn key_file(data_dir: &Path) -> PathBuf {
     data_dir.join("encryption.key")
 }
 
-fn existing_keyring(data_dir: &Path) -> Result<Option<Keyring>, KeyringError> {
+pub(crate) fn existing_keyring(data_dir: &Path) -> Result<Option<Keyring>, KeyringError> {
     let keys = key_file(data_dir);
     if !keys.exists() {
         return Ok(None);

@@ -13,9 +13,15 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 pub async fn wait_for_datastore(config: &EtcdConfig, start: &Component) -> Result<(), OpenError> {
     let etcd = SharedValues::new(config)?;
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    let what = if config.is_managed() {
+        "waiting for etcd"
+    } else {
+        "waiting for etcd (--datastore-endpoint)"
+    };
+
     while let Some(reason) = etcd.unavailable().await {
-        start.not_ready(format!("waiting for etcd (--datastore-endpoint): {reason}"));
-        tokio::time::sleep(backoff.failed("waiting for etcd (--datastore-endpoint)", &reason)).await;
+        start.not_ready(format!("{what}: {reason}"));
+        tokio::time::sleep(backoff.failed(what, &reason)).await;
     }
     Ok(())
 }

@@ -29,6 +29,7 @@ pub mod fuzzing;
 mod handlers;
 mod http;
 mod kubeconfigs;
+mod managed_etcd;
 mod namespace_objects;
 mod node_watches;
 #[cfg(any(test, fuzzing))]
@@ -76,6 +77,9 @@ pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;
 use crate::http::{connections, in_process};
 use crate::kubeconfigs::Kubeconfigs;
+pub use crate::managed_etcd::{
+    EtcdRoute, check_datastore, export_datastore, export_store, import_datastore, peer_token, recover_token,
+};
 use crate::pki::{Authority, ClusterKeys, Serving, Token};
 use crate::records::Records;
 pub use crate::registry::Advertiser;
@@ -284,6 +288,14 @@ impl ApiServer {
     #[must_use]
     pub fn with_installer(self, installer: impl Installer) -> Self {
         _ = self.server.installer.set(Box::new(installer));
+        self
+    }
+
+    /// Serves the JSON that `respond` returns at `/svcnet/v1/etcd` and below, also while etcd has no quorum.
+    #[must_use]
+    pub fn with_managed_etcd(self, respond: impl Fn(EtcdRoute) -> String + Send + Sync + 'static) -> Self {
+        let routes = managed_etcd::Routes::new(&self.server.authority, Box::new(respond));
+        _ = self.server.managed_etcd.set(routes);
         self
     }
 

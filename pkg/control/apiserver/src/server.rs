@@ -15,6 +15,7 @@ use crate::config::{Config, Installer, Page};
 use crate::http::drain::VirtualConnections;
 use crate::http::measurements::Measurements;
 use crate::http::{Audit, InFlight};
+use crate::managed_etcd;
 use crate::node_watches::NodeWatches;
 use crate::pki::{Authority, GrantedAddresses, Serving};
 use crate::registry::Registry;
@@ -42,6 +43,8 @@ pub(crate) struct Server {
     pub(crate) page: OnceLock<Box<dyn Page>>,
     /// Serves `/svcnet/v1/install/`.
     pub(crate) installer: OnceLock<Box<dyn Installer>>,
+    /// Serves `/svcnet/v1/etcd`.
+    pub(crate) managed_etcd: OnceLock<managed_etcd::Routes>,
     /// Returns a warning for writes of a kind that no controller of this process handles.
     pub(crate) kind_warning: OnceLock<fn(&Kind) -> Option<String>>,
     /// Set with `--api-address`.
@@ -89,6 +92,7 @@ impl Server {
             signing_key,
             page: OnceLock::new(),
             installer: OnceLock::new(),
+            managed_etcd: OnceLock::new(),
             kind_warning: OnceLock::new(),
             virtual_connections: OnceLock::new(),
             shutdown: CancellationToken::new(),

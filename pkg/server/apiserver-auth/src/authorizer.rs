@@ -158,6 +158,12 @@ impl Authorizer {
             (Role::Node(_), "test-pod") => matches!(verb, "post" | "delete"),
             (Role::Node(_), "heartbeat-key") => verb == "get",
             (Role::Node(_), "standby") => verb == "get" && endpoint == "standby",
+            (_, "etcd") => match endpoint {
+                // The response has the key of etcd's CA.
+                "etcd/join" => user.holds_server_token(),
+                "etcd/standing" => !user.is_anonymous(),
+                _ => self.is_administrator(user),
+            },
             (_, "tokens" | "store" | "standby") => self.is_administrator(user),
             _ => false,
         }

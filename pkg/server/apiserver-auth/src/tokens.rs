@@ -115,6 +115,15 @@ impl Tokens {
         }
     }
 
+    /// Deletes the published hash of the servers' token, so that the next server publishes its own. The hash in
+    /// a snapshot may be of another token than the one that decrypts the keys in a new datastore.
+    pub async fn unshare(records: &Records) -> Result<(), CommitError> {
+        match records.get::<Value>(SERVER_ID) {
+            Some((_, revision)) => records.delete(SERVER_ID, revision).await,
+            None => Ok(()),
+        }
+    }
+
     async fn store_server_token(&self, token: &pki::Token, expect: Option<u64>) -> Result<(), CommitError> {
         let record = json!({"hash": hash(token.text())});
         self.records.put(SERVER_ID, &record, expect).await

@@ -48,6 +48,7 @@ use crate::http::{
     AuditLevel, AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind,
     errors, pipeline, request_info, response,
 };
+use crate::managed_etcd;
 use crate::object::Verb;
 use crate::registry::{Registry, unavailable};
 use crate::server::Server;
@@ -238,7 +239,7 @@ fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, que
             }
         }
         Some(_) => true,
-        None => path.starts_with(cluster_api::ROOT) || Review::at(path).is_some(),
+        None => cluster_api::needs_quorum(path) || Review::at(path).is_some(),
     }
 }
 
@@ -253,9 +254,19 @@ fn caller(
     let peer = connection.user.clone();
     let authorizer = &server.registry.authorizer;
 
-    let authenticated = auth::authenticate(&server.tokens, authorizer, peer, request.headers(), |token| {
-        accounts::check_token(server, token)
-    });
+    let authenticated =
+        auth::authenticate(
+            &server.tokens,
+            authorizer,
+            peer,
+            request.headers(),
+            |token| match server.managed_etcd.get() {
+                Some(routes) if path == cluster_api::ETCD_STANDING && routes.is_peer_token(token) => {
+                    managed_etcd::peer()
+                }
+                _ => accounts::check_token(server, token),
+            },
+        );
 
     let caller = match authenticated {
         Ok(caller) => {

@@ -42,6 +42,7 @@ mod limit_ranges;
 mod limits;
 mod lists;
 mod managed;
+mod managed_etcd;
 mod metrics;
 mod mutating_policies;
 mod nodes;

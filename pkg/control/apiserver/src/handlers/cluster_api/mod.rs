@@ -2,6 +2,7 @@
 //! maintenance.
 
 mod duplicate_node;
+mod etcd;
 mod install;
 mod join;
 mod kubelet_certificate;
@@ -30,6 +31,8 @@ use crate::server::Server;
 
 pub(super) const ROOT: &str = "/svcnet/";
 pub(super) const JOIN: &str = "/svcnet/v1/join";
+const ETCD_REPORT: &str = "/svcnet/v1/etcd";
+pub(super) const ETCD_STANDING: &str = "/svcnet/v1/etcd/standing";
 
 pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
     Router::new()
@@ -47,8 +50,16 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
         .route("/svcnet/v1/tokens/users/{name}", delete(revoke_user))
         .route("/svcnet/v1/store", get(store_contents))
         .route("/svcnet/v1/store/snapshot", get(store_snapshot))
+        .route(ETCD_REPORT, get(etcd::report))
+        .route(ETCD_STANDING, get(etcd::standing))
+        .route("/svcnet/v1/etcd/join", get(etcd::invitation))
         .method_not_allowed_fallback(method_not_allowed)
         .route_layer(from_fn_with_state(server.clone(), authorize))
+}
+
+/// Whether a path is an endpoint of this API that needs the datastore's quorum.
+pub(super) fn needs_quorum(path: &str) -> bool {
+    path.starts_with(ROOT) && path != ETCD_REPORT && path != ETCD_STANDING
 }
 
 /// Rejects callers that may not use an endpoint with any method. The router rejects unsupported methods.
@@ -175,7 +186,13 @@ async fn revoke_user(
 
 fn revocation_response(kind: &str, name: &str) -> Response {
     let details = json!({"name": name, "kind": kind});
-    let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
+    let status = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Success",
+        "details": details,
+    });
     response::json(200, &status)
 }
 
@@ -192,7 +209,9 @@ async fn store_contents(State(server): State<Arc<Server>>) -> Response {
         .collect();
     let contents = json!({
         "datastore": if store.is_shared() { "etcd" } else { "sled" },
-        "revision": revision, "failure": store.failure().as_deref(), "collections": collections,
+        "revision": revision,
+        "failure": store.failure().as_deref(),
+        "collections": collections,
     });
     response::json(200, &contents)
 }
