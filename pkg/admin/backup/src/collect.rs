@@ -12,7 +12,7 @@ use svcnet_node::volumes;
 use svcnet_runtime::node_of;
 
 use crate::contents::{
-    Class, Contents, IDENTITY, Item, MANIFESTS, PKI, Role, SETTINGS_DIR, SNAPSHOT_FOR_ETCD, STORE,
+    Class, Contents, ETCD_STATE, IDENTITY, Item, MANIFESTS, PKI, Role, SETTINGS_DIR, SNAPSHOT_FOR_ETCD, STORE,
 };
 
 /// The settings whose value is a file that svcnet reads.
@@ -89,12 +89,16 @@ impl Host {
 
         // The store is restored last: a server with keys but without a store refuses to start.
         if role == Role::Server {
-            let (name, class) = if self.uses_etcd {
+            let is_member = svcnet_etcd::Directory::new(&self.data_dir).is_member();
+            let (name, class) = if self.uses_etcd || is_member {
                 (SNAPSHOT_FOR_ETCD, Class::SnapshotForEtcd)
             } else {
                 (STORE, Class::Store)
             };
             items.push(&self.data_dir.join(name), class)?;
+            if is_member {
+                items.push(&self.data_dir.join(ETCD_STATE), Class::EtcdState)?;
+            }
         }
 
         Ok(Contents {

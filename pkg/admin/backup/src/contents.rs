@@ -24,9 +24,10 @@ pub(crate) const IDENTITY: [&str; 7] = [
 ];
 pub(crate) const PKI: &str = "pki";
 pub(crate) const STORE: &str = "store";
+pub(crate) const ETCD_STATE: &str = "etcd/state.json";
 pub(crate) const MANIFESTS: &str = "manifests";
 /// The name of the snapshot in the data directory, if the cluster uses etcd.
-pub(crate) const SNAPSHOT_FOR_ETCD: &str = "restored.snapshot";
+pub(crate) const SNAPSHOT_FOR_ETCD: &str = svcnet_etcd::RESTORED_SNAPSHOT;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -75,6 +76,9 @@ pub(crate) enum Class {
     Store,
     /// A snapshot that is restored as a file.
     SnapshotForEtcd,
+    /// The state file of a managed etcd, which says that the snapshot must found a cluster. etcd's own data is
+    /// not saved: a member that returns with old data breaks etcd's guarantees.
+    EtcdState,
 }
 
 impl Contents {
@@ -120,6 +124,7 @@ impl Contents {
             Class::Volume => is_volume(path),
             Class::Store => *path == self.data_dir.join(STORE),
             Class::SnapshotForEtcd => *path == self.data_dir.join(SNAPSHOT_FOR_ETCD),
+            Class::EtcdState => *path == self.data_dir.join(ETCD_STATE),
         }
     }
 }

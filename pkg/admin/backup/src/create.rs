@@ -107,6 +107,10 @@ fn pack(
             }
             Class::Volume => packer.write_tree(&item.path, Links::Keep)?,
             Class::Store | Class::SnapshotForEtcd => packer.write_bytes("snapshot", snapshot)?,
+            Class::EtcdState => {
+                let state = svcnet_etcd::Directory::new(&contents.data_dir).state_for_backup()?;
+                packer.write_bytes("state", &state)?;
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::client::Body;
-use svcnet_apiserver::{OpenError, is_snapshot, snapshot_store};
+use svcnet_apiserver::{OpenError, export_datastore, is_snapshot, snapshot_store};
 use svcnet_runtime::{connect, kubeconfig};
 
 use crate::collect::Host;
@@ -16,6 +16,11 @@ const PATH: &str = "/svcnet/v1/store/snapshot";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn take(host: &Host) -> anyhow::Result<Vec<u8>> {
+    if let Some(etcd) = svcnet_etcd::datastore(&host.data_dir).await? {
+        return export_datastore(&etcd, &host.data_dir)
+            .await
+            .context("get the objects from etcd");
+    }
     if host.uses_etcd {
         return query(host)
             .await

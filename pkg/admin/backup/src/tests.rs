@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 
 use crate::archive::{Entry, Kind, Tag, Writer};
-use crate::contents::{Class, Contents, Item};
+use crate::contents::{Class, Contents, ETCD_STATE, Item};
 use crate::{Plan, RestoreOptions, Role, create};
 
 const CONFIG: &str = "node-ip: 192.0.2.99\n";
@@ -379,4 +379,33 @@ fn the_parents_of_omitted_volumes_are_created() {
 
     assert_eq!(fixture.restored("disk").metadata().unwrap().mode() & 0o777, 0o700);
     assert!(!fixture.restored("disk/pvc-2_a_b").exists() && !fixture.path("new/etc").exists());
+}
+
+#[test]
+fn a_restored_server_is_no_member_of_its_etcd() {
+    let mut fixture = Fixture::new();
+    let state = fixture.path("old/data").join(ETCD_STATE);
+    let record = r#"{"phase":"member","memberId":1,"clusterId":2,"generation":1,"apiPort":6443,"members":[],
+        "identity":{"name":"s1","address":"192.0.2.1","clientPort":2379,"peerPort":2380},
+        "certificateLifetimeSeconds":60}"#;
+    svcnet_files::replace(&state, record.as_bytes(), svcnet_files::PRIVATE).unwrap();
+    fixture.contents.items.push(Item {
+        path: state,
+        class: Class::EtcdState,
+        parent_mode: 0o700,
+    });
+
+    fixture.back_up();
+    let notes = fixture.plan().unwrap().notes();
+    fixture.restore();
+
+    assert!(
+        notes.iter().any(|note| note.contains("svcnet etcd reset")),
+        "{notes:?}"
+    );
+    let directory = svcnet_etcd::Directory::new(&fixture.restored("data"));
+    assert_eq!(
+        directory.read_phase().unwrap(),
+        Some(svcnet_etcd::Phase::Restored)
+    );
 }

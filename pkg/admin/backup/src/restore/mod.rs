@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 
 use crate::archive::{Archive, Event};
-use crate::contents::{Class, Contents, IDENTITY, Item, Role, STORE};
+use crate::contents::{Class, Contents, ETCD_STATE, IDENTITY, Item, Role, STORE};
 use crate::space;
 
 const STAGING: &str = ".svcnet-restore";
@@ -159,7 +159,14 @@ impl Plan {
             }
         }
 
-        if let Some(step) = self
+        if self.steps.iter().any(|step| step.item.class == Class::EtcdState) {
+            notes.push(
+                "this server had a managed etcd. If it was the only server, it founds the cluster again when it \
+                 starts. Otherwise, run `svcnet etcd reset` if the others are lost too, or `svcnet etcd rejoin` \
+                 after removing this one from them"
+                    .to_string(),
+            );
+        } else if let Some(step) = self
             .steps
             .iter()
             .find(|step| step.item.class == Class::SnapshotForEtcd)
@@ -209,7 +216,7 @@ impl Plan {
         } else {
             "To replace that cluster, stop svcnet and move the directory away"
         };
-        for name in IDENTITY.into_iter().chain([STORE]) {
+        for name in IDENTITY.into_iter().chain([STORE, ETCD_STATE]) {
             ensure!(
                 is_missing_or_empty(&data_dir.join(name))?,
                 "nothing was restored, because {} has the data of a cluster ({name}). {remedy}",
@@ -298,8 +305,8 @@ fn choose_action(class: Class, target: &Path, is_retry: bool) -> anyhow::Result<
     match class {
         Class::Settings | Class::SnapshotForEtcd => Ok(Action::Replace),
         Class::Referenced => Ok(Action::Keep),
-        Class::Identity | Class::Store | Class::Volume if is_retry => Ok(Action::Keep),
-        Class::Identity | Class::Store | Class::Volume => bail!(
+        Class::Identity | Class::Store | Class::EtcdState | Class::Volume if is_retry => Ok(Action::Keep),
+        Class::Identity | Class::Store | Class::EtcdState | Class::Volume => bail!(
             "nothing was restored, because {} already has data. Move it away, or keep this host's volumes \
              with `svcnet restore --skip-volumes`",
             target.display()
