@@ -12,15 +12,17 @@ use svcnet_apiserver::{ApiServer, AuditConfig, Config, IngressSecrets, Limits};
 use svcnet_cleanup::HostRecord;
 use svcnet_controller::PodNetworkAdmission;
 use svcnet_controller::alloc::ServiceAllocator;
+use svcnet_etcd::Handle;
 use svcnet_netlink::follow::Follow;
 use svcnet_netlink::underlay::Choice;
 use svcnet_node::host_address;
 use svcnet_runtime::output;
 
 use super::datastore::{Datastore, DatastoreFlags};
+use super::managed_etcd::{self, DataDirectory};
 use super::tls_san;
 use crate::duration;
-use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, parse_list, parse_object_key};
+use crate::flags::{Cluster, Directories, List, NodeFlags, ProcessFlags, parse_list, parse_object_key};
 use crate::process::{self, Process};
 use crate::restart::RestartConfig;
 use crate::settings::{Problems, SettingSources};
@@ -132,7 +134,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let mut problems = Problems::new(sources);
     let name = args.node.name.name(&mut problems);
-    let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
+    let datastore = args.api.check(&args.process.dirs, &mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
 
@@ -151,7 +153,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             data_dir: args.process.dirs.data_dir.clone(),
             default_certificate: args.default_ssl_certificate.clone(),
         };
-        let (server, _) = start(process, options).await?;
+        let Started { server, etcd, .. } = start(process, options).await?;
         let server = super::publisher::attach(server, &args.process.dirs.data_dir, None);
 
         let kubeconfig = server.admin_kubeconfig().display().to_string();
@@ -159,7 +161,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             Some(_) => None,
             None => Some(Choice::default()),
         };
-        serve(process, server, address_choice)?;
+        serve(process, server, etcd, address_choice)?;
 
         let url = args.api.url(address);
         output::print_line(format!(
@@ -170,12 +172,12 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
 }
 
 impl ApiFlags {
-    pub(super) fn check(&self, has_run_server: bool, problems: &mut Problems<'_>) -> Datastore {
-        if !has_run_server {
+    pub(super) fn check(&self, dirs: &Directories, problems: &mut Problems<'_>) -> Datastore {
+        if !dirs.has_run_server() {
             tls_san::check(&self.tls_san, problems);
         }
 
-        self.datastore.check(problems)
+        self.datastore.check(dirs, problems)
     }
 
     /// The URL at which agents reach the server.
@@ -198,7 +200,46 @@ pub(super) struct ApiServerOptions<'a> {
     pub(super) default_certificate: Option<ObjectKey>,
 }
 
+pub(super) struct Started {
+    pub(super) server: ApiServer,
+    pub(super) allocator: ServiceAllocator,
+    /// The managed etcd, whose supervisor is running.
+    pub(super) etcd: Option<Handle>,
+}
+
 impl ApiServerOptions<'_> {
+    fn etcd_config(&self) -> svcnet_etcd::Config {
+        let data = DataDirectory {
+            path: self.data_dir.clone(),
+            token: self.datastore.token.clone(),
+        };
+        let mut config =
+            svcnet_etcd::Config::new(&self.data_dir, Arc::new(data), &self.node_name, self.node_ip);
+        config.api_port = self.api.secure_port;
+        config.token.clone_from(&self.datastore.token);
+        config.certificate_lifetime = self.api.security.cluster_signing_duration;
+        self.datastore.managed.apply_to(&mut config);
+
+        let cluster = self.cluster;
+        let dns: Vec<String> = cluster.dns().iter().map(ToString::to_string).collect();
+        for (flag, value) in [
+            ("cluster-cidr", cluster.cluster_cidr.to_string()),
+            (
+                "service-cluster-ip-range",
+                cluster.service_cluster_ip_range.to_string(),
+            ),
+            ("cluster-dns", dns.join(",")),
+            ("cluster-domain", cluster.cluster_domain.clone()),
+            (
+                "service-node-port-range",
+                self.api.service_node_port_range.to_string(),
+            ),
+        ] {
+            config.settings.insert(flag.to_string(), value);
+        }
+        config
+    }
+
     fn listen_addresses(&self) -> Vec<IpAddr> {
         if !self.api.bind_address.is_empty() {
             self.api.bind_address.clone()
@@ -212,19 +253,14 @@ impl ApiServerOptions<'_> {
 
 /// Opens the store and the ports, so that errors about them appear before anything else starts.
 pub(super) async fn start(
-    process: &Process,
-    options: ApiServerOptions<'_>,
-) -> anyhow::Result<(ApiServer, ServiceAllocator)> {
+    process: &mut Process,
+    mut options: ApiServerOptions<'_>,
+) -> anyhow::Result<Started> {
     let ApiServerOptions { api, cluster, .. } = options;
     tls_san::warn(&api.tls_san);
 
     let addresses = options.listen_addresses();
     host_address::wait_for_addresses(&process.start, &addresses).await;
-
-    if let Some(etcd) = &options.datastore.etcd {
-        // Wait before binding the port, so that clients get "connection refused" and try another server.
-        svcnet_apiserver::wait_for_datastore(etcd, &process.start).await?;
-    }
 
     let services = &cluster.service_cluster_ip_range;
     // Reserve the addresses of the Services `kubernetes` and `kube-dns`, whatever the store contains.
@@ -241,6 +277,15 @@ pub(super) async fn start(
         ..HostRecord::default()
     };
     record.save(&options.data_dir);
+
+    // Wait before binding the port, so that clients get "connection refused" and try another server.
+    let etcd = start_etcd(process, &options).await?;
+    if let Some(etcd) = &etcd {
+        options.datastore.etcd = Some(etcd.datastore());
+    }
+    if let Some(datastore) = &options.datastore.etcd {
+        svcnet_apiserver::wait_for_datastore(datastore, &process.start).await?;
+    }
 
     let security = &api.security;
     let config = Config {
@@ -284,8 +329,29 @@ pub(super) async fn start(
     };
 
     let server = ApiServer::start_at(config, options.virtual_address).await?;
-    let server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
-    Ok((super::build::extend_api(server), allocator))
+    let mut server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
+    if let Some(etcd) = &etcd {
+        server = managed_etcd::attach(server, etcd.clone());
+    }
+
+    Ok(Started {
+        server: super::build::extend_api(server),
+        allocator,
+        etcd,
+    })
+}
+
+/// Founds, joins or resumes the managed etcd, if this server has one, and starts its supervisor.
+async fn start_etcd(process: &mut Process, options: &ApiServerOptions<'_>) -> anyhow::Result<Option<Handle>> {
+    let config = options.etcd_config();
+    let Some(supervisor) = Box::pin(svcnet_etcd::start(&config, &process.start)).await? else {
+        return Ok(None);
+    };
+
+    let handle = supervisor.handle();
+    let shutdown = process.shutdown.clone();
+    process.spawn("etcd", supervisor.run(shutdown));
+    Ok(Some(handle))
 }
 
 /// Starts serving. With `address_choice`, the server advertises the address that it selects, and follows its
@@ -293,6 +359,7 @@ pub(super) async fn start(
 pub(super) fn serve(
     process: &mut Process,
     server: ApiServer,
+    etcd: Option<Handle>,
     address_choice: Option<Choice>,
 ) -> anyhow::Result<()> {
     let shutdown = process.shutdown.clone();
@@ -304,6 +371,9 @@ pub(super) fn serve(
         process.spawn("address", async move {
             while let Some(address) = shutdown.run_until_cancelled(addresses.next()).await {
                 advertiser.set(address);
+                if let Some(etcd) = &etcd {
+                    etcd.set_address(address);
+                }
             }
             Ok::<_, std::convert::Infallible>(())
         });

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use svcnet_apiserver::{Endpoint, EtcdConfig};
 use svcnet_runtime::resolve;
 
-use crate::flags::{List, parse_list};
+use super::managed_etcd::{Managed, ManagedFlags, Others};
+use crate::flags::{Directories, List, parse_list};
 use crate::settings::Problems;
 
 /// Prefix of all keys in etcd.
@@ -15,8 +16,8 @@ const PREFIX: &str = "/svcnet";
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Datastore")]
 pub(crate) struct EtcdFlags {
-    /// URLs of an etcd cluster shared with other servers, comma-separated, such as https://10.0.0.1:2379
-    /// [default: the embedded store in DATA-DIR/store]
+    /// URLs of an external etcd cluster shared with other servers, comma-separated, such as https://10.0.0.1:2379
+    /// [default: the embedded store in DATA-DIR/store, or the managed etcd]
     #[arg(long, value_name = "URLS", value_parser = parse_list::<Endpoint>)]
     datastore_endpoint: Option<List<Endpoint>>,
     /// CA certificate for verifying etcd
@@ -34,6 +35,8 @@ pub(crate) struct EtcdFlags {
 #[command(next_help_heading = "Datastore")]
 pub(super) struct DatastoreFlags {
     #[command(flatten)]
+    managed: ManagedFlags,
+    #[command(flatten)]
     etcd: EtcdFlags,
     /// Cluster token: DATA-DIR/token of another server, or any secret for the first server [default:
     /// DATA-DIR/token, generated if missing]
@@ -46,14 +49,20 @@ pub(super) struct DatastoreFlags {
 
 #[derive(Debug)]
 pub(super) struct Datastore {
-    /// The etcd cluster, or `None` for the embedded store.
+    /// The external etcd cluster.
     pub(super) etcd: Option<EtcdConfig>,
+    pub(super) managed: Managed,
     pub(super) token: Option<String>,
 }
 
 impl DatastoreFlags {
-    pub(super) fn check(&self, problems: &mut Problems<'_>) -> Datastore {
+    pub(super) fn check(&self, dirs: &Directories, problems: &mut Problems<'_>) -> Datastore {
+        let others = Others {
+            has_endpoint: self.etcd.datastore_endpoint.is_some(),
+            has_token: self.token.is_some() || self.token_file.is_some(),
+        };
         Datastore {
+            managed: self.managed.check(others, dirs, problems),
             etcd: self.etcd.check(problems),
             token: self.token(problems),
         }

@@ -49,6 +49,7 @@ const GROUPS: &[Group] = &[
         ("backup", "Save this host's cluster to one file"),
         ("restore", "Restore a backup to a host without a cluster"),
         ("store", "Snapshot, restore and check a server's store"),
+        ("etcd", "List, remove and recover the members of the servers' etcd"),
         ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
         ("manifest", "Print a manifest that installs svcnet in another Kubernetes"),
         ("kubelet", "Run Kubernetes' kubelet on this host"),

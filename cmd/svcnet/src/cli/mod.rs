@@ -18,6 +18,7 @@ mod containerd;
 mod controller;
 mod datastore;
 mod dns;
+mod etcd;
 mod fast_path;
 mod help;
 mod ingress_flags;
@@ -27,6 +28,7 @@ mod isolation;
 mod kubelet;
 mod lan;
 mod local_agent;
+mod managed_etcd;
 mod overlay;
 mod policy;
 mod ports;
@@ -34,6 +36,7 @@ mod proxy;
 mod proxy_inspect;
 mod publisher;
 mod server;
+mod shared_settings;
 mod single_role;
 mod snapshots;
 mod start_check;
@@ -116,6 +119,7 @@ pub(crate) enum Command {
     /// Snapshot, restore and check a server's store
     #[command(subcommand)]
     Store(store::Command),
+    Etcd(etcd::Args),
     Policy(policy::Args),
     Ports(ports::Args),
     Cleanup(Box<cleanup::Args>),
@@ -170,6 +174,7 @@ impl Command {
             Self::Backup(args) => backup::backup(&args, sources),
             Self::Restore(args) => backup::restore(&args),
             Self::Store(command) => store::run(command),
+            Self::Etcd(args) => etcd::run(&args),
             Self::Policy(args) => return policy::run(&args),
             Self::Ports(args) => ports::run(&args, sources),
             Self::Cleanup(args) => return cleanup::run(&args, sources),

@@ -13,7 +13,7 @@ use svcnet_overlay::Mode;
 use svcnet_runtime::{Context, Health, node_of, output};
 
 use super::agent::{self, Agent, AgentFlags, AgentRole, ProcessKind};
-use super::apiserver::{self, ApiFlags, ApiServerOptions};
+use super::apiserver::{self, ApiFlags, ApiServerOptions, Started};
 use super::datastore::Datastore;
 use super::lan::{self, ControllerFlags};
 use super::snapshots::SnapshotFlags;
@@ -31,6 +31,10 @@ use crate::settings::{Problems, SettingSources};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  # Three servers: run this on the first one, and the second line on the others
+  svcnet server --cluster-init
+  svcnet server --server https://10.0.0.1:6443 --token-file FILE
+
   # Use another Service range
   svcnet server --service-cluster-ip-range 10.43.0.0/16 --cluster-dns 10.43.0.10
 
@@ -77,7 +81,7 @@ impl Args {
     /// Checks the settings, at the start and for `svcnet config check`.
     pub(super) fn validate(&self, problems: &mut Problems<'_>) -> ValidatedSettings {
         let name = self.node_name(problems.sources, problems);
-        let datastore = self.api.check(self.process.dirs.has_run_server(), problems);
+        let datastore = self.api.check(&self.process.dirs, problems);
         self.cluster.check(problems);
         let options = self.features.options(problems);
 
@@ -165,9 +169,17 @@ async fn start(
         default_certificate: args.agent.ingress_flags.default_ssl_certificate.clone(),
     };
 
-    let (server, allocator) = apiserver::start(process, options).await?;
-    let server = server.with_disabled(&args.agent.disabled());
-    let server = super::publisher::attach(server, &dirs.data_dir, Some(&args.agent));
+    let Started {
+        server,
+        allocator,
+        etcd,
+    } = apiserver::start(process, options).await?;
+    let mut disabled = args.agent.disabled();
+    if args.features.disable_autoscaler {
+        disabled.push("autoscaler");
+    }
+    let server = server.with_disabled(&disabled);
+    let server = super::publisher::attach_to_server(server, &dirs.data_dir, &args.agent, sources)?;
 
     let controller_config = server.controller_kubeconfig().to_path_buf();
     let controller_client = server.controller_client();
@@ -179,7 +191,7 @@ async fn start(
         None => Some(underlay.clone()),
     };
     let virtual_address = server.virtual_address()?;
-    apiserver::serve(process, server, address_choice)?;
+    apiserver::serve(process, server, etcd, address_choice)?;
 
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.

@@ -74,8 +74,8 @@ fn check_single_role(
 
     match role {
         Command::Apiserver(_) => {
-            let has_run = Directories::from_arg_matches(matches)?.has_run_server();
-            ApiFlags::from_arg_matches(matches)?.check(has_run, problems);
+            let dirs = Directories::from_arg_matches(matches)?;
+            ApiFlags::from_arg_matches(matches)?.check(&dirs, problems);
             check_api_server(matches, problems)
         }
         Command::Controller(_) => {

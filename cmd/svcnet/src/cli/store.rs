@@ -5,15 +5,15 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use http_body_util::BodyExt as _;
 use kube::client::Body;
 use serde::Deserialize;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 use svcnet_apiserver::{
-    Contents, Error, Finding, OpenError, Problem, check_store, replace_lost_ca, restore_datastore,
-    restore_store, salvage_store, snapshot_store,
+    Contents, Error, Finding, OpenError, Problem, check_datastore, check_store, export_datastore,
+    replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
 };
 use svcnet_runtime::connect;
 use svcnet_text::{table, terminal};
@@ -53,8 +53,8 @@ pub(crate) struct SnapshotArgs {
 /// Restore a snapshot to a stopped server
 ///
 /// Revisions continue far above those of the snapshot, which forces clients to relist. With
-/// --datastore-endpoint, restores to an etcd cluster that no running server uses; etcd assigns its own
-/// revisions.
+/// --datastore-endpoint or a managed etcd, restores to that etcd cluster, which no running server may use;
+/// etcd assigns its own revisions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// Snapshot file
@@ -138,14 +138,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     }
 
     if let Some(data_dir) = &args.data_dir {
-        let chunks = match snapshot_store(data_dir) {
-            Err(OpenError::Locked { .. }) => bail!(
-                "a server is using {}: omit --data-dir to query it",
-                data_dir.display()
-            ),
-            chunks => chunks?,
-        };
-        let bytes = chunks.concat();
+        let bytes = read_objects(data_dir).await?;
         save_snapshot(&args.file, &bytes)?;
         println!("{} bytes in {}", bytes.len(), args.file.display());
         return Ok(());
@@ -176,6 +169,21 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Takes a snapshot without the API.
+async fn read_objects(data_dir: &Path) -> anyhow::Result<Vec<u8>> {
+    if let Some(etcd) = svcnet_etcd::datastore(data_dir).await? {
+        return export_datastore(&etcd, data_dir).await;
+    }
+
+    match snapshot_store(data_dir) {
+        Err(OpenError::Locked { .. }) => bail!(
+            "a server is using {}: omit --data-dir to query it",
+            data_dir.display()
+        ),
+        chunks => Ok(chunks?.concat()),
+    }
+}
+
 async fn download_snapshot(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
     let mut file = OpenOptions::new()
         .write(true)
@@ -195,7 +203,7 @@ async fn download_snapshot(body: &mut Body, path: &Path) -> anyhow::Result<u64> 
     file.sync_all()?;
     drop(file);
     // A broken connection looks like the end of the response; only the checksum reveals it.
-    anyhow::ensure!(
+    ensure!(
         svcnet_apiserver::is_snapshot(&fs::read(path)?),
         "the connection to the server was interrupted"
     );
@@ -213,8 +221,11 @@ fn save_snapshot(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let sources = SettingSources::default();
     let mut problems = Problems::new(&sources);
-    let etcd = args.etcd.check(&mut problems);
+    let mut etcd = args.etcd.check(&mut problems);
     problems.check()?;
+    if etcd.is_none() {
+        etcd = svcnet_etcd::datastore(&args.data_dir).await?;
+    }
 
     if let Some(etcd) = etcd {
         let restored = restore_datastore(&args.file, &etcd, &args.data_dir, args.force).await?;
@@ -259,6 +270,12 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
     if args.file.exists() {
         bail!("{file} already exists");
     }
+
+    ensure!(
+        !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
+        "this server keeps its objects in etcd. To replace a damaged member, run `svcnet etcd remove` on another \
+         server and `svcnet etcd rejoin` here; without one, run `svcnet etcd reset --snapshot FILE`"
+    );
 
     let salvaged = salvage_store(&args.data_dir)?;
     let objects = salvaged.contents.objects();
@@ -335,6 +352,12 @@ fn finding_row(finding: &Finding) -> [String; 4] {
 }
 
 fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
+    ensure!(
+        !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
+        "this server's etcd has the CA: move DATA-DIR/pki away and start the server, which fetches it with the \
+         servers' token"
+    );
+
     if let Some(moved_to) = replace_lost_ca(&args.data_dir)? {
         println!("the remains of the previous CA are now in {}", moved_to.display());
     }
@@ -347,19 +370,24 @@ fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
 }
 
 async fn check(args: &CheckArgs) -> anyhow::Result<()> {
+    if let Some(etcd) = svcnet_etcd::datastore(&args.data_dir).await? {
+        let contents = check_datastore(&etcd, &args.data_dir).await?;
+        print_contents(&contents)?;
+        println!(
+            "all objects are readable; the datastore is etcd, at revision {}. `svcnet etcd members` shows \
+             its health",
+            contents.revision
+        );
+        return Ok(());
+    }
+
     match check_store(&args.data_dir) {
-        Ok(Contents {
-            revision,
-            collections,
-        }) => {
-            let collections: Vec<_> = collections
-                .into_iter()
-                .map(|(name, objects, bytes)| Collection { name, objects, bytes })
-                .collect();
-            print_collections(&collections)?;
+        Ok(contents) => {
+            print_contents(&contents)?;
             println!(
-                "the store in {} is intact; revisions up to {revision}",
-                args.data_dir.join("store").display()
+                "the store in {} is intact; revisions up to {}",
+                args.data_dir.join("store").display(),
+                contents.revision
             );
             Ok(())
         }
@@ -387,6 +415,16 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
         }
         Err(error) => Err(error.into()),
     }
+}
+
+fn print_contents(contents: &Contents) -> anyhow::Result<()> {
+    let collections: Vec<_> = contents
+        .collections
+        .iter()
+        .cloned()
+        .map(|(name, objects, bytes)| Collection { name, objects, bytes })
+        .collect();
+    print_collections(&collections)
 }
 
 fn print_collections(collections: &[Collection]) -> anyhow::Result<()> {
