@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{PodCondition, Toleration};
+use serde_json::Value;
 
 use super::condition::ConditionStatus;
+use crate::fields::Fields as _;
 use crate::types::pod::{Container, ContainerStatus, PodSpec};
 use crate::types::{Pod, Protocol, legacy};
 
@@ -134,9 +136,52 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     })
 }
 
-/// Names of the PersistentVolumeClaims that a pod mounts.
+/// Names of the PersistentVolumeClaims that a pod mounts, without its [`ephemeral_claims`].
 pub fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
     pod.spec.iter().flat_map(PodSpec::claims)
+}
+
+/// Names of the claims of a pod's generic ephemeral volumes. The pod may only use those that it controls,
+/// because anyone can take such a name.
+pub fn ephemeral_claims(pod: &Pod) -> impl Iterator<Item = String> {
+    let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
+    pod.spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten())
+        .filter(|volume| {
+            let claim = volume.persistent_volume_claim.as_ref();
+            claim.is_some_and(|claim| claim.claim_name.is_empty())
+        })
+        .map(move |volume| ephemeral_claim_name(pod_name, &volume.name))
+}
+
+pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
+    format!("{pod}-{volume}")
+}
+
+/// The `volumeClaimTemplate` of a generic ephemeral volume. [`Pod`] does not store it, so this takes JSON.
+pub fn claim_template<'a>(pod: &'a Value, volume_name: &str) -> Option<&'a Value> {
+    let volumes = pod["spec"].list("volumes");
+    let volume = volumes.iter().find(|volume| volume.text("name") == volume_name)?;
+    volume["ephemeral"].get("volumeClaimTemplate")
+}
+
+/// Whether a pod no longer needs its volumes: it has finished, or is being deleted and runs no container
+/// (kubernetes, pkg/volume/util, `IsPodTerminated`).
+pub fn is_terminated(pod: &Pod) -> bool {
+    has_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && !containers(pod).any(may_be_running))
+}
+
+fn may_be_running(container: &ContainerStatus) -> bool {
+    container
+        .state
+        .as_ref()
+        .is_none_or(|state| state.terminated.is_none() && state.waiting.is_none())
+}
+
+/// Whether only finalizers keep a pod: its kubelet has confirmed the deletion, or that was forced.
+pub fn is_shut_down(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
 /// `hostname` and `subdomain`: the pod's own name in the domain of a headless Service.

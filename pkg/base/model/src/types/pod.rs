@@ -61,7 +61,8 @@ pub struct PodSpec {
 #[serde(default, rename_all = "camelCase")]
 pub struct Volume {
     pub name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// For a generic ephemeral volume, the claim's name is empty: it follows from those of pod and volume.
+    #[serde(alias = "ephemeral", skip_serializing_if = "Option::is_none")]
     pub persistent_volume_claim: Option<ClaimVolume>,
 }
 
@@ -119,13 +120,14 @@ pub struct PodStatus {
 }
 
 impl PodSpec {
-    /// Names of the PersistentVolumeClaims that the pod mounts.
+    /// Names of the PersistentVolumeClaims that the pod mounts, except those of generic ephemeral volumes.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         self.volumes
             .iter()
             .flatten()
             .filter_map(|volume| volume.persistent_volume_claim.as_ref())
             .map(|claim| claim.claim_name.as_str())
+            .filter(|name| !name.is_empty())
     }
 }
 
@@ -199,7 +201,7 @@ impl From<Amounts> for BTreeMap<String, Value> {
 }
 
 /// A container's status as a kubelet reports it. Watched pods have only the fields that workload controllers
-/// read: the restart count and the termination state.
+/// read: the restart count and the state, without reasons and messages.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ContainerStatus {

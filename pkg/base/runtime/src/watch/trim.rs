@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 use svcnet_model::types::Pod;
-use svcnet_model::types::pod::ContainerStatus;
+use svcnet_model::types::pod::{ContainerStatus, Waiting};
 
 /// The domains of annotations that roles read.
 const ANNOTATION_DOMAINS: [&str; 6] = [
@@ -54,8 +54,6 @@ pub(crate) fn node(node: &mut Node) {
     annotated(node);
     if let Some(status) = &mut node.status {
         status.images = None;
-        status.volumes_attached = None;
-        status.volumes_in_use = None;
     }
 }
 
@@ -95,12 +93,14 @@ pub(crate) fn pod(pod: &mut Pod) {
     }
 }
 
-/// Workload controllers read how a container terminated, but not the reason or message.
+/// Workload controllers read whether a container waits and how it terminated, but no reason or message.
 fn container(container: &mut ContainerStatus) {
     container.image = None;
     container.last_state = None;
     if let Some(state) = &mut container.state {
-        state.waiting = None;
+        if let Some(waiting) = &mut state.waiting {
+            *waiting = Waiting::default();
+        }
         if let Some(terminated) = &mut state.terminated {
             terminated.reason = None;
             terminated.message = None;
@@ -112,6 +112,7 @@ fn container(container: &mut ContainerStatus) {
 mod tests {
     use k8s_openapi::api::core::v1::Service;
     use serde_json::Value;
+    use svcnet_model::read;
     use svcnet_model::types::Pod;
 
     use super::*;
@@ -161,6 +162,30 @@ mod tests {
         let mut trimmed: Pod = serde_json::from_value(full).unwrap();
         pod(&mut trimmed);
         assert_eq!(serde_json::to_value(&trimmed).unwrap(), expected);
+    }
+
+    #[test]
+    fn pods_keep_the_claims_of_ephemeral_volumes_and_whether_containers_wait() {
+        let template = json!({"metadata": {"annotations": {"a": "secret"}}, "spec": {}});
+        let waiting = json!({"waiting": {"reason": "ContainerCreating", "message": "secret"}});
+        let object = json!({
+            "metadata": {"name": "web", "deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"volumes": [
+                {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}},
+                {"name": "v", "persistentVolumeClaim": {"claimName": "data"}},
+            ]},
+            "status": {"containerStatuses": [{"name": "web", "state": waiting}]},
+        });
+        let mut trimmed: Pod = serde_json::from_value(object).unwrap();
+        pod(&mut trimmed);
+
+        let journaled = serde_json::to_string(&trimmed).unwrap();
+        assert!(!journaled.contains("secret"), "{journaled}");
+
+        let restored: Pod = serde_json::from_str(&journaled).unwrap();
+        assert!(read::pod::claims(&restored).eq(["data"]));
+        assert!(read::pod::ephemeral_claims(&restored).eq(["web-scratch"]));
+        assert!(read::pod::is_terminated(&restored));
     }
 
     #[test]
