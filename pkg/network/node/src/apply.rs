@@ -154,3 +154,20 @@ pub(crate) fn status(desired: &DesiredNode, now: Timestamp) -> NodeStatus {
         ..NodeStatus::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::desired::{Machine, desired};
+
+    /// A patch replaces these lists as a whole. They belong to the attach/detach controller and the kubelet.
+    #[test]
+    fn the_status_patch_leaves_the_lists_of_volumes() {
+        let node = desired("n1", &["172.30.0.11".parse().unwrap()], &Machine::default());
+        let patch = status_patch(&node, Timestamp::UNIX_EPOCH);
+
+        for field in ["$patch", "volumesAttached", "volumesInUse"] {
+            assert_eq!(patch["status"].get(field), None, "{field}");
+        }
+    }
+}

@@ -20,14 +20,25 @@ pub(super) enum Backing {
     Other,
 }
 
+/// `owner_uid` is the pod that must control the claim of a generic ephemeral volume.
 pub(super) async fn backing(
     client: &kube::Client,
     node: &str,
     key: &ObjectKey,
+    owner_uid: Option<&str>,
 ) -> Result<Backing, kube::Error> {
     let claims = format!("/api/v1/namespaces/{}/persistentvolumeclaims", key.namespace);
-    let object = get(client, &claims, &key.name).await?;
-    let claim = Claim::of(&object.metadata, &object.fields);
+    let claim = match get(client, &claims, &key.name).await {
+        Ok(object) => Claim::of(&object.metadata, &object.fields),
+        // The claim of an ephemeral volume is created after its pod.
+        Err(kube::Error::Api(status)) if status.code == 404 && owner_uid.is_some() => {
+            return Ok(Backing::Pending);
+        }
+        Err(error) => return Err(error),
+    };
+    if owner_uid.is_some() && claim.controller_uid.as_deref() != owner_uid {
+        return Ok(Backing::Pending);
+    }
 
     // The provisioner creates the volume before it binds the claim, which the kubelet waits for.
     let is_bound = !claim.volume_name.is_empty();
@@ -60,4 +71,62 @@ pub(super) async fn get(
 ) -> Result<WholeObject, kube::Error> {
     let request = Request::new(collection).get(name, &GetParams::default());
     client.request(request.map_err(kube::Error::BuildRequest)?).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+
+    /// An API with the claim `web-scratch` of the pod `u-1`, and its volume on the node `n1`.
+    fn api() -> kube::Client {
+        let service = tower::service_fn(|request: http::Request<Body>| {
+            let owner =
+                json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "u-1", "controller": true});
+            let annotations = json!({
+                "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+            });
+            let (code, object): (u16, _) = match request.uri().path().rsplit('/').next().unwrap() {
+                "web-scratch" => (
+                    200,
+                    json!({
+                        "metadata": {"namespace": "default", "name": "web-scratch", "ownerReferences": [owner]},
+                        "spec": {"volumeName": "pvc-1"},
+                    }),
+                ),
+                "pvc-1" => (
+                    200,
+                    json!({
+                        "metadata": {"name": "pvc-1", "annotations": annotations},
+                        "spec": {"claimRef": {"namespace": "default", "name": "web-scratch"}, "hostPath": {"path": "/d"}},
+                    }),
+                ),
+                _ => (404, json!({"kind": "Status", "status": "Failure", "code": 404})),
+            };
+
+            let body = Body::from(object.to_string().into_bytes());
+            let response = http::Response::builder().status(code).body(body).unwrap();
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        kube::Client::new(service, "default")
+    }
+
+    #[tokio::test]
+    async fn an_ephemeral_volume_has_a_directory_only_for_the_owner_of_its_claim() {
+        let client = api();
+        for (claim, owner_uid, expected) in [
+            ("web-scratch", Some("u-1"), Backing::Directory("/d".into())),
+            ("web-scratch", None, Backing::Directory("/d".into())),
+            ("web-scratch", Some("u-2"), Backing::Pending),
+            ("web-later", Some("u-1"), Backing::Pending),
+        ] {
+            let key = ObjectKey::new("default", claim);
+            let found = backing(&client, "n1", &key, owner_uid).await.unwrap();
+            assert_eq!(found, expected, "{claim} {owner_uid:?}");
+        }
+    }
 }

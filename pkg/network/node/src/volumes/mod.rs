@@ -39,6 +39,8 @@ struct PodClaim {
     pod: ObjectKey,
     pod_uid: String,
     claim: String,
+    /// Whether the claim belongs to a generic ephemeral volume, so that the pod must control it.
+    is_ephemeral: bool,
 }
 
 /// Creates and deletes the directories of this node's volumes.
@@ -158,7 +160,13 @@ impl VolumeDirectories {
     /// Returns false while the claim has no volume.
     async fn prepare_claim(&self, pod_claim: &PodClaim, events: &Recorder) -> anyhow::Result<bool> {
         let claim = ObjectKey::new(pod_claim.pod.namespace.as_str(), pod_claim.claim.as_str());
-        let path = match api::backing(&self.context.client, &self.context.node_name, &claim).await? {
+        let owner_uid = if pod_claim.is_ephemeral {
+            Some(pod_claim.pod_uid.as_str())
+        } else {
+            None
+        };
+        let context = &self.context;
+        let path = match api::backing(&context.client, &context.node_name, &claim, owner_uid).await? {
             Backing::Pending => return Ok(false),
             Backing::Other => return Ok(true),
             Backing::Directory(path) => path,
@@ -241,12 +249,16 @@ fn claims_of(pod: &Pod, node: &str) -> Option<Vec<PodClaim>> {
         return None;
     }
 
+    let named = pod::claims(pod).map(|claim| (claim.to_string(), false));
+    let ephemeral = pod::ephemeral_claims(pod).map(|claim| (claim, true));
+
     let mut pod_claims = Vec::new();
-    for claim in pod::claims(pod) {
+    for (claim, is_ephemeral) in named.chain(ephemeral) {
         pod_claims.push(PodClaim {
             pod: ObjectKey::of(&pod.metadata),
             pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
-            claim: claim.to_string(),
+            claim,
+            is_ephemeral,
         });
     }
 

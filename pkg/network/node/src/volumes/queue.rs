@@ -89,6 +89,7 @@ mod tests {
             pod: ObjectKey::new(namespace, "pod"),
             pod_uid: String::new(),
             claim: number.to_string(),
+            is_ephemeral: false,
         }
     }
 
