@@ -11,7 +11,7 @@ use kube::api::{GetParams, PostParams};
 use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use svcnet_model::read::volume;
+use svcnet_model::read::{pod, volume};
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::WholeObject;
 
@@ -125,13 +125,13 @@ impl Executor {
             return self.open_node_path(&path.path, &path.type_).map(drop);
         }
 
-        if let Some(claim) = &volume.persistent_volume_claim {
+        if volume.has_claim() {
             // A volume stays mounted even if its claim or PersistentVolume is deleted.
             if self.files.claim(&volume.name).exists() {
                 return Ok(());
             }
 
-            let path = self.claimed_path(&claim.claim_name).await?;
+            let path = self.claimed_path(volume).await?;
             ConfinedPath::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(PodError::new)?;
             return super::files::write_in_place(
                 &self.files.claim(&volume.name),
@@ -172,14 +172,31 @@ impl Executor {
 
     /// The directory of a PersistentVolumeClaim. Fails if it is on another node: creating it here would split
     /// the claim's data.
-    async fn claimed_path(&self, claim: &str) -> Result<PathBuf, PodError> {
+    async fn claimed_path(&self, source: &Volume) -> Result<PathBuf, PodError> {
         let namespace = &self.view.key.namespace;
+        let pod_name = &self.view.key.name;
+        let claim = match &source.persistent_volume_claim {
+            Some(named) => named.claim_name.clone(),
+            None => pod::ephemeral_claim_name(pod_name, &source.name),
+        };
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
         let deadline = tokio::time::Instant::now() + BINDING_TIMEOUT;
 
         let bound = loop {
-            let object = self.get(&path, claim).await?;
+            let object = self.get(&path, &claim).await?;
             let observed = volume::Claim::of(&object.metadata, &object.fields);
+            if source.ephemeral.is_some() && observed.controller_uid.as_ref() != Some(&self.view.uid) {
+                return Err(PodError::new(format!(
+                    "PVC {namespace}/{claim} was not created for pod {namespace}/{pod_name} (pod is not owner)"
+                )));
+            }
+            // Its protection may already have been removed, before this pod had a node.
+            if observed.is_terminating {
+                return Err(PodError::new(format!(
+                    "error processing PVC {namespace}/{claim}: PVC is being deleted"
+                )));
+            }
+
             // Anyone can name a volume in a claim; only the binder sets the phase.
             if observed.phase == volume::Phase::Bound {
                 break observed;

@@ -356,9 +356,7 @@ impl Executor {
     /// so a container must not be able to replace them with links.
     fn is_kubelet_managed(&self, name: &str) -> bool {
         self.view.spec.volumes.iter().any(|volume| {
-            let is_directory = volume.empty_dir.is_some()
-                || volume.host_path.is_some()
-                || volume.persistent_volume_claim.is_some();
+            let is_directory = volume.empty_dir.is_some() || volume.host_path.is_some() || volume.has_claim();
             volume.name == name && !is_directory
         })
     }
@@ -378,7 +376,7 @@ impl Executor {
 
         let (root, path) = if let Some(host) = &volume.host_path {
             (self.shared.node_dir.clone(), PathBuf::from(&host.path))
-        } else if volume.persistent_volume_claim.is_some() {
+        } else if volume.has_claim() {
             let path = fs::read_to_string(self.files.claim(&volume.name)).map_err(PodError::new)?;
             (self.shared.node_dir.clone(), PathBuf::from(path))
         } else {

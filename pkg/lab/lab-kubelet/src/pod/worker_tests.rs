@@ -443,3 +443,53 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     move_to("b");
     executor.write_volumes().await.unwrap();
 }
+
+#[tokio::test]
+async fn an_ephemeral_volume_is_mounted_only_from_a_live_claim_of_its_pod() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Server::default());
+    let context = context(dir.path(), server.clone());
+    let (shared, _) = Shared::new(config(dir.path()), &context, Arc::new(Runtime::default()));
+    std::fs::create_dir_all(&shared.node_dir).unwrap();
+
+    let mut object = pod();
+    object.metadata.name = Some("web".to_string());
+    object.fields["spec"]["volumes"] = json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": {}}}]);
+    let executor = Executor {
+        shared: Arc::new(shared),
+        view: Arc::new(PodView::of(&object).unwrap()),
+        files: PodFiles::new(&context.run_dir, "u-1"),
+        sources: Default::default(),
+        addresses: Vec::new(),
+    };
+
+    let volume = json!({"metadata": {"name": "disk"}, "spec": {
+        "local": {"path": "/mnt/disk"}, "claimRef": {"namespace": "default", "name": "web-v"},
+    }});
+    server.objects.lock().unwrap().extend([
+        ("/api/v1/persistentvolumes/disk", volume),
+        ("/api/v1/nodes/n1", json!({"metadata": {}})),
+    ]);
+
+    for (owner_uid, deleted, expected) in [
+        ("u-2", None, Some("pod is not owner")),
+        ("u-1", Some("2026-01-01T00:00:00Z"), Some("PVC is being deleted")),
+        ("u-1", None, None),
+    ] {
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": owner_uid, "controller": true});
+        let claim = json!({
+            "metadata": {"namespace": "default", "name": "web-v", "ownerReferences": [owner], "deletionTimestamp": deleted},
+            "spec": {"volumeName": "disk"}, "status": {"phase": "Bound"},
+        });
+        let path = "/api/v1/namespaces/default/persistentvolumeclaims/web-v";
+        server.objects.lock().unwrap().insert(path, claim);
+
+        let result = executor.clone().write_volumes().await;
+        match expected {
+            Some(text) => assert!(result.unwrap_err().to_string().contains(text), "{text}"),
+            None => assert_eq!(result.unwrap(), None),
+        }
+    }
+    assert!(executor.shared.node_dir.join("mnt/disk").is_dir());
+}

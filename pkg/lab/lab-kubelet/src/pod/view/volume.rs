@@ -12,11 +12,19 @@ pub(crate) struct Volume {
     #[serde(rename = "downwardAPI")]
     pub(crate) downward_api: Option<DownwardApi>,
     pub(crate) empty_dir: Option<Value>,
+    pub(crate) ephemeral: Option<Value>,
     pub(crate) host_path: Option<HostPath>,
     pub(crate) name: String,
     pub(crate) persistent_volume_claim: Option<ClaimVolume>,
     pub(crate) projected: Option<Projected>,
     pub(crate) secret: Option<ObjectFiles>,
+}
+
+impl Volume {
+    /// Whether the volume is a PersistentVolumeClaim, including that of a generic ephemeral volume.
+    pub(crate) fn has_claim(&self) -> bool {
+        self.persistent_volume_claim.is_some() || self.ephemeral.is_some()
+    }
 }
 
 /// Files from a ConfigMap or a Secret.
