@@ -13,10 +13,10 @@ use crate::kind::{Key, Kind};
 use crate::object::Entry;
 use crate::operation::{Operation, Outcome, Plan};
 use crate::scale::Target;
-use crate::view::{Event, View};
+use crate::view::{Event, ObjectChange, View};
 use crate::{
-    apply, autoscaler, budget, cron_job, daemon_set, deployment, job, replica_set, stateful_set, triggers,
-    volumes,
+    apply, attach, autoscaler, budget, cron_job, daemon_set, deployment, job, replica_set, stateful_set,
+    storage_triggers, triggers, volumes,
 };
 
 #[derive(Debug)]
@@ -28,6 +28,8 @@ pub(crate) struct WorkloadController {
     reported: BTreeMap<Key, String>,
     /// The scales to read. It holds each target at most once.
     scale_reads: UnboundedSender<Target>,
+    /// Whether the initial lists have been observed.
+    has_started: bool,
 }
 
 impl WorkloadController {
@@ -37,6 +39,7 @@ impl WorkloadController {
             due: Deadlines::default(),
             reported: BTreeMap::new(),
             scale_reads,
+            has_started: false,
         }
     }
 
@@ -49,6 +52,8 @@ impl WorkloadController {
             && let Some(error) = &meta.undecodable
         {
             (meta.uid.clone(), self.report_undecodable(key, error.to_string()))
+        } else if let Some(id) = key.volume_id() {
+            (String::new(), attach::reconcile(&mut self.view, &id, now))
         } else {
             if meta.is_none() {
                 self.view.create_failures.remove(key);
@@ -95,13 +100,23 @@ impl WorkloadController {
     pub(crate) fn observe_at(&mut self, event: Event, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.apply(event, now) {
             self.view.count_pod_failures(&changed, now);
-            triggers::mark_affected(&self.view, changed, mark);
+            self.mark_affected(changed, mark);
         }
+
+        if !self.has_started && self.view.is_synced() {
+            self.has_started = true;
+            attach::take_over(&mut self.view, now);
+        }
+    }
+
+    fn mark_affected(&mut self, changed: ObjectChange, mark: Mark<'_, Key>) {
+        storage_triggers::observe(&mut self.view, &changed, mark);
+        triggers::mark_affected(&self.view, changed, mark);
     }
 
     pub(crate) fn tick_at(&mut self, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.expire(now) {
-            triggers::mark_affected(&self.view, changed, mark);
+            self.mark_affected(changed, mark);
         }
         while let Some(key) = self.due.pop_due(now) {
             mark(key);
@@ -127,7 +142,7 @@ fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> 
 
     let name = &key.object;
     match key.kind {
-        Kind::ControllerRevision | Kind::StorageClass => None,
+        Kind::ControllerRevision | Kind::CsiDriver | Kind::VolumeAttachment => None,
         Kind::CronJob => plan_object(view, view.cron_jobs.get(name), cron_job::plan, now),
         Kind::DaemonSet => plan_object(view, view.daemon_sets.get(name), daemon_set::plan, now),
         Kind::Deployment => plan_object(view, view.deployments.get(name), deployment::plan, now),
@@ -137,6 +152,13 @@ fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> 
         }
         Kind::Job => plan_object(view, view.jobs.get(name), job::plan, now),
         Kind::PersistentVolume => plan_object(view, view.volumes.get(name), volumes::plan_volume, now),
+        Kind::PersistentVolumeClaim if name.name.is_empty() => Some((
+            String::new(),
+            volumes::plan_deleted_claims(view, &name.namespace, now),
+        )),
+        Kind::PersistentVolumeClaim if view.claims.get(name).is_none() => {
+            Some((String::new(), volumes::plan_missing_claim(view, name)))
+        }
         Kind::PersistentVolumeClaim => plan_object(view, view.claims.get(name), volumes::plan_claim, now),
         Kind::PodDisruptionBudget => plan_object(view, view.budgets.get(name), budget::plan, now),
         Kind::ReplicaSet => plan_object(view, view.replica_sets.get(name), replica_set::plan, now),
@@ -147,6 +169,13 @@ fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> 
             now,
         ),
         Kind::StatefulSet => plan_object(view, view.stateful_sets.get(name), stateful_set::plan, now),
+        Kind::StorageClass => plan_object(view, view.classes.get(name), volumes::plan_class, now),
+        Kind::VolumeAttributesClass => plan_object(
+            view,
+            view.attributes_classes.get(name),
+            volumes::plan_attributes_class,
+            now,
+        ),
     }
 }
 

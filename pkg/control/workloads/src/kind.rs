@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use svcnet_model::read::attachment::VolumeId;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ResourceName;
 
@@ -9,6 +10,7 @@ use svcnet_runtime::ResourceName;
 pub(crate) enum Kind {
     ControllerRevision,
     CronJob,
+    CsiDriver,
     DaemonSet,
     Deployment,
     HorizontalPodAutoscaler,
@@ -20,14 +22,18 @@ pub(crate) enum Kind {
     ReplicationController,
     StatefulSet,
     StorageClass,
+    VolumeAttachment,
+    VolumeAttributesClass,
 }
 
+pub(crate) const NODE: ResourceName = resource("", "v1", "Node", "nodes");
 pub(crate) const POD: ResourceName = resource("", "v1", "Pod", "pods");
 
 impl Kind {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::ControllerRevision,
         Self::CronJob,
+        Self::CsiDriver,
         Self::DaemonSet,
         Self::Deployment,
         Self::HorizontalPodAutoscaler,
@@ -39,12 +45,15 @@ impl Kind {
         Self::ReplicationController,
         Self::StatefulSet,
         Self::StorageClass,
+        Self::VolumeAttachment,
+        Self::VolumeAttributesClass,
     ];
 
     pub(crate) const fn resource(self) -> ResourceName {
         match self {
             Self::ControllerRevision => resource("apps", "v1", "ControllerRevision", "controllerrevisions"),
             Self::CronJob => resource("batch", "v1", "CronJob", "cronjobs"),
+            Self::CsiDriver => resource("storage.k8s.io", "v1", "CSIDriver", "csidrivers"),
             Self::DaemonSet => resource("apps", "v1", "DaemonSet", "daemonsets"),
             Self::Deployment => resource("apps", "v1", "Deployment", "deployments"),
             Self::HorizontalPodAutoscaler => resource(
@@ -67,6 +76,15 @@ impl Kind {
             }
             Self::StatefulSet => resource("apps", "v1", "StatefulSet", "statefulsets"),
             Self::StorageClass => resource("storage.k8s.io", "v1", "StorageClass", "storageclasses"),
+            Self::VolumeAttachment => {
+                resource("storage.k8s.io", "v1", "VolumeAttachment", "volumeattachments")
+            }
+            Self::VolumeAttributesClass => resource(
+                "storage.k8s.io",
+                "v1",
+                "VolumeAttributesClass",
+                "volumeattributesclasses",
+            ),
         }
     }
 
@@ -122,6 +140,35 @@ pub(crate) fn api_version(resource: ResourceName) -> String {
 pub(crate) struct Key {
     pub(crate) kind: Kind,
     pub(crate) object: ObjectKey,
+}
+
+impl Key {
+    pub(crate) fn new(kind: Kind, object: &ObjectKey) -> Self {
+        Self {
+            kind,
+            object: object.clone(),
+        }
+    }
+
+    /// The CSI volume whose attachments this key stands for, if it is a [`volume_key`].
+    pub(crate) fn volume_id(&self) -> Option<VolumeId> {
+        if self.kind == Kind::VolumeAttachment && !self.object.namespace.is_empty() {
+            Some(volume_id(&self.object))
+        } else {
+            None
+        }
+    }
+}
+
+/// All attachments of a CSI volume are planned together, under this key of the kind VolumeAttachment. It has
+/// the driver as its namespace, so it is never the key of an object.
+pub(crate) fn volume_key(id: &VolumeId) -> ObjectKey {
+    ObjectKey::new(&id.driver, &id.handle)
+}
+
+/// The inverse of [`volume_key`].
+pub(crate) fn volume_id(key: &ObjectKey) -> VolumeId {
+    VolumeId::new(&key.namespace, &key.name)
 }
 
 impl fmt::Display for Key {

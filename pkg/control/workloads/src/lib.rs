@@ -1,12 +1,13 @@
 //! The workload controllers: Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs, CronJobs and
-//! ReplicationControllers, with the disruption budgets and volume claims of their pods, and the limits of
-//! HorizontalPodAutoscalers.
+//! ReplicationControllers, with the disruption budgets, volume claims and attached volumes of their pods, and
+//! the limits of HorizontalPodAutoscalers.
 //!
 //! They behave like those of kube-controller-manager. Each kind has a module with its fields and a pure
 //! function `plan` from the [`view`] to [operations](operation). [`apply`] performs these, and the responses
 //! are added to the view before the object is planned again, so a slow watch never causes a duplicate pod.
 
 mod apply;
+mod attach;
 mod autoscaler;
 mod budget;
 mod claims;
@@ -27,6 +28,7 @@ mod scale;
 #[cfg(test)]
 mod simulation;
 mod stateful_set;
+mod storage_triggers;
 mod triggers;
 mod view;
 mod volumes;
@@ -44,14 +46,23 @@ use crate::view::Event;
 /// The source of the Events.
 const COMPONENT: &str = "svcnet-workloads";
 
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Replaces the default directory of new `local-path` volumes.
+    pub storage_path: Option<String>,
+    /// Leaves HorizontalPodAutoscalers to kube-controller-manager.
+    pub disable_autoscaler: bool,
+}
+
 /// Subscribes to the controllers' watches, and returns a future that runs them until shutdown. While the
 /// server is down, they wait for it.
 pub fn start(context: &Context) -> BoxFuture<'static, ()> {
-    start_with(context, None)
+    start_with(context, Settings::default())
 }
 
-/// Like [`start`]. `storage_path` replaces the default directory of new `local-path` volumes.
-pub fn start_with(context: &Context, storage_path: Option<String>) -> BoxFuture<'static, ()> {
+/// Like [`start`], with other settings than the defaults.
+pub fn start_with(context: &Context, settings: Settings) -> BoxFuture<'static, ()> {
     let mut events = WorkloadController::watch(&context.informers);
     let (scale_reads, targets) = futures::channel::mpsc::unbounded();
     let read_scales = scale::read_scales(context.client.clone(), targets);
@@ -75,7 +86,8 @@ pub fn start_with(context: &Context, storage_path: Option<String>) -> BoxFuture<
 
         let (synced, mut is_synced) = mpsc::channel(1);
         let mut controller = WorkloadController::new(scale_reads);
-        controller.view.storage_path = storage_path;
+        controller.view.storage_path = settings.storage_path;
+        controller.view.is_autoscaler_disabled = settings.disable_autoscaler;
         let work = run(controller, events, (client.clone(), recorder), synced, shutdown);
 
         let ready = async {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use svcnet_model::read::attachment::VolumeId;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ResourceName;
 
@@ -47,9 +48,101 @@ pub(crate) enum Operation {
         reason: &'static str,
         message: String,
     },
+    /// A warning for a pod, about one of its volumes.
+    PodWarning {
+        pod: PodRef,
+        reason: &'static str,
+        message: String,
+    },
+    /// Changes the attachment of a CSI volume to a node.
+    Attachment {
+        id: VolumeId,
+        node: String,
+        step: AttachmentStep,
+    },
+    /// Creates the claim of a generic ephemeral volume. It reads the template from the pod, because watched
+    /// pods lack it.
+    CreateEphemeralClaim {
+        pod: PodRef,
+        volume: String,
+        /// The owner reference to the pod.
+        owner: Value,
+    },
+    /// Lists the pods of a namespace, because their watch may be behind, and removes the protection of each
+    /// claim that none of them uses.
+    UnprotectClaims {
+        namespace: String,
+        claims: Vec<DeletedClaim>,
+    },
+    /// Verifies that the claim with this uid no longer exists, and otherwise aborts the plan. A provisioner
+    /// deletes the data of a released volume, and the watch of claims may be behind that of volumes.
+    VerifyClaimDeleted { key: ObjectKey, uid: String },
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum AttachmentStep {
+    /// Creates the VolumeAttachment for this PersistentVolume. The pods get an Event if that fails.
+    Create {
+        volume: String,
+        pods: Vec<PodRef>,
+        /// Whether to create nothing if the server has an attachment to another node.
+        is_exclusive: bool,
+    },
+    /// Adds the volume to the Node's `volumesAttached`, so that the kubelet mounts it. The pods get an Event.
+    Publish { volume: String, pods: Vec<PodRef> },
+    /// Removes the volume from `volumesAttached`.
+    Unpublish,
+    /// Unpublishes the volume, and then deletes the VolumeAttachment with this uid. It does neither unless
+    /// the Node, as stored, [allows it](crate::object::attachment::allows_detach).
+    Detach {
+        uid: String,
+        /// Whether the kubelet's time to unmount has passed.
+        is_overdue: bool,
+        /// Whether to detach if the Node does not exist.
+        allows_missing_node: bool,
+    },
+    /// Reads the VolumeAttachment. If there is none, unpublishes the volume and reports it as detached.
+    ConfirmDetached,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct PodRef {
+    pub(crate) key: ObjectKey,
+    pub(crate) uid: String,
+}
+
+/// A claim that only waits for its pods.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct DeletedClaim {
+    pub(crate) name: String,
+    /// The uid of its controller.
+    pub(crate) owner_uid: Option<String>,
+    /// The patch that removes its finalizer.
+    pub(crate) unprotect: Operation,
+}
+
+impl PodRef {
+    pub(crate) fn of(pod: &PodView) -> Self {
+        Self {
+            key: pod.meta.key.to_value(),
+            uid: pod.meta.uid.clone(),
+        }
+    }
 }
 
 impl Operation {
+    pub(crate) fn is_event(&self) -> bool {
+        matches!(self, Self::Event { .. } | Self::PodWarning { .. })
+    }
+
+    pub(crate) fn pod_warning(pod: &PodView, reason: &'static str, message: String) -> Self {
+        Self::PodWarning {
+            pod: PodRef::of(pod),
+            reason,
+            message,
+        }
+    }
+
     pub(crate) fn create_pod(object: Value) -> Self {
         Self::Create {
             resource: POD,
@@ -104,8 +197,8 @@ impl Operation {
         }
     }
 
-    /// A write of the status fields that only one controller writes. It is conditional only if it replaces the
-    /// conditions, to which any controller may have added one.
+    /// A write of the status fields that only one controller writes. It is conditional only if it replaces
+    /// the conditions, to which any controller may have added one.
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {
         if status.get("conditions").is_some() {
             return Self::conditional_status(kind, meta, status);
@@ -189,6 +282,27 @@ impl fmt::Display for Operation {
             }
             Self::VerifyOwner => write!(f, "confirm"),
             Self::Event { reason, message, .. } => write!(f, "event {reason}: {message}"),
+            Self::PodWarning { pod, reason, message } => {
+                write!(f, "event {reason} for {}: {message}", pod.key.name)
+            }
+            Self::Attachment { id, node, step } => {
+                let verb = match step {
+                    AttachmentStep::Create { .. } => "attach",
+                    AttachmentStep::Publish { .. } => "publish",
+                    AttachmentStep::Unpublish => "unpublish",
+                    AttachmentStep::Detach { .. } => "detach",
+                    AttachmentStep::ConfirmDetached => "confirm detached",
+                };
+                write!(f, "{verb} {} on {node}", id.handle)
+            }
+            Self::CreateEphemeralClaim { pod, volume, .. } => {
+                write!(f, "create the claim of volume {volume} of Pod {}", pod.key.name)
+            }
+            Self::UnprotectClaims { claims, .. } => {
+                let names: Vec<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
+                write!(f, "unprotect claims {}", names.join(","))
+            }
+            Self::VerifyClaimDeleted { key, .. } => write!(f, "confirm deleted claim {}", key.name),
         }
     }
 }

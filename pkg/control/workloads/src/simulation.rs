@@ -57,6 +57,13 @@ fn storage_key(resource: ResourceName, key: &ObjectKey) -> (&'static str, Object
     (resource.plural, key.clone())
 }
 
+/// The key of an object that tests refer to by name.
+fn key_of(resource: ResourceName, name: &str) -> ObjectKey {
+    let is_cluster_scoped =
+        resource == Kind::PersistentVolume.resource() || resource.group == "storage.k8s.io";
+    ObjectKey::new(if is_cluster_scoped { "" } else { "default" }, name)
+}
+
 struct Reply {
     code: u16,
     body: Value,
@@ -209,7 +216,7 @@ impl Simulation {
         metadata["creationTimestamp"] = json!(self.now.to_string());
         metadata["generation"] = json!(1);
 
-        if metadata["namespace"].is_null() && resource != Kind::PersistentVolume.resource() {
+        if metadata["namespace"].is_null() && !key_of(resource, "").namespace.is_empty() {
             metadata["namespace"] = json!("default");
         }
         if resource == POD {
@@ -232,7 +239,7 @@ impl Simulation {
 
     /// Changes an object as a user.
     pub(crate) fn edit(&mut self, resource: ResourceName, name: &str, change: impl FnOnce(&mut Value)) {
-        let key = ObjectKey::new("default", name);
+        let key = key_of(resource, name);
         let mut object = self.objects[&storage_key(resource, &key)].clone();
         let spec = object["spec"].clone();
         change(&mut object);
@@ -251,7 +258,7 @@ impl Simulation {
     }
 
     pub(crate) fn get(&self, kind: Kind, name: &str) -> &Value {
-        &self.objects[&storage_key(kind.resource(), &ObjectKey::new("default", name))]
+        &self.objects[&storage_key(kind.resource(), &key_of(kind.resource(), name))]
     }
 
     pub(crate) fn list(&self, resource: ResourceName) -> Vec<&Value> {
@@ -284,6 +291,11 @@ impl Simulation {
             };
             self.observe(event);
         }
+    }
+
+    /// Drops the next watch event, as if the watch of its kind were behind the others.
+    pub(crate) fn skip_watch_event(&mut self) {
+        self.watch.pop_front();
     }
 
     /// Plans and applies one object. False if none is queued.
@@ -355,6 +367,9 @@ impl Simulation {
         };
         if method == Method::POST {
             return self.handle_create(resource, body);
+        }
+        if key.name.is_empty() {
+            return Reply::ok(json!({"items": self.list(resource)}));
         }
 
         let Some(stored) = self.objects.get(&storage_key(resource, &key)).cloned() else {
@@ -518,7 +533,7 @@ impl Simulation {
 }
 
 /// A strategic merge patch, as far as the controllers need one.
-fn merge(object: &mut Value, patch: &Value) {
+pub(crate) fn merge(object: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         *object = patch.clone();
         return;

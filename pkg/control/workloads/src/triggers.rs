@@ -1,4 +1,4 @@
-//! Maps a change to the keys of the objects that have to be planned again.
+//! Maps a change to the keys of the workloads that have to be planned again.
 
 use svcnet_model::types::ObjectKey;
 
@@ -8,7 +8,6 @@ use crate::object::Controller;
 use crate::object::meta::{Labels, Meta, Owner};
 use crate::object::pod::PodView;
 use crate::view::{ObjectChange, View};
-use crate::volumes;
 
 pub(crate) fn mark_affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(Key)) {
     match changed {
@@ -24,8 +23,8 @@ pub(crate) fn mark_affected(view: &View, changed: ObjectChange, mark: &mut dyn F
         ObjectChange::Scale(target) => {
             mark_users_of_scale(view, &target.namespace, &target.kind, &target.name, mark)
         }
+        ObjectChange::NodeVolumes(..) | ObjectChange::Record(_) => {}
         ObjectChange::Nodes => {
-            volumes::mark_unbound_claims(view, mark);
             for (object, _) in view.daemon_sets.iter() {
                 mark(Key {
                     kind: Kind::DaemonSet,
@@ -66,7 +65,6 @@ fn mark_for_object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut d
         mark_sets_of_claim(view, &key.object, mark);
     }
 
-    volumes::mark_affected(view, &key, mark);
     if key.kind != Kind::ControllerRevision {
         mark(key);
     }
@@ -121,13 +119,6 @@ fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
                 mark_selecting(view, kind, namespace, &meta.labels, mark);
             }
         }
-    }
-
-    for claim in &pod.details().claims {
-        mark(Key {
-            kind: Kind::PersistentVolumeClaim,
-            object: ObjectKey::new(namespace, claim),
-        });
     }
 
     if job::is_orphaned(view, pod) {

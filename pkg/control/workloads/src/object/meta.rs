@@ -78,6 +78,10 @@ impl Meta {
         self.annotations.get(name).map(String::as_str)
     }
 
+    pub(crate) fn has_finalizer(&self, name: &str) -> bool {
+        self.finalizers.iter().any(|finalizer| finalizer == name)
+    }
+
     /// The number in an annotation.
     pub(crate) fn numeric_annotation(&self, annotation: &str) -> Option<i64> {
         self.annotation(annotation)?.parse().ok()

@@ -1,5 +1,6 @@
 //! Compact copies of the objects that the controllers read.
 
+pub(crate) mod attachment;
 pub(crate) mod autoscaler;
 pub(crate) mod budget;
 pub(crate) mod count;

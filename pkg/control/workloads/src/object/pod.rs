@@ -44,8 +44,7 @@ pub(crate) struct PodView {
 pub(crate) struct Details {
     /// The node that an unscheduled DaemonSet pod targets.
     target_node: String,
-    /// Names of the PersistentVolumeClaims that the pod mounts.
-    pub(crate) claims: Vec<String>,
+    pub(crate) claims: PodClaims,
     /// When the last container exited, if the pod has finished.
     pub(crate) finished: Option<Timestamp>,
     /// Exit codes of terminated containers, by name. Only set for failed pods.
@@ -54,13 +53,49 @@ pub(crate) struct Details {
     pub(crate) conditions: BTreeMap<String, String>,
 }
 
+/// The PersistentVolumeClaims of a pod. The flags are only set if it has any.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct PodClaims {
+    named: Vec<String>,
+    /// The claims of generic ephemeral volumes.
+    pub(crate) ephemeral: Vec<String>,
+    /// Whether the pod no longer needs its volumes.
+    pub(crate) is_terminated: bool,
+    /// Whether only finalizers keep the pod.
+    is_shut_down: bool,
+}
+
 static NO_DETAILS: Details = Details {
     target_node: String::new(),
-    claims: Vec::new(),
+    claims: PodClaims {
+        named: Vec::new(),
+        ephemeral: Vec::new(),
+        is_terminated: false,
+        is_shut_down: false,
+    },
     finished: None,
     exit_codes: BTreeMap::new(),
     conditions: BTreeMap::new(),
 };
+
+impl PodClaims {
+    fn of(pod: &Pod) -> Self {
+        let named: Vec<String> = read::pod::claims(pod).map(str::to_string).collect();
+        let ephemeral: Vec<String> = read::pod::ephemeral_claims(pod).collect();
+        let has_claims = !named.is_empty() || !ephemeral.is_empty();
+
+        Self {
+            named,
+            ephemeral,
+            is_terminated: has_claims && read::pod::is_terminated(pod),
+            is_shut_down: has_claims && read::pod::is_shut_down(pod),
+        }
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        self.named.iter().chain(&self.ephemeral)
+    }
+}
 
 impl Entry for PodView {
     fn meta(&self) -> &Meta {
@@ -123,11 +158,7 @@ impl PodView {
         let spec = pod.spec.as_ref();
         let details = Details {
             target_node: spec.and_then(target_node).unwrap_or_default(),
-            claims: spec
-                .into_iter()
-                .flat_map(PodSpec::claims)
-                .map(str::to_string)
-                .collect(),
+            claims: PodClaims::of(pod),
             finished,
             exit_codes,
             conditions,
@@ -153,6 +184,27 @@ impl PodView {
 
     pub(crate) fn details(&self) -> &Details {
         self.details.as_deref().unwrap_or(&NO_DETAILS)
+    }
+
+    /// Whether the pod may mount a claim of its namespace. `owner_uid` is that of the claim's controller.
+    pub(crate) fn uses_claim(&self, name: &str, owner_uid: Option<&str>) -> bool {
+        let claims = &self.details().claims;
+        let is_owner = owner_uid == Some(self.meta.uid.as_str());
+        claims.named.iter().any(|claim| claim == name)
+            || (is_owner && claims.ephemeral.iter().any(|claim| claim == name))
+    }
+
+    /// Whether the pod delays the deletion of a claim (pkg/controller/volume/pvcprotection).
+    ///
+    /// A pod without a node does not, because a kubelet refuses a claim that is being deleted. A pod that is
+    /// deleted in the foreground waits for its ephemeral claims, so these must not wait for the pod.
+    pub(crate) fn protects_claim(&self, name: &str, owner_uid: Option<&str>) -> bool {
+        let owner_uid = if self.details().claims.is_shut_down {
+            None
+        } else {
+            owner_uid
+        };
+        !self.node.is_empty() && self.uses_claim(name, owner_uid)
     }
 
     /// Where the pod runs, or where the scheduler has to put it.

@@ -28,9 +28,10 @@ pub(super) fn create(
     let set_name = &set.meta.key.name;
     let name = format!("{set_name}-{ordinal}");
     let existing = existing_claims(view, set, ordinal);
+    // A pod would never start with a claim that is being deleted.
     if existing
         .iter()
-        .any(|claim| retention::is_condemned(set, &name, claim))
+        .any(|claim| claim.meta.is_terminating || retention::is_condemned(set, &name, claim))
     {
         return;
     }

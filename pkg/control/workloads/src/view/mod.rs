@@ -1,19 +1,26 @@
 //! The controllers' cache: compact copies of workloads, their pods and the nodes.
 
+mod links;
 pub(crate) mod objects;
 mod pod_failures;
+pub(crate) mod records;
+pub(crate) mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use svcnet_model::read::attachment::{NodeVolumes, VolumeId};
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::undecodable::is_placeholder;
 use svcnet_runtime::{Change, Index, ResourceName, WholeObject};
 
 use self::objects::Objects;
 use self::pod_failures::PodFailures;
-use crate::kind::{Key, Kind};
+use self::records::Records;
+use self::storage::StorageIndex;
+use crate::kind::{Key, Kind, volume_key};
+use crate::object::attachment::{Attachment, Driver};
 use crate::object::autoscaler::Autoscaler;
 use crate::object::budget::Budget;
 use crate::object::cron_job::CronJob;
@@ -26,7 +33,7 @@ use crate::object::pod::PodView;
 use crate::object::replica_set::ReplicaSet;
 use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
-use crate::object::volume::{Claim, Class, Volume};
+use crate::object::volume::{AttributesClass, Claim, Class, Volume};
 use crate::object::{Entry, FromObject};
 use crate::scale::{ScaleResult, Scales, Target};
 
@@ -43,6 +50,12 @@ pub(crate) enum Event {
     /// Why the last pod creation for an object failed, if it did.
     CreateFailure(Key, Option<String>),
     Scale(Target, ScaleResult),
+    /// The server has an attachment of the volume to this node, which the view lacked.
+    FoundAttachment(VolumeId, String),
+    /// The server has no attachment of the volume to this node, and the Node's status lists none.
+    Detached(VolumeId, String),
+    /// A request that concerns the volume's attachments failed, but may still take effect.
+    UnknownOutcome(VolumeId),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -77,6 +90,10 @@ pub(crate) enum ObjectChange {
     /// A changed pod, with its previous state.
     Pod(ObjectKey, Option<Box<PodView>>),
     Nodes,
+    /// A Node whose volumes or health changed, with its previous state.
+    NodeVolumes(ObjectKey, Option<NodeVolumes>),
+    /// The record of the volume with this [`volume_key`] changed.
+    Record(ObjectKey),
     Scale(Target),
 }
 
@@ -84,6 +101,10 @@ pub(crate) enum ObjectChange {
 pub(crate) struct View {
     pub(crate) pods: Objects<PodView>,
     pub(crate) nodes: Index<NodeView>,
+    /// Unlike `nodes`, it includes those without a kubelet.
+    pub(crate) node_volumes: Index<NodeVolumes>,
+    pub(crate) attachments: Objects<Attachment>,
+    pub(crate) attributes_classes: Objects<AttributesClass>,
     pub(crate) autoscalers: Objects<Autoscaler>,
     pub(crate) budgets: Objects<Budget>,
     pub(crate) claims: Objects<Claim>,
@@ -91,18 +112,23 @@ pub(crate) struct View {
     pub(crate) cron_jobs: Objects<CronJob>,
     pub(crate) daemon_sets: Objects<DaemonSet>,
     pub(crate) deployments: Objects<Deployment>,
+    pub(crate) drivers: Objects<Driver>,
     pub(crate) jobs: Objects<Job>,
     pub(crate) replica_sets: Objects<ReplicaSet>,
     pub(crate) replication_controllers: Objects<ReplicaSet>,
     pub(crate) revisions: Objects<Revision>,
     pub(crate) stateful_sets: Objects<StatefulSet>,
     pub(crate) volumes: Objects<Volume>,
+    pub(crate) storage: StorageIndex,
+    pub(crate) records: Records,
     pub(crate) scales: Scales,
     pub(crate) pod_failures: PodFailures,
     /// Why pods of these objects could not be created.
     pub(crate) create_failures: BTreeMap<Key, String>,
     /// `--default-local-storage-path`, if it is set.
     pub(crate) storage_path: Option<String>,
+    /// `--disable-autoscaler`
+    pub(crate) is_autoscaler_disabled: bool,
 }
 
 /// Borrows the objects of a kind, as in `with_objects!([&mut] view, kind, |objects| …)`.
@@ -111,6 +137,7 @@ macro_rules! with_objects {
         match $kind {
             Kind::ControllerRevision => { let $objects = $($borrow)+ $view.revisions; $body }
             Kind::CronJob => { let $objects = $($borrow)+ $view.cron_jobs; $body }
+            Kind::CsiDriver => { let $objects = $($borrow)+ $view.drivers; $body }
             Kind::DaemonSet => { let $objects = $($borrow)+ $view.daemon_sets; $body }
             Kind::Deployment => { let $objects = $($borrow)+ $view.deployments; $body }
             Kind::HorizontalPodAutoscaler => { let $objects = $($borrow)+ $view.autoscalers; $body }
@@ -122,6 +149,8 @@ macro_rules! with_objects {
             Kind::ReplicationController => { let $objects = $($borrow)+ $view.replication_controllers; $body }
             Kind::StatefulSet => { let $objects = $($borrow)+ $view.stateful_sets; $body }
             Kind::StorageClass => { let $objects = $($borrow)+ $view.classes; $body }
+            Kind::VolumeAttachment => { let $objects = $($borrow)+ $view.attachments; $body }
+            Kind::VolumeAttributesClass => { let $objects = $($borrow)+ $view.attributes_classes; $body }
         }
     };
 }
@@ -138,14 +167,7 @@ impl View {
                 .into_iter()
                 .map(|(key, old)| ObjectChange::Pod(key, old.map(Box::new)))
                 .collect(),
-            Event::WatchedNode(change) => {
-                let changes = self.nodes.take(change, NodeView::of);
-                if changes.is_empty() {
-                    Vec::new()
-                } else {
-                    vec![ObjectChange::Nodes]
-                }
-            }
+            Event::WatchedNode(change) => self.apply_nodes(change),
             Event::Stored(kind, object, write) => with_objects!([&mut] self, kind, |objects| {
                 let key = ObjectKey::of(&object.metadata);
                 match store(objects, &key, of_object(&object), write, now) {
@@ -173,6 +195,24 @@ impl View {
                 },
             },
             Event::Scale(target, result) => self.apply_scale(target, result),
+            Event::FoundAttachment(id, node) => {
+                let key = volume_key(&id);
+                self.records.add_node(&key, node);
+                vec![ObjectChange::Record(key)]
+            }
+            Event::Detached(id, node) => {
+                let key = volume_key(&id);
+                if self.records.forget_node(&key, &node) {
+                    vec![ObjectChange::Record(key)]
+                } else {
+                    Vec::new()
+                }
+            }
+            Event::UnknownOutcome(id) => {
+                let key = volume_key(&id);
+                self.records.pause(&key, now);
+                vec![ObjectChange::Record(key)]
+            }
             Event::CreateFailure(key, message) => {
                 // Compare only the presence, because each message contains a different generated name.
                 let differs = message.is_some() != self.create_failures.contains_key(&key);
@@ -188,6 +228,20 @@ impl View {
                 }
             }
         }
+    }
+
+    fn apply_nodes(&mut self, change: Change<Node>) -> Vec<ObjectChange> {
+        let mut changes: Vec<ObjectChange> = self
+            .node_volumes
+            .take(change.clone(), |node| Some(NodeVolumes::of(node)))
+            .into_iter()
+            .map(|update| ObjectChange::NodeVolumes(update.key, update.old))
+            .collect();
+
+        if !self.nodes.take(change, NodeView::of).is_empty() {
+            changes.push(ObjectChange::Nodes);
+        }
+        changes
     }
 
     fn apply_scale(&mut self, target: Target, result: ScaleResult) -> Vec<ObjectChange> {
@@ -350,7 +404,15 @@ fn apply_change<K: kube::Resource, V: Entry>(
 
             for object in all {
                 let key = ObjectKey::of(object.meta());
-                if is_placeholder(object.meta()) && objects.get(&key).is_some() {
+                // The last good state stays, unless it is that of an earlier object with this name.
+                if is_placeholder(object.meta())
+                    && let Some(known) = objects.get(&key)
+                    && object
+                        .meta()
+                        .uid
+                        .as_ref()
+                        .is_none_or(|uid| *uid == known.meta().uid)
+                {
                     continue;
                 }
                 if let Some(old) = objects.apply(&key, reduce(&object)) {

@@ -1,16 +1,15 @@
 //! Binds a PersistentVolumeClaim to a volume, in three writes: the volume's `claimRef`, the claim's
-//! `volumeName`, and the claim's status. The first two are conditional on the version that was read, so no
-//! volume gets two claims.
+//! `volumeName`, and the claim's status. Each is conditional on the version that was read, so no volume gets
+//! two claims, and no write of a resizer is lost.
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use svcnet_model::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Class, Mismatch, NO_PROVISIONER, Phase};
-use svcnet_model::types::ObjectKey;
+use svcnet_model::types::{ObjectKey, nano_quantity};
 use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 
-use super::{consumer_node, provisioning};
+use super::{consumer_node, expansion, provisioning};
 use crate::kind::Kind;
 use crate::object::meta::Labels;
 use crate::object::volume::{Claim, Volume};
@@ -18,19 +17,15 @@ use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
 const ANNOTATION_BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// Annotation of a volume whose file system has not been expanded yet: its former size.
+const ANNOTATION_PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
-pub(crate) fn plan_claim(view: &View, claim: &Claim, _now: Timestamp) -> Outcome {
-    let mut outcome = Outcome::default();
-    if claim.meta.is_terminating {
-        return outcome;
-    }
-
+pub(super) fn plan(view: &View, claim: &Claim, outcome: &mut Outcome) {
     if claim.spec.volume_name.is_empty() {
-        find_volume(view, claim, &mut outcome);
+        find_volume(view, claim, outcome);
     } else {
-        bind_named_volume(view, claim, &mut outcome);
+        bind_named_volume(view, claim, outcome);
     }
-    outcome
 }
 
 fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
@@ -48,6 +43,9 @@ fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
         let message = format!("volume {name:?} of spec.volumeName does not exist");
         return outcome.add(Operation::warning("FailedBinding", message));
     };
+    if volume.meta.undecodable.is_some() {
+        return;
+    }
 
     if volume.spec.claim.is_some() && !volume.spec.is_for(&claim.spec) {
         let message = format!("volume {name:?} already bound to a different claim.");
@@ -67,19 +65,15 @@ fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
 }
 
 fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
-    if let Some(volume) = view
-        .volumes
-        .in_namespace("")
+    let reserved = view.volumes_of_claim(&claim.spec.key);
+    if let Some(volume) = reserved
+        .iter()
         .find(|volume| claim.spec.accepts_reserved(&volume.spec))
     {
         return bind(claim, volume, outcome);
     }
 
-    for volume in view
-        .volumes
-        .in_namespace("")
-        .filter(|volume| volume.spec.is_for(&claim.spec))
-    {
+    for volume in reserved.iter().filter(|volume| volume.spec.is_for(&claim.spec)) {
         let message = format!(
             "Cannot bind to volume {:?}, which is reserved for this claim: it is too small, has another volumeMode, or is being deleted",
             volume.meta.key.name
@@ -139,7 +133,7 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
 /// Finds an existing volume for a claim. If the claim waits for a consumer, the scheduler chooses the volume
 /// instead, except for a pod that was created with a node name.
 fn static_volume<'a>(view: &'a View, claim: &Claim, waits_for_consumer: bool) -> Option<&'a Volume> {
-    let volumes = view.volumes.in_namespace("").map(|volume| &volume.spec);
+    let volumes = view.unclaimed_volumes().into_iter().map(|volume| &volume.spec);
     let best = if !waits_for_consumer {
         claim.spec.best_match(volumes)?
     } else if claim.spec.selected_node.is_none() {
@@ -162,11 +156,7 @@ fn static_volume<'a>(view: &'a View, claim: &Claim, waits_for_consumer: bool) ->
 /// reason.
 fn rejected_volumes(view: &View, claim: &Claim) -> String {
     let mut examples: BTreeMap<Mismatch, &str> = BTreeMap::new();
-    for volume in view
-        .volumes
-        .in_namespace("")
-        .filter(|volume| volume.spec.claim.is_none())
-    {
+    for volume in view.unclaimed_volumes() {
         if let Some(mismatch) = claim.spec.mismatch(&volume.spec) {
             examples.entry(mismatch).or_insert(&volume.meta.key.name);
         }
@@ -208,32 +198,48 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
         return outcome.add(patch_claim(claim, patch));
     }
 
+    let access_modes = &volume.spec.storage.access_modes;
     if claim.spec.phase != Phase::Bound {
-        let storage = &volume.spec.storage;
-        let mut status = json!({
-            "phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": storage.size},
-        });
-        if let Some(class) = storage.attributes_class() {
-            status["currentVolumeAttributesClassName"] = class.into();
-        }
-        outcome.add(Operation::status(
-            Kind::PersistentVolumeClaim,
-            &claim.meta,
-            status,
-        ));
+        outcome.add(patch_status(claim, bound_status(claim, volume)));
+    } else if claim.status.access_modes != *access_modes {
+        outcome.add(patch_status(claim, json!({"accessModes": access_modes})));
+    } else {
+        expansion::plan(claim, volume, outcome);
     }
+}
+
+/// The status of a claim that becomes bound. From then on, resizers and kubelets maintain the capacity and
+/// the attributes class.
+fn bound_status(claim: &Claim, volume: &Volume) -> Value {
+    let storage = &volume.spec.storage;
+    // The kubelet expands the file system only while the claim's capacity is below that of the volume.
+    let size = match volume.meta.annotation(ANNOTATION_PRE_RESIZE_CAPACITY) {
+        Some(size) if nano_quantity(size).is_ok() => size,
+        _ => storage.size.as_str(),
+    };
+
+    let mut status =
+        json!({"phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": size}});
+    if claim.spec.phase == Phase::Pending
+        && let Some(class) = storage.attributes_class()
+    {
+        status["currentVolumeAttributesClassName"] = class.into();
+    }
+    status
 }
 
 fn mark_lost(claim: &Claim, reason: &'static str, message: String, outcome: &mut Outcome) {
     if claim.spec.phase != Phase::Lost {
-        let status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
-        outcome.add(Operation::status(
-            Kind::PersistentVolumeClaim,
-            &claim.meta,
-            status,
-        ));
+        let status = json!({
+            "phase": "Lost", "accessModes": null, "capacity": null, "currentVolumeAttributesClassName": null,
+        });
+        outcome.add(patch_status(claim, status));
         outcome.add(Operation::warning(reason, message));
     }
+}
+
+fn patch_status(claim: &Claim, status: Value) -> Operation {
+    Operation::conditional_status(Kind::PersistentVolumeClaim, &claim.meta, status)
 }
 
 fn patch_claim(claim: &Claim, patch: Value) -> Operation {

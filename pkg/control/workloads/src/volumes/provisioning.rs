@@ -11,7 +11,7 @@ use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{ANNOTATION_SELECTED_NODE, CLAIMS_DIR};
 use svcnet_runtime::create;
 
-use super::consumer_node;
+use super::{consumer_node, users};
 use crate::kind::Kind;
 use crate::object::volume::Claim;
 use crate::operation::{Operation, Outcome};
@@ -21,14 +21,19 @@ pub(super) const WAITING: &str = "waiting for first consumer to be created befor
 /// An external provisioner acts on the claims that have its name in one of these annotations.
 const ANNOTATION_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const ANNOTATION_PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
+/// Starts the names of the provisioners that are built into Kubernetes.
+const IN_TREE_PREFIX: &str = "kubernetes.io/";
 /// `NAME_MAX` of Linux. The name of a claim alone may have 253 bytes.
 const FILE_NAME_BYTES_MAX: usize = 255;
+/// The maximum number of pods that an Event names.
+const REPORTED_PODS_MAX: usize = 10;
 
 /// Creates the default StorageClass, unless it exists.
 pub(crate) async fn create_class(client: &kube::Client) {
     let class = json!({
         "metadata": {"name": BUILT_IN_CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
         "provisioner": BUILT_IN_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+        "allowVolumeExpansion": true,
     });
     match create::<StorageClass>(client, class).await {
         Ok(_) => {}
@@ -44,6 +49,18 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
         return outcome.add(Operation::warning("ProvisioningFailed", message));
     }
 
+    if class.provisioner.starts_with(IN_TREE_PREFIX) {
+        let message = format!(
+            "svcnet has no in-tree provisioner {:?}: use a class whose provisioner is a CSI driver",
+            class.provisioner
+        );
+        return outcome.add(Operation::warning("ProvisioningFailed", message));
+    }
+
+    // An external provisioner removes a node that it cannot serve. Selecting it again would be a busy loop.
+    let is_delegated = claim.meta.annotation(ANNOTATION_PROVISIONER).is_some();
+    let follows_consumer = is_built_in || (class.waits_for_consumer && !is_delegated);
+
     // The node is stored in the claim first, so that the scheduler and this controller cannot choose
     // different ones.
     let consumer = consumer_node(view, &claim.spec.key);
@@ -56,10 +73,8 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
                 select_node(claim, None)
             }
         }
-        None if consumer.is_some() && (is_built_in || class.waits_for_consumer) => {
-            select_node(claim, consumer)
-        }
-        None if class.waits_for_consumer => Operation::normal("WaitForFirstConsumer", WAITING.to_string()),
+        None if consumer.is_some() && follows_consumer => select_node(claim, consumer),
+        None if class.waits_for_consumer => waiting_event(view, claim),
         None if is_built_in => match least_used_node(view, class) {
             Some(node) => select_node(claim, Some(node)),
             None => {
@@ -75,6 +90,25 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
     outcome.add(operation);
 }
 
+fn waiting_event(view: &View, claim: &Claim) -> Operation {
+    let unscheduled: Vec<&str> = users(view, &claim.spec.key)
+        .into_iter()
+        .filter(|pod| pod.node.is_empty())
+        .take(REPORTED_PODS_MAX)
+        .map(|pod| pod.meta.key.name.as_str())
+        .collect();
+
+    let pods = match unscheduled.as_slice() {
+        [] => return Operation::normal("WaitForFirstConsumer", WAITING.to_string()),
+        [name] => format!("pod {name}"),
+        names => format!("pods {}", names.join(",")),
+    };
+    Operation::normal(
+        "WaitForPodScheduled",
+        format!("waiting for {pods} to be scheduled"),
+    )
+}
+
 fn select_node(claim: &Claim, node: Option<&str>) -> Operation {
     annotate(claim, json!({ANNOTATION_SELECTED_NODE: node}))
 }
@@ -86,6 +120,8 @@ fn unsupported_reason(claim: &Claim) -> Option<&'static str> {
         Some("remove spec.selector, or create a PersistentVolume that matches it")
     } else if claim.spec.has_data_source {
         Some("remove spec.dataSource and spec.dataSourceRef")
+    } else if claim.spec.storage.attributes_class().is_some() {
+        Some("remove spec.volumeAttributesClassName")
     } else {
         None
     }
@@ -121,7 +157,9 @@ fn delegate(claim: &Claim, provisioner: &str) -> Operation {
     }
 
     let message = format!(
-        "waiting for the external provisioner {provisioner:?} to create a volume: check that it is running"
+        "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the \
+         system administrator. If volume creation is delayed, please verify that the provisioner is running and \
+         correctly registered."
     );
     Operation::normal("ExternalProvisioning", message)
 }

@@ -6,6 +6,8 @@
     reason = "a test fails by panicking"
 )]
 
+mod volumes;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,8 @@
 //! Applies plans.
 
+mod attachments;
+mod claims;
+
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Resource;
@@ -9,10 +12,11 @@ use serde_json::Value;
 use svcnet_model::meta;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::Writer;
+use svcnet_runtime::events::reference;
 use svcnet_runtime::{ResourceName, WholeObject, lenient};
 
 use crate::kind::{Key, Kind, POD, api_version};
-use crate::operation::{Operation, Plan};
+use crate::operation::{Operation, Plan, PodRef};
 use crate::scale::{self, error_message};
 use crate::view::{Event, WriteKind};
 
@@ -49,7 +53,22 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             1
         };
 
-        apply_batch(batch, &plan.key, &owner_ref, writer).await?;
+        match first {
+            Operation::Attachment { id, node, step } => attachments::apply(id, node, step, writer).await?,
+            Operation::CreateEphemeralClaim { pod, volume, owner } => {
+                claims::create_ephemeral(pod, volume, owner, writer).await?;
+            }
+            Operation::UnprotectClaims { namespace, claims } => {
+                claims::unprotect(namespace, claims, writer).await?
+            }
+            Operation::VerifyClaimDeleted { key, uid } => {
+                if let Some(existing) = claims::find(&writer.client, key, uid).await? {
+                    writer.stored.push(existing);
+                    return Ok(());
+                }
+            }
+            _ => apply_batch(batch, &plan.key, &owner_ref, writer).await?,
+        }
     }
 
     writer.stored.push(Event::CreateFailure(plan.key, None));
@@ -105,25 +124,34 @@ fn needs_live_owner(operation: &Operation) -> bool {
 /// Reads the owner again, and returns an event if it is deleted or terminating.
 async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube::Error> {
     let resource = plan.key.kind.resource();
-    let key = &plan.key.object;
-    let request = collection(resource, &key.namespace)
-        .get(&key.name, &GetParams::default())
-        .map_err(kube::Error::BuildRequest)?;
-
-    match client.request::<Value>(request).await {
-        Ok(object) if meta::uid(&object) == plan.uid => {
+    match get(client, resource, &plan.key.object).await? {
+        Some(object) if meta::uid(&object) == plan.uid => {
             if !meta::is_terminating(&object) {
                 return Ok(None);
             }
             decode(resource, &object.to_string()).map(Some)
         }
-        Err(kube::Error::Api(status)) if status.code != 404 => Err(kube::Error::Api(status)),
-        Ok(_) | Err(kube::Error::Api(_)) => Ok(Some(Event::Deleted(
+        _ => Ok(Some(Event::Deleted(
             resource,
             plan.key.object.clone(),
             plan.uid.clone(),
         ))),
-        Err(error) => Err(error),
+    }
+}
+
+/// Reads the current state of an object. `None` if it does not exist.
+async fn get(
+    client: &kube::Client,
+    resource: ResourceName,
+    key: &ObjectKey,
+) -> Result<Option<Value>, kube::Error> {
+    let request = collection(resource, &key.namespace)
+        .get(&key.name, &GetParams::default())
+        .map_err(kube::Error::BuildRequest)?;
+
+    match client.request::<Value>(request).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        object => object.map(Some),
     }
 }
 
@@ -183,7 +211,12 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
             Ok(Some(Event::Scale(target.clone(), Ok(stored))))
         }
         // These write nothing: `apply` verifies the owner first, and `report` records Events.
-        Operation::VerifyOwner | Operation::Event { .. } => Ok(None),
+        Operation::VerifyOwner | Operation::Event { .. } | Operation::PodWarning { .. } => Ok(None),
+        // These take several requests, so `apply` performs them outside of batches.
+        Operation::Attachment { .. }
+        | Operation::CreateEphemeralClaim { .. }
+        | Operation::UnprotectClaims { .. }
+        | Operation::VerifyClaimDeleted { .. } => Ok(None),
     }
 }
 
@@ -282,8 +315,15 @@ fn report(
         Operation::Event { reason, message, .. } => {
             recorder.normal(owner_ref.clone(), reason, message.clone())
         }
+        Operation::PodWarning { pod, reason, message } => {
+            recorder.warning(pod_reference(pod), reason, message.clone());
+        }
         _ => {}
     }
+}
+
+fn pod_reference(pod: &PodRef) -> ObjectReference {
+    reference::<Pod>(&pod.key, pod.uid.as_str())
 }
 
 fn object_reference(key: &Key, uid: &str) -> ObjectReference {
@@ -292,7 +332,11 @@ fn object_reference(key: &Key, uid: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some(api_version(resource)),
         kind: Some(resource.kind.to_string()),
-        namespace: Some(namespace),
+        namespace: if namespace.is_empty() {
+            None
+        } else {
+            Some(namespace)
+        },
         name: Some(name),
         uid: Some(uid.to_string()),
         ..ObjectReference::default()
