@@ -102,7 +102,7 @@ class Servers:
         line = actions.line_to_paste(self.box, "server")
         self.two.port.inspect(BLOCK_PEERS)
         self.two.fails(f"{IMPATIENT} && {line}", "has not joined")
-        assert set(members(self.box)) == {"box"}
+        self.check_cluster(self.box)
         self.two.port.inspect("nft delete table inet blocked")
 
     def join(self) -> None:
@@ -217,6 +217,6 @@ class Servers:
 
 
 def members(host: Host) -> dict[str, str]:
-    """The state of each member. The command fails while there are problems."""
-    report = json.loads(host.run("svcnet etcd members --output json || true") or "{}")
-    return {member["name"]: member["state"] for member in report.get("members", [])}
+    """The state of each member."""
+    report = json.loads(host.run("svcnet etcd members --output json"))
+    return {member["name"]: member["state"] for member in report["members"]}

@@ -36,20 +36,14 @@ impl SettingsDraft {
         with_kubelet: bool,
     ) -> anyhow::Result<Self> {
         let role = request.role;
-        let mut flags = request.flags.clone();
-        // The founder of a cluster may have to rejoin it. A flag of the user's own comes later, and wins.
-        if role == Role::Server && request.names_server() && host.settings()?.is_true("cluster-init") {
-            flags.insert(0, "--cluster-init=false".into());
-        }
-
         // Errors must name the real file, not the copy.
-        run_config(binary, "check", role, &flags, None)?;
+        run_config(binary, "check", role, &request.flags, None)?;
 
         let temp_dir = tempfile::tempdir().map_err(|error| disk::write_error(error, &env::temp_dir()))?;
         let copy = temp_dir.path().join("config.yaml");
         let content = disk::read(&host.paths.config)?.unwrap_or_default();
         DesiredFile::new(&copy, content, PRIVATE).write()?;
-        run_config(binary, "set", role, &flags, Some(&copy))?;
+        run_config(binary, "set", role, &request.flags, Some(&copy))?;
 
         let requested = host.settings_in(&copy)?;
         let mut defaults = cni_defaults(&requested, with_kubelet).await;

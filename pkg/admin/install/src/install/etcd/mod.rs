@@ -46,12 +46,13 @@ impl Etcd {
 
         let data_dir = settings.data_dir();
         let phase = etcd::phase(data_dir)?;
+        let has_served = data_dir.join("pki").exists();
         let facts = Facts {
             phase,
-            wish: wish(settings),
+            wish: wish(settings, has_served && !request.names_server()),
             is_join_requested: request.names_server(),
             has_embedded_store: svcnet_etcd::Directory::new(data_dir).has_embedded_store(),
-            has_served: data_dir.join("pki").exists(),
+            has_served,
             starts: request.start,
         };
         let Some(goal) = decide(facts)? else {
@@ -176,13 +177,15 @@ impl Etcd {
     }
 }
 
-fn wish(settings: &Settings) -> Wish {
+/// A server that has run ignores the key `server` without a token: its file may also serve an agent.
+fn wish(settings: &Settings, join_needs_token: bool) -> Wish {
+    let has_token = settings.get("token").is_some() || settings.get("token-file").is_some();
     if settings.text("datastore-endpoint").is_some() {
         Wish::External
+    } else if settings.text("server").is_some() && (has_token || !join_needs_token) {
+        Wish::Join
     } else if settings.is_true("cluster-init") {
         Wish::Found
-    } else if settings.text("server").is_some() {
-        Wish::Join
     } else {
         Wish::Embedded
     }
@@ -244,6 +247,8 @@ fn hold(report: &Report) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use svcnet_etcd::Member;
 
     use super::*;
@@ -258,6 +263,24 @@ mod tests {
             report.members.push(member);
         }
         report
+    }
+
+    #[test]
+    fn the_settings_choose_the_datastore_as_for_the_server() {
+        for (keys, join_needs_token, expected) in [
+            ("", false, Wish::Embedded),
+            ("cluster-init", false, Wish::Found),
+            ("server", false, Wish::Join),
+            ("server", true, Wish::Embedded),
+            ("server token-file cluster-init", true, Wish::Join),
+            ("server token datastore-endpoint", false, Wish::External),
+        ] {
+            let values: BTreeMap<String, String> = keys
+                .split_whitespace()
+                .map(|key| (key.to_string(), "true".to_string()))
+                .collect();
+            assert_eq!(wish(&values.into(), join_needs_token), expected, "{keys}");
+        }
     }
 
     #[test]
