@@ -131,7 +131,8 @@ mod tests {
 
         sender.try_send(Change::Delete(namespace("a"))).unwrap();
         sender.try_send(Change::Apply(namespace("c"))).unwrap();
-        drop((sender, proceed));
+        drop(sender);
+        drop(proceed);
 
         let mut index = Index::default();
         while let Some(converted) = watch.recv().await {

@@ -16,7 +16,8 @@ pub fn path(data: &[u8]) {
         return;
     };
     let Ok(path) = normalise(raw) else { return };
-    assert!(path.starts_with('/') && !path.contains('\0'), "{path:?}");
+    assert!(path.starts_with('/'), "{path:?}");
+    assert!(!path.contains('\0'), "{path:?}");
 
     let inner = path.strip_suffix('/').unwrap_or(&path);
     let mut segments = inner.split('/').skip(1);
@@ -105,7 +106,8 @@ pub fn proxy_protocol(data: &[u8]) {
     if header.starts_with(b"PROXY ") {
         let line_end = header.windows(2).position(|pair| pair == b"\r\n");
         // The first 12 bytes are read at once; no valid line is that short.
-        assert!(header.len() <= 107 && line_end.is_some_and(|end| end < 12 || end + 2 == header.len()));
+        assert!(header.len() <= 107);
+        assert!(line_end.is_some_and(|end| end < 12 || end + 2 == header.len()));
     } else {
         let length = u16::from_be_bytes([header[14], header[15]]);
         assert_eq!(header.len(), 16 + usize::from(length));

@@ -58,7 +58,11 @@ pub(crate) async fn serve(log: AccessLog, path: PathBuf) {
             }
             Err(error) if !has_failed => {
                 has_failed = true;
-                tracing::warn!(%error, path = %path.display(), "cannot serve the socket for `svcnet ingress log`, retrying");
+                tracing::warn!(
+                    %error,
+                    path = %path.display(),
+                    "cannot serve the socket for `svcnet ingress log`, retrying"
+                );
             }
             Err(_) => {}
         }

@@ -212,11 +212,13 @@ mod tests {
 
     #[test]
     fn the_service_shortens_and_forbids() {
-        assert_eq!(
-            [200, 202, 401].map(|status| ttl_seconds(status, &[])),
-            [Some(300); 3]
-        );
-        assert_eq!([204, 403, 500].map(|status| ttl_seconds(status, &[])), [None; 3]);
+        for status in [200, 202, 401] {
+            assert_eq!(ttl_seconds(status, &[]), Some(300), "{status}");
+        }
+        for status in [204, 403, 500] {
+            assert_eq!(ttl_seconds(status, &[]), None, "{status}");
+        }
+
         assert_eq!(
             ttl_seconds(200, &[("cache-control", "public, max-age=10")]),
             Some(10)

@@ -249,7 +249,8 @@ mod tests {
 
         let mut decoded = String::new();
         GzDecoder::new(&body[..]).read_to_string(&mut decoded).unwrap();
-        assert!(decoded == text && body.len() < 1000);
+        assert_eq!(decoded, text);
+        assert!(body.len() < 1000);
 
         for (accept_encoding, media_type, body) in [
             ("br", "text/html", text.as_str()),
@@ -259,9 +260,10 @@ mod tests {
         ] {
             let (headers, sent) = respond(accept_encoding, media_type, body).await;
             assert!(
-                !headers.contains_key("content-encoding") && sent == body,
+                !headers.contains_key("content-encoding"),
                 "{accept_encoding} {media_type}"
             );
+            assert_eq!(sent, body, "{accept_encoding} {media_type}");
         }
     }
 }

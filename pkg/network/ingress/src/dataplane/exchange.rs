@@ -120,8 +120,8 @@ impl Worker {
         response.map(|body| body.with_record(record, closes_connection))
     }
 
-    /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as usual,
-    /// to cert-manager's solver for example.
+    /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as
+    /// usual, to cert-manager's solver for example.
     fn acme_challenge_response(&self, request: &http::request::Parts) -> Option<Response<Body>> {
         let token = request
             .uri

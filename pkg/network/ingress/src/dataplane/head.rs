@@ -144,7 +144,7 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    const CONNECTION: Connection = Connection {
+    static CONNECTION: Connection = Connection {
         client: IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)),
         scheme: Scheme::Http,
         handshake: None,
@@ -202,7 +202,7 @@ mod tests {
         );
     }
 
-    fn scheme_and_client(parts: &Parts, trusted: &str, use_forwarded_headers: bool) -> String {
+    fn read_behind<'a>(parts: &'a Parts, trusted: &str, use_forwarded_headers: bool) -> Request<'a> {
         let data = [
             ("proxy-real-ip-cidr".to_string(), trusted.to_string()),
             (
@@ -212,8 +212,7 @@ mod tests {
         ];
         let defaults = Defaults::parse(&data.into());
 
-        let request = read(parts, &CONNECTION, &defaults).unwrap();
-        format!("{} {}", request.scheme, request.client)
+        read(parts, &CONNECTION, &defaults).unwrap()
     }
 
     #[test]
@@ -222,25 +221,27 @@ mod tests {
             ("host", "a"),
             ("x-forwarded-for", "1.1.1.1, 2.2.2.2:80"),
             ("x-forwarded-for", "10.0.0.2"),
+            ("x-forwarded-proto", "https"),
         ];
-        let parts = parts(
-            "/",
-            Version::HTTP_11,
-            &[&headers[..], &[("x-forwarded-proto", "https")]].concat(),
-        );
+        let parts = parts("/", Version::HTTP_11, &headers);
 
-        assert_eq!(scheme_and_client(&parts, "", false), "http 10.0.0.1");
-        assert_eq!(scheme_and_client(&parts, "10.0.0.0/8", true), "https 2.2.2.2");
-        assert_eq!(
-            scheme_and_client(&parts, "", true),
-            "https 1.1.1.1",
-            "all proxies are trusted"
-        );
-        assert_eq!(scheme_and_client(&parts, "10.0.0.9", true), "http 10.0.0.1");
-        assert_eq!(
-            scheme_and_client(&parts, "10.0.0.0/33", true),
-            "http 10.0.0.1",
-            "no proxy is trusted"
-        );
+        let disabled = read_behind(&parts, "", false);
+        assert_eq!(disabled.scheme, Scheme::Http);
+        assert_eq!(disabled.client, CONNECTION.client);
+
+        let trusted = read_behind(&parts, "10.0.0.0/8", true);
+        assert_eq!(trusted.scheme, Scheme::Https);
+        assert_eq!(trusted.client, IpAddr::from([2, 2, 2, 2]));
+
+        let all_trusted = read_behind(&parts, "", true);
+        assert_eq!(all_trusted.scheme, Scheme::Https);
+        assert_eq!(all_trusted.client, IpAddr::from([1, 1, 1, 1]));
+
+        // An invalid network trusts no proxy.
+        for network in ["10.0.0.9", "10.0.0.0/33"] {
+            let untrusted = read_behind(&parts, network, true);
+            assert_eq!(untrusted.scheme, Scheme::Http, "{network}");
+            assert_eq!(untrusted.client, CONNECTION.client, "{network}");
+        }
     }
 }

@@ -147,29 +147,34 @@ impl Drop for Permit {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_rate_allows_bursts_and_recovers() {
+    /// How many of eight simultaneous requests pass a limit of one per second.
+    fn admitted(limiter: &Limits, client: IpAddr, now: Instant) -> usize {
         let limits = settings::Limits {
             per_second: Some(1),
             ..settings::Limits::default()
         };
-        let limiter = Limits::default();
         let ingress = ObjectKey::new("default", "w");
-        let now = Instant::now();
-        let admitted = |client: [u8; 4], after: u64| {
-            let now = now + Duration::from_secs(after);
-            let mut count = 0;
-            for _ in 0..8 {
-                if limiter.admit(&limits, &ingress, client.into(), now).is_ok() {
-                    count += 1;
-                }
-            }
-            count
-        };
 
-        assert_eq!(admitted([1, 1, 1, 1], 0), 6);
-        assert_eq!(admitted([1, 1, 1, 1], 2), 2);
-        assert_eq!(admitted([2, 2, 2, 2], 2), 6);
+        let mut count = 0;
+        for _ in 0..8 {
+            if limiter.admit(&limits, &ingress, client, now).is_ok() {
+                count += 1;
+            }
+        }
+        count
+    }
+
+    #[test]
+    fn a_rate_allows_bursts_and_recovers() {
+        let limiter = Limits::default();
+        let client = IpAddr::from([1, 1, 1, 1]);
+        let other = IpAddr::from([2, 2, 2, 2]);
+        let now = Instant::now();
+        let later = now + Duration::from_secs(2);
+
+        assert_eq!(admitted(&limiter, client, now), 6);
+        assert_eq!(admitted(&limiter, client, later), 2);
+        assert_eq!(admitted(&limiter, other, later), 6);
     }
 
     #[test]

@@ -189,7 +189,11 @@ impl Worker {
                 let _permit = permit;
                 let _open = OpenConnection::new(&worker.shared.open_connections);
                 if let Err(error) = worker.serve(stream, peer, scheme, entry_point).await {
-                    tracing::debug!(src.addr = %peer, error = %svcnet_runtime::reason(&*error), "a connection failed");
+                    tracing::debug!(
+                        src.addr = %peer,
+                        error = %svcnet_runtime::reason(&*error),
+                        "a connection failed"
+                    );
                 }
             }));
         }

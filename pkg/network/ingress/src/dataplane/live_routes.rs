@@ -42,7 +42,9 @@ impl<'t> LiveRoutes<'t> {
 
         let port_routes = table.ports.values().map(|port| &port.routes);
         for routes in port_routes.chain([&*table.gateway, &table.shared.routes]) {
-            routes.0.values().flatten().for_each(|route| live.add(route));
+            for route in routes.by_hostname.values().flatten() {
+                live.add(route);
+            }
         }
 
         live

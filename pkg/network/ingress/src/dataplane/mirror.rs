@@ -47,7 +47,27 @@ pub(super) struct Mirrors {
     /// The remaining buffer space for bodies, with one permit per byte.
     buffer_budget: Arc<Semaphore>,
     /// The failed copies, by Ingress or route and by reason.
-    failures: Arc<Mutex<BTreeMap<(ObjectKey, &'static str), Counter>>>,
+    failures: Arc<Mutex<BTreeMap<(ObjectKey, FailureReason), Counter>>>,
+}
+
+/// Why a mirror did not receive a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum FailureReason {
+    /// Too many copies are in flight.
+    Busy,
+    /// The mirror has no endpoint, or its URL is invalid.
+    Unavailable,
+    Failed,
+}
+
+impl FailureReason {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Busy => "busy",
+            Self::Unavailable => "unavailable",
+            Self::Failed => "failed",
+        }
+    }
 }
 
 /// A copy in flight.
@@ -84,13 +104,13 @@ impl Mirrors {
     }
 
     /// Counts a request that a mirror did not receive, or only in part.
-    fn count_failure(&self, key: &ObjectKey, reason: &'static str) {
+    fn count_failure(&self, key: &ObjectKey, reason: FailureReason) {
         let mut failures = self.failures.lock();
         let counter = failures.entry((key.clone(), reason)).or_insert_with(|| {
             let labels = [
                 ("exported_namespace", key.namespace.as_str()),
                 ("ingress", &key.name),
-                ("reason", reason),
+                ("reason", reason.label()),
             ];
             Counter::open("svcnet_ingress_mirror_failures_total", &Labels::new(&labels))
         });
@@ -148,11 +168,11 @@ impl Worker {
                 continue;
             }
             let Some(permit) = self.shared.mirrors.admit(key) else {
-                self.shared.mirrors.count_failure(key, "busy");
+                self.shared.mirrors.count_failure(key, FailureReason::Busy);
                 continue;
             };
             let Some(copy) = MirroredRequest::new(mirror, matched, request, head) else {
-                self.shared.mirrors.count_failure(key, "unavailable");
+                self.shared.mirrors.count_failure(key, FailureReason::Unavailable);
                 continue;
             };
 
@@ -191,8 +211,14 @@ impl Worker {
                 _ = timeout(RESPONSE_TIMEOUT, reading).await;
             }
             Err(answer) => {
-                tracing::debug!(object.name = %permit.key, reason = %answer.reason, "cannot mirror a request");
-                self.shared.mirrors.count_failure(&permit.key, "failed");
+                tracing::debug!(
+                    object.name = %permit.key,
+                    reason = %answer.reason,
+                    "cannot mirror a request"
+                );
+                self.shared
+                    .mirrors
+                    .count_failure(&permit.key, FailureReason::Failed);
             }
         }
     }

@@ -75,8 +75,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The interval at which idle connections to backends are checked.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
-/// The time from a new table until the state of deleted routes is freed. This scans all routes and series, and
-/// takes locks that requests need, so one scan covers all changes of this period.
+/// The time from a new table until the state of deleted routes is freed. This scans all routes and series,
+/// and takes locks that requests need, so one scan covers all changes of this period.
 const EVICTION_DELAY: Duration = Duration::from_secs(3);
 /// How long idle connections stay open after the next process has taken over. Closing one loses a request
 /// that the client is sending at that moment, so active clients get `Connection: close` with their next

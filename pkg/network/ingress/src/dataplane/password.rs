@@ -187,11 +187,9 @@ mod tests {
             assert!(!verify_hash("", hash), "{hash}");
         }
 
-        assert!(
-            !verify_hash("secret", "")
-                && !verify_hash("secret", "{SSHA}AAAA")
-                && !verify_hash("secret", "$apr1$")
-        );
+        assert!(!verify_hash("secret", ""));
+        assert!(!verify_hash("secret", "{SSHA}AAAA"));
+        assert!(!verify_hash("secret", "$apr1$"));
     }
 
     #[test]
@@ -234,7 +232,9 @@ mod tests {
 
         let authorization = format!("Basic {}", STANDARD.encode("u:secret"));
         headers.insert(http::header::AUTHORIZATION, authorization.parse().unwrap());
-        assert!(passwords.verify(&headers, &users).await && passwords.verify(&headers, &users).await);
+        for _ in 0..2 {
+            assert!(passwords.verify(&headers, &users).await);
+        }
         assert_eq!(passwords.verified.lock().len(), 1);
 
         let changed = Users::from([("u".to_string(), HASHES[1].replace('a', "b"))]);

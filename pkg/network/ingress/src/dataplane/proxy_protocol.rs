@@ -88,14 +88,19 @@ fn invalid_data(reason: &str) -> io::Error {
 mod tests {
     use super::*;
 
-    async fn read_client(bytes: &[u8]) -> Result<String, String> {
+    async fn read_client(bytes: &[u8]) -> io::Result<Option<Client>> {
         let mut stream = &[bytes, b"GET /"].concat()[..];
-        let client = read(&mut stream).await.map_err(|error| error.to_string())?;
+        let client = read(&mut stream).await?;
         assert_eq!(stream, b"GET /");
 
-        Ok(client.map_or("none".to_string(), |client| {
-            format!("{} {}", client.address, client.port)
-        }))
+        Ok(client)
+    }
+
+    fn client(address: &str, port: u16) -> Option<Client> {
+        Some(Client {
+            address: address.parse().unwrap(),
+            port,
+        })
     }
 
     fn v2_header(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
@@ -104,40 +109,32 @@ mod tests {
 
     #[tokio::test]
     async fn both_versions_name_the_client() {
-        assert_eq!(
-            read_client(b"PROXY TCP4 192.0.2.1 10.0.0.1 5 80\r\n")
-                .await
-                .unwrap(),
-            "192.0.2.1 80"
-        );
-        assert_eq!(
-            read_client(b"PROXY TCP6 2001:db8::1 ::1 5 80\r\n").await.unwrap(),
-            "2001:db8::1 80"
-        );
-        assert_eq!(read_client(b"PROXY UNKNOWN\r\n").await.unwrap(), "none");
-
         let addresses = [192, 0, 2, 1, 10, 0, 0, 1, 0, 5, 0, 80];
-        assert_eq!(
-            read_client(&v2_header(0x21, 0x11, &addresses)).await.unwrap(),
-            "192.0.2.1 80"
-        );
-        assert_eq!(
-            read_client(&v2_header(0x21, 0x11, &[&addresses[..], b"more"].concat()))
-                .await
-                .unwrap(),
-            "192.0.2.1 80"
-        );
-        assert_eq!(read_client(&v2_header(0x20, 0, &[])).await.unwrap(), "none");
-        assert!(
-            read_client(&v2_header(0x21, 0x11, &addresses[..8]))
-                .await
-                .is_err()
-        );
-        assert!(read_client(b"GET / HTTP/1.1\r\n").await.is_err());
-        assert!(
-            read_client(&[b"PROXY ".as_slice(), &[b'x'; 200]].concat())
-                .await
-                .is_err()
-        );
+        let with_options = [&addresses[..], b"more"].concat();
+
+        for (header, expected) in [
+            (
+                b"PROXY TCP4 192.0.2.1 10.0.0.1 5 80\r\n".to_vec(),
+                client("192.0.2.1", 80),
+            ),
+            (
+                b"PROXY TCP6 2001:db8::1 ::1 5 80\r\n".to_vec(),
+                client("2001:db8::1", 80),
+            ),
+            (b"PROXY UNKNOWN\r\n".to_vec(), None),
+            (v2_header(0x21, 0x11, &addresses), client("192.0.2.1", 80)),
+            (v2_header(0x21, 0x11, &with_options), client("192.0.2.1", 80)),
+            (v2_header(0x20, 0, &[]), None),
+        ] {
+            assert_eq!(read_client(&header).await.unwrap(), expected, "{header:?}");
+        }
+
+        for invalid in [
+            v2_header(0x21, 0x11, &addresses[..8]),
+            b"GET / HTTP/1.1\r\n".to_vec(),
+            [b"PROXY ".as_slice(), &[b'x'; 200]].concat(),
+        ] {
+            assert!(read_client(&invalid).await.is_err(), "{invalid:?}");
+        }
     }
 }

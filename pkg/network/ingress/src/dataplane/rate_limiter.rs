@@ -116,6 +116,7 @@ mod tests {
             frame_length(limiter.poll_frame(&mut context, |_| Poll::Pending)),
             (4 << 10) - first
         );
-        assert!(limiter.is_empty() && RateLimiter::new(Rate::default()).is_none());
+        assert!(limiter.is_empty());
+        assert!(RateLimiter::new(Rate::default()).is_none());
     }
 }

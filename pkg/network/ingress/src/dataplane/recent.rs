@@ -14,7 +14,7 @@ use http::{HeaderName, StatusCode, Version, header};
 use jiff::Timestamp;
 use svcnet_sync::Mutex;
 
-use crate::routing::log_format::{Entry, local_time};
+use crate::routing::log_format::{Entry, local_time, server_protocol};
 use crate::routing::request::{Request, credentials};
 use crate::routing::table::Backend;
 
@@ -137,7 +137,7 @@ impl CompactLine {
             client: self.client,
             user,
             time: local_time(time),
-            protocol: format!("{:?}", self.version),
+            protocol: server_protocol(self.version).to_string(),
             method,
             uri,
             status: self.status.as_u16(),

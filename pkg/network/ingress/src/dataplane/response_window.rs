@@ -193,8 +193,10 @@ mod tests {
 
         let row = window.read(Duration::from_secs(62)).unwrap();
         let outcome = &row.outcomes[0];
-        assert_eq!((outcome.count, outcome.age_ms), (2, 1000));
-        assert_eq!((outcome.error.as_deref(), row.latency.0[4]), (Some("at 61"), 2));
+        assert_eq!(outcome.count, 2);
+        assert_eq!(outcome.age_ms, 1000);
+        assert_eq!(outcome.error.as_deref(), Some("at 61"));
+        assert_eq!(row.latency.0[4], 2);
         assert_eq!(window.read(Duration::from_secs(80)).unwrap().count(), 1);
         assert_eq!(window.read(Duration::from_secs(119)).unwrap().count(), 1);
         assert_eq!(window.read(Duration::from_secs(120)), None);

@@ -277,10 +277,9 @@ mod tests {
             panic!("one route");
         };
 
-        assert_eq!(
-            (route.count(), route.server_errors(), route.failures()),
-            (10, 8, 4)
-        );
+        assert_eq!(route.count(), 10);
+        assert_eq!(route.server_errors(), 8);
+        assert_eq!(route.failures(), 4);
         assert_eq!(route.latest().unwrap().status, 200);
         assert_eq!(route.last_failure().unwrap().error.as_deref(), Some("40 ms ago"));
     }
@@ -291,7 +290,8 @@ mod tests {
         let rows = healthy.chain([row("z", 502, Origin::UpstreamFailed, 0)]);
         let recent = RecentResponses::new(0, rows.collect(), 0);
 
-        assert_eq!((recent.routes.len(), recent.omitted), (ROUTES_MAX, 1));
+        assert_eq!(recent.routes.len(), ROUTES_MAX);
+        assert_eq!(recent.omitted, 1);
         assert_eq!(recent.routes[0].route.name, "z");
     }
 

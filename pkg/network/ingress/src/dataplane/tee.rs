@@ -23,7 +23,9 @@ pub(super) struct Tee {
 }
 
 /// The writing end of a copy. Dropping it early makes the copy fail.
-pub(super) struct Writer(Arc<BodyCopy>);
+pub(super) struct Writer {
+    shared: Arc<BodyCopy>,
+}
 
 /// The reading end of a copy, which acts as a body.
 pub(super) struct Reader {
@@ -58,7 +60,7 @@ pub(super) fn copy(length: SizeHint, buffer_budget: &Arc<Semaphore>) -> (Writer,
         length,
         quota: None,
     };
-    (Writer(shared), reader)
+    (Writer { shared }, reader)
 }
 
 impl Tee {
@@ -90,7 +92,7 @@ impl HttpBody for Tee {
         };
         if is_complete {
             for writer in self.copies.drain(..) {
-                writer.0.end(Ok(()));
+                writer.shared.end(Ok(()));
             }
         }
 
@@ -109,19 +111,24 @@ impl HttpBody for Tee {
 impl Writer {
     /// Copies the bytes, because the connection could not reuse its buffer otherwise.
     fn push(&self, data: &[u8]) {
-        let mut state = self.0.state.lock();
+        let mut state = self.shared.state.lock();
         if state.end.is_some() {
             return;
         }
 
         let fits = state.data.len() + data.len() <= LAG_BYTES_MAX;
         let quota = match u32::try_from(data.len()) {
-            Ok(length) if fits => self.0.buffer_budget.clone().try_acquire_many_owned(length).ok(),
+            Ok(length) if fits => self
+                .shared
+                .buffer_budget
+                .clone()
+                .try_acquire_many_owned(length)
+                .ok(),
             _ => None,
         };
         let Some(quota) = quota else {
             drop(state);
-            return self.0.end(Err(io::ErrorKind::OutOfMemory));
+            return self.shared.end(Err(io::ErrorKind::OutOfMemory));
         };
 
         match &mut state.quota {
@@ -145,7 +152,7 @@ fn wake_reader(mut state: MutexGuard<'_, State>) {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.0.end(Err(io::ErrorKind::UnexpectedEof));
+        self.shared.end(Err(io::ErrorKind::UnexpectedEof));
     }
 }
 
@@ -210,45 +217,36 @@ mod tests {
 
     use super::*;
 
-    /// Writes the parts to a copy. Returns what its reader receives, and the remaining buffer budget.
-    async fn copy_parts(
-        parts: &[&[u8]],
-        complete: bool,
-        buffer_budget: usize,
-    ) -> (Result<Vec<u8>, io::ErrorKind>, usize) {
-        let buffer_budget = Arc::new(Semaphore::new(buffer_budget));
+    /// Writes the parts to a copy, and returns what its reader receives. Checks that the budget is restored.
+    async fn copy_parts(parts: &[&[u8]], complete: bool, bytes_max: usize) -> Result<Vec<u8>, io::ErrorKind> {
+        let buffer_budget = Arc::new(Semaphore::new(bytes_max));
         let (writer, reader) = copy(SizeHint::default(), &buffer_budget);
 
         parts.iter().for_each(|part| writer.push(part));
         if complete {
-            writer.0.end(Ok(()));
+            writer.shared.end(Ok(()));
         }
         drop(writer);
 
         let read = reader.collect().await.map(|body| body.to_bytes().to_vec());
-        (
-            read.map_err(|error| error.kind()),
-            buffer_budget.available_permits(),
-        )
+        assert_eq!(buffer_budget.available_permits(), bytes_max);
+        read.map_err(|error| error.kind())
     }
 
     #[tokio::test]
     async fn a_copy_is_complete_or_an_error() {
-        assert_eq!(
-            copy_parts(&[b"a", b"bc"], true, 3).await,
-            (Ok(b"abc".to_vec()), 3)
-        );
+        assert_eq!(copy_parts(&[b"a", b"bc"], true, 3).await, Ok(b"abc".to_vec()));
         assert_eq!(
             copy_parts(&[b"a"], false, 3).await,
-            (Err(io::ErrorKind::UnexpectedEof), 3)
+            Err(io::ErrorKind::UnexpectedEof)
         );
         assert_eq!(
             copy_parts(&[b"ab", b"cd"], true, 3).await,
-            (Err(io::ErrorKind::OutOfMemory), 3)
+            Err(io::ErrorKind::OutOfMemory)
         );
 
         let long = vec![0; LAG_BYTES_MAX / 2 + 1];
         let lagging = copy_parts(&[&long, &long], true, 4 * LAG_BYTES_MAX).await;
-        assert_eq!(lagging, (Err(io::ErrorKind::OutOfMemory), 4 * LAG_BYTES_MAX));
+        assert_eq!(lagging, Err(io::ErrorKind::OutOfMemory));
     }
 }

@@ -26,7 +26,7 @@ use super::response_window::{Window, route_id};
 use crate::dataplane::responses::Origin;
 use crate::routing::Reason;
 use crate::routing::defaults::{AccessLogOptions, Defaults};
-use crate::routing::log_format::{Entry, PartialLine, local_time};
+use crate::routing::log_format::{Entry, PartialLine, local_time, server_protocol};
 use crate::routing::regex::Captures;
 use crate::routing::request::{Request, credentials};
 use crate::routing::table::{Backend, Route};
@@ -206,7 +206,7 @@ impl AccessLog {
         line.entry = Some(Box::new(Entry {
             client: request.client,
             user: credentials(request.headers).map_or_else(String::new, |(user, _)| user),
-            protocol: format!("{version:?}"),
+            protocol: server_protocol(version).to_string(),
             time: local_time(Timestamp::now()),
             method: request.method.to_string(),
             host: request.host.to_string(),

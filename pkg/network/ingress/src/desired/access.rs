@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use svcnet_model::types::ObjectKey;
 
 use super::Builder;
@@ -20,18 +20,18 @@ impl Builder<'_> {
         &mut self,
         key: &ObjectKey,
         ingress: &Ingress,
-    ) -> Result<Option<Arc<Users>>, String> {
+    ) -> anyhow::Result<Option<Arc<Users>>> {
         if let Some(finding) = ingress.annotations.closed_by(self.view.defaults.snippets) {
-            return Err(finding.to_string());
+            bail!("{finding}");
         }
         if let Some(reason) = self.closed_by_config_map(key, ingress) {
-            return Err(reason);
+            bail!("{reason}");
         }
 
         let settings = &ingress.annotations.settings;
         let needs_global = !settings.no_global_auth && settings.external_auth.url.is_none();
         if needs_global && let Some(error) = &self.view.defaults.global_auth_error {
-            return Err(format!("the ConfigMap's {error}"));
+            bail!("the ConfigMap's {error}");
         }
 
         let auth = &settings.basic_auth;
@@ -58,7 +58,7 @@ impl Builder<'_> {
                 };
                 let message = problem.to_string();
                 self.report(key, problem);
-                Err(message)
+                bail!("{message}")
             }
         }
     }

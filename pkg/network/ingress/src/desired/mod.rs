@@ -190,8 +190,9 @@ impl<'v> Builder<'v> {
     fn base_route(&mut self, key: &ObjectKey, ingress: &Ingress) -> Route {
         let (users, mut closed) = match self.authentication(key, ingress) {
             Ok(users) => (users, None),
-            Err(reason) => (None, Some(reason)),
+            Err(error) => (None, Some(error.to_string())),
         };
+
         let settings = ingress.annotations.effective(self.view.defaults.snippets);
         let settings = &self.with_headers(key, settings, &mut closed);
         let backend_tls = self.backend_tls(key, settings, &mut closed);

@@ -416,28 +416,28 @@ fn common_hostnames(listener: &str, route: &[String]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn intersection(listener: &str, route: &[&str]) -> String {
+    fn intersection(listener: &str, route: &[&str]) -> Vec<String> {
         let route: Vec<String> = route.iter().map(ToString::to_string).collect();
-        common_hostnames(listener, &route).join(" ")
+        common_hostnames(listener, &route)
     }
 
     #[test]
     fn the_narrower_hostname_counts() {
-        assert_eq!(intersection("", &["a.test", "*.b.test"]), "a.test *.b.test");
-        assert_eq!(intersection("a.test", &[]), "a.test");
-        assert_eq!(intersection("a.test", &["a.test", "b.test"]), "a.test");
+        assert_eq!(intersection("", &["a.test", "*.b.test"]), ["a.test", "*.b.test"]);
+        assert_eq!(intersection("a.test", &[]), ["a.test"]);
+        assert_eq!(intersection("a.test", &["a.test", "b.test"]), ["a.test"]);
         assert_eq!(
             intersection("*.a.test", &["x.a.test", "x.y.a.test", "a.test"]),
-            "x.a.test x.y.a.test"
+            ["x.a.test", "x.y.a.test"]
         );
         assert_eq!(
             intersection("x.a.test", &["*.a.test", "*.test"]),
-            "x.a.test x.a.test"
+            ["x.a.test", "x.a.test"]
         );
         assert_eq!(
             intersection("*.a.test", &["*.test", "*.b.a.test"]),
-            "*.a.test *.b.a.test"
+            ["*.a.test", "*.b.a.test"]
         );
-        assert_eq!(intersection("a.test", &["b.test"]), "");
+        assert!(intersection("a.test", &["b.test"]).is_empty());
     }
 }

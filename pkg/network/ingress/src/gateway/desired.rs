@@ -147,7 +147,10 @@ pub(crate) fn add(
 
 /// Moves the routes of all entry points into the table, in the order of their precedence.
 fn install_ports(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
-    for routes in ports.values_mut().flat_map(|port| port.routes.0.values_mut()) {
+    for routes in ports
+        .values_mut()
+        .flat_map(|port| port.routes.by_hostname.values_mut())
+    {
         // The sort is stable, so ties stay ordered by age and then by rule.
         routes.compact_sort_by_key(precedence);
     }
@@ -231,7 +234,7 @@ fn add_route(
         let mirrors = mirrors(view, attempt, rule, &rule.mirrors, backends);
 
         for host in hostnames {
-            let routes = port.routes.0.entry(host.to_string()).or_default();
+            let routes = port.routes.by_hostname.entry(host.to_string()).or_default();
             routes.reserve(rule.matches.len());
 
             for matches in &rule.matches {

@@ -13,9 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ObjectMeta};
 use kube::Api;
 use kube::api::{ApiResource, DeleteParams, DynamicObject, GetParams, Patch, PatchParams};
 use kube::core::Request;
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::Value;
-use svcnet_model::Fields as _;
 use svcnet_model::read::endpoint_slice::service;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::LABEL_MANAGED_BY;
@@ -139,6 +138,7 @@ impl Reconciler for ObjectWriter {
             self.written = None;
             return Ok(());
         };
+
         // The previous leader may have left slices that are outdated or no longer needed.
         let written = self.written.get_or_insert_with(|| {
             let mut written = Objects::new();
@@ -168,7 +168,12 @@ impl Reconciler for ObjectWriter {
         let mut rejections = Rejections::new();
         for Operation { id, object } in plan(&desired, written) {
             let (kind, key) = &id;
-            tracing::debug!(object.name = %key, deletes = object.is_none(), "writing a resource for a Gateway");
+            tracing::debug!(
+                object.name = %key,
+                deletes = object.is_none(),
+                "writing a resource for a Gateway"
+            );
+
             match (write(&self.client, *kind, key, object).await, object) {
                 (Ok(()), Some(object)) => {
                     written.insert(id, object.clone());
@@ -178,7 +183,11 @@ impl Reconciler for ObjectWriter {
                 }
                 // For example an invalid label, or a terminating namespace. The next sync retries.
                 (Err(kube::Error::Api(status)), Some(_)) if matches!(status.code, 400 | 403 | 404 | 422) => {
-                    tracing::debug!(object.name = %key, reason = status.message, "the API server rejected a resource for a Gateway");
+                    tracing::debug!(
+                        object.name = %key,
+                        reason = status.message,
+                        "the API server rejected a resource for a Gateway"
+                    );
                     if *kind == Kind::Service {
                         rejections.insert(key.clone(), status.message);
                     }
@@ -272,12 +281,38 @@ async fn is_applied(client: &kube::Client, key: &ObjectKey, desired: &Value) -> 
     stored.is_ok_and(|stored| contains(&stored, desired) && !has_stale_metadata(&stored, desired))
 }
 
+#[derive(Deserialize)]
+struct PartialObject {
+    metadata: ObjectMeta,
+}
+
+/// The part of `fieldsV1` that lists a manager's labels and annotations.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OwnedFields {
+    #[serde(rename = "f:metadata")]
+    metadata: OwnedMetadata,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OwnedMetadata {
+    #[serde(rename = "f:labels")]
+    labels: BTreeMap<String, Value>,
+    #[serde(rename = "f:annotations")]
+    annotations: BTreeMap<String, Value>,
+}
+
 /// Whether an object has labels or annotations that svcnet applied earlier, and no longer desires.
 fn has_stale_metadata(stored: &Value, desired: &Value) -> bool {
-    let Ok(metadata) = ObjectMeta::deserialize(stored.get("metadata").unwrap_or(&Value::Null)) else {
+    let Ok(PartialObject { metadata: stored }) = PartialObject::deserialize(stored) else {
         return true;
     };
-    let managers = metadata.managed_fields.unwrap_or_default();
+    let Ok(PartialObject { metadata: desired }) = PartialObject::deserialize(desired) else {
+        return true;
+    };
+
+    let managers = stored.managed_fields.unwrap_or_default();
     let Some(entry) = managers
         .iter()
         .find(|entry| entry.manager.as_deref() == Some(MANAGER))
@@ -288,24 +323,16 @@ fn has_stale_metadata(stored: &Value, desired: &Value) -> bool {
         return false;
     };
 
-    for map in ["labels", "annotations"] {
-        let Some(Value::Object(owned)) = fields.pointer(&format!("/f:metadata/f:{map}")) else {
-            continue;
-        };
+    let owned = OwnedFields::deserialize(fields).unwrap_or_default().metadata;
+    has_stale_key(&owned.labels, &desired.labels.unwrap_or_default())
+        || has_stale_key(&owned.annotations, &desired.annotations.unwrap_or_default())
+}
 
-        let desired = desired
-            .pointer(&format!("/metadata/{map}"))
-            .unwrap_or(&Value::Null);
-        if owned
-            .keys()
-            .filter_map(|key| key.strip_prefix("f:"))
-            .any(|key| !desired.has(key))
-        {
-            return true;
-        }
-    }
-
-    false
+fn has_stale_key(owned: &BTreeMap<String, Value>, desired: &BTreeMap<String, String>) -> bool {
+    owned
+        .keys()
+        .filter_map(|key| key.strip_prefix("f:"))
+        .any(|key| !desired.contains_key(key))
 }
 
 /// Whether a stored value has everything that is desired. Maps may have more keys, such as defaults.
@@ -336,6 +363,7 @@ mod tests {
     use std::convert::Infallible;
     use std::sync::Mutex;
 
+    use http::Method;
     use kube::client::Body;
     use serde_json::json;
 
@@ -355,7 +383,21 @@ mod tests {
         Arc::new(serde_json::from_value(slice(name, address)).unwrap())
     }
 
-    fn take_requests(requests: &Mutex<Vec<String>>) -> Vec<String> {
+    /// A request for the object with this name.
+    #[derive(Debug, PartialEq)]
+    struct Call {
+        method: Method,
+        name: String,
+    }
+
+    fn call(method: Method, name: &str) -> Call {
+        Call {
+            method,
+            name: name.to_string(),
+        }
+    }
+
+    fn take_requests(requests: &Mutex<Vec<Call>>) -> Vec<Call> {
         std::mem::take(&mut *requests.lock().unwrap())
     }
 
@@ -376,8 +418,10 @@ mod tests {
             (json!({}), json!([{"port": 80}]), false),
             (json!({"own": "1"}), json!([]), false),
         ] {
-            let desired =
-                json!({"metadata": {"labels": labels, "annotations": {}}, "spec": {"ports": ports}});
+            let desired = json!({
+                "metadata": {"labels": labels, "annotations": {}},
+                "spec": {"ports": ports},
+            });
             assert_eq!(
                 contains(&stored, &desired) && !has_stale_metadata(&stored, &desired),
                 is_current,
@@ -395,7 +439,8 @@ mod tests {
             recorded
                 .lock()
                 .unwrap()
-                .push(format!("{} {name}", request.method()));
+                .push(call(request.method().clone(), &name));
+
             let response = http::Response::builder().status(if name == "failing" { 500 } else { 200 });
             let body = Body::from(slice(&name, "10.0.0.1").to_string().into_bytes());
             async { Ok::<_, Infallible>(response.body(body).unwrap()) }
@@ -419,7 +464,12 @@ mod tests {
         assert!(writer.sync().await.is_err());
         assert_eq!(
             take_requests(&requests),
-            ["GET failing", "PATCH failing", "PATCH s", "DELETE orphan"]
+            [
+                call(Method::GET, "failing"),
+                call(Method::PATCH, "failing"),
+                call(Method::PATCH, "s"),
+                call(Method::DELETE, "orphan")
+            ]
         );
 
         for drift in [Change::Delete, Change::Apply] {
@@ -428,11 +478,14 @@ mod tests {
                 "its own write"
             );
             _ = writer.sync().await;
-            assert_eq!(take_requests(&requests), ["PATCH failing"]);
+            assert_eq!(take_requests(&requests), [call(Method::PATCH, "failing")]);
 
             assert!(writer.observe(drift(observed_slice("s", "10.0.0.2"))));
             _ = writer.sync().await;
-            assert_eq!(take_requests(&requests), ["PATCH failing", "PATCH s"]);
+            assert_eq!(
+                take_requests(&requests),
+                [call(Method::PATCH, "failing"), call(Method::PATCH, "s")]
+            );
         }
     }
 }

@@ -404,7 +404,8 @@ mod tests {
 
         let dotted = service_name("a.b");
         let long = service_name(&"x".repeat(253));
-        assert!(dotted.starts_with("svcnet-gateway-a-b-") && dotted != service_name("a-b"));
+        assert!(dotted.starts_with("svcnet-gateway-a-b-"));
+        assert_ne!(dotted, service_name("a-b"));
         assert_eq!(long.len(), 63);
         assert_eq!(label_value("a.b"), "a.b");
         assert_eq!(label_value(&"x".repeat(253)).len(), 63);

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 const GROUP_VERSION: &str = "apis/gateway.networking.k8s.io/v1";
@@ -29,6 +28,19 @@ pub(crate) struct RetrySupport {
 struct Detection {
     url: String,
     has_retry: bool,
+}
+
+/// The list of OpenAPI documents, by group and version.
+#[derive(Deserialize)]
+struct Discovery {
+    #[serde(default)]
+    paths: HashMap<String, DocumentLink>,
+}
+
+#[derive(Deserialize)]
+struct DocumentLink {
+    #[serde(rename = "serverRelativeURL")]
+    url: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -71,10 +83,11 @@ impl RetrySupport {
     }
 
     async fn read(&mut self, client: &kube::Client) -> anyhow::Result<()> {
-        let index: Value = get(client, "/openapi/v3").await?;
-        let url = index
-            .get("paths")
-            .and_then(|paths| paths.get(GROUP_VERSION)?.get("serverRelativeURL")?.as_str())
+        let discovery: Discovery = get(client, "/openapi/v3").await?;
+        let url = discovery
+            .paths
+            .get(GROUP_VERSION)
+            .and_then(|link| link.url.as_deref())
             .context("the Gateway API is not published")?;
         if self
             .detection
@@ -130,11 +143,8 @@ mod tests {
                 })
             } else {
                 let rules = json!({"items": {"properties": {field: {"type": "object"}}}});
-                json!({
-                    "components": {
-                        "schemas": {ROUTE_SCHEMA: {"properties": {"spec": {"properties": {"rules": rules}}}}},
-                    },
-                })
+                let route = json!({"properties": {"spec": {"properties": {"rules": rules}}}});
+                json!({"components": {"schemas": {ROUTE_SCHEMA: route}}})
             };
             async move { Ok::<_, Infallible>(http::Response::new(Body::from(body.to_string().into_bytes()))) }
         });

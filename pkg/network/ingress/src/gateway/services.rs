@@ -40,7 +40,8 @@ pub struct ServingNode {
     pub name: String,
     pub addresses: Vec<IpAddr>,
     pub ports: Vec<u16>,
-    /// The ports that the node's kernel forwards, and those at which its ingress listens for a single Gateway.
+    /// The ports that the node's kernel forwards, and those at which its ingress listens for a single
+    /// Gateway.
     pub forwarded: Vec<ForwardedPort>,
 }
 
@@ -207,7 +208,12 @@ fn build_service(
 
     let mut ports = Vec::new();
     for (port, target) in targets {
-        ports.push(json!({"name": port_name(*port), "port": port, "targetPort": target, "protocol": "TCP"}));
+        ports.push(json!({
+            "name": port_name(*port),
+            "port": port,
+            "targetPort": target,
+            "protocol": "TCP",
+        }));
     }
     ports.extend(forwards::service_ports(forwards));
 
@@ -215,7 +221,10 @@ fn build_service(
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {
-            "name": service_name(&key.name), "namespace": key.namespace, "labels": labels, "annotations": annotations,
+            "name": service_name(&key.name),
+            "namespace": key.namespace,
+            "labels": labels,
+            "annotations": annotations,
             "ownerReferences": owner_references(key, gateway),
         },
         "spec": {
@@ -252,7 +261,11 @@ fn build_slice(
             .addresses
             .iter()
             .find(|address| Family::of(**address) == family)?;
-        Some(json!({"addresses": [address], "nodeName": node.name, "conditions": {"ready": true}}))
+        Some(json!({
+            "addresses": [address],
+            "nodeName": node.name,
+            "conditions": {"ready": true},
+        }))
     });
 
     json!({

@@ -1,7 +1,7 @@
 //! Resolves TLS conflicts at the address of the ingress in favour of a route that claimed the host first.
 //!
-//! Certificates and `ssl-passthrough` of Ingresses otherwise take precedence over those of Gateways, so a later
-//! Ingress in another namespace would get the connections, or break them.
+//! Certificates and `ssl-passthrough` of Ingresses otherwise take precedence over those of Gateways, so a
+//! later Ingress in another namespace would get the connections, or break them.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -490,7 +490,11 @@ metadata:
 spec:
   rules:
   - host: shop.test
-    http: {paths: [{path: /api/, pathType: Prefix, backend: {service: {name: a, port: {number: 80}}}}]}
+    http:
+      paths:
+      - path: /api/
+        pathType: Prefix
+        backend: {service: {name: a, port: {number: 80}}}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -500,7 +504,11 @@ metadata:
 spec:
   rules:
   - host: shop.test
-    http: {paths: [{path: /old/(.*), pathType: ImplementationSpecific, backend: {service: {name: a, port: {number: 80}}}}]}
+    http:
+      paths:
+      - path: /old/(.*)
+        pathType: ImplementationSpecific
+        backend: {service: {name: a, port: {number: 80}}}
 ---
 apiVersion: extensions/v1beta1
 kind: Ingress
@@ -521,10 +529,8 @@ data: {worker-processes: '4', proxy-body-size: 1m}
             .unwrap();
         let report = objects.report().to_string();
 
-        assert!(
-            report.contains(r"x\u{1b}[2J") && !report.contains('\u{1b}'),
-            "{report:?}"
-        );
+        assert!(report.contains(r"x\u{1b}[2J"), "{report:?}");
+        assert!(!report.contains('\u{1b}'), "{report:?}");
     }
 
     #[test]
@@ -532,6 +538,7 @@ data: {worker-processes: '4', proxy-body-size: 1m}
         let mut objects = Objects::default();
         objects.add_manifest(MANIFEST).unwrap();
         let report = objects.report();
+
         assert!(!report.is_complete());
         assert_eq!(
             report.to_string(),
@@ -542,7 +549,8 @@ default/shop
   served: proxy-body-size
   auth-type: refused, so the paths return 503: digest authentication is not supported
   proxy-buffering: no effect: bodies are streamed and never buffered
-  differs: shop.test/api/ is matched by its pathType; in ingress-nginx, it is a regular expression because of default/old
+  differs: shop.test/api/ is matched by its pathType; in ingress-nginx, it is a regular expression \
+    because of default/old
 ConfigMap ingress-nginx/ingress-nginx-controller
   worker-processes: no effect: --ingress-threads sets the number of threads
 not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is served
@@ -587,9 +595,11 @@ not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is se
             report_for(&manifest.concat(), true).to_string(),
             "\
 default/a
-  not served: its class nginx does not exist: the svcnet server creates it; in other clusters, `svcnet manifest` includes it
+  not served: its class nginx does not exist: the svcnet server creates it; in other clusters, \
+    `svcnet manifest` includes it
 default/c
-  not served: its class ngnix does not exist: set spec.ingressClassName to one that `kubectl get ingressclass` lists
+  not served: its class ngnix does not exist: set spec.ingressClassName to one that \
+    `kubectl get ingressclass` lists
 0 of 2 Ingresses are served in full, 2 not served, 1 handled by other controllers
 "
         );

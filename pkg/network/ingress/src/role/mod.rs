@@ -342,14 +342,16 @@ impl Reconciler for IngressRole {
     const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
     async fn next(&mut self) -> Option<Trigger> {
+        let condition = self.sources.as_mut().map(|sources| &mut sources.condition);
         let changed = tokio::select! {
             changed = self.watches.next() => changed?,
             Ok(()) = self.decisions.changed() => {
-                self.decisions.borrow().entries_of(Role::Ingress) != self.applied_ledger.entries_of(Role::Ingress)
+                let decided = self.decisions.borrow();
+                decided.entries_of(Role::Ingress) != self.applied_ledger.entries_of(Role::Ingress)
             }
             Ok(()) = await_or_pending(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
             changed = await_or_pending(self.registration.as_mut().map(Registration::next)) => changed,
-            changed = await_or_pending(self.sources.as_mut().map(|sources| sources.condition.next())) => changed,
+            changed = await_or_pending(condition.map(NodeCondition::next)) => changed,
         };
         Some(if changed { Trigger::Sync } else { Trigger::Nothing })
     }
@@ -409,7 +411,7 @@ impl Reconciler for IngressRole {
             "certificateProblems": certificate_problems(&self.desired, &self.watches),
             "defaultCertificate": default_certificate(&self.watches),
             "log": self.log_socket,
-            "ports": ports.iter().map(|(_, port)| port).collect::<Vec<_>>(),
+            "ports": ports.iter().map(|port| port.number).collect::<Vec<_>>(),
         }));
 
         let unknown = self.watches.referenced.unknown_since_start();
@@ -421,7 +423,6 @@ impl Reconciler for IngressRole {
             return opened;
         };
 
-        let ports = ports.into_iter().map(|(name, port)| (name.to_string(), port));
         // A node that lacks certificates which other nodes have reports that it is not ready. Under another
         // API server, all agents have the same permissions.
         let ready = unknown.is_none() && (is_foreign || !self.watches.referenced.is_node_excluded());
@@ -433,10 +434,7 @@ impl Reconciler for IngressRole {
             .chain(granted.forwarded.iter().map(ToString::to_string));
 
         registration.report_holders(&granted.gateway_listeners);
-        match registration
-            .update(ports.collect(), gateway_ports.collect(), ready)
-            .await
-        {
+        match registration.update(ports, gateway_ports.collect(), ready).await {
             // The server creates the namespace shortly after it starts.
             Err(kube::Error::Api(status)) if is_namespace_missing(&status) => Err(SyncError::NotYet(
                 format!("waiting for the namespace {NAMESPACE}"),

@@ -15,6 +15,7 @@ use crate::dataplane::{ListenError, Listener, Server};
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::request::Scheme;
 use crate::routing::table::gateway_port::GatewayPort;
+use crate::status::pod::NamedPort;
 
 /// The Pod's ports, which the Service targets. If another program uses them, the next free ports are used.
 const HTTP: u16 = 10080;
@@ -144,16 +145,22 @@ impl Ports {
         ports
     }
 
-    /// Name and number of each port, for the Pod.
-    pub(crate) fn named_ports(&self) -> Vec<(&'static str, u16)> {
-        let pod = [("http", &self.http), ("https", &self.https)]
-            .into_iter()
-            .filter_map(|(name, listener)| Some((name, listener.as_ref()?.address.port())));
-        let host = self.host.iter().map(|listener| match listener.address.port() {
-            80 => ("http-host", 80),
-            port => ("https-host", port),
-        });
-        pod.chain(host).collect()
+    /// The ports for the Pod.
+    pub(crate) fn named_ports(&self) -> Vec<NamedPort> {
+        let mut ports = Vec::new();
+        for (name, listener) in [("http", &self.http), ("https", &self.https)] {
+            if let Some(listener) = listener {
+                ports.push(NamedPort::new(name, listener.address.port()));
+            }
+        }
+
+        for listener in &self.host {
+            let number = listener.address.port();
+            let name = if number == 80 { "http-host" } else { "https-host" };
+            ports.push(NamedPort::new(name, number));
+        }
+
+        ports
     }
 }
 
@@ -212,18 +219,22 @@ mod tests {
 
         let other = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HTTP)).unwrap();
         ports.open(&server, false).unwrap();
-        assert_eq!(ports.named_ports(), [("http", HTTP + 1), ("https", HTTPS)]);
+        assert_eq!(
+            ports.named_ports(),
+            [NamedPort::new("http", HTTP + 1), NamedPort::new("https", HTTPS)]
+        );
 
         let Err(SyncError::NotYet(message)) = ports.open(&server, true) else {
             panic!("the port is in use");
         };
-        assert!(
-            message.contains("10080") && message.ends_with("stop that program"),
-            "{message}"
-        );
+        assert!(message.contains("10080"), "{message}");
+        assert!(message.ends_with("stop that program"), "{message}");
 
         drop(other);
         ports.open(&server, true).unwrap();
-        assert_eq!(ports.named_ports(), [("http", HTTP), ("https", HTTPS)]);
+        assert_eq!(
+            ports.named_ports(),
+            [NamedPort::new("http", HTTP), NamedPort::new("https", HTTPS)]
+        );
     }
 }

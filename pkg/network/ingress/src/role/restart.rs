@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use svcnet_handover::{Handover, Part, Release};
-use svcnet_runtime::{connect, reason};
+use svcnet_runtime::connect;
 use tokio::time::{sleep, timeout};
 
 use crate::dataplane::Server;
@@ -61,16 +61,20 @@ impl Restart {
 
     async fn withdraw(&self, withdrawal: &Withdrawal) {
         let written = async {
-            let client = connect::client(&self.kubeconfig).await;
-            withdrawal
-                .write(client.map_err(|error| reason(&error))?)
-                .await
-                .map_err(|error| reason(&error))
+            let client = connect::client(&self.kubeconfig).await?;
+            withdrawal.write(client).await?;
+            anyhow::Ok(())
         };
 
         match timeout(WITHDRAW_TIMEOUT, written).await {
             Ok(Ok(())) => sleep(WITHDRAW_DELAY).await,
-            failed => tracing::debug!(?failed, "cannot report that the ingress is stopping"),
+            Ok(Err(error)) => {
+                tracing::debug!(
+                    error = format!("{error:#}"),
+                    "cannot report that the ingress is stopping"
+                );
+            }
+            Err(error) => tracing::debug!(%error, "cannot report that the ingress is stopping"),
         }
     }
 }

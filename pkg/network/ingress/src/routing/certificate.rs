@@ -117,8 +117,10 @@ mod tests {
 
         let certificate = Certificate::parse(chain.as_bytes(), key.as_bytes()).unwrap();
         assert_eq!(certificate.names, ["a.test", "*.a.test"]);
-        assert!(certificate.covers("a.test") && certificate.covers("b.a.test"));
-        assert!(!certificate.covers("c.b.a.test") && !certificate.covers("test"));
+        assert!(certificate.covers("a.test"));
+        assert!(certificate.covers("b.a.test"));
+        assert!(!certificate.covers("c.b.a.test"));
+        assert!(!certificate.covers("test"));
 
         assert!(matches!(
             parse_error(&chain, &other.signing_key.serialize_pem()),

@@ -16,8 +16,8 @@ pub(crate) fn expiry_problem(certificate: &Certificate, now: Timestamp) -> Optio
 
     let names = certificate.names.join(", ");
     Some(format!(
-        "the certificate for {names} expired at {not_after}, so clients reject the connection: renew it in its \
-         Secret"
+        "the certificate for {names} expired at {not_after}, so clients reject the connection: renew it in \
+         its Secret"
     ))
 }
 

@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use http::Version;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -139,6 +140,17 @@ pub(crate) fn local_time(time: Timestamp) -> String {
     time.strftime("%d/%b/%Y:%H:%M:%S +0000").to_string()
 }
 
+/// The value of nginx's `$server_protocol`.
+pub(crate) fn server_protocol(version: Version) -> &'static str {
+    match version {
+        Version::HTTP_09 => "HTTP/0.9",
+        Version::HTTP_10 => "HTTP/1.0",
+        Version::HTTP_2 => "HTTP/2.0",
+        Version::HTTP_3 => "HTTP/3.0",
+        _ => "HTTP/1.1",
+    }
+}
+
 /// Returns `value`, or an empty string if svcnet generated the response.
 fn if_forwarded(entry: &Entry, value: String) -> String {
     if entry.endpoint.is_some() {
@@ -269,8 +281,8 @@ impl fmt::Display for Entry {
             [user, uri, referer, user_agent].map(|text| Escaping::Default.apply(text));
         write!(
             f,
-            "{client} - {user} [{time}] \"{method} {uri} {protocol}\" {status} {sent} \"{referer}\" \"{user_agent}\" {received} \
-             {seconds:.3} [{}] [] ",
+            "{client} - {user} [{time}] \"{method} {uri} {protocol}\" {status} {sent} \"{referer}\" \
+             \"{user_agent}\" {received} {seconds:.3} [{}] [] ",
             self.backend
         )?;
 

@@ -232,8 +232,10 @@ mod tests {
     #[test]
     fn the_first_rule_that_matches_decides() {
         let office = access(&["10.0.0.0/8"], &["10.1.0.0/16"]);
-        assert!(admits(&office, "10.2.0.1") && !admits(&office, "10.1.0.1"));
-        assert!(!admits(&office, "192.0.2.1") && !admits(&office, "::1"));
+        assert!(admits(&office, "10.2.0.1"));
+        assert!(!admits(&office, "10.1.0.1"));
+        assert!(!admits(&office, "192.0.2.1"));
+        assert!(!admits(&office, "::1"));
         assert!(admits(&access(&[], &["10.1.0.0/16"]), "10.2.0.1"));
         assert!(admits(&access(&[], &[]), "10.2.0.1"));
         assert_eq!(

@@ -136,7 +136,8 @@ impl Default for Cors {
             origins: None,
             methods: HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH, OPTIONS"),
             headers: HeaderValue::from_static(
-                "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization",
+                "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,\
+                 Range,Authorization",
             ),
             exposed: None,
             credentials: true,

@@ -222,9 +222,12 @@ mod tests {
         assert_eq!(planned_operations(&view), ["d/w: addresses 192.0.2.1"]);
 
         set_ingress(&mut view, "nginx", Some("192.0.2.1"));
-        assert_eq!(planned_operations(&view), [""; 0]);
+        assert_eq!(planned_operations(&view), Vec::<String>::new());
 
-        let object = json!({"spec": {}, "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}});
+        let object = json!({
+            "spec": {},
+            "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}},
+        });
         let balancer = Service::of(&serde_json::from_value(object).unwrap());
         view.services.set(service_key(), Some(balancer));
         assert_eq!(planned_operations(&view), ["d/w: addresses 203.0.113.1"]);
@@ -237,6 +240,6 @@ mod tests {
         );
 
         set_ingress(&mut view, "other", Some("198.51.100.1"));
-        assert_eq!(planned_operations(&view), [""; 0]);
+        assert_eq!(planned_operations(&view), Vec::<String>::new());
     }
 }

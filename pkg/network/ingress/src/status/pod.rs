@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_model::read::pod;
 use svcnet_model::types;
@@ -34,12 +35,33 @@ pub(crate) struct Pod {
     pub(crate) node: String,
     /// The node's addresses, the primary one first.
     pub(crate) addresses: Vec<IpAddr>,
-    /// The name and number of each port.
-    pub(crate) ports: Vec<(String, u16)>,
+    pub(crate) ports: Vec<NamedPort>,
     pub(crate) ready: bool,
     /// Whether the Pod has the properties that prevent kubelets from starting it. Pods of earlier releases
     /// lack them.
     pub(crate) not_for_kubelets: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NamedPort {
+    pub(crate) name: String,
+    pub(crate) number: u16,
+}
+
+/// The part of a Pod that identifies one of an earlier release.
+#[derive(Deserialize)]
+struct PodImages {
+    spec: ImagesSpec,
+}
+
+#[derive(Deserialize)]
+struct ImagesSpec {
+    containers: Vec<ContainerImage>,
+}
+
+#[derive(Deserialize)]
+struct ContainerImage {
+    image: Option<String>,
 }
 
 /// How to change the observed Pod into the desired one.
@@ -57,9 +79,18 @@ pub(crate) fn name(node: &str) -> String {
     format!("{CONTROLLER}-{node}")
 }
 
+impl NamedPort {
+    pub(crate) fn new(name: &str, number: u16) -> Self {
+        Self {
+            name: name.to_string(),
+            number,
+        }
+    }
+}
+
 impl Pod {
     pub(crate) fn of(object: &types::Pod) -> Option<Self> {
-        let ports = pod::ports(object).filter_map(|port| Some((port.name?.to_string(), port.number)));
+        let ports = pod::ports(object).filter_map(|port| Some(NamedPort::new(port.name?, port.number)));
         Some(Self {
             node: pod::node_name(object)?.to_string(),
             addresses: pod::addresses(object),
@@ -74,22 +105,19 @@ impl Pod {
     /// Whether svcnet wrote the object, in this release or an earlier one.
     pub(crate) fn is_managed(object: &DynamicObject) -> bool {
         has_annotation(&object.metadata, ANNOTATION_NOT_FOR_KUBELETS)
-            || object
-                .data
-                .pointer("/spec/containers/0/image")
-                .is_some_and(|image| image == FORMER_IMAGE)
+            || first_image(object).as_deref() == Some(FORMER_IMAGE)
     }
 
     /// Whether clients reach the ingress at port 80 of this node.
     pub(crate) fn has_host_port(&self) -> bool {
-        self.ready && self.ports.iter().any(|(_, port)| *port == 80)
+        self.ready && self.ports.iter().any(|port| port.number == 80)
     }
 
     /// The ports on which clients reach the ingress without its Service.
     pub(crate) fn host_ports(&self) -> impl Iterator<Item = u16> {
         self.ports
             .iter()
-            .map(|(_, port)| *port)
+            .map(|port| port.number)
             .filter(|port| self.ready && [80, 443].contains(port))
     }
 
@@ -112,12 +140,15 @@ impl Pod {
         let ports = self
             .ports
             .iter()
-            .map(|(name, port)| json!({"name": name, "containerPort": port, "protocol": "TCP"}));
+            .map(|port| json!({"name": port.name, "containerPort": port.number, "protocol": "TCP"}));
+
         json!({
             "apiVersion": "v1",
             "kind": "Pod",
             "metadata": {
-                "name": name(&self.node), "namespace": NAMESPACE, "labels": Value::from_iter(LABELS),
+                "name": name(&self.node),
+                "namespace": NAMESPACE,
+                "labels": Value::from_iter(LABELS),
                 "annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true", ANNOTATION_MIRROR: "svcnet"},
             },
             "spec": {
@@ -170,6 +201,11 @@ fn condition(type_: &str, is_true: bool, now: &str) -> Value {
     json!({"type": type_, "status": status, "lastTransitionTime": now})
 }
 
+fn first_image(object: &DynamicObject) -> Option<String> {
+    let pod = PodImages::deserialize(&object.data).ok()?;
+    pod.spec.containers.into_iter().next()?.image
+}
+
 fn has_annotation(metadata: &ObjectMeta, name: &str) -> bool {
     metadata
         .annotations
@@ -186,7 +222,7 @@ mod tests {
         let pod = Pod {
             node: "n1".to_string(),
             addresses: vec![[192, 0, 2, 1].into()],
-            ports: vec![("http".to_string(), 10080), ("http-host".to_string(), 80)],
+            ports: vec![NamedPort::new("http", 10080), NamedPort::new("http-host", 80)],
             ready: true,
             not_for_kubelets: true,
         };
@@ -215,8 +251,10 @@ mod tests {
         let previous = Pod::of(&serde_json::from_value(object).unwrap());
         assert_eq!(pod.change(previous.as_ref()), PodChange::Replace);
 
-        let other =
-            json!({"metadata": {}, "spec": {"containers": [{"name": "c", "image": "ingress-nginx"}]}});
+        let other = json!({
+            "metadata": {},
+            "spec": {"containers": [{"name": "c", "image": "ingress-nginx"}]},
+        });
         assert!(!Pod::is_managed(&serde_json::from_value(other).unwrap()));
     }
 
@@ -225,7 +263,7 @@ mod tests {
         let pod = Pod {
             node: "n1".to_string(),
             addresses: vec![[192, 0, 2, 1].into()],
-            ports: vec![("http".to_string(), 10080), ("http-host".to_string(), 80)],
+            ports: vec![NamedPort::new("http", 10080), NamedPort::new("http-host", 80)],
             ready: true,
             not_for_kubelets: true,
         };

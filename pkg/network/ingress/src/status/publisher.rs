@@ -10,8 +10,8 @@ use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
 use kube::api::{GetParams, Patch, PatchParams};
 use kube::core::Request;
+use serde::Deserialize;
 use serde_json::{Value, json};
-use svcnet_model::Fields as _;
 use svcnet_model::forwarded_port::APP_PROTOCOL;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
@@ -342,13 +342,23 @@ impl Publisher {
     }
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredService {
+    spec: StoredSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredSpec {
+    ports: Vec<Value>,
+}
+
 /// Whether a Service has these forwarded ports, and no others.
 fn has_forwarded_ports(stored: &Value, desired: &[Value]) -> bool {
-    let ports = stored.get("spec").map_or(&[][..], |spec| spec.list("ports"));
-    let forwarded: Vec<&Value> = ports
-        .iter()
-        .filter(|port| port.text("appProtocol") == APP_PROTOCOL)
-        .collect();
+    let marker = json!({"appProtocol": APP_PROTOCOL});
+    let mut forwarded = StoredService::deserialize(stored).unwrap_or_default().spec.ports;
+    forwarded.retain(|port| contains(port, &marker));
 
     forwarded.len() == desired.len()
         && desired
@@ -369,14 +379,16 @@ async fn ready_after<T>(component: &Component, work: impl Future<Output = T>) ->
 
 /// The first error response of a sync. It concerns one object, and must not block the others.
 #[derive(Default)]
-struct DeferredError(Option<kube::Error>);
+struct DeferredError {
+    first: Option<kube::Error>,
+}
 
 impl DeferredError {
     /// Records an error response. Other errors, such as an unreachable server, are returned.
     fn defer(&mut self, result: Result<(), kube::Error>) -> Result<(), kube::Error> {
         match result {
             Err(error @ kube::Error::Api(_)) => {
-                self.0.get_or_insert(error);
+                self.first.get_or_insert(error);
                 Ok(())
             }
             result => result,
@@ -441,7 +453,7 @@ impl Reconciler for Publisher {
 
         self.write_statuses(&addresses, &mut deferred).await?;
         deferred.defer(self.add_ports(&ports).await)?;
-        match deferred.0 {
+        match deferred.first {
             Some(error) => Err(error.into()),
             None => Ok(()),
         }
@@ -453,133 +465,4 @@ impl Reconciler for Publisher {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-
-    use http::Method;
-    use kube::client::Body;
-    use svcnet_runtime::Informers;
-    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-
-    use super::*;
-
-    fn metadata(name: &str, namespace: Option<&str>) -> Value {
-        json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1", "generation": 1})
-    }
-
-    fn items(plural: &str) -> Value {
-        match plural {
-            "gatewayclasses" => json!([{
-                "metadata": metadata(gateway::CLASS, None),
-                "spec": {"controllerName": gateway::CONTROLLER},
-            }]),
-            "gateways" => json!([{
-                "metadata": metadata("g", Some("d")),
-                "spec": {
-                    "gatewayClassName": gateway::CLASS,
-                    "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
-                },
-            }]),
-            _ => json!([]),
-        }
-    }
-
-    /// An API server with one Gateway, which reports the paths of patches and never responds to them.
-    fn hanging_server(patches: UnboundedSender<String>) -> kube::Client {
-        let server = tower::service_fn(move |request: http::Request<Body>| {
-            let method = request.method().clone();
-            let uri = request.uri().clone();
-            if method == Method::PATCH {
-                _ = patches.send(uri.path().to_string());
-            }
-
-            async move {
-                if method == Method::PATCH || uri.to_string().contains("watch=true") {
-                    std::future::pending::<()>().await;
-                }
-
-                let (code, body) = if method == Method::GET {
-                    let items = items(uri.path().rsplit('/').next().unwrap());
-                    (
-                        200,
-                        json!({
-                            "apiVersion": "v1",
-                            "kind": "List",
-                            "metadata": {"resourceVersion": "1"},
-                            "items": items,
-                        }),
-                    )
-                } else {
-                    (
-                        409,
-                        json!({
-                            "kind": "Status",
-                            "status": "Failure",
-                            "code": 409,
-                            "reason": "AlreadyExists",
-                        }),
-                    )
-                };
-                let body = Body::from(body.to_string().into_bytes());
-                Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
-            }
-        });
-        kube::Client::new(server, "d")
-    }
-
-    #[tokio::test]
-    async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other() {
-        let (sender, mut patches) = unbounded_channel();
-        let client = hanging_server(sender);
-        let shutdown = CancellationToken::new();
-        let dir = tempfile::tempdir().unwrap();
-        let context = Context {
-            node_name: "n1".to_string(),
-            informers: Informers::new(client.clone(), None, shutdown.clone()),
-            client,
-            health: Health::default(),
-            shutdown,
-            data_dir: dir.path().into(),
-            run_dir: dir.path().into(),
-        };
-
-        let publisher = Publisher::new(&context, true, None);
-        context.informers.start();
-
-        let mut has_status = false;
-        let mut has_service = false;
-        let both = async {
-            while !(has_status && has_service) {
-                let path = patches.recv().await.unwrap();
-                has_status |= path.ends_with("/status");
-                has_service |= path.contains("/namespaces/d/services/");
-            }
-        };
-        tokio::select! {
-            _ = publisher.run() => {}
-            _ = tokio::time::timeout(Duration::from_secs(60), both) => {}
-        }
-
-        assert!(has_status);
-        assert!(has_service);
-        assert_eq!(
-            context.health.reason("ingress-status"),
-            None,
-            "readiness waits for no write"
-        );
-    }
-
-    #[test]
-    fn ports_are_written_only_if_they_differ() {
-        let http = json!({"name": "http", "port": 80});
-        let desired = [json!({"name": "tcp-53", "port": 53, "appProtocol": APP_PROTOCOL})];
-        let stored = json!({"name": "tcp-53", "port": 53, "appProtocol": APP_PROTOCOL, "nodePort": 30053});
-        let plain = json!({"spec": {"ports": [http]}});
-        let extended = json!({"spec": {"ports": [http, stored]}});
-
-        assert!(has_forwarded_ports(&plain, &[]));
-        assert!(has_forwarded_ports(&extended, &desired));
-        assert!(!has_forwarded_ports(&plain, &desired));
-        assert!(!has_forwarded_ports(&extended, &[]));
-    }
-}
+mod tests;

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::NAMESPACE;
 use crate::status::built_in::is_namespace_missing;
-use crate::status::pod::{Pod, PodChange, name};
+use crate::status::pod::{NamedPort, Pod, PodChange, name};
 
 /// The capacity of the queue of observed Pod states.
 const QUEUE_LENGTH: usize = 16;
@@ -128,7 +128,7 @@ impl Registration {
     /// So failures are logged and retried, and only a missing namespace right after the start is returned.
     pub(crate) async fn update(
         &mut self,
-        ports: Vec<(String, u16)>,
+        ports: Vec<NamedPort>,
         gateway_ports: Vec<String>,
         ready: bool,
     ) -> Result<(), kube::Error> {
@@ -337,7 +337,8 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
             }
             (Ok(_), Err(kube::Error::Api(status))) if status.is_forbidden() => {
                 return tracing::warn!(
-                    "kubelets try to run the Pod object of an earlier release, which this agent may not delete: kubectl -n {NAMESPACE} delete pod {name}"
+                    "kubelets try to run the Pod object of an earlier release, which this agent may not \
+                     delete: kubectl -n {NAMESPACE} delete pod {name}"
                 );
             }
             // An earlier release that lacked the permission to get the Pod cannot have written one.
@@ -428,154 +429,4 @@ fn annotation_value<'a>(node: &'a Node, annotation: &str) -> &'a str {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-    use std::sync::{Arc, Mutex};
-
-    use kube::client::Body;
-    use serde_json::Value;
-
-    use super::*;
-
-    /// Requests that change something, as `METHOD PATH`.
-    type Writes = Arc<Mutex<Vec<String>>>;
-
-    /// An API server of this version, with one Pod.
-    fn server(version: &'static str, pod: Value) -> (kube::Client, Writes) {
-        let writes = Writes::default();
-        let recorded = writes.clone();
-        let service = tower::service_fn(move |request: http::Request<Body>| {
-            let method = request.method().to_string();
-            let uri = request.uri().clone();
-
-            let body = if uri.path() == "/version" {
-                json!({
-                    "major": "1",
-                    "minor": "34",
-                    "gitVersion": version,
-                    "gitCommit": "",
-                    "gitTreeState": "",
-                    "buildDate": "",
-                    "goVersion": "",
-                    "compiler": "",
-                    "platform": "",
-                })
-            } else if method != "GET" {
-                recorded.lock().unwrap().push(format!("{method} {}", uri.path()));
-                pod.clone()
-            } else if uri.query().is_some_and(|query| query.contains("watch=true")) {
-                json!({"type": "DELETED", "object": pod})
-            } else if uri.query().is_some_and(|query| query.contains("fieldSelector")) {
-                json!({
-                    "apiVersion": "v1",
-                    "kind": "PodList",
-                    "metadata": {"resourceVersion": "1"},
-                    "items": [pod],
-                })
-            } else {
-                pod.clone()
-            };
-
-            let body = Body::from((body.to_string() + "\n").into_bytes());
-            async { Ok::<_, Infallible>(http::Response::new(body)) }
-        });
-        (kube::Client::new(service, "default"), writes)
-    }
-
-    fn former_pod() -> Value {
-        json!({
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {
-                "name": "ingress-nginx-controller-n1",
-                "namespace": NAMESPACE,
-                "uid": "u",
-                "resourceVersion": "1",
-            },
-            "spec": {"nodeName": "n1", "containers": [{"name": "controller", "image": "svcnet/ingress"}]},
-        })
-    }
-
-    fn registration(client: &kube::Client) -> Registration {
-        let (sender, updates) = mpsc::channel(QUEUE_LENGTH);
-        tokio::spawn(watch_object(client.clone(), name("n1"), sender));
-        Registration {
-            pods: Api::namespaced(client.clone(), NAMESPACE),
-            pod: Pod {
-                node: "n1".to_string(),
-                addresses: vec![[192, 0, 2, 1].into()],
-                ports: Vec::new(),
-                ready: true,
-                not_for_kubelets: true,
-            },
-            gateway_ports: Vec::new(),
-            observed: ObservedPod::Unknown,
-            updates,
-            ports: watch::Sender::new(None),
-            holders: watch::Sender::new(None),
-            started: Instant::now(),
-            backoff: Backoff::default(),
-            retry_at: None,
-        }
-    }
-
-    #[tokio::test]
-    async fn a_refused_pod_is_no_error_and_is_written_again() {
-        let rejecting_server = tower::service_fn(async |_: http::Request<Body>| {
-            let status = json!({"kind": "Status", "status": "Failure", "code": 422, "reason": "Invalid"});
-            let body = Body::from(status.to_string().into_bytes());
-            Ok::<_, Infallible>(http::Response::builder().status(422).body(body).unwrap())
-        });
-        let mut registration = registration(&kube::Client::new(rejecting_server, "default"));
-        registration.observed = ObservedPod::Pod(None);
-
-        let ports = vec![("http-host".to_string(), 80)];
-        registration.update(ports, Vec::new(), true).await.unwrap();
-        assert_eq!(registration.ports.borrow().as_deref(), Some("80"));
-        assert!(registration.retry_at.is_some());
-
-        registration.updates.close();
-        assert!(registration.next().await);
-        assert_eq!(registration.retry_at, None);
-    }
-
-    #[tokio::test]
-    async fn another_api_server_gets_no_pod_and_loses_that_of_an_earlier_release() {
-        let (client, writes) = server("v1.34.3", former_pod());
-        let mut registration = registration(&client);
-        let ports = vec![("http-host".to_string(), 80), ("http".to_string(), 10080)];
-
-        registration
-            .update(ports.clone(), Vec::new(), true)
-            .await
-            .unwrap();
-        assert!(registration.next().await, "the server is known");
-
-        registration.update(ports, Vec::new(), true).await.unwrap();
-        registration.withdraw().await.unwrap();
-        // The channel closes once the old Pod is gone.
-        assert!(registration.updates.recv().await.is_none());
-        let path = "/api/v1/namespaces/ingress-nginx/pods/ingress-nginx-controller-n1";
-
-        assert_eq!(*writes.lock().unwrap(), [format!("DELETE {path}")]);
-    }
-
-    #[tokio::test]
-    async fn the_own_api_server_gets_a_pod_that_no_kubelet_starts() {
-        let (client, writes) = server("v1.33.0+svcnet", former_pod());
-        let mut registration = registration(&client);
-        assert!(registration.next().await && matches!(registration.observed, ObservedPod::Pod(Some(_))));
-
-        registration.update(Vec::new(), Vec::new(), true).await.unwrap();
-        let pods = "/api/v1/namespaces/ingress-nginx/pods";
-        let pod = format!("{pods}/ingress-nginx-controller-n1");
-        assert_eq!(
-            *writes.lock().unwrap(),
-            [
-                format!("DELETE {pod}"),
-                format!("POST {pods}"),
-                format!("PATCH {pod}/status")
-            ]
-        );
-    }
-}
+mod tests;

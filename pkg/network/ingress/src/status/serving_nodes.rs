@@ -66,7 +66,9 @@ impl ServingNodes {
         };
 
         let changed = tokio::select! {
-            change = self.changes.recv() => change.map(|change| !self.nodes.take(change, serving_node).is_empty()),
+            change = self.changes.recv() => {
+                change.map(|change| !self.nodes.take(change, serving_node).is_empty())
+            }
             changed = pods => changed,
         };
         match changed {

@@ -53,7 +53,10 @@ impl SourceAddresses {
         // Update the list while still holding the lock, so that no other thread's address is lost.
         let mut local = self.local.load().to_vec();
         if !local.contains(&address) {
-            tracing::info!(src.addr = %address, "the ingress uses this source address for pods on other nodes");
+            tracing::info!(
+                src.addr = %address,
+                "the ingress uses this source address for pods on other nodes"
+            );
             local.push(address);
             self.local.store(Arc::new(local));
         }

@@ -273,7 +273,10 @@ fn all_changes_if(changed: bool) -> Changes {
 /// Logs unsupported options that restrict access, once.
 fn log_refused(refused: &[Finding], logged: &mut Vec<Finding>) {
     for finding in refused.iter().filter(|finding| !logged.contains(finding)) {
-        tracing::warn!(%finding, "an option in the ConfigMap {NAMESPACE}/{CONTROLLER} restricts access but is not supported");
+        tracing::warn!(
+            %finding,
+            "an option in the ConfigMap {NAMESPACE}/{CONTROLLER} restricts access but is not supported"
+        );
     }
     *logged = refused.to_vec();
 }

@@ -26,9 +26,27 @@ use crate::dataplane::body::{Source, Upload};
 use crate::dataplane::forward::Head;
 
 #[derive(Debug, Clone, PartialEq)]
+enum StartLine {
+    /// The URI is text, because `Uri` ignores case in comparisons.
+    Request {
+        method: Method,
+        uri: String,
+    },
+    Response(StatusCode),
+}
+
+impl StartLine {
+    fn of_request(parts: &http::request::Parts) -> Self {
+        Self::Request {
+            method: parts.method.clone(),
+            uri: parts.uri.to_string(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
 struct Message {
-    /// Method and URI, or the status.
-    line: String,
+    line: StartLine,
     /// The headers, except hop-by-hop headers.
     headers: HeaderMap,
     /// `None` if the body is invalid or incomplete.
@@ -36,7 +54,7 @@ struct Message {
 }
 
 impl Message {
-    fn new(line: String, headers: &HeaderMap, body: Option<Vec<u8>>) -> Self {
+    fn new(line: StartLine, headers: &HeaderMap, body: Option<Vec<u8>>) -> Self {
         let mut headers = headers.clone();
         for name in [
             header::CONNECTION,
@@ -58,7 +76,7 @@ pub fn request(data: &[u8]) {
     while let Ok(Some(head)) = head::request(&mut received, &mut 0) {
         let body = decode_body(head.framing, &mut received);
         let parts = head.parts;
-        let parsed = Message::new(format!("{} {}", parts.method, parts.uri), &parts.headers, body);
+        let parsed = Message::new(StartLine::of_request(&parts), &parts.headers, body);
 
         let expected = hyper_messages.get(index);
         assert!(
@@ -70,7 +88,7 @@ pub fn request(data: &[u8]) {
         let Some(body) = parsed.body.clone() else { return };
         // HTTP/1.0, CONNECT and upgrades have special rules for the data after a request.
         let is_last = !head.persistent || parts.method == Method::CONNECT;
-        assert_forwarded(parsed, parts.method, body);
+        assert_forwarded(parsed, body);
         if is_last || parts.headers.contains_key(header::UPGRADE) {
             return;
         }
@@ -78,8 +96,8 @@ pub fn request(data: &[u8]) {
 }
 
 /// Checks that the backend receives exactly one valid request with the same body.
-fn assert_forwarded(mut expected: Message, method: Method, body: Vec<u8>) {
-    let Some((_, uri)) = expected.line.split_once(' ') else {
+fn assert_forwarded(mut expected: Message, body: Vec<u8>) {
+    let StartLine::Request { method, uri } = expected.line.clone() else {
         return;
     };
     // Other forms are not forwarded.
@@ -89,7 +107,7 @@ fn assert_forwarded(mut expected: Message, method: Method, body: Vec<u8>) {
 
     let head = Head {
         method,
-        uri: uri.to_string(),
+        uri,
         headers: expected.headers.clone(),
     };
     let upload = Upload::new(Source::Full(body.into()), 0, std::time::Duration::MAX);
@@ -121,9 +139,9 @@ pub fn response(data: &[u8]) {
             Ok(Some(head)) if head.response.status() == StatusCode::SWITCHING_PROTOCOLS => return,
             Ok(Some(head)) if head.response.status().is_informational() => {}
             Ok(Some(head)) => {
-                let status = head.response.status().to_string();
+                let line = StartLine::Response(head.response.status());
                 let body = decode_body(head.framing, &mut received);
-                break Message::new(status, head.response.headers(), body);
+                break Message::new(line, head.response.headers(), body);
             }
             Ok(None) | Err(_) => return,
         }
@@ -161,7 +179,7 @@ fn parse_requests_with_hyper(data: &[u8]) -> Vec<Message> {
     let service = service_fn(async |request: Request<Incoming>| {
         let (parts, body) = request.into_parts();
         let body = collect_body(body).await;
-        let line = format!("{} {}", parts.method, parts.uri);
+        let line = StartLine::of_request(&parts);
         messages
             .lock()
             .unwrap()
@@ -197,7 +215,7 @@ fn parse_response_with_hyper(data: &[u8]) -> Option<Message> {
         let response_future = async {
             let (parts, body) = sender.send_request(request).await.ok()?.into_parts();
             Some(Message::new(
-                parts.status.to_string(),
+                StartLine::Response(parts.status),
                 &parts.headers,
                 collect_body(body).await,
             ))

@@ -319,7 +319,7 @@ mod tests {
             }
         }
 
-        Err(0)
+        panic!("the head is incomplete: {text:.100}")
     }
 
     fn framing(fields: &str) -> Result<Framing, u16> {
@@ -439,49 +439,44 @@ mod tests {
         assert!(is_kept_alive("GET / HTTP/1.0\r\nConnection: keep-alive"));
     }
 
-    fn parse_response(text: &str, method: &Method) -> Result<(Framing, bool), ParseError> {
+    fn parse_response(text: &str, method: &Method) -> Result<ResponseHead, ParseError> {
         let mut received = BytesMut::from(format!("{text}\r\n\r\n").as_bytes());
-        response(&mut received, &mut 0, method)
-            .map(|head| head.map(|head| (head.framing, head.persistent)).unwrap())
+        let head = response(&mut received, &mut 0, method)?;
+        Ok(head.expect("the head is complete"))
     }
 
-    fn parse_get_response(text: &str) -> Result<(Framing, bool), ParseError> {
-        parse_response(text, &Method::GET)
+    fn response_error(text: &str) -> ParseError {
+        parse_response(text, &Method::GET).unwrap_err()
     }
 
     #[test]
     fn responses_end_as_the_request_and_status_say() {
-        assert_eq!(
-            parse_get_response("HTTP/1.1 200 OK\r\nContent-Length: 3"),
-            Ok((Framing::Length(3), true))
-        );
-        assert_eq!(
-            parse_get_response("HTTP/1.1 200 OK\r\nContent-Length: 3, 3"),
-            Ok((Framing::Length(3), true))
-        );
-        assert_eq!(
-            parse_get_response("HTTP/1.1 200 OK"),
-            Ok((Framing::UntilClose, true))
-        );
-        assert_eq!(
-            parse_get_response("HTTP/1.0 200 OK\r\nContent-Length: 3"),
-            Ok((Framing::Length(3), false))
-        );
-        assert_eq!(
-            parse_get_response("HTTP/1.1 304 X\r\nContent-Length: 3"),
-            Ok((Framing::Length(0), true))
-        );
-        assert_eq!(
-            parse_get_response("HTTP/1.1 204\r\nTransfer-Encoding: chunked"),
-            Ok((Framing::Length(0), true))
-        );
-
         let ambiguous = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 3";
-        assert_eq!(parse_get_response(ambiguous), Ok((Framing::Chunked, false)));
-        assert_eq!(
-            parse_response(ambiguous, &Method::HEAD),
-            Ok((Framing::Length(0), false))
-        );
+        for (text, framing, persistent) in [
+            ("HTTP/1.1 200 OK\r\nContent-Length: 3", Framing::Length(3), true),
+            (
+                "HTTP/1.1 200 OK\r\nContent-Length: 3, 3",
+                Framing::Length(3),
+                true,
+            ),
+            ("HTTP/1.1 200 OK", Framing::UntilClose, true),
+            ("HTTP/1.0 200 OK\r\nContent-Length: 3", Framing::Length(3), false),
+            ("HTTP/1.1 304 X\r\nContent-Length: 3", Framing::Length(0), true),
+            (
+                "HTTP/1.1 204\r\nTransfer-Encoding: chunked",
+                Framing::Length(0),
+                true,
+            ),
+            (ambiguous, Framing::Chunked, false),
+        ] {
+            let head = parse_response(text, &Method::GET).unwrap();
+            assert_eq!(head.framing, framing, "{text}");
+            assert_eq!(head.persistent, persistent, "{text}");
+        }
+
+        let head = parse_response(ambiguous, &Method::HEAD).unwrap();
+        assert_eq!(head.framing, Framing::Length(0));
+        assert!(!head.persistent);
 
         for invalid in [
             "Content-Length: 3\r\nContent-Length: 4",
@@ -489,13 +484,13 @@ mod tests {
             "Transfer-Encoding: gzip, chunked",
         ] {
             assert_eq!(
-                parse_get_response(&format!("HTTP/1.1 200 OK\r\n{invalid}")),
-                Err(ParseError::Framing),
+                response_error(&format!("HTTP/1.1 200 OK\r\n{invalid}")),
+                ParseError::Framing,
                 "{invalid}"
             );
         }
 
-        assert_eq!(parse_get_response("HTTP/1.1 99 X"), Err(ParseError::Head));
-        assert_eq!(parse_get_response("HELLO"), Err(ParseError::Head));
+        assert_eq!(response_error("HTTP/1.1 99 X"), ParseError::Head);
+        assert_eq!(response_error("HELLO"), ParseError::Head);
     }
 }

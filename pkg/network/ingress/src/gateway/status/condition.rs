@@ -45,7 +45,7 @@ pub(super) fn conditions<T>(
     old: Conditions<'_>,
     desired: &[Condition],
     now: &str,
-) -> Value {
+) -> Vec<Value> {
     let mut all: Vec<Value> = old
         .iter()
         .filter(|condition| {
@@ -70,14 +70,7 @@ pub(super) fn conditions<T>(
         }));
     }
 
-    all.into()
-}
-
-pub(super) fn set_field(status: &mut Value, field: &str, value: Value) {
-    if !status.is_object() {
-        *status = json!({});
-    }
-    status[field] = value;
+    all
 }
 
 impl Unaccepted {

@@ -8,7 +8,8 @@ use svcnet_model::gateway::GROUP;
 use svcnet_model::read::gateway::{Conditions, ListenerStatus, Status};
 use svcnet_model::types::ObjectKey;
 
-use super::condition::{Condition, conditions, set_field};
+use super::condition::{Condition, conditions};
+use super::update::StatusUpdate;
 use super::{Addresses, Write, push_if_changed};
 use crate::gateway::addresses::AddressResolver;
 use crate::gateway::attach::{Attachments, GatewayListener, Unaccepted};
@@ -55,11 +56,7 @@ pub(super) fn plan(
         }
 
         let mut status = with_listeners(gateway, &own_listeners, &desired_conditions, now);
-        set_field(
-            &mut status,
-            "addresses",
-            reach.addresses.iter().map(|value| address(value)).collect(),
-        );
+        status.addresses = Some(reach.addresses.iter().map(|value| address(value)).collect());
         if gateway.spec.allowed_listeners.is_some()
             || Status::new(&gateway.status).has_attached_listener_sets()
         {
@@ -68,10 +65,10 @@ pub(super) fn plan(
                 .filter(|gateway_listener| gateway_listener.is_programmed())
                 .filter_map(|gateway_listener| gateway_listener.set)
                 .collect();
-            set_field(&mut status, "attachedListenerSets", sets.len().into());
+            status.attached_listener_sets = Some(sets.len());
         }
 
-        push_if_changed(&mut writes, GATEWAYS, key, gateway, status);
+        push_if_changed(&mut writes, GATEWAYS, key, gateway, &status);
 
         for (name, object) in view.gateway.listener_sets.iter() {
             if object.spec.gateway.as_ref() != Some(key) {
@@ -86,7 +83,7 @@ pub(super) fn plan(
             let listeners = listeners_of(&all_listeners, Some(name));
             let obstacle = resolver.unserved_reason(&listeners, &reach.addresses);
             let status = listener_set_status(object, parent, &listeners, obstacle, now);
-            push_if_changed(&mut writes, LISTENER_SETS, name, object, status);
+            push_if_changed(&mut writes, LISTENER_SETS, name, object, &status);
         }
     }
 
@@ -195,7 +192,7 @@ fn listener_set_status(
     own_listeners: &Listeners<'_>,
     obstacle: Option<String>,
     now: &str,
-) -> Value {
+) -> StatusUpdate {
     let rejection = match gateway {
         None => Some((
             "NotAllowed",
@@ -240,7 +237,7 @@ fn with_listeners<T>(
     own_listeners: &Listeners<'_>,
     desired_conditions: &[Condition],
     now: &str,
-) -> Value {
+) -> StatusUpdate {
     let old = Status::new(&object.status);
     let listeners = own_listeners.iter().map(|gateway_listener| {
         let previous = old
@@ -254,17 +251,15 @@ fn with_listeners<T>(
         )
     });
 
-    let mut status = object.status.clone();
+    let mut status = StatusUpdate {
+        conditions: Some(conditions(object, old.conditions(), desired_conditions, now)),
+        ..StatusUpdate::default()
+    };
     // Some API servers drop an empty list, which would then differ every time.
     if !own_listeners.is_empty() || old.listeners().next().is_some() {
-        set_field(&mut status, "listeners", listeners.collect());
+        status.listeners = Some(listeners.collect());
     }
 
-    set_field(
-        &mut status,
-        "conditions",
-        conditions(object, old.conditions(), desired_conditions, now),
-    );
     status
 }
 

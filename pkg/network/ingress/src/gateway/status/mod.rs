@@ -3,6 +3,7 @@
 mod condition;
 mod features;
 mod gateways;
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -14,7 +15,8 @@ use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_runtime::ResourceName;
 
-use self::condition::{Condition, conditions, set_field};
+use self::condition::{Condition, conditions};
+use self::update::StatusUpdate;
 use super::CONTROLLER;
 use super::attach::{Attachments, Attempt, attach};
 use super::claims::Claims;
@@ -90,16 +92,14 @@ pub(crate) fn plan_for_api(
             Ok("Accepted"),
             "svcnet serves the Gateways of this class",
         );
-        let features = features::supported(has_retry, Status::new(&class.status));
 
-        let mut status = class.status.clone();
-        set_field(
-            &mut status,
-            "conditions",
-            conditions(class, Status::new(&class.status).conditions(), &[accepted], now),
-        );
-        set_field(&mut status, "supportedFeatures", features.into());
-        push_if_changed(&mut writes, CLASSES, key, class, status);
+        let old = Status::new(&class.status);
+        let status = StatusUpdate {
+            conditions: Some(conditions(class, old.conditions(), &[accepted], now)),
+            supported_features: Some(features::supported(has_retry, old)),
+            ..StatusUpdate::default()
+        };
+        push_if_changed(&mut writes, CLASSES, key, class, &status);
     }
 
     writes.extend(gateways::plan(view, &attached, &gateway_ports, addresses, now));
@@ -113,8 +113,9 @@ fn push_if_changed<T>(
     resource: ResourceName,
     key: &ObjectKey,
     object: &Object<T>,
-    status: Value,
+    update: &StatusUpdate,
 ) {
+    let status = update.apply_to(&object.status);
     if status != object.status {
         writes.push(Write {
             resource,
@@ -187,9 +188,11 @@ fn plan_routes(
         }
 
         if old.parents().map(ParentStatus::json).ne(&parents) {
-            let mut status = route.status.clone();
-            set_field(&mut status, "parents", parents.into());
-            push_if_changed(&mut writes, kind.resource(), key, route, status);
+            let status = StatusUpdate {
+                parents: Some(parents),
+                ..StatusUpdate::default()
+            };
+            push_if_changed(&mut writes, kind.resource(), key, route, &status);
         }
     }
 
@@ -309,9 +312,11 @@ fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<
         }
 
         if old.ancestors().map(ParentStatus::json).ne(&ancestors) {
-            let mut status = policy.status.clone();
-            set_field(&mut status, "ancestors", ancestors.into());
-            push_if_changed(&mut writes, TLS_POLICIES, key, policy, status);
+            let status = StatusUpdate {
+                ancestors: Some(ancestors),
+                ..StatusUpdate::default()
+            };
+            push_if_changed(&mut writes, TLS_POLICIES, key, policy, &status);
         }
     }
 

@@ -7,7 +7,9 @@ use super::snippet::{self, Snippet, SnippetContext};
 use super::values::*;
 use super::{Effect, SSL_PASSTHROUGH, snippet_effect};
 use crate::routing::regex::Regex;
-use crate::routing::settings::{AuthFormat, ClientCertificates, ExternalAuth, HeaderChange, Settings};
+use crate::routing::settings::{
+    AuthFormat, BackendProtocol, ClientCertificates, ExternalAuth, HeaderChange, Settings,
+};
 use crate::routing::template::Template;
 
 /// An annotation, without its prefix.
@@ -303,7 +305,7 @@ pub(super) static KEYS: &[Key] = &[
         "secure-backends",
         Served(|settings, value| {
             if boolean(value)? {
-                settings.protocol = protocol("HTTPS")?;
+                settings.protocol = BackendProtocol::Https;
             }
             Ok(())
         }),

@@ -363,7 +363,8 @@ mod tests {
             parsed.findings[0].to_string(),
             "mirror-target: refused: 127.0.0.1 belongs to the node or its network, not to the cluster"
         );
-        assert!(parsed.settings.mirror.target.is_none() && parsed.closed_by(true).is_none());
+        assert!(parsed.settings.mirror.target.is_none());
+        assert!(parsed.closed_by(true).is_none());
     }
 
     #[test]

@@ -331,58 +331,68 @@ fn template(value: &str) -> Result<Template> {
 mod tests {
     use super::*;
 
-    fn format_change(change: &HeaderChange) -> String {
-        match &change.action {
-            HeaderAction::Set(value) => format!("{}={value}", change.name),
-            HeaderAction::Add(value) => format!("{}+={value}", change.name),
-            HeaderAction::AddOnSuccess(value) => format!("{}+?={value}", change.name),
-            HeaderAction::Remove => format!("-{}", change.name),
+    fn header(name: &'static str, action: HeaderAction) -> HeaderChange {
+        HeaderChange {
+            name: HeaderName::from_static(name),
+            action,
         }
     }
 
-    fn format_changes(changes: &[HeaderChange]) -> String {
-        changes.iter().map(format_change).collect::<Vec<_>>().join(" ")
+    fn set(name: &'static str, value: &str) -> HeaderChange {
+        header(name, HeaderAction::Set(Template::parse(value).unwrap()))
     }
 
-    fn format_snippet(text: &str) -> Result<String, String> {
-        let snippet = headers(text).map_err(|error| error.to_string())?;
-
-        Ok(format!(
-            "{} | {}",
-            format_changes(&snippet.request),
-            format_changes(&snippet.response)
-        ))
+    fn remove(name: &'static str) -> HeaderChange {
+        header(name, HeaderAction::Remove)
     }
 
     #[test]
     fn header_lines_become_typed_changes() {
         for (text, expected) in [
-            ("more_set_headers \"X-A: b\";", " | x-a=b"),
-            ("more_set_headers 'A: 1' \"B: \\\"q\\\"\";", " | a=1 b=\"q\""),
             (
                 "# why\n  proxy_set_header X-Scheme https; # again\n",
-                "x-scheme=https | ",
-            ),
-            ("proxy_set_header Accept-Encoding \"\";", "-accept-encoding | "),
-            (
-                "add_header A ${host}x always; add_header B $uri;",
-                " | a+=$hostx b+?=$uri",
+                set("x-scheme", "https"),
             ),
             (
-                "proxy_hide_header Server;more_clear_headers X-B;",
-                " | -server -x-b",
+                "proxy_set_header Accept-Encoding \"\";",
+                remove("accept-encoding"),
             ),
             (
                 "proxy_http_version 1.1; proxy_set_header Connection 'upgrade'; grpc_set_header A b;",
-                "a=b | ",
+                set("a", "b"),
+            ),
+        ] {
+            let snippet = headers(text).unwrap();
+            assert_eq!(snippet.request, [expected], "{text}");
+            assert!(snippet.response.is_empty(), "{text}");
+        }
+
+        for (text, expected) in [
+            ("more_set_headers \"X-A: b\";", vec![set("x-a", "b")]),
+            (
+                "more_set_headers 'A: 1' \"B: \\\"q\\\"\";",
+                vec![set("a", "1"), set("b", "\"q\"")],
+            ),
+            (
+                "add_header A ${host}x always; add_header B $uri;",
+                vec![
+                    header("a", HeaderAction::Add(Template::parse("${host}x").unwrap())),
+                    header("b", HeaderAction::AddOnSuccess(Template::parse("$uri").unwrap())),
+                ],
+            ),
+            (
+                "proxy_hide_header Server;more_clear_headers X-B;",
+                vec![remove("server"), remove("x-b")],
             ),
             (
                 "proxy_ssl_server_name on; more_set_headers \"Request-Id: $req_id\";",
-                " | request-id=$req_id",
+                vec![set("request-id", "$req_id")],
             ),
-            ("", " | "),
+            ("", Vec::new()),
         ] {
-            assert_eq!(format_snippet(text).as_deref(), Ok(expected), "{text}");
+            let snippet = headers(text).unwrap();
+            assert_eq!(snippet.response, expected, "{text}");
+            assert!(snippet.request.is_empty(), "{text}");
         }
     }
 
@@ -402,10 +412,12 @@ mod tests {
             ("add_header A \"b;", "quote"),
             ("add_header A b", "semicolon"),
         ] {
-            let error = format_snippet(text).unwrap_err();
+            let error = headers(text).unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
+
             let snippet = read(text, SnippetContext::Path);
-            assert!(snippet.response.is_empty() && snippet.rules.is_empty(), "{text}");
+            assert!(snippet.response.is_empty(), "{text}");
+            assert!(snippet.rules.is_empty(), "{text}");
         }
     }
 
@@ -461,6 +473,7 @@ mod tests {
             "limit_req_zone $a zone=b:1m rate=1r/s; server { deny all; } deny 10.0.0.1;",
             SnippetContext::Http,
         );
-        assert!(http.rules.closed.is_none() && http.rules.access.len() == 1);
+        assert!(http.rules.closed.is_none());
+        assert_eq!(http.rules.access.len(), 1);
     }
 }

@@ -321,29 +321,29 @@ mod tests {
             size("8mb").unwrap_err().to_string(),
             "\"8mb\" is not a size like 8m"
         );
-        assert!(size("").is_err() && size("m").is_err() && size("99999999999g").is_err());
-    }
-
-    fn format_durations(text: &str) -> Result<String> {
-        let mut entries = Vec::new();
-        for (status, duration) in cache_durations(text)? {
-            let status = status.map_or("any".to_string(), |status| status.as_u16().to_string());
-            entries.push(format!("{status}={}", duration.as_secs()));
-        }
-
-        Ok(entries.join(" "))
+        assert!(size("").is_err());
+        assert!(size("m").is_err());
+        assert!(size("99999999999g").is_err());
     }
 
     #[test]
     fn durations_belong_to_statuses() {
         assert_eq!(
-            format_durations("200 202 10m, 401 30s,any 1h 5m").unwrap(),
-            "200=600 202=600 401=30 any=3900"
+            cache_durations("200 202 10m, 401 30s,any 1h 5m").unwrap(),
+            [
+                (Some(StatusCode::OK), Duration::from_secs(600)),
+                (Some(StatusCode::ACCEPTED), Duration::from_secs(600)),
+                (Some(StatusCode::UNAUTHORIZED), Duration::from_secs(30)),
+                (None, Duration::from_secs(3900)),
+            ]
         );
-        assert_eq!(format_durations("1d").unwrap(), "200=86400");
+        assert_eq!(
+            cache_durations("1d").unwrap(),
+            [(Some(StatusCode::OK), Duration::from_secs(86_400))]
+        );
 
         for invalid in ["200", "200 5", "200 5x", "5m 2x", "x"] {
-            assert!(format_durations(invalid).is_err(), "{invalid}");
+            assert!(cache_durations(invalid).is_err(), "{invalid}");
         }
     }
 

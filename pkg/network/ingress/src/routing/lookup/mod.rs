@@ -415,7 +415,8 @@ impl<'t> RouteMatch<'t> {
         }
     }
 
-    /// The backend that serves the error page for a status. `is_generated` is true if svcnet generated the error.
+    /// The backend that serves the error page for a status. `is_generated` is true if svcnet generated the
+    /// error.
     pub fn error_backend(
         &self,
         table: &'t Table,

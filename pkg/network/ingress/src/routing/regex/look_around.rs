@@ -20,7 +20,33 @@ use super::compile_nfa;
 
 /// The maximum number of states in all automata of a pattern. A search needs one bit per state and byte.
 const STATES_MAX: usize = 1000;
-const OPENINGS: [&str; 4] = ["(?=", "(?!", "(?<=", "(?<!"];
+
+/// The kinds of look-around.
+#[derive(Clone, Copy)]
+enum Kind {
+    Ahead,
+    NegativeAhead,
+    Behind,
+    NegativeBehind,
+}
+
+impl Kind {
+    const ALL: [Self; 4] = [
+        Self::Ahead,
+        Self::NegativeAhead,
+        Self::Behind,
+        Self::NegativeBehind,
+    ];
+
+    fn opening(self) -> &'static str {
+        match self {
+            Self::Ahead => "(?=",
+            Self::NegativeAhead => "(?!",
+            Self::Behind => "(?<=",
+            Self::NegativeBehind => "(?<!",
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct LookAround {
@@ -54,10 +80,10 @@ impl LookAround {
         let mut marked = String::new();
         let mut end = 0;
         let mut assertions = Vec::new();
-        for (number, (opening, span)) in look_arounds.into_iter().enumerate() {
-            let inner = &pattern[span.start + opening.len()..span.end - 1];
-            let is_ahead = !opening.contains('<');
-            let is_negated = opening.ends_with('!');
+        for (number, (kind, span)) in look_arounds.into_iter().enumerate() {
+            let inner = &pattern[span.start + kind.opening().len()..span.end - 1];
+            let is_ahead = matches!(kind, Kind::Ahead | Kind::NegativeAhead);
+            let is_negated = matches!(kind, Kind::NegativeAhead | Kind::NegativeBehind);
             let groups = compile_nfa(inner, false, Config::new())?
                 .group_info()
                 .all_group_len()
@@ -273,7 +299,7 @@ fn set_bit(bits: &mut Vec<u64>, index: usize) -> bool {
 }
 
 /// The outermost look-arounds with their parentheses. The compiler reports nested and unbalanced ones.
-fn find_look_arounds(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
+fn find_look_arounds(pattern: &str) -> Result<Vec<(Kind, Range<usize>)>> {
     let mut look_arounds = Vec::new();
     let mut open = Vec::new();
     let mut classes = 0;
@@ -303,14 +329,14 @@ fn find_look_arounds(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>>
                     has_flags = true;
                 }
 
-                let opening = OPENINGS
+                let kind = Kind::ALL
                     .into_iter()
-                    .find(|opening| is_outside && rest.starts_with(opening));
-                open.push(opening.map(|opening| (opening, at)));
+                    .find(|kind| is_outside && rest.starts_with(kind.opening()));
+                open.push(kind.map(|kind| (kind, at)));
             }
             ')' if classes == 0 => {
-                if let Some(Some((opening, start))) = open.pop() {
-                    look_arounds.push((opening, start..at + 1));
+                if let Some(Some((kind, start))) = open.pop() {
+                    look_arounds.push((kind, start..at + 1));
                 }
             }
             _ => {}
@@ -333,25 +359,31 @@ mod tests {
     #[test]
     fn look_around_matches_as_in_pcre() {
         for (pattern, text, expected) in [
-            ("/(?!admin)(.*)", "/shop/1", "/shop/1 shop/1"),
-            ("/(?!admin)(.*)", "/Admin/1", "no match"),
-            ("/(?!(api|ws)(/|$))(.*)", "/apis", "/apis   apis"),
-            ("/(?!(api|ws)(/|$))(.*)", "/api", "no match"),
-            (r"/((?:(?!\.git).)*)$", "/a/b", "/a/b a/b"),
-            (r"/((?:(?!\.git).)*)$", "/a/.git/b", "no match"),
-            (r"/(?=v\d)(\w+)", "/v2/x", "/v2 v2"),
-            (r"/(.*)(?<!\.map)$", "/a.js.map", "no match"),
-            (r"/(.*)(?<=^/a)(.*)", "/aaa", "/aaa a aa"),
-            (r"/[(?!]a\(?!", "/!a!", "/!a!"),
-            (r"/(?![)\]])(.)", "/)", "no match"),
+            ("/(?!admin)(.*)", "/shop/1", vec!["/shop/1", "shop/1"]),
+            ("/(?!(api|ws)(/|$))(.*)", "/apis", vec!["/apis", "", "", "apis"]),
+            (r"/((?:(?!\.git).)*)$", "/a/b", vec!["/a/b", "a/b"]),
+            (r"/(?=v\d)(\w+)", "/v2/x", vec!["/v2", "v2"]),
+            (r"/(.*)(?<=^/a)(.*)", "/aaa", vec!["/aaa", "a", "aa"]),
+            (r"/[(?!]a\(?!", "/!a!", vec!["/!a!"]),
         ] {
             let groups = Regex::new(pattern, true).unwrap().captures(text);
-            let groups = groups.map_or("no match".to_string(), |groups| groups.join(" "));
-            assert_eq!(groups, expected, "{pattern} {text}");
+            assert_eq!(groups.expect(pattern), expected, "{pattern} {text}");
+        }
+
+        for (pattern, text) in [
+            ("/(?!admin)(.*)", "/Admin/1"),
+            ("/(?!(api|ws)(/|$))(.*)", "/api"),
+            (r"/((?:(?!\.git).)*)$", "/a/.git/b"),
+            (r"/(.*)(?<!\.map)$", "/a.js.map"),
+            (r"/(?![)\]])(.)", "/)"),
+        ] {
+            let groups = Regex::new(pattern, true).unwrap().captures(text);
+            assert_eq!(groups, None, "{pattern} {text}");
         }
 
         let inner = Regex::new("(?i)(?<!x)a(?=b)", false).unwrap();
-        assert!(inner.is_match("xab Ab") && !inner.is_match("Xab a"));
+        assert!(inner.is_match("xab Ab"));
+        assert!(!inner.is_match("Xab a"));
 
         for unsupported in ["(?!a(?!b))", "(?=(a))", "a(?i)(?!b)", "(?!a", "(?!a{2000})"] {
             assert!(Regex::new(unsupported, false).is_err(), "{unsupported}");
@@ -362,7 +394,8 @@ mod tests {
     fn patterns_that_make_others_backtrack_are_decided() {
         let regex = Regex::new("/(?:(?!.*x)a*)*b", false).unwrap();
         let path = format!("/{}", "a".repeat(8000));
-        assert!(regex.captures(&path).is_none() && regex.captures(&(path + "b")).is_some());
+        assert!(regex.captures(&path).is_none());
+        assert!(regex.captures(&(path + "b")).is_some());
     }
 
     fn is_match(pattern: &str, text: &str) -> bool {

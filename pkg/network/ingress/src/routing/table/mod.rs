@@ -65,7 +65,7 @@ pub struct TlsChoice<'t> {
     pub is_http: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub enum Name {
     Serves(Host),
     /// A `server-alias` of this host.
@@ -74,7 +74,7 @@ pub enum Name {
     RedirectsTo(String),
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Host {
     /// Whether an Ingress has a `tls` entry for the host.
     pub tls: bool,
@@ -87,7 +87,7 @@ pub struct Host {
 }
 
 /// A path of an Ingress, or a match of a route of the Gateway API.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Route {
     /// The Ingress, or the route.
     pub ingress: ObjectKey,
@@ -123,7 +123,7 @@ pub struct Route {
 }
 
 /// The service that authorizes clients: `auth-url`, or `global-auth-url` of the ConfigMap.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct AuthService {
     pub url: Template,
     pub settings: ExternalAuth,
@@ -133,7 +133,7 @@ pub struct AuthService {
 }
 
 /// A server that gets copies of requests.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Mirror {
     pub destination: Destination,
     /// The fraction of requests to mirror, from 0 to 1.
@@ -141,7 +141,7 @@ pub struct Mirror {
     pub without_body: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub enum Destination {
     /// `mirror-target`, with the Service that it refers to.
     Url {
@@ -159,7 +159,7 @@ pub enum Destination {
     },
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Canary {
     pub ingress: ObjectKey,
     pub settings: Arc<Settings>,
@@ -251,7 +251,7 @@ impl Table {
         // handshake.
         let gateway_needs_certificate = self.shared.listener(server_name).is_some_and(|listener| {
             let has_host = !self.is_more_specific(server_name, &listener.hostname)
-                || self.gateway.0.contains_key(server_name);
+                || self.gateway.by_hostname.contains_key(server_name);
             listener.client_auth.is_some() && has_host
         });
 
@@ -317,7 +317,7 @@ impl Table {
         // Fall back to a Gateway's catch-all listener. Hosts that only Ingresses use keep the default
         // certificate.
         let catch_all = self.certificates.get("")?;
-        if self.is_unknown_host(host) || self.gateway.0.contains_key(host) {
+        if self.is_unknown_host(host) || self.gateway.by_hostname.contains_key(host) {
             Some(catch_all)
         } else {
             None
@@ -366,6 +366,13 @@ impl Backend {
             endpoints: Err(Unavailable::NoService),
             turn: 0.into(),
         })
+    }
+}
+
+/// Ignores the round-robin counter.
+impl PartialEq for Backend {
+    fn eq(&self, other: &Self) -> bool {
+        self.service == other.service && self.port == other.port && self.endpoints == other.endpoints
     }
 }
 

@@ -11,10 +11,12 @@ use crate::routing::request::Scheme;
 
 /// The passthrough entries by server name, as in [`Routes`](super::routes::Routes). The first owner of a name
 /// keeps it.
-#[derive(Debug, Clone, Default)]
-pub struct Passthrough(HashMap<String, Entry>);
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Passthrough {
+    by_name: HashMap<String, Entry>,
+}
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 enum Entry {
     /// An Ingress, whose wildcard (`*.test`) matches one label.
     Ingress(Arc<Backend>),
@@ -23,13 +25,13 @@ enum Entry {
 
 impl Passthrough {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_name.is_empty()
     }
 
     /// The backend of the most specific TLSRoute for a server name, or why there is none. See [`pick`] for
     /// `random`.
     pub fn find(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
-        let entry = hostnames(name).find_map(|hostname| self.0.get(&hostname))?;
+        let entry = hostnames(name).find_map(|hostname| self.by_name.get(&hostname))?;
         match entry {
             Entry::Ingress(backend) => Some(Ok(backend)),
             Entry::TlsRoute(backends) => Some(pick(backends, random).map(|(backend, _)| backend)),
@@ -38,31 +40,33 @@ impl Passthrough {
 
     /// The backends of the most specific TLSRoute for a server name.
     pub(crate) fn route(&self, name: &str) -> Option<&[Weighted]> {
-        match hostnames(name).find_map(|hostname| self.0.get(&hostname))? {
+        match hostnames(name).find_map(|hostname| self.by_name.get(&hostname))? {
             Entry::TlsRoute(backends) => Some(backends),
             Entry::Ingress(_) => None,
         }
     }
 
     pub(crate) fn add_ingress(&mut self, host: &str, backend: Arc<Backend>) {
-        self.0.entry(host.to_string()).or_insert(Entry::Ingress(backend));
+        self.by_name
+            .entry(host.to_string())
+            .or_insert(Entry::Ingress(backend));
     }
 
     /// Removes the entry of an Ingress in another namespace, and returns whether there was one.
     pub(crate) fn remove_ingress_outside(&mut self, host: &str, namespace: &str) -> bool {
-        let is_foreign = match self.0.get(host) {
+        let is_foreign = match self.by_name.get(host) {
             Some(Entry::Ingress(backend)) => backend.service.namespace != namespace,
             Some(Entry::TlsRoute(_)) | None => false,
         };
         if is_foreign {
-            self.0.remove(host);
+            self.by_name.remove(host);
         }
 
         is_foreign
     }
 
     pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
-        self.0
+        self.by_name
             .entry(hostname.to_string())
             .or_insert_with(|| Entry::TlsRoute(backends.clone()));
     }
@@ -73,7 +77,7 @@ impl Table {
     /// terminates the connections. See [`pick`] for `random`.
     pub fn pass_through(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
         let (hostname, entry) = hostnames(name)
-            .filter_map(|hostname| self.passthrough.0.get_key_value(&hostname))
+            .filter_map(|hostname| self.passthrough.by_name.get_key_value(&hostname))
             .find(|(hostname, entry)| match entry {
                 Entry::Ingress(_) => *hostname == name || wildcard(name).as_ref() == Some(hostname),
                 Entry::TlsRoute(_) => true,
@@ -98,7 +102,8 @@ impl Table {
 
     /// Whether a route outside the namespace has exactly this host at a listener that terminates TLS.
     fn terminates_for_route(&self, host: &str, namespace: &str) -> bool {
-        let has_https_route = self.gateway.0.get(host).into_iter().flatten().any(|route| {
+        let routes = self.gateway.by_hostname.get(host);
+        let has_https_route = routes.into_iter().flatten().any(|route| {
             let is_https = route
                 .gateway
                 .as_ref()
@@ -107,7 +112,7 @@ impl Table {
         });
 
         // The entry of a TLSRoute does not record its namespace, so use those of its backends.
-        let has_tls_route = match self.shared.terminated.0.get(host) {
+        let has_tls_route = match self.shared.terminated.by_name.get(host) {
             Some(Entry::TlsRoute(backends)) => backends
                 .iter()
                 .filter_map(|weighted| weighted.backend.as_ref().ok())

@@ -19,10 +19,12 @@ use crate::routing::settings::Settings;
 /// Routes by hostname: `a.test`, `*.test` for any number of labels, or empty for any host. The first match
 /// serves a request.
 #[derive(Debug, Clone, Default)]
-pub struct Routes(pub(crate) HashMap<String, Vec<Route>>);
+pub struct Routes {
+    pub(crate) by_hostname: HashMap<String, Vec<Route>>,
+}
 
 /// The properties of a route of the Gateway API that an Ingress does not have.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
     pub kind: RouteKind,
     pub gateway: ObjectKey,
@@ -37,7 +39,7 @@ pub struct Entry {
     pub cors: Option<Arc<Cors>>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     Redirect(Arc<Redirect>),
     Forward(Arc<[Weighted]>),
@@ -45,7 +47,7 @@ pub enum Action {
     Fail(String),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Weighted {
     pub weight: u32,
     /// The backend, or why the reference is invalid.
@@ -62,17 +64,17 @@ pub struct Weighted {
 
 impl Routes {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_hostname.is_empty()
     }
 
     pub fn hostnames(&self) -> impl Iterator<Item = &String> {
-        self.0.keys()
+        self.by_hostname.keys()
     }
 
     /// The route for a request to a host, with the hostname under which it is listed. `path` is the
     /// normalised one.
     pub fn find(&self, request: &Request<'_>, host: &str, path: &str) -> Option<(&str, &Route, Captures)> {
-        for (name, routes) in hostnames(host).filter_map(|name| self.0.get_key_value(&name)) {
+        for (name, routes) in hostnames(host).filter_map(|name| self.by_hostname.get_key_value(&name)) {
             let mut matched = first_match(routes, request.scheme, request, host, path);
 
             // Behind a proxy that terminates TLS, requests for HTTPS may arrive at the listener for HTTP.

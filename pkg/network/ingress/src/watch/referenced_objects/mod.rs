@@ -320,7 +320,11 @@ async fn watch_object(
             Ok(Event::Apply(object)) => Ok(Some(object)),
             Ok(Event::Delete(_)) => Ok(None),
             Err(error) => {
-                tracing::debug!(object.name = %name, %error, "cannot watch an object that an Ingress refers to");
+                tracing::debug!(
+                    object.name = %name,
+                    %error,
+                    "cannot watch an object that an Ingress refers to"
+                );
                 match denial(&name, &error) {
                     Some(reason) if unavailable != Some(reason) => Err(reason),
                     None if unavailable == Some(Unavailable::Pending) => Err(Unavailable::Unknown),

@@ -29,8 +29,12 @@ fn respond(uri: &http::Uri) -> serde_json::Value {
         object["kind"] = json!("ConfigMap");
         json!({"type": "MODIFIED", "object": object})
     } else {
-        let metadata = json!({"resourceVersion": "1"});
-        json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": metadata, "items": [config_map("1")]})
+        json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMapList",
+            "metadata": {"resourceVersion": "1"},
+            "items": [config_map("1")],
+        })
     }
 }
 
@@ -75,10 +79,8 @@ async fn only_named_objects_are_followed() {
     assert!(referenced.first_pending().is_none());
 
     let uri = requested_uris.recv().await.unwrap();
-    assert!(
-        uri.starts_with("/api/v1/namespaces/d/configmaps?") && uri.contains("metadata.name%3Dh"),
-        "{uri}"
-    );
+    assert!(uri.starts_with("/api/v1/namespaces/d/configmaps?"), "{uri}");
+    assert!(uri.contains("metadata.name%3Dh"), "{uri}");
 
     assert_eq!(file_count(&directory), 1);
 
@@ -160,17 +162,13 @@ async fn a_secret_is_unknown_without_a_server_unless_its_absence_was_stored() {
 
     let mut connected = start(200, &directory);
     watch_until_loaded(&mut connected, &["a"]).await;
-    assert_eq!(
-        (connected.unknown_since_start(), connected.unknown().count()),
-        (None, 0)
-    );
+    assert_eq!(connected.unknown_since_start(), None);
+    assert_eq!(connected.unknown().count(), 0);
 
     let mut restarted = start(503, &directory);
     watch_until_loaded(&mut restarted, &["a", "not,a=name"]).await;
-    assert_eq!(
-        (restarted.unknown_since_start(), restarted.unknown().count()),
-        (None, 0)
-    );
+    assert_eq!(restarted.unknown_since_start(), None);
+    assert_eq!(restarted.unknown().count(), 0);
 
     // No other node has this one either.
     watch_until_loaded(&mut restarted, &["a", "new"]).await;
@@ -184,12 +182,7 @@ async fn one_forbidden_secret_does_not_exclude_the_node() {
         let mut referenced = ReferencedObjects::new(server(403, cause), None);
         watch_until_loaded(&mut referenced, &["a"]).await;
         assert_eq!(referenced.is_node_excluded(), is_excluded);
-        assert_eq!(
-            (
-                referenced.unavailable_secrets().count(),
-                referenced.unknown_since_start()
-            ),
-            (1, None)
-        );
+        assert_eq!(referenced.unavailable_secrets().count(), 1);
+        assert_eq!(referenced.unknown_since_start(), None);
     }
 }
