@@ -49,8 +49,8 @@ pub async fn reserve_for_unstored(
     let weight_max = body.len() + UNSTORED_WEIGHT_MAX;
     let weight = weigh(job, media, body, weight_max).await?;
     if weight > weight_max {
-        let message = "Request entity too large: the body has far more fields and items than its kind has; remove the \
-             unknown fields";
+        let message = "Request entity too large: the body has far more fields and items than its kind has; \
+            remove the unknown fields";
         return Err(ApiError::new(Reason::RequestEntityTooLarge, message));
     }
 

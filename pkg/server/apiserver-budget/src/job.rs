@@ -40,7 +40,9 @@ tokio::task_local! {
 
 /// Clones refer to the same job.
 #[derive(Debug, Clone)]
-pub struct Job(Arc<Inner>);
+pub struct Job {
+    inner: Arc<Inner>,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -65,11 +67,14 @@ struct State {
 
 impl Job {
     pub(super) fn new(level: Arc<PriorityLevel>, client: Arc<str>) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Inner {
             level,
             client,
             state: Mutex::default(),
-        }))
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     /// The job that is [running](Self::run) in the current task, if any.
@@ -77,8 +82,8 @@ impl Job {
         CURRENT.try_with(Self::clone).ok()
     }
 
-    /// Runs the job's future, and then releases its memory. Within a running job, it only awaits the future: a
-    /// task that needed two CPU permits could deadlock.
+    /// Runs the job's future, and then releases its memory. Within a running job, it only awaits the future:
+    /// a task that needed two CPU permits could deadlock.
     pub async fn run<T>(&self, future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
         if Self::current().is_some() {
             return future.await;
@@ -89,11 +94,11 @@ impl Job {
 
     async fn drive<T>(&self, mut future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
         loop {
-            let is_offloaded = self.0.state.lock().is_offloaded;
+            let is_offloaded = self.inner.state.lock().is_offloaded;
             // Other jobs may be waiting for the overflow slot, so its holder does not queue for a CPU permit.
-            let has_overflow_slot = self.0.state.lock().reservation.has_overflow_slot();
+            let has_overflow_slot = self.inner.state.lock().reservation.has_overflow_slot();
             let permit = if is_offloaded && !has_overflow_slot {
-                Some(self.0.level.cpu_permits.acquire(&self.0.client, 1).await)
+                Some(self.inner.level.cpu_permits.acquire(&self.inner.client, 1).await)
             } else {
                 None
             };
@@ -133,7 +138,7 @@ impl Job {
 
     /// Moves the rest of the job off the runtime's threads.
     pub async fn offload(&self) {
-        let was_offloaded = std::mem::replace(&mut self.0.state.lock().is_offloaded, true);
+        let was_offloaded = std::mem::replace(&mut self.inner.state.lock().is_offloaded, true);
         if !was_offloaded {
             tokio::task::yield_now().await;
         }
@@ -144,9 +149,9 @@ impl Job {
     pub async fn reserve(&self, bytes: usize) -> Result<(), ApiError> {
         if !self.try_reserve(bytes) {
             let reserved = self.reserved();
-            let Inner { level, client, .. } = &*self.0;
+            let Inner { level, client, .. } = &*self.inner;
             let grant = level.jobs.acquire(client, reserved, bytes - reserved).await?;
-            self.0.state.lock().reservation.add(grant);
+            self.inner.state.lock().reservation.add(grant);
         }
 
         if bytes > INLINE_MEMORY_MAX {
@@ -162,13 +167,13 @@ impl Job {
             reservation,
             is_committed,
             ..
-        } = &mut *self.0.state.lock();
+        } = &mut *self.inner.state.lock();
         let missing = reservation.missing(bytes);
         if missing == 0 {
             return true;
         }
 
-        let Inner { level, client, .. } = &*self.0;
+        let Inner { level, client, .. } = &*self.inner;
         let grant = match level.jobs.try_acquire(client, reservation.bytes(), missing) {
             Some(grant) => grant,
             None if *is_committed => Grant::Bytes(missing, level.jobs.pool.charge(client, missing)),
@@ -181,23 +186,23 @@ impl Job {
     /// Records that the job's write has been committed. Later reservations always succeed, because a client
     /// that got 429 would repeat the write.
     pub fn record_commit(&self) {
-        self.0.state.lock().is_committed = true;
+        self.inner.state.lock().is_committed = true;
     }
 
     /// Whether the job has left the runtime's workers.
     pub fn is_offloaded(&self) -> bool {
-        self.0.state.lock().is_offloaded
+        self.inner.state.lock().is_offloaded
     }
 
     pub fn reserved(&self) -> usize {
-        self.0.state.lock().reservation.bytes()
+        self.inner.state.lock().reservation.bytes()
     }
 
     /// Call before scanning or parsing this much text. Offloads a job that has much to parse, and
     /// periodically yields its CPU permit.
     pub async fn pace(&self, bytes: usize) {
         let must_yield = {
-            let mut state = self.0.state.lock();
+            let mut state = self.inner.state.lock();
             state.parsed = state.parsed.saturating_add(bytes);
             let allowed = if state.is_offloaded {
                 YIELD_AFTER_BYTES
@@ -234,11 +239,11 @@ impl Job {
     }
 
     pub fn heaviest_read(&self) -> usize {
-        self.0.state.lock().heaviest_read
+        self.inner.state.lock().heaviest_read
     }
 
     fn record_read(&self, weight: usize) {
-        let mut state = self.0.state.lock();
+        let mut state = self.inner.state.lock();
         state.heaviest_read = state.heaviest_read.max(weight);
     }
 
@@ -255,14 +260,14 @@ impl Job {
         }
 
         self.reserve(weight.saturating_mul(WRITE_COPIES)).await?;
-        self.0.state.lock().prepared_revision = revision;
+        self.inner.state.lock().prepared_revision = revision;
         Ok(())
     }
 
     /// Whether a write of this stored object is prepared, or could be prepared without waiting.
     pub fn try_prepare_write(&self, stored: &Entry) -> bool {
         let is_offloaded = {
-            let state = self.0.state.lock();
+            let state = self.inner.state.lock();
             if state.prepared_revision == Some(stored.revision) {
                 return true;
             }
@@ -279,7 +284,7 @@ impl Job {
 
     /// Releases the job's memory. The caller must hold no decoded objects.
     pub fn release(&self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.inner.state.lock();
         let reservation = std::mem::take(&mut state.reservation);
         let is_offloaded = state.is_offloaded;
         state.prepared_revision = None;

@@ -5,9 +5,11 @@
 //!
 //! | memory | for | when exhausted |
 //! |---|---|---|
-//! | [upload](Allowance::upload) | its headers and its body | 429 at once: an unread body would block the other streams of an HTTP/2 connection |
+//! | [upload](Allowance::upload) | its headers and its body | 429 at once |
 //! | [`Download`] | its response, until the client has read it | waits, then 429 |
 //! | [`Job`] | the decoded objects, by their [weight](svcnet_apiserver_object::weight) | waits, then 429 |
+//!
+//! An upload never waits, because an unread body would block the other streams of an HTTP/2 connection.
 //!
 //! There are two priority levels, each with its own pools: one for nodes and controllers, and one for all
 //! other clients. They share only the overflow slot of jobs, which admits one job that exceeds its pool.

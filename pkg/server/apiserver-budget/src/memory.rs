@@ -70,7 +70,9 @@ impl Memory {
         tokio::select! {
             biased;
             share = self.pool.acquire(client, missing) => Ok(Grant::Bytes(missing, share)),
-            share = self.overflow.acquire(client, 1), if may_overflow(reserved, missing) => Ok(Grant::Overflow(share)),
+            share = self.overflow.acquire(client, 1), if may_overflow(reserved, missing) => {
+                Ok(Grant::Overflow(share))
+            }
             () = tokio::time::sleep(WAIT_MAX) => Err(too_many_requests()),
         }
     }

@@ -11,8 +11,8 @@ use svcnet_sync::Mutex;
 use tokio::sync::oneshot;
 
 /// A client may hold a third of what remains free (the dynamic threshold of Choudhury and Hahne). One client
-/// therefore gets at most a quarter of a pool, and a new client gets a share even if many clients are at their
-/// limit.
+/// therefore gets at most a quarter of a pool, and a new client gets a share even if many clients are at
+/// their limit.
 const FREE_TO_ALLOCATED_RATIO: usize = 3;
 /// Amounts up to this many bytes are counted separately, so that a client's large requests do not hold up its
 /// small ones.
@@ -287,16 +287,21 @@ mod tests {
     use futures::FutureExt as _;
     use futures::future::BoxFuture;
     use proptest::prelude::*;
+    use proptest::sample::Index;
 
     use super::*;
 
     const MIB: usize = 1 << 20;
 
-    /// A request that has been polled once, and so is in the queue.
-    fn enqueue(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
+    fn acquire(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
         let pool = pool.clone();
         let client = Arc::from(client);
-        let mut request = async move { pool.acquire(&client, amount).await }.boxed();
+        async move { pool.acquire(&client, amount).await }.boxed()
+    }
+
+    /// A request that has been polled once, and so is in the queue.
+    fn enqueue(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
+        let mut request = acquire(pool, client, amount);
         assert!((&mut request).now_or_never().is_none());
         request
     }
@@ -319,7 +324,8 @@ mod tests {
         assert!(pool.state.lock().used < 32 * MIB);
         assert!(pool.try_acquire(&"newcomer".into(), 64 << 10).is_some());
 
-        drop((first, others));
+        drop(first);
+        drop(others);
         assert_eq!(pool.state.lock().used, 0);
     }
 
@@ -385,24 +391,56 @@ mod tests {
         assert!(second.now_or_never().is_some());
     }
 
+    /// `Finish` and `Abandon` count as `Request` if there is nothing to finish or abandon.
+    #[derive(Debug, Clone, Copy)]
+    enum Action {
+        Request,
+        Finish,
+        Abandon,
+    }
+
+    #[derive(Debug)]
+    struct Step {
+        action: Action,
+        client: u8,
+        amount: usize,
+        /// Selects the share to finish, or the request to abandon.
+        index: Index,
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        let action = prop_oneof![
+            2 => Just(Action::Request),
+            1 => Just(Action::Finish),
+            1 => Just(Action::Abandon),
+        ];
+        let amount = prop_oneof![1..=8 * MIB, 1..=MIB / 8];
+
+        (action, 0..5_u8, amount, any::<Index>()).prop_map(|(action, client, amount, index)| Step {
+            action,
+            client,
+            amount,
+            index,
+        })
+    }
+
     proptest! {
         /// Requests are made, abandoned and finished in any order.
         #[test]
-        fn the_capacity_holds_and_every_waiter_is_served(
-            steps in prop::collection::vec((0..4_u8, 0..5_u8, 1..8 * MIB, any::<prop::sample::Index>()), 0..200),
-        ) {
+        fn the_capacity_holds_and_every_waiter_is_served(steps in prop::collection::vec(step(), 0..200)) {
             let pool = Pool::new(Capacity::Bytes(32 * MIB));
             let mut shares = Vec::new();
             let mut requests: Vec<BoxFuture<'static, Share>> = Vec::new();
-            for (action, client, amount, index) in steps {
+
+            for Step { action, client, amount, index } in steps {
                 match action {
-                    0 if !shares.is_empty() => drop(shares.remove(index.index(shares.len()))),
-                    1 if !requests.is_empty() => drop(requests.remove(index.index(requests.len()))),
-                    _ => {
-                        let pool = pool.clone();
-                        let amount = amount >> (index.index(2) * 6);
-                        requests.push(async move { pool.acquire(&client.to_string().into(), amount + 1).await }.boxed());
+                    Action::Finish if !shares.is_empty() => {
+                        drop(shares.remove(index.index(shares.len())));
                     }
+                    Action::Abandon if !requests.is_empty() => {
+                        drop(requests.remove(index.index(requests.len())));
+                    }
+                    _ => requests.push(acquire(&pool, &client.to_string(), amount)),
                 }
 
                 requests.retain_mut(|request| match request.now_or_never() {
@@ -424,7 +462,9 @@ mod tests {
             }
 
             let state = pool.state.lock();
-            prop_assert_eq!((state.used, state.waiters, state.holders.len()), (0, 0, 0));
+            prop_assert_eq!(state.used, 0);
+            prop_assert_eq!(state.waiters, 0);
+            prop_assert!(state.holders.is_empty());
         }
     }
 }

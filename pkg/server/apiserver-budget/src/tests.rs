@@ -3,6 +3,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use tokio::runtime::Runtime;
 
 use super::*;
 
@@ -118,40 +119,49 @@ fn heartbeats_and_committed_writes_pass_a_full_allowance() {
     assert!(committed.try_reserve(64 << 10));
 }
 
+/// Spawns an offloaded job that sends its client's name to `started`, and then blocks its thread until the
+/// returned sender is dropped.
+fn spawn_blocked_job(
+    runtime: &Runtime,
+    budget: &Budget,
+    name: &'static str,
+    started: &mpsc::Sender<&'static str>,
+) -> mpsc::Sender<()> {
+    let job = allowance(budget, name).job();
+    let started = started.clone();
+    let (release, released) = mpsc::channel::<()>();
+
+    runtime.spawn(async move {
+        let inner = job.clone();
+        job.run(pin!(async move {
+            inner.offload().await;
+            started.send(name).unwrap();
+            _ = released.recv();
+        }))
+        .await;
+    });
+    release
+}
+
 /// The runtime has one worker, and there are more blocked jobs than CPU permits.
 #[test]
 fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_time().build().unwrap();
     let budget = Budget::new(Limits::default());
-    let (start_sender, start_receiver) = mpsc::channel();
-    let start = |name: &'static str| {
-        let job = allowance(&budget, name).job();
-        let start_sender = start_sender.clone();
-        let (release, release_receiver) = mpsc::channel::<()>();
-        runtime.spawn(async move {
-            let inner = job.clone();
-            job.run(pin!(async move {
-                inner.offload().await;
-                start_sender.send(name).unwrap();
-                _ = release_receiver.recv();
-            }))
-            .await;
-        });
-        release
-    };
+    let (sender, started) = mpsc::channel();
 
     let mut running = Vec::new();
     for _ in 0..CPU_PERMITS {
-        running.push(start("busy"));
-        assert_eq!(start_receiver.recv_timeout(TIMEOUT), Ok("busy"));
+        running.push(spawn_blocked_job(&runtime, &budget, "busy", &sender));
+        assert_eq!(started.recv_timeout(TIMEOUT), Ok("busy"));
     }
 
-    let _queued = start("queued");
-    let _node = start("system:node:n1");
-    assert_eq!(start_receiver.recv_timeout(TIMEOUT), Ok("system:node:n1"));
-    assert!(start_receiver.try_recv().is_err());
+    let _queued = spawn_blocked_job(&runtime, &budget, "queued", &sender);
+    let _node = spawn_blocked_job(&runtime, &budget, "system:node:n1", &sender);
+    assert_eq!(started.recv_timeout(TIMEOUT), Ok("system:node:n1"));
+    assert!(started.try_recv().is_err());
 
     running.pop();
-    assert_eq!(start_receiver.recv_timeout(TIMEOUT), Ok("queued"));
+    assert_eq!(started.recv_timeout(TIMEOUT), Ok("queued"));
 }
